@@ -1,123 +1,69 @@
-//! `cargo metadata` -> dependencies between our own packages that point the wrong way.
+//! Takes `cargo metadata` and reports dependencies between our packages that point the wrong way.
 
 use serde_json::Value;
 
-/// Each package of ours and those of ours that it may use, in any kind of dependency.
-const MAY_USE: &[(&str, &[&str])] = &[
-    ("ringscrape-cluster", &[]),
-    ("ringscrape-wal", &[]),
-    ("ringscrape-model", &[]),
-    ("ringscrape-client", &["ringscrape-model"]),
-    (
-        "ringscrape-exposition",
-        &["ringscrape-model", "ringscrape-wal"],
-    ),
-    (
-        "ringscrape-fetch",
-        &["ringscrape-model", "ringscrape-exposition"],
-    ),
-    (
-        "ringscrape-scrape",
-        &[
-            "ringscrape-model",
-            "ringscrape-exposition",
-            "ringscrape-wal",
-        ],
-    ),
-    (
-        "ringscrape-remote-write",
-        &[
-            "ringscrape-model",
-            "ringscrape-client",
-            "ringscrape-exposition",
-            "ringscrape-wal",
-        ],
-    ),
-    (
-        "ringscrape-config",
-        &["ringscrape-model", "ringscrape-cluster"],
-    ),
-    (
-        "ringscrape-target",
-        &[
-            "ringscrape-model",
-            "ringscrape-config",
-            "ringscrape-cluster",
-        ],
-    ),
-    (
-        "ringscrape-shard",
-        &[
-            "ringscrape-model",
-            "ringscrape-config",
-            "ringscrape-target",
-            "ringscrape-exposition",
-            "ringscrape-fetch",
-            "ringscrape-scrape",
-            "ringscrape-remote-write",
-            "ringscrape-cluster",
-            "ringscrape-wal",
-        ],
-    ),
-    (
-        "ringscrape-engine",
-        &[
-            "ringscrape-model",
-            "ringscrape-client",
-            "ringscrape-config",
-            "ringscrape-target",
-            "ringscrape-exposition",
-            "ringscrape-fetch",
-            "ringscrape-scrape",
-            "ringscrape-remote-write",
-            "ringscrape-shard",
-            "ringscrape-cluster",
-            "ringscrape-wal",
-        ],
-    ),
-    ("ringscrape-load", &[]),
-    (
-        "ringscrape-micro",
-        &["ringscrape-engine", "ringscrape-cluster", "ringscrape-wal"],
-    ),
-    (
-        "ringscrape",
-        &["ringscrape-engine", "ringscrape-wal", "ringscrape-load"],
-    ),
-    (
-        "ringscrape-tests",
-        &[
-            "ringscrape-engine",
-            "ringscrape-cluster",
-            "ringscrape-wal",
-            "ringscrape-load",
-        ],
-    ),
-    ("ringscrape-simulator", &["ringscrape-cluster"]),
+/// The packages of the product along the data flow; each may use only those before it.
+const ROOMS: &[&str] = &[
+    "wal",
+    "cluster",
+    "model",
+    "runtime",
+    "client",
+    "config",
+    "target",
+    "gossip",
+    "exposition",
+    "fetch",
+    "scrape",
+    "remote-write",
+    "shard",
+    "engine",
+];
+
+/// Packages that may use only the ones named, wherever they stand.
+const ONLY: &[(&str, &[&str])] = &[
+    ("cluster", &[]),
+    ("model", &[]),
+    ("exposition", &["model", "wal"]),
+    ("scrape", &["model", "exposition", "wal"]),
+    ("load", &[]),
+    ("micro", &["engine", "cluster", "wal"]),
+    ("ringscrape", &["engine", "wal", "load"]),
+    ("tests", &["engine", "cluster", "wal", "load"]),
+    ("simulator", &["cluster"]),
     ("backtrace", &[]),
     ("xtask", &[]),
 ];
 
+/// What a package may use, in any kind of dependency; `None` if it is not one of ours.
+fn may_use(name: &str) -> Option<&'static [&'static str]> {
+    match ONLY.iter().find(|(known, _)| *known == name) {
+        Some((_, allowed)) => Some(allowed),
+        None => Some(&ROOMS[..ROOMS.iter().position(|room| *room == name)?]),
+    }
+}
+
+fn short_name(package: &Value) -> &str {
+    let name = package["name"].as_str().unwrap_or_default();
+    name.strip_prefix("ringscrape-").unwrap_or(name)
+}
+
 pub(super) fn check(metadata: &Value) -> Vec<String> {
-    let packages = metadata["packages"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
     let mut complaints = Vec::new();
-    for package in packages {
-        let name = package["name"].as_str().unwrap_or_default();
-        let Some((_, allowed)) = MAY_USE.iter().find(|(known, _)| *known == name) else {
-            complaints.push(format!(
-                "package {name}: say in the tidy table what it may use"
-            ));
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        let name = short_name(package);
+        let Some(allowed) = may_use(name) else {
+            complaints.push(format!("package {name}: give it a place in {}", file!()));
             continue;
         };
-        for dependency in package["dependencies"]
-            .as_array()
-            .map_or(&[][..], Vec::as_slice)
-        {
-            let used = dependency["name"].as_str().unwrap_or_default();
-            if MAY_USE.iter().any(|(known, _)| *known == used) && !allowed.contains(&used) {
-                complaints.push(format!("package {name} must not use {used}"));
+        let dependencies = package["dependencies"].as_array().into_iter().flatten();
+        for used in dependencies.map(short_name) {
+            if may_use(used).is_some() && !allowed.contains(&used) {
+                complaints.push(format!(
+                    "package {name} must not use {used}: dependencies follow the data flow \
+                     (engine/README.md), so it may use only [{}]",
+                    allowed.join(", ")
+                ));
             }
         }
     }
@@ -147,6 +93,7 @@ mod tests {
         assert_eq!(complaints("ringscrape-wal", &["ringscrape-cluster"]), 1);
         assert_eq!(complaints("ringscrape-load", &["ringscrape-engine"]), 1);
         assert_eq!(complaints("ringscrape-engine", &["ringscrape-load"]), 1);
+        assert_eq!(complaints("ringscrape-fetch", &["ringscrape-shard"]), 1);
         assert_eq!(complaints("newcomer", &[]), 1);
     }
 }
