@@ -1,6 +1,7 @@
 //! `file_sd_configs[]` and `http_sd_configs[]` -> where to look for targets.
 
-use super::section::{Fields, HTTP_CLIENT, Section, key, not_supported};
+use super::http_client::{self, Reader};
+use super::section::{Fields, Section, key};
 use super::yaml::Value;
 use super::{FileSdConfig, HttpSdConfig};
 use std::path::Path;
@@ -42,15 +43,8 @@ pub(crate) const HTTP_SD: Section = Section {
             "1m",
             "How often it is asked.",
         ),
-        key("follow_redirects", "`true`", "true", "Only the default."),
-        key(
-            "enable_http2",
-            "true or false",
-            "true",
-            "No effect: HTTP/2 needs TLS.",
-        ),
     ],
-    unsupported: &[HTTP_CLIENT],
+    unsupported: &[],
 };
 
 /// Kinds of discovery that this version doesn't have.
@@ -132,14 +126,13 @@ fn is_file_pattern(path: &str) -> bool {
     known && !stem.is_empty()
 }
 
-pub(crate) fn http_sd_configs(job: &Fields<'_>) -> Vec<HttpSdConfig> {
+pub(crate) fn http_sd_configs(job: &Fields<'_>, clients: Reader<'_>) -> Vec<HttpSdConfig> {
     let nodes = job.list("http_sd_configs").unwrap_or_default();
     let configs = nodes.iter().map(|node| {
-        let fields = Fields::new(node, &HTTP_SD, job.problems);
-        fields.only("follow_redirects", &["true"]);
-        fields.flag("enable_http2");
+        let fields = http_client::fields(node, &HTTP_SD, job.problems);
         HttpSdConfig {
-            url: http_url(&fields),
+            url: http_url(&fields, "url"),
+            http_client: clients.client(&fields),
             refresh_interval_ms: refresh_interval_ms(&fields, HTTP_REFRESH_MS_DEFAULT),
             targets_max: None,
             networks: None,
@@ -148,27 +141,21 @@ pub(crate) fn http_sd_configs(job: &Fields<'_>) -> Vec<HttpSdConfig> {
     configs.collect()
 }
 
-/// Key `url`: an http URL with a host, else noted.
-pub(crate) fn http_url(fields: &Fields<'_>) -> String {
-    let text = fields.text("url").unwrap_or_default();
-    if text.is_empty() {
-        fields.refuse("url", "`url` is missing or empty");
-        return String::new();
-    }
-    match url::Url::parse(text) {
-        Ok(url) if url.scheme() == "https" => {
-            fields.refuse("url", not_supported("`url` with https"));
-        }
-        Ok(url) if url.scheme() == "http" && url.has_host() => {}
-        // A URL may hold a password: what stands before an `@` is not shown.
-        Ok(_) => {
-            let shown = text.rsplit('@').next().unwrap_or_default();
-            fields.refuse("url", format!("`url`: {shown:?} must begin with http://"));
-        }
-        Err(cause) => {
-            let shown = text.rsplit('@').next().unwrap_or_default();
-            fields.refuse("url", format!("`url`: {shown:?} is not a URL: {cause}"));
-        }
-    }
+/// The value of `key`: an http or https URL with a host, else noted.
+pub(crate) fn http_url(fields: &Fields<'_>, key: &str) -> String {
+    let text = fields.text(key).unwrap_or_default();
+    // What stands before an `@` or after a `?` may be a secret.
+    let shown = text
+        .rsplit('@')
+        .next()
+        .and_then(|rest| rest.split('?').next())
+        .unwrap_or_default();
+    let problem = match url::Url::parse(text) {
+        Ok(url) if ["http", "https"].contains(&url.scheme()) => return text.to_owned(),
+        Ok(_) => format!("`{key}`: {shown:?} must begin with http:// or https://"),
+        Err(_) if text.is_empty() => format!("`{key}` is missing or empty"),
+        Err(cause) => format!("`{key}`: {shown:?} is not a URL: {cause}"),
+    };
+    fields.refuse(key, problem);
     text.to_owned()
 }

@@ -179,6 +179,8 @@ const PROTOCOL_NAMES: [(ScrapeProtocol, &str); 5] = [
 /// What a job takes from `global` unless it says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Global {
+    /// Whether these are the defaults of a stored configuration, which may use less than a file.
+    pub(crate) is_stored: bool,
     /// `scrape_interval`.
     pub scrape_interval_ms: u64,
     pub(crate) scrape_timeout_ms: u64,
@@ -245,6 +247,7 @@ pub(crate) fn read(fields: &Fields<'_>, variable: &dyn Fn(&str) -> Option<String
     let flag = |name, default| fields.flag(name).unwrap_or(default);
     let extra = fields.flag("extra_scrape_metrics");
     Global {
+        is_stored: false,
         scrape_interval_ms,
         scrape_timeout_ms: scrape_timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT.min(scrape_interval_ms)),
         external_labels: fields.labels("external_labels", |value| expand(value, variable)),

@@ -151,12 +151,13 @@ pub fn read(
     let external_labels = Labels::from_pairs(defaults.external_labels.iter().chain(own.iter()));
     let global = Global {
         external_labels: external_labels.clone(),
+        is_stored: true,
         ..defaults.clone()
     };
     let by = fields.choice("distribute_by", &[(false, "target"), (true, "config")]);
     let (scrape_configs, endpoints) = with_regex_bytes_max(REGEX_BYTES_MAX, || {
         let jobs = scrape::read(&fields, &global, Path::new(""), &[]);
-        (jobs, remote_write::read(&fields, &global))
+        (jobs, remote_write::read(&fields, &global, Path::new("")))
     });
     let config = InstanceConfig {
         scrape_configs,

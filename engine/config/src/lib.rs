@@ -11,6 +11,7 @@ mod discovery;
 mod error;
 mod expand;
 mod global;
+mod http_client;
 mod instance;
 mod job_files;
 pub mod model;
@@ -133,7 +134,7 @@ impl Config {
         let folder = path.parent().unwrap_or(Path::new(""));
         let config = Self {
             scrape_configs: scrape::read(&file, &global, folder, &[]),
-            remote_write: remote_write::read(&file, &global),
+            remote_write: remote_write::read(&file, &global, folder),
             external_labels: global.external_labels.clone(),
             scraping_service: service::read(&file, folder),
             not_done: server::not_done(&file),

@@ -3,6 +3,7 @@
 use super::Global;
 use crate::scraping_service::{Networks, ServiceSettings};
 use ringscrape_cluster::TargetKey;
+use ringscrape_model::http_client::HttpClientConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::Rules;
 use std::path::PathBuf;
@@ -46,6 +47,8 @@ pub struct ScrapeConfig {
     pub params: Vec<(String, Vec<String>)>,
     /// What the scraper does with exposed text.
     pub rules: Arc<ScrapeRules>,
+    /// Credentials, TLS and proxy.
+    pub http_client: Arc<HttpClientConfig>,
     /// `target_limit`; 0 = none. Over it every target of the job fails.
     pub target_limit: u64,
     /// `keep_dropped_targets`; 0 = no bound.
@@ -109,6 +112,8 @@ pub struct FileSdConfig {
 pub struct HttpSdConfig {
     /// Where to ask.
     pub url: String,
+    /// Credentials, TLS and proxy.
+    pub http_client: Arc<HttpClientConfig>,
     /// `refresh_interval`, default 1m.
     pub refresh_interval_ms: u64,
     /// Targets that an answer may have; `None`: any number.

@@ -1,6 +1,7 @@
 //! The tables of keys -> the reference page `docs/configuration.md`.
 
-use super::section::{HTTP_CLIENT, Section};
+use super::http_client::keys;
+use super::section::Section;
 use super::{
     agent_file, clustering, discovery, global, instance, relabel, remote_write, scrape, service,
     web,
@@ -25,7 +26,7 @@ page is made from the tables that the reader checks against.
 - A limit of 0 in a job takes the value of `global`.
 ";
 
-const SECTIONS: [(&Section, &str); 24] = [
+const SECTIONS: &[(&Section, &str)] = &[
     (&global::FILE, "The file"),
     (&global::GLOBAL, "`global`"),
     (&scrape::SCRAPE, "`scrape_configs[]`: one job"),
@@ -43,6 +44,19 @@ const SECTIONS: [(&Section, &str); 24] = [
     ),
     (&remote_write::QUEUE, "`remote_write[].queue_config`"),
     (&remote_write::METADATA, "`remote_write[].metadata_config`"),
+    (
+        &keys::CLIENT,
+        "HTTP client: more keys of a job, of `http_sd_configs[]` and of `remote_write[]`",
+    ),
+    (
+        &keys::CONNECTION,
+        "TLS and proxy: more keys of these three, and of `oauth2`",
+    ),
+    (&keys::BASIC_AUTH, "`basic_auth`"),
+    (&keys::AUTHORIZATION, "`authorization`"),
+    (&keys::OAUTH2, "`oauth2`"),
+    (&keys::HEADER, "`http_headers.NAME`"),
+    (&keys::TLS, "`tls_config`"),
     (
         &service::SERVICE,
         "`scraping_service`: jobs and endpoints from a store",
@@ -80,7 +94,6 @@ pub fn reference() -> String {
         let refused: Vec<String> = section
             .unsupported
             .iter()
-            .filter(|names| **names != HTTP_CLIENT)
             .flat_map(|names| names.iter().map(|name| format!("`{name}`")))
             .collect();
         if !refused.is_empty() {
@@ -90,12 +103,6 @@ pub fn reference() -> String {
                 refused.join(", ")
             );
         }
-        if section.unsupported.contains(&HTTP_CLIENT) {
-            page.push_str("\nNeither are the settings of HTTP clients (below).\n");
-        }
     }
-    page.push_str("\n## Settings of HTTP clients\n\nNot supported by this version: ");
-    let names: Vec<String> = HTTP_CLIENT.iter().map(|name| format!("`{name}`")).collect();
-    let _ = writeln!(page, "{}.", names.join(", "));
     page
 }

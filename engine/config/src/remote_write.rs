@@ -2,9 +2,12 @@
 
 use super::discovery::http_url;
 use super::global::Global;
-use super::section::{Fields, HTTP_CLIENT, Section, key};
+use super::http_client::headers::{RESERVED_HEADERS, name_problem};
+use super::http_client::{self, Reader};
+use super::section::{Fields, Section, key};
 use super::yaml::{At, Node, Value};
 use super::{CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt, relabel};
+use std::path::Path;
 use std::sync::Arc;
 
 /// `remote_write[]`.
@@ -68,19 +71,6 @@ pub(crate) const REMOTE_WRITE: Section = Section {
         ),
         key("round_robin_dns", "`false`", "false", "Only the default."),
         key(
-            "enable_http2",
-            "true or false",
-            "true",
-            "No effect: HTTP/2 needs TLS.",
-        ),
-        key(
-            "follow_redirects",
-            "true or false",
-            "true",
-            "No effect: a redirect is not followed, but reported and tried again like a wrong \
-             address.",
-        ),
-        key(
             "protobuf_message",
             "`prometheus.WriteRequest` or `io.prometheus.write.v2.Request`",
             "`prometheus.WriteRequest`",
@@ -102,7 +92,7 @@ pub(crate) const REMOTE_WRITE: Section = Section {
             "Whether HELP, TYPE and UNIT are sent.",
         ),
     ],
-    unsupported: &[HTTP_CLIENT, &["azuread", "google_iam", "sigv4"]],
+    unsupported: &[&["azuread", "google_iam", "sigv4"]],
 };
 
 /// `remote_write[].queue_config`.
@@ -200,25 +190,6 @@ pub(crate) const METADATA: Section = Section {
     unsupported: &[],
 };
 
-/// Headers that the protocol sets itself.
-const RESERVED_HEADERS: [&str; 15] = [
-    "accept-encoding",
-    "authorization",
-    "connection",
-    "content-encoding",
-    "content-length",
-    "content-type",
-    "host",
-    "keep-alive",
-    "proxy-authenticate",
-    "proxy-authorization",
-    "transfer-encoding",
-    "user-agent",
-    "www-authenticate",
-    "x-prometheus-remote-write-version",
-    "x-victoriametrics-remote-write-version",
-];
-
 const MESSAGES: [(ProtobufMessage, &str); 2] = [
     (ProtobufMessage::Version1, "prometheus.WriteRequest"),
     (ProtobufMessage::Version2, "io.prometheus.write.v2.Request"),
@@ -241,15 +212,15 @@ const NO_SECTION: Node = Node {
 };
 
 /// Reads all endpoints; equal ones become one.
-pub(crate) fn read(file: &Fields<'_>, global: &Global) -> Vec<Arc<Endpoint>> {
+pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc<Endpoint>> {
     let mut endpoints = Vec::<(Arc<Endpoint>, At)>::new();
     for node in file.list("remote_write").unwrap_or_default() {
         if matches!(node.value, Value::Null) {
             file.problems.add(node.at, "empty entry in `remote_write`");
             continue;
         }
-        let fields = Fields::new(node, &REMOTE_WRITE, file.problems);
-        let endpoint = endpoint(&fields, global);
+        let fields = http_client::fields(node, &REMOTE_WRITE, file.problems);
+        let endpoint = endpoint(&fields, global, folder);
         match endpoints
             .iter()
             .find(|(have, _)| have.identity == endpoint.identity)
@@ -272,13 +243,10 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global) -> Vec<Arc<Endpoint>> {
         .collect()
 }
 
-fn endpoint(fields: &Fields<'_>, global: &Global) -> Endpoint {
-    let url = http_url(fields);
+fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
+    let url = http_url(fields, "url");
     let headers = headers(fields);
     fields.only("round_robin_dns", &["false"]);
-    // Grafana Agent and its tools write both as `true` into all that they store.
-    fields.flag("enable_http2");
-    fields.flag("follow_redirects");
     let metadata = Fields::new(
         fields.node("metadata_config").unwrap_or(&NO_SECTION),
         &METADATA,
@@ -312,6 +280,7 @@ fn endpoint(fields: &Fields<'_>, global: &Global) -> Endpoint {
         send_metadata: metadata.flag("send").unwrap_or(true),
         metadata_interval_ms: positive(&metadata, "send_interval").unwrap_or(60_000),
         queue: queue(fields.node("queue_config").unwrap_or(&NO_SECTION), fields),
+        http_client: Reader::new(global, folder).endpoint_client(fields),
         networks: None,
         url,
         headers,
@@ -379,14 +348,8 @@ pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
 fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {
     let mut headers = Vec::<(String, String)>::new();
     for (name, value, at) in fields.text_map("headers") {
-        let lower = name.to_ascii_lowercase();
-        if RESERVED_HEADERS.contains(&lower.as_str()) {
-            let message = format!("`headers`: {name:?} is set by ringscrape itself");
-            fields.problems.add(at, message);
-        } else if http::HeaderName::from_bytes(name.as_bytes()).is_err() {
-            fields
-                .problems
-                .add(at, format!("`headers`: {name:?} is not a header name"));
+        if let Some(problem) = name_problem(name, &[&RESERVED_HEADERS]) {
+            fields.problems.add(at, format!("`headers`: {problem}"));
         } else if http::HeaderValue::from_str(value).is_err() {
             // The value may be a secret: it is not shown.
             fields.problems.add(

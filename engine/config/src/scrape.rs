@@ -1,8 +1,9 @@
 //! `scrape_configs[]` -> jobs, with the defaults of `global` filled in.
 
 use super::global::{self, *};
+use super::http_client::{self, Reader};
 use super::model::NATIVE_SCHEMAS;
-use super::section::{Fields, HTTP_CLIENT, Problems, Section, key, not_supported};
+use super::section::{Fields, Problems, Section, key, not_supported};
 use super::yaml::{At, Node, Value};
 use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel};
 use std::path::Path;
@@ -73,18 +74,6 @@ pub(crate) const SCRAPE: Section = Section {
             "true or false",
             "true",
             "Whether gzip is offered.",
-        ),
-        key(
-            "follow_redirects",
-            "true or false",
-            "true",
-            "Whether redirects are followed.",
-        ),
-        key(
-            "enable_http2",
-            "true or false",
-            "true",
-            "No effect: HTTP/2 needs TLS.",
         ),
         key("body_size_limit", "size", "as `global`", LIMIT_BODY),
         key("sample_limit", "count", "as `global`", LIMIT_SAMPLES),
@@ -184,11 +173,7 @@ pub(crate) const SCRAPE: Section = Section {
             "Change or drop scraped series.",
         ),
     ],
-    unsupported: &[
-        HTTP_CLIENT,
-        discovery::OTHER_KINDS,
-        &["scrape_failure_log_file"],
-    ],
+    unsupported: &[discovery::OTHER_KINDS, &["scrape_failure_log_file"]],
 };
 
 /// `static_configs[]`.
@@ -226,7 +211,7 @@ pub(crate) fn read(
                 .add(node.at, "empty entry in `scrape_configs`");
             continue;
         }
-        let fields = Fields::new(node, &SCRAPE, file.problems);
+        let fields = http_client::fields(node, &SCRAPE, file.problems);
         let name = fields.text("job_name").unwrap_or_default();
         if name.is_empty() {
             fields.refuse("job_name", "`job_name` is missing or empty");
@@ -257,11 +242,11 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     } else {
         fields.choice("scheme", &[((), "http")]);
     }
-    fields.flag("enable_http2");
     global::refuse_schemes(fields);
     let limits = Limits::read(fields).or(global.limits);
     let relabel_configs = relabel::rules(fields, "relabel_configs");
     let clustering = clustering::read(fields);
+    let clients = Reader::new(global, folder);
     ScrapeConfig {
         job_name: name.to_owned(),
         scrape_interval_ms,
@@ -270,6 +255,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         scheme: "http".to_owned(),
         params: params(fields),
         rules: Arc::new(rules(fields, global, limits)),
+        http_client: clients.client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,
         is_clustered: clustering.is_enabled,
@@ -279,7 +265,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         static_configs: static_configs(fields, relabel_configs.is_empty()),
         relabel_configs,
         file_sd_configs: discovery::file_sd_configs(fields, folder),
-        http_sd_configs: discovery::http_sd_configs(fields),
+        http_sd_configs: discovery::http_sd_configs(fields, clients),
         unit: None,
         unit_version: 0,
         interval_min_ms: 0,

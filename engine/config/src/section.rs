@@ -45,20 +45,37 @@ pub(crate) const fn key(
     }
 }
 
-/// Settings of HTTP clients that this version doesn't have, in scraping, discovery and sending.
-pub(crate) const HTTP_CLIENT: &[&str] = &[
+/// Keys of lists and mappings in whose place a text is likely a secret.
+const HOLDING_SECRETS: &[&str] = &[
     "authorization",
+    "azuread",
     "basic_auth",
-    "bearer_token",
-    "bearer_token_file",
+    "certificate",
+    "endpoint_params",
+    "google_iam",
+    "headers",
     "http_headers",
-    "no_proxy",
+    "oauth",
     "oauth2",
     "proxy_connect_header",
-    "proxy_from_environment",
-    "proxy_url",
+    "secrets",
+    "sigv4",
     "tls_config",
+    "values",
 ];
+
+/// For messages: what stands under `name` in place of a list or a mapping.
+fn misplaced(name: &str, node: &Node) -> String {
+    match node.value {
+        Value::Text(_) if HOLDING_SECRETS.contains(&name) => "a text".to_owned(),
+        _ => node.describe(),
+    }
+}
+
+/// For messages: a key without the value that a missing blank has made a part of it.
+pub(crate) fn without_value(key: &str) -> &str {
+    key.split_inclusive([':', '=']).next().unwrap_or(key)
+}
 
 /// Collects what is wrong.
 #[derive(Debug, Default)]
@@ -83,6 +100,8 @@ pub(crate) struct Fields<'a> {
     /// Where the mapping begins.
     pub(crate) at: At,
     section: &'static Section,
+    /// Sections whose keys stand in the same mapping.
+    shared: &'static [&'static Section],
     entries: Vec<&'a Entry>,
     pub(crate) problems: &'a Problems,
 }
@@ -100,7 +119,19 @@ impl<'a> Fields<'a> {
         hints: &[(&str, &str)],
         problems: &'a Problems,
     ) -> Self {
+        Self::sharing(node, section, &[], hints, problems)
+    }
+
+    /// The same for a mapping that has the keys of `shared` as well.
+    pub(crate) fn sharing(
+        node: &'a Node,
+        section: &'static Section,
+        shared: &'static [&'static Section],
+        hints: &[(&str, &str)],
+        problems: &'a Problems,
+    ) -> Self {
         let mut fields = Self {
+            shared,
             at: node.at,
             section,
             entries: Vec::new(),
@@ -113,7 +144,7 @@ impl<'a> Fields<'a> {
                 let message = format!(
                     "`{}` must be a mapping, not {}",
                     section.path,
-                    node.describe()
+                    misplaced(section.path, node)
                 );
                 problems.add(node.at, message);
                 &[]
@@ -121,7 +152,7 @@ impl<'a> Fields<'a> {
         };
         for entry in entries {
             let name = entry.key.as_str();
-            if section.keys.iter().any(|key| key.name == name) {
+            if fields.known().any(|key| key == name) {
                 fields.entries.push(entry);
             } else if let Some((_, hint)) = hints.iter().find(|(key, _)| *key == name) {
                 let message = format!("`{name}` has no meaning here: {hint}");
@@ -133,16 +164,27 @@ impl<'a> Fields<'a> {
             {
                 problems.add(entry.key_at, not_supported(&format!("`{name}`")));
             } else {
-                problems.add(entry.key_at, unknown_key(name, section));
+                problems.add(entry.key_at, unknown_key(without_value(name), &fields));
             }
         }
         fields
     }
 
+    /// The keys that may be given.
+    fn known(&self) -> impl Iterator<Item = &'static str> + Clone {
+        let shared = self.shared.iter().flat_map(|section| section.keys);
+        self.section.keys.iter().chain(shared).map(|key| key.name)
+    }
+
+    /// Those that are.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &'a Entry> {
+        self.entries.iter().copied()
+    }
+
     /// The value of `name`, if it is given.
     pub(crate) fn node(&self, name: &str) -> Option<&'a Node> {
         debug_assert!(
-            self.section.keys.iter().any(|key| key.name == name),
+            self.known().any(|key| key == name),
             "BUG: {name} is not in the table of {}",
             self.section.path
         );
@@ -257,7 +299,7 @@ impl<'a> Fields<'a> {
             Value::Null => None,
             Value::List(items) => Some(items),
             _ => {
-                let found = node.describe();
+                let found = misplaced(name, node);
                 self.problems
                     .add(node.at, format!("`{name}` must be a list, not {found}"));
                 None
@@ -277,7 +319,7 @@ impl<'a> Fields<'a> {
             None | Some((Value::Null, _)) => &[],
             Some((Value::Map(entries), _)) => entries,
             Some((_, node)) => {
-                let found = node.describe();
+                let found = misplaced(name, node);
                 self.problems
                     .add(node.at, format!("`{name}` must be a mapping, not {found}"));
                 &[]
@@ -363,8 +405,9 @@ fn plain(node: &Node) -> String {
     }
 }
 
-fn unknown_key(name: &str, section: &Section) -> String {
-    let known = section.keys.iter().map(|key| key.name);
+fn unknown_key(name: &str, fields: &Fields<'_>) -> String {
+    let section = fields.section;
+    let known = fields.known();
     let all = known
         .clone()
         .chain(section.unsupported.iter().copied().flatten().copied());

@@ -11,6 +11,7 @@ use super::{
     CompressionChoice, Endpoint, KeyLabels, ProtobufMessage, ScrapeConfig, ScrapeProtocol,
     ScrapeRules, StaticConfig,
 };
+use ringscrape_model::http_client::HttpClientConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 use xxhash_rust::xxh3::Xxh3;
@@ -48,6 +49,10 @@ pub fn settings_hash(job: &ScrapeConfig) -> u64 {
         form.text("replica_label");
         form.text(&job.replica_label);
         form.number(job.replication_factor.into());
+    }
+    form.client("http_client", &job.http_client);
+    for source in &job.http_sd_configs {
+        form.client(&source.url, &source.http_client);
     }
     form.0.digest()
 }
@@ -91,6 +96,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     if endpoint.send_native_histograms {
         form.text("send_native_histograms");
     }
+    form.client("http_client", &endpoint.http_client);
     form.0.digest()
 }
 
@@ -115,6 +121,13 @@ impl Form {
     fn names(&mut self, of: &str, names: &[String]) {
         self.text(of);
         self.list(names, |form, name| form.text(name));
+    }
+
+    fn client(&mut self, of: &str, client: &HttpClientConfig) {
+        if let Some(digest) = client.digest {
+            self.text(of);
+            self.number(digest);
+        }
     }
 
     fn flag(&mut self, flag: bool) {

@@ -35,7 +35,8 @@ impl Network {
         })
     }
 
-    fn contains(&self, address: IpAddr) -> bool {
+    /// Whether `address` is one of them.
+    pub fn contains(&self, address: IpAddr) -> bool {
         let (own, other, width) = match (self.address, address) {
             (IpAddr::V4(own), IpAddr::V4(other)) => {
                 (own.to_bits().into(), other.to_bits().into(), 32)

@@ -1,6 +1,7 @@
 //! What a configuration says of scraping a target and of sending to a receiver, validated and with
 //! defaults filled in.
 
+use crate::http_client::HttpClientConfig;
 use crate::labels::Labels;
 use crate::networks::Networks;
 use crate::relabel::Rules;
@@ -121,6 +122,8 @@ pub struct Endpoint {
     pub url: String,
     /// Extra headers, in file order.
     pub headers: Vec<(String, String)>,
+    /// Credentials, TLS and proxy.
+    pub http_client: Arc<HttpClientConfig>,
     /// `remote_timeout`, default 30s: of one request.
     pub remote_timeout_ms: u64,
     /// `write_relabel_configs`.

@@ -408,10 +408,10 @@ remote_write:
         assert_eq!(problems.len(), 5, "{problems:#?}");
         for (problem, part) in problems.iter().zip([
             "line 3, column 3: `file_sd_configs` is not for stored",
-            "line 4, column 3: `bearer_token_file`",
+            "line 4, column 22: `bearer_token_file`",
             "line 6, column 3: `authorization`",
             "line 9, column 40: `headers`: there is no secret \"other\"",
-            "line 10, column 3: `basic_auth`",
+            "line 10, column 31: `password_file`",
         ]) {
             assert!(problem.starts_with(part), "{problem}");
         }

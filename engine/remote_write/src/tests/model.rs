@@ -25,6 +25,7 @@ pub(super) fn map(pairs: &[(&str, &str)]) -> LabelMap {
 
 pub(super) fn endpoint() -> Endpoint {
     Endpoint {
+        http_client: Default::default(),
         identity: "test".to_owned(),
         former_identities: Vec::new(),
         start_at: StartAt::Now,

@@ -1,0 +1,194 @@
+//! Takes the settings of one HTTP client, and gives its current header fields and TLS settings.
+//!
+//! Runs on the control thread. Both are the same `Arc` as long as nothing has changed, so
+//! `Arc::ptr_eq` tells whether they have. Files are read at most once a second.
+
+use crate::files::{Files, name_of};
+use crate::tls::{Tls, TlsSource};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
+use ringscrape_model::networks::Networks;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// One header field of a request; name and value are valid in HTTP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Field {
+    /// Its name.
+    pub name: String,
+    /// Its value.
+    pub value: Secret,
+    /// Whether it is held back after a redirect to another host: see [`keeps_secrets`].
+    pub is_secret: bool,
+}
+
+/// What changes of one client's settings while the process runs.
+#[derive(Debug)]
+pub struct Credentials {
+    config: Arc<HttpClientConfig>,
+    files: Files,
+    tls: TlsSource,
+    fields: Mutex<Arc<[Field]>>,
+}
+
+impl Credentials {
+    /// Reads nothing yet. `networks`: where token requests may lead; `None`: anywhere.
+    pub fn new(config: Arc<HttpClientConfig>, _networks: Option<Arc<Networks>>) -> Self {
+        Self {
+            tls: TlsSource::new(config.tls.clone()),
+            files: Files::default(),
+            fields: Mutex::default(),
+            config,
+        }
+    }
+
+    /// `Authorization` and `http_headers`. May wait for a token, 30 s at most.
+    ///
+    /// # Errors
+    /// A file cannot be used, or no token is to be had; the text holds no secret.
+    pub async fn fields(&self) -> Result<Arc<[Field]>, String> {
+        let mut fields = Vec::new();
+        if let Some(value) = self.authorization().await? {
+            fields.push(Field {
+                name: "Authorization".to_owned(),
+                value,
+                is_secret: true,
+            });
+        }
+        for header in &self.config.headers {
+            fields.push(Field {
+                name: header.name.clone(),
+                value: self.line(&header.value, "http_headers").await?,
+                is_secret: header.is_secret,
+            });
+        }
+        let mut known = self.fields.lock().await;
+        if **known != *fields {
+            *known = fields.into();
+        }
+        Ok(known.clone())
+    }
+
+    /// The settings for new TLS connections. Without `ca` the first call in the process loads the
+    /// system's authorities, so ask only when there is an `https` URL.
+    ///
+    /// # Errors
+    /// A certificate or key cannot be used; the text names its file.
+    pub async fn tls(&self) -> Result<Arc<Tls>, String> {
+        self.tls.current().await
+    }
+
+    async fn authorization(&self) -> Result<Option<Secret>, String> {
+        Ok(Some(match &self.config.auth {
+            // A signature is made for each request.
+            None | Some(Auth::SigV4(_)) => return Ok(None),
+            Some(Auth::Basic { username, password }) => {
+                let username = self.files.text(username).await?;
+                basic(username.expose(), self.files.text(password).await?.expose())
+            }
+            Some(Auth::Authorization { kind, credentials }) => {
+                let credentials = self.line(credentials, "credentials").await?;
+                Secret::new(format!("{kind} {}", credentials.expose()).trim_end())
+            }
+            Some(_) => return Err("tokens are not supported by this version".to_owned()),
+        }))
+    }
+
+    /// A value that is sent as it is.
+    async fn line(&self, source: &Source, key: &str) -> Result<Secret, String> {
+        let text = self.files.text(source).await?;
+        match http::HeaderValue::from_str(text.expose()) {
+            Ok(_) => Ok(text),
+            Err(_) => Err(format!(
+                "{} cannot be sent: it must be one line without control characters",
+                name_of(source, key)
+            )),
+        }
+    }
+}
+
+/// The value of `Authorization` or `Proxy-Authorization` for a user and a password.
+pub fn basic(username: &str, password: &str) -> Secret {
+    let encoded = BASE64_STANDARD.encode(format!("{username}:{password}"));
+    Secret::new(format!("Basic {encoded}"))
+}
+
+/// User and password of a URL, decoded.
+pub fn user_of(url: &url::Url) -> Option<(String, Secret)> {
+    let decode = |text| percent_encoding::percent_decode_str(text).decode_utf8_lossy();
+    let password = Secret::new(decode(url.password().unwrap_or_default()));
+    let is_given = !url.username().is_empty() || url.password().is_some();
+    is_given.then(|| (decode(url.username()).into_owned(), password))
+}
+
+/// Whether secrets meant for `first` go along to `next` after a redirect: to the same host or a
+/// subdomain, at any port, and never from https to http. Once held back they stay away.
+pub fn keeps_secrets(first: &url::Url, next: &url::Url) -> bool {
+    let is_below = match (first.domain(), next.domain()) {
+        (Some(first), Some(next)) => next
+            .strip_suffix(first)
+            .is_some_and(|rest| rest.ends_with('.')),
+        _ => false,
+    };
+    (is_below || first.host() == next.host())
+        && (first.scheme() == "http" || next.scheme() == "https")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn fields_follow_their_file_and_are_the_same_until_it_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("token");
+        let credentials = Source::File {
+            key: "credentials_file",
+            path: path.clone(),
+        };
+        let auth = Some(Auth::Authorization {
+            kind: "Bearer".to_owned(),
+            credentials,
+        });
+        let credentials = Credentials::new(
+            Arc::new(HttpClientConfig {
+                auth,
+                ..Default::default()
+            }),
+            None,
+        );
+        let after = async |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            tokio::time::sleep(Duration::from_millis(1_001)).await;
+            credentials.fields().await
+        };
+        let missing = credentials.fields().await.unwrap_err();
+        assert!(missing.contains(path.to_str().unwrap()), "{missing}");
+        let first = after("hush\n").await.unwrap();
+        assert_eq!(first[0].value.expose(), "Bearer hush");
+        assert!(Arc::ptr_eq(&first, &after(" hush").await.unwrap()));
+        let error = after("hush\r\nX-More: 1").await.unwrap_err();
+        assert!(error.contains("one line"), "{error}");
+        assert!(!format!("{error} {credentials:?}").contains("hush"));
+    }
+
+    #[test]
+    fn secrets_stay_with_their_host() {
+        for (first, next, kept) in [
+            ("http://a.test/", "https://a.test:8443/x", true),
+            ("https://a.test/", "https://b.a.test/", true),
+            ("https://a.test/", "http://a.test/", false),
+            ("https://a.test/", "https://ba.test/", false),
+            ("https://b.a.test/", "https://a.test/", false),
+            ("http://127.0.0.1/", "http://127.0.0.2/", false),
+        ] {
+            assert_eq!(
+                keeps_secrets(&first.parse().unwrap(), &next.parse().unwrap()),
+                kept,
+                "{next}"
+            );
+        }
+    }
+}

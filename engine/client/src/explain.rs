@@ -1,0 +1,130 @@
+//! Takes a failure of TLS or a refusal of a server or proxy, and gives a message that says what to do.
+
+use crate::rustls::pki_types::UnixTime;
+use crate::rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage};
+use std::time::{Duration, SystemTime};
+
+/// Names of a certificate that are listed.
+const NAMES_MAX: usize = 10;
+/// The last second that has a date of four digits.
+const YEAR_9999_S: u64 = 253_402_300_799;
+
+/// Why a TLS connection failed.
+pub fn tls_error(error: &Error) -> String {
+    let advice = match error {
+        Error::InvalidCertificate(error) => return certificate_error(error),
+        Error::InvalidMessage(
+            InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
+        ) => {
+            return "the server does not answer with TLS: if it speaks plain HTTP, use http \
+                    instead of https"
+                .to_owned();
+        }
+        Error::AlertReceived(Alert::CertificateRequired) => {
+            "the server requires a client certificate: set `cert_file` and `key_file` in \
+             `tls_config`"
+        }
+        Error::AlertReceived(
+            Alert::BadCertificate
+            | Alert::UnknownCA
+            | Alert::CertificateUnknown
+            | Alert::CertificateExpired
+            | Alert::CertificateRevoked
+            | Alert::UnsupportedCertificate
+            | Alert::AccessDenied,
+        ) => {
+            "the server requires a client certificate that it trusts: check `cert_file` and \
+             `key_file` in `tls_config`"
+        }
+        Error::AlertReceived(Alert::ProtocolVersion) | Error::PeerIncompatible(_) => {
+            "no TLS version in common with the server: check `min_version` and `max_version` in \
+             `tls_config`; versions before 1.2 are not supported"
+        }
+        Error::AlertReceived(Alert::HandshakeFailure | Alert::InsufficientSecurity) => {
+            "the server refuses the TLS handshake: it may require a client certificate, or have no \
+             cipher suite with ECDHE and AES-GCM or ChaCha20"
+        }
+        Error::AlertReceived(Alert::UnrecognisedName) => {
+            "the server has no certificate for this name: check `server_name` in `tls_config`"
+        }
+        _ => return format!("TLS failed: {error}"),
+    };
+    format!("{advice} ({error})")
+}
+
+fn certificate_error(error: &CertificateError) -> String {
+    let what = match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is signed by an unknown authority: name that authority in `ca_file` of `tls_config`"
+                .to_owned()
+        }
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            "has no subject alternative name, and its common name does not count: issue it again \
+             with one"
+                .to_owned()
+        }
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => {
+            let names: Vec<_> = presented
+                .iter()
+                .take(NAMES_MAX)
+                .map(|name| bare(name))
+                .collect();
+            format!(
+                "is valid for {}, not for {}: use one of these names, or set it as `server_name` \
+                 in `tls_config`",
+                names.join(", "),
+                expected.to_str()
+            )
+        }
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!(
+                "expired at {}: renew it, or check this machine's clock",
+                date(*not_after)
+            )
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!(
+                "is not valid before {}: check this machine's clock",
+                date(*not_before)
+            )
+        }
+        other => format!("cannot be used: {other}"),
+    };
+    format!("the server's certificate {what}")
+}
+
+/// `a` of `DnsName("a")`.
+fn bare(name: &str) -> String {
+    let inner = name.split_once('(').map_or(name, |(_, inner)| inner);
+    inner.trim_matches(['"', ')']).escape_debug().to_string()
+}
+
+fn date(time: UnixTime) -> String {
+    let since = Duration::from_secs(time.as_secs().min(YEAR_9999_S));
+    humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since).to_string()
+}
+
+/// What to do about status 401. `challenge`: the answer's `WWW-Authenticate`.
+pub fn unauthorized(has_credentials: bool, challenge: Option<&str>) -> String {
+    let advice = match has_credentials {
+        true => "the server refuses the credentials: check user, password or token",
+        false => "no credentials were sent: set `basic_auth`, `authorization` or `oauth2`",
+    };
+    match challenge {
+        Some(challenge) => format!("{advice}; it asks for {challenge:.200}"),
+        None => advice.to_owned(),
+    }
+}
+
+/// What to do about a proxy that answers with this status.
+pub fn proxy_refusal(status: u16) -> String {
+    let advice = match status {
+        401 | 407 => "check user and password in `proxy_url`, or `proxy_connect_header`",
+        500.. => "it cannot reach the server",
+        _ => "allow this host and port there, or name the host in `no_proxy`",
+    };
+    format!("the proxy refuses with status {status}: {advice}")
+}

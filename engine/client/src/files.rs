@@ -1,0 +1,81 @@
+//! Takes the source of a value, and gives its current text, read at most once a second.
+
+use ringscrape_model::http_client::{Secret, Source};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// How long what was read from a file is used.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+/// Far more than all public authorities together have.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// The files of one client.
+#[derive(Debug, Default)]
+pub(crate) struct Files(Mutex<Vec<Reading>>);
+
+#[derive(Debug)]
+struct Reading {
+    path: PathBuf,
+    at: Instant,
+    text: Result<Secret, String>,
+}
+
+impl Files {
+    /// The value; that of a file without white space around it. An error names key and file.
+    pub(crate) async fn text(&self, source: &Source) -> Result<Secret, String> {
+        match source {
+            Source::Inline(text) => Ok(text.clone()),
+            Source::File { key, path } => self.read(key, path).await,
+        }
+    }
+
+    /// The text of the file that `key` names.
+    pub(crate) async fn read(&self, key: &str, path: &Path) -> Result<Secret, String> {
+        let mut readings = self.0.lock().await;
+        readings.retain(|reading| reading.at.elapsed() < READ_INTERVAL);
+        let text = match readings.iter().find(|reading| reading.path == path) {
+            Some(reading) => reading.text.clone(),
+            None => {
+                let (at, owned) = (Instant::now(), path.to_owned());
+                let text = tokio::task::spawn_blocking(move || read(&owned)).await;
+                let text = text.unwrap_or_else(|error| Err(io::Error::other(error)));
+                let text = text.map_err(|error| error.to_string());
+                readings.push(Reading {
+                    path: path.to_owned(),
+                    at,
+                    text: text.clone(),
+                });
+                text
+            }
+        };
+        text.map_err(|cause| format!("cannot read `{key}` {}: {cause}", path.display()))
+    }
+}
+
+fn read(path: &Path) -> io::Result<Secret> {
+    // To open a pipe would wait for its writer.
+    if std::os::unix::fs::FileTypeExt::is_fifo(&path.metadata()?.file_type()) {
+        return Err(io::Error::other("it is a pipe, which cannot be read again"));
+    }
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!(
+            "it has more than {FILE_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(Secret::new(String::from_utf8_lossy(&bytes).trim()))
+}
+
+/// For messages: key and path of a file, or `inline_key`.
+pub(crate) fn name_of(source: &Source, inline_key: &str) -> String {
+    match source {
+        Source::Inline(_) => format!("`{inline_key}`"),
+        Source::File { key, path } => format!("`{key}` {}", path.display()),
+    }
+}

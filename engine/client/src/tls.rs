@@ -1,0 +1,164 @@
+//! Takes `tls_config`, and gives the settings of rustls, made anew when one of its files changes.
+
+use crate::files::{Files, name_of};
+use crate::pem;
+use crate::rustls::client::Resumption;
+use crate::rustls::client::danger::ServerCertVerifier;
+use crate::rustls::crypto::{CryptoProvider, ring};
+use crate::rustls::pki_types::ServerName;
+use crate::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use crate::rustls::version::{TLS12, TLS13};
+use crate::rustls::{ClientConfig, Error, InconsistentKeys};
+use crate::sessions::Sessions;
+use crate::verify::{AnyCertificate, Authorities};
+use ringscrape_model::http_client::{Secret, Source, TlsConfig, TlsVersions};
+use std::sync::Arc;
+use tokio::sync::{Mutex, OnceCell};
+
+/// What a TLS connection is made with.
+#[derive(Debug)]
+pub struct Tls {
+    /// Offers no protocol by ALPN; resumes sessions.
+    pub config: Arc<ClientConfig>,
+    /// `server_name`.
+    pub server_name: Option<ServerName<'static>>,
+}
+
+impl Tls {
+    /// The name that the certificate of `host` must have; an IPv6 address may be in brackets.
+    ///
+    /// # Errors
+    /// The host is neither a name nor an address.
+    pub fn name_for(&self, host: &str) -> Result<ServerName<'static>, String> {
+        match &self.server_name {
+            Some(name) => Ok(name.clone()),
+            None => server_name(host.trim_matches(['[', ']'])),
+        }
+    }
+}
+
+/// Whose certificate is expected.
+///
+/// # Errors
+/// It is no name.
+pub fn server_name(text: &str) -> Result<ServerName<'static>, String> {
+    let name = ServerName::try_from(text.to_owned());
+    name.map_err(|_| format!("{text:?} is no name that a certificate could have"))
+}
+
+/// The cryptography that all of the process uses.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+/// One `tls_config` and what was last made of it.
+#[derive(Debug)]
+pub(crate) struct TlsSource {
+    config: TlsConfig,
+    files: Files,
+    made: Mutex<Option<(Texts, Arc<Tls>)>>,
+}
+
+/// In PEM; empty where the key is not given.
+#[derive(Debug, Default, PartialEq)]
+struct Texts {
+    ca: Secret,
+    cert: Secret,
+    key: Secret,
+}
+
+impl TlsSource {
+    pub(crate) fn new(config: TlsConfig) -> Self {
+        Self {
+            config,
+            files: Files::default(),
+            made: Mutex::default(),
+        }
+    }
+
+    /// The same `Arc` until a file changes.
+    pub(crate) async fn current(&self) -> Result<Arc<Tls>, String> {
+        let mut made = self.made.lock().await;
+        let mut texts = Texts::default();
+        if let Some(ca) = &self.config.ca {
+            texts.ca = self.files.text(ca).await?;
+        }
+        if let Some((cert, key)) = &self.config.identity {
+            texts.cert = self.files.text(cert).await?;
+            texts.key = self.files.text(key).await?;
+        }
+        if let Some((_, tls)) = made.as_ref().filter(|(known, _)| *known == texts) {
+            return Ok(tls.clone());
+        }
+        let tls = Arc::new(self.make(&texts).await?);
+        *made = Some((texts, tls.clone()));
+        Ok(tls)
+    }
+
+    async fn make(&self, texts: &Texts) -> Result<Tls, String> {
+        let verifier: Arc<dyn ServerCertVerifier> = match &self.config.ca {
+            _ if self.config.insecure_skip_verify => Arc::new(AnyCertificate),
+            Some(ca) => Authorities::new(texts.ca.expose().as_bytes())
+                .map_err(|cause| format!("{}: {cause}", name_of(ca, "ca")))?,
+            None => system_authorities().await?,
+        };
+        let versions: &[_] = match self.config.versions {
+            TlsVersions::Both => &[&TLS13, &TLS12],
+            TlsVersions::Tls12 => &[&TLS12],
+            TlsVersions::Tls13 => &[&TLS13],
+        };
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(versions)
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+        let mut config = match &self.config.identity {
+            Some((cert, key)) => builder.with_client_cert_resolver(identity(cert, key, texts)?),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::store(Arc::new(Sessions::default()));
+        Ok(Tls {
+            config: Arc::new(config),
+            server_name: self
+                .config
+                .server_name
+                .as_deref()
+                .map(server_name)
+                .transpose()?,
+        })
+    }
+}
+
+/// Read once for the process.
+async fn system_authorities() -> Result<Arc<Authorities>, String> {
+    static SYSTEM: OnceCell<Arc<Authorities>> = OnceCell::const_new();
+    let load = async || {
+        let path = pem::system_authorities()?;
+        let text = Files::default().read("SSL_CERT_FILE", &path).await?;
+        Authorities::new(text.expose().as_bytes())
+            .map_err(|cause| format!("{}: {cause}", path.display()))
+    };
+    SYSTEM.get_or_try_init(load).await.cloned()
+}
+
+fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCertAndKey>, String> {
+    let (cert, key) = (name_of(cert, "cert"), name_of(key, "key"));
+    let chain = pem::certificates(texts.cert.expose().as_bytes())
+        .map_err(|cause| format!("{cert}: {cause}"))?;
+    let private = pem::private_key(texts.key.expose().as_bytes())
+        .map_err(|cause| format!("{key}: {cause}"))?;
+    let signer = provider()
+        .key_provider
+        .load_private_key(private)
+        .map_err(|_| {
+            format!(
+                "{key}: the key must be RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519"
+            )
+        })?;
+    let pair = CertifiedKey::new(chain, signer);
+    // Other errors are about certificates that rustls does not read, but a server may: version 1.
+    if pair.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
+        return Err(format!("{key} is not the key of {cert}"));
+    }
+    Ok(Arc::new(pair.into()))
+}

@@ -1,0 +1,188 @@
+//! Takes a job, an `http_sd_configs[]` or a `remote_write[]`, and gives the settings of its HTTP
+//! client. No file is opened, and no message quotes a secret.
+
+mod connection;
+mod digest;
+pub(crate) mod headers;
+pub(crate) mod keys;
+mod oauth2;
+
+use crate::global::Global;
+use crate::section::{Fields, Problems, Section};
+use crate::yaml::{Node, Value};
+use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The tables of the keys that stand beside those of a job, a source or an endpoint.
+const SHARED: &[&Section] = &[&keys::CLIENT, &keys::CONNECTION];
+
+/// The keys of a mapping that has those of `section` and those of an HTTP client.
+pub(crate) fn fields<'a>(
+    node: &'a Node,
+    section: &'static Section,
+    problems: &'a Problems,
+) -> Fields<'a> {
+    Fields::sharing(node, section, SHARED, &[], problems)
+}
+
+/// Whether a key of a job, a source or an endpoint is one of its client.
+pub(crate) fn is_client_key(name: &str) -> bool {
+    SHARED
+        .iter()
+        .flat_map(|section| section.keys)
+        .any(|key| key.name == name)
+        || ["sigv4", "azuread", "google_iam"].contains(&name)
+}
+
+/// Reads the clients of one file or stored configuration.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    /// Where relative paths start.
+    folder: &'a Path,
+    is_stored: bool,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(global: &Global, folder: &'a Path) -> Self {
+        Self {
+            folder,
+            is_stored: global.is_stored,
+        }
+    }
+
+    /// The client of a job or a source of targets.
+    pub(crate) fn client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
+        Arc::new(HttpClientConfig {
+            digest: digest::of_job(fields),
+            ..self.common(fields, Vec::new())
+        })
+    }
+
+    /// The client of an endpoint.
+    pub(crate) fn endpoint_client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
+        let mut client = self.common(fields, Vec::new());
+        client.enable_http2 = fields.flag("enable_http2").unwrap_or(false);
+        client.round_robin_dns = fields.flag("round_robin_dns").unwrap_or(false);
+        client.digest = digest::of_endpoint(fields, &client);
+        Arc::new(client)
+    }
+
+    /// `ways`: to authenticate, that only this kind of client has.
+    fn common(self, fields: &Fields<'_>, mut ways: Vec<(&str, Auth)>) -> HttpClientConfig {
+        if let Some(basic) = block(fields, &keys::BASIC_AUTH) {
+            let username = self.source(&basic, "username_file").unwrap_or_default();
+            let password = self.source(&basic, "password_file").unwrap_or_default();
+            ways.push(("basic_auth", Auth::Basic { username, password }));
+        }
+        if let Some(own) = block(fields, &keys::AUTHORIZATION) {
+            let kind = given(&own, "type").map_or("Bearer", str::trim).to_owned();
+            if kind.eq_ignore_ascii_case("basic") {
+                own.refuse("type", "`type` cannot be Basic: use `basic_auth`");
+            }
+            headers::check_line(&own, "type", &kind);
+            let credentials = self.token(&own, "credentials_file").unwrap_or_default();
+            ways.push(("authorization", Auth::Authorization { kind, credentials }));
+        }
+        if let Some(credentials) = self.token(fields, "bearer_token_file") {
+            let name = match credentials {
+                Source::Inline(_) => "bearer_token",
+                Source::File { key, .. } => key,
+            };
+            ways.push((
+                name,
+                Auth::Authorization {
+                    kind: "Bearer".to_owned(),
+                    credentials,
+                },
+            ));
+        }
+        ways.extend(self.oauth2(fields).map(|auth| ("oauth2", auth)));
+        HttpClientConfig {
+            auth: at_most_one(fields, ways),
+            headers: self.headers(fields),
+            tls: self.tls(fields),
+            proxy: self.proxy(fields),
+            follow_redirects: fields.flag("follow_redirects").unwrap_or(true),
+            enable_http2: fields.flag("enable_http2").unwrap_or(true),
+            ..HttpClientConfig::default()
+        }
+    }
+
+    /// The value of `file_key`, or of the same key without `_file`.
+    fn source(self, fields: &Fields<'_>, file_key: &'static str) -> Option<Source> {
+        let key = file_key.trim_end_matches("_file");
+        let inline = given(fields, key).map(|text| (key, Source::Inline(Secret::new(text))));
+        let file = self.file(fields, file_key).map(|file| (file_key, file));
+        at_most_one(fields, inline.into_iter().chain(file).collect())
+    }
+
+    /// The same for what is sent as it is; a block of YAML ends with a line break.
+    fn token(self, fields: &Fields<'_>, file_key: &'static str) -> Option<Source> {
+        let mut source = self.source(fields, file_key)?;
+        if let Source::Inline(text) = &mut source {
+            *text = Secret::new(text.expose().trim());
+            headers::check_line(fields, file_key.trim_end_matches("_file"), text.expose());
+        }
+        Some(source)
+    }
+
+    fn file(self, fields: &Fields<'_>, key: &'static str) -> Option<Source> {
+        given(fields, key).map(|path| self.file_at(fields, key, path))
+    }
+
+    /// Every file of a client is named through here.
+    fn file_at(self, fields: &Fields<'_>, key: &'static str, path: &str) -> Source {
+        self.refuse_stored(
+            fields,
+            key,
+            "read no files of the node: give the value itself, or `${secret:NAME}`",
+        );
+        Source::File {
+            key,
+            path: self.folder.join(path),
+        }
+    }
+
+    fn refuse_stored(self, fields: &Fields<'_>, key: &str, which: &str) {
+        if self.is_stored {
+            fields.refuse(
+                key,
+                format!("`{key}` is not for stored configurations, which {which}"),
+            );
+        }
+    }
+}
+
+/// A text that is not empty.
+fn given<'a>(fields: &Fields<'a>, key: &str) -> Option<&'a str> {
+    fields.text(key).filter(|text| !text.is_empty())
+}
+
+fn required(fields: &Fields<'_>, key: &str) -> String {
+    let text = given(fields, key);
+    if text.is_none() {
+        fields.refuse(key, format!("`{key}` is missing or empty"));
+    }
+    text.unwrap_or_default().to_owned()
+}
+
+/// A value that is not null.
+fn present<'a>(fields: &Fields<'a>, key: &str) -> Option<&'a Node> {
+    fields
+        .node(key)
+        .filter(|node| !matches!(node.value, Value::Null))
+}
+
+/// The mapping under the key that `section` is named after.
+fn block<'a>(fields: &Fields<'a>, section: &'static Section) -> Option<Fields<'a>> {
+    present(fields, section.path).map(|node| Fields::new(node, section, fields.problems))
+}
+
+/// The value of the one key that is given of some that exclude each other.
+fn at_most_one<T>(fields: &Fields<'_>, mut found: Vec<(&str, T)>) -> Option<T> {
+    if let [(first, _), (second, _), ..] = found[..] {
+        fields.refuse(second, format!("give only one of `{first}` and `{second}`"));
+    }
+    found.pop().map(|(_, value)| value)
+}

@@ -1,0 +1,95 @@
+//! Takes the keys of an HTTP client, and gives the settings of its `oauth2`.
+
+use super::{Reader, given, keys, present, required};
+use crate::discovery::http_url;
+use crate::section::Fields;
+use crate::yaml::{Node, Value};
+use ringscrape_model::http_client::{Auth, Grant, JWT_BEARER, JwtAlgorithm, OAuth2, Secret};
+use serde_json::Value as Json;
+
+const ALGORITHMS: [(JwtAlgorithm, &str); 3] = [
+    (JwtAlgorithm::Rs256, "RS256"),
+    (JwtAlgorithm::Rs384, "RS384"),
+    (JwtAlgorithm::Rs512, "RS512"),
+];
+
+impl Reader<'_> {
+    pub(super) fn oauth2(self, client: &Fields<'_>) -> Option<Auth> {
+        let node = present(client, "oauth2")?;
+        let fields = Fields::sharing(
+            node,
+            &keys::OAUTH2,
+            &[&keys::CONNECTION],
+            &[],
+            client.problems,
+        );
+        let scopes = fields.texts("scopes").unwrap_or_default();
+        let mut endpoint_params = Vec::new();
+        for (name, value, at) in fields.text_map("endpoint_params") {
+            if name == "scope" && !scopes.is_empty() {
+                fields
+                    .problems
+                    .add(at, "`endpoint_params`: `scope` is set by `scopes` already");
+            }
+            endpoint_params.push((name.to_owned(), Secret::new(value)));
+        }
+        Some(Auth::OAuth2(Box::new(OAuth2 {
+            client_id: required(&fields, "client_id"),
+            token_url: Secret::new(http_url(&fields, "token_url")),
+            grant: self.grant(&fields),
+            scopes,
+            endpoint_params,
+            tls: self.tls(&fields),
+            proxy: self.proxy(&fields),
+        })))
+    }
+
+    fn grant(self, fields: &Fields<'_>) -> Grant {
+        let secret = self.source(fields, "client_secret_file");
+        let key = self.source(fields, "client_certificate_key_file");
+        // As in Prometheus, any other word counts as the default.
+        if given(fields, "grant_type") != Some(JWT_BEARER) {
+            return Grant::ClientCredentials(secret.unwrap_or_default());
+        }
+        if key.is_none() {
+            fields.refuse(
+                "grant_type",
+                "this `grant_type` needs `client_certificate_key` or its `_file`",
+            );
+        }
+        let named = [("iss", "iss"), ("aud", "audience")].into_iter();
+        let named = named.filter_map(|(claim, key)| Some((claim, Json::from(given(fields, key)?))));
+        let more = fields
+            .map("claims")
+            .iter()
+            .map(|entry| (entry.key.as_str(), json(&entry.node)));
+        let algorithm = given(fields, "signature_algorithm")
+            .and_then(|_| fields.choice("signature_algorithm", &ALGORITHMS));
+        Grant::JwtBearer {
+            key: key.unwrap_or_default(),
+            key_id: given(fields, "client_certificate_key_id").map(str::to_owned),
+            algorithm: algorithm.unwrap_or(JwtAlgorithm::Rs256),
+            claims: named
+                .chain(more)
+                .map(|(name, value)| (name.to_owned(), Secret::new(value.to_string())))
+                .collect(),
+        }
+    }
+}
+
+/// A scalar that is a number or a boolean as JSON writes them becomes one.
+fn json(node: &Node) -> Json {
+    match &node.value {
+        Value::Null => Json::Null,
+        Value::Text(text) => match text.parse::<Json>() {
+            Ok(Json::Bool(flag)) => flag.into(),
+            Ok(Json::Number(number)) if number.to_string() == *text => number.into(),
+            _ => text.as_str().into(),
+        },
+        Value::List(items) => items.iter().map(json).collect(),
+        Value::Map(entries) => entries
+            .iter()
+            .map(|entry| (entry.key.clone(), json(&entry.node)))
+            .collect(),
+    }
+}
