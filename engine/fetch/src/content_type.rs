@@ -13,6 +13,17 @@ use ringscrape_model::settings::ScrapeProtocol;
 /// # Errors
 /// Why there is no dialect, in Prometheus' words.
 pub fn dialect(content_type: &str, fallback: Option<ScrapeProtocol>) -> Result<Dialect, String> {
+    // What nearly all client libraries send needs no parsing.
+    let usual = ["; escaping=underscores", "; escaping=allow-utf-8", ""];
+    match usual.iter().find_map(|end| content_type.strip_suffix(end)) {
+        Some("text/plain; version=0.0.4" | "text/plain; version=0.0.4; charset=utf-8") => {
+            return Ok(Dialect::Text);
+        }
+        Some("application/openmetrics-text; version=1.0.0; charset=utf-8") => {
+            return Ok(Dialect::OpenMetrics);
+        }
+        _ => {}
+    }
     let fault = if content_type.is_empty() {
         "non-compliant scrape target sending blank Content-Type and no fallback_scrape_protocol \
          specified for target"

@@ -45,6 +45,11 @@ pub trait Driver {
     /// The queue itself failed; the shard can't go on.
     fn events(&mut self, events: &mut Vec<Event>) -> io::Result<()>;
 
+    /// Whether [`Driver::events`] is known to have more, although it gave less than it may.
+    fn has_more_events(&mut self) -> bool {
+        false
+    }
+
     /// Lets go what the calls so far only queued; [`Driver::events`] and [`Driver::wait`] do too.
     ///
     /// # Errors

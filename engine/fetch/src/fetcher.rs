@@ -181,7 +181,7 @@ impl<D: Driver> Fetcher<D> {
             for event in &events {
                 self.notice(*event);
             }
-            let full = events.len() == EVENTS_MAX;
+            let full = events.len() == EVENTS_MAX || self.driver.has_more_events();
             self.events = events;
             result?;
             while self.pool.budget > 0

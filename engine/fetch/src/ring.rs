@@ -58,6 +58,8 @@ pub struct Uring {
     submissions: u64,
     waker: Arc<LoopWaker>,
     waker_armed: bool,
+    /// The last call of `events` found completions.
+    had_completions: bool,
 }
 
 impl std::fmt::Debug for Uring {
@@ -106,6 +108,7 @@ impl Uring {
             submissions: 0,
             waker,
             waker_armed: false,
+            had_completions: false,
         })
     }
 
@@ -360,8 +363,19 @@ impl Driver for Uring {
                 _ => {}
             }
         }
+        self.had_completions = !self.ring.completion().is_empty();
         self.complete(events);
         Ok(())
+    }
+
+    /// Newer kernels complete only some twenty deferred operations in one system call. The flag
+    /// for more may stay set when there are none, so it counts only while completions come.
+    fn has_more_events(&mut self) -> bool {
+        let is_in_kernel = {
+            let queue = self.ring.submission();
+            queue.taskrun() || queue.cq_overflow()
+        };
+        (is_in_kernel && self.had_completions) || !self.ring.completion().is_empty()
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -80,6 +80,13 @@ impl Driver for Sockets {
         }
     }
 
+    fn has_more_events(&mut self) -> bool {
+        match self {
+            Self::Epoll(driver) => driver.has_more_events(),
+            Self::Uring(driver) => driver.has_more_events(),
+        }
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Epoll(driver) => driver.flush(),

@@ -60,6 +60,35 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
     server.join();
 }
 
+/// A shard polls once a tick: what a poll leaves behind limits the scrapes a second.
+#[test]
+fn polling_goes_on_until_all_responses_that_have_arrived_are_read() {
+    if !Uring::is_there() {
+        return;
+    }
+    const TARGETS: u32 = 100;
+    let (asked, wait_asked) = channel();
+    let server = Server::new(move |listener| {
+        asked
+            .send(answer_all(&listener, TARGETS as usize, b""))
+            .unwrap();
+    });
+    let mut client = Client::<Uring>::new();
+    for id in 0..TARGETS {
+        client.start(id, &[server.address]);
+    }
+    client
+        .poll_until(|client| (0..TARGETS).all(|id| client.fetcher.phase(id) == Some(Phase::Wait)));
+    let mut streams = wait_asked.recv().unwrap();
+    for stream in &mut streams {
+        stream.write_all(&ok("", b"a 1\n")).unwrap();
+    }
+    let now = client.now();
+    while client.fetcher.poll(now, &mut client.sink).unwrap() {}
+    assert_eq!(client.fetcher.in_flight(), 0);
+    server.join();
+}
+
 #[test]
 fn connections_closed_in_every_phase_leave_nothing_behind() {
     if !Uring::is_there() {
