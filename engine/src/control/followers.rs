@@ -239,10 +239,11 @@ impl Follower {
                         (self.heard, self.since) = (Instant::now(), Instant::now());
                     }
                     self.groups.push(group);
-                    while let Ok(Told::Came(more)) = messages.try_recv() {
-                        self.groups.push(more);
-                    }
                     pause = PAUSE_MIN;
+                    if !messages.is_empty() {
+                        // One question serves all that came together.
+                        continue;
+                    }
                 }
                 Some(Told::Died) => self.let_all_go("it is dead").await,
                 None => pause = (pause * 2).min(PAUSE_MAX),
