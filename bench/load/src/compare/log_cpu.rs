@@ -39,7 +39,7 @@ struct Functions {
 
 const RINGSCRAPE: Functions = Functions {
     own: &["ringscrape_", "crc32c::"],
-    log: &["ringscrape_wal::", "ringscrape_engine::log::", "crc32c::"],
+    log: &["ringscrape_wal::", "ringscrape_shard::log::", "crc32c::"],
 };
 
 const PROMETHEUS: Functions = Functions {
@@ -151,12 +151,12 @@ mod tests {
     fn moments_of_ringscrape() {
         let text = "\
 shard-0-1 \n\t 10 __memmove_avx512\n\t 11 <ringscrape_wal::frame::X as rkyv::Y>::f\n\t 12 \
-ringscrape_engine::shard::x\n\n\
-shard-0-1 \n\t 10 ringscrape_engine::remote_write::fill\n\t 11 ringscrape_wal::reader::x\n\n\
+ringscrape_shard::x\n\n\
+shard-0-1 \n\t 10 ringscrape_remote_write::fill\n\t 11 ringscrape_wal::reader::x\n\n\
 shard-0-1 \n\tffffffff81b47cf4 copy\n\tffffffff8158c594 generic_perform_write\n\n\
 shard-0-1 \n\tffffffff81b47cf4 copy\n\tffffffff8158c594 tcp_sendmsg\n\t 11 __send\n\n\
 iou-wrk-7 \n\tffffffff81b47cf4 schedule\n\n\
-shard-0-1 \n\t 10 ringscrape_engine::logger::x\n\n\
+shard-0-1 \n\t 10 ringscrape_shard::logger::x\n\n\
 shard-0-1 \n\t 10 crc32c::hw::x\n\n\
 shard-0-1 \n\t 10 malloc\n\n";
         let looks = of_perf(text);
