@@ -4,6 +4,7 @@ mod commands;
 mod configuration;
 mod conformance;
 mod faults;
+mod forms;
 mod histograms;
 mod io;
 mod lifecycle;

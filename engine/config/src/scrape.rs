@@ -362,7 +362,8 @@ fn static_configs(fields: &Fields<'_>, check_addresses: bool) -> Vec<StaticConfi
 
 fn static_config(node: &Node, check_addresses: bool, problems: &Problems) -> StaticConfig {
     let fields = Fields::new(node, &STATIC, problems);
-    for item in fields.list("targets").unwrap_or_default() {
+    let items = fields.list("targets").unwrap_or_default();
+    for item in items {
         if let Value::Text(address) = &item.value
             && check_addresses
             && address.contains('/')
@@ -374,8 +375,13 @@ fn static_config(node: &Node, check_addresses: bool, problems: &Problems) -> Sta
             problems.add(item.at, message);
         }
     }
+    let targets = items.iter().flat_map(|item| match item.value {
+        // As in Prometheus, an empty entry fails alone, as a target without an address.
+        Value::Null => vec![String::new()],
+        _ => crate::section::texts("targets", std::slice::from_ref(item), problems),
+    });
     StaticConfig {
-        targets: fields.texts("targets").unwrap_or_default(),
+        targets: targets.collect(),
         labels: fields.labels("labels", str::to_owned),
     }
 }

@@ -10,11 +10,13 @@
 use ahash::AHashMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use granit_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Tag};
+use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use std::fmt;
 
 /// Lists and mappings inside each other, those that aliases stand for included.
 const DEPTH_MAX: usize = 500;
+/// Each mended comment costs a pass over the text; all passes together read at most so much.
+const MENDING_BYTES_MAX: usize = 16 << 20;
 /// Mappings with fewer keys are searched from their beginning.
 const KEYS_SEARCHED: usize = 16;
 
@@ -77,6 +79,28 @@ impl Node {
 /// # Errors
 /// The first thing that is not YAML, a repeated key, an unknown anchor, a second document.
 pub fn parse(text: &str) -> Result<Node, (At, String)> {
+    parse_exactly(text).or_else(|problem| match with_comments_apart(text) {
+        Some(text) => parse_exactly(&text),
+        None => Err(problem),
+    })
+}
+
+/// Prometheus takes a comment right behind a bracket or quotation mark, as in `[a]# b`, and YAML
+/// does not. The text with a blank before each such comment; `None` if there is none.
+fn with_comments_apart(text: &str) -> Option<String> {
+    let mut mended = text.to_owned();
+    for _ in 0..MENDING_BYTES_MAX / text.len().max(1) {
+        let error = Parser::new_from_str(&mended).find_map(Result::err);
+        let error = error.filter(|error| matches!(error.kind(), ErrorKind::CommentNotSeparated));
+        match error.and_then(|error| mended.char_indices().nth(error.marker().index())) {
+            Some((offset, '#')) => mended.insert(offset, ' '),
+            _ => break,
+        }
+    }
+    (mended.len() > text.len()).then_some(mended)
+}
+
+fn parse_exactly(text: &str) -> Result<Node, Problem> {
     let mut builder = Builder::default();
     let mut document = None;
     for next in Parser::new_from_str(text) {

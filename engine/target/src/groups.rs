@@ -4,10 +4,12 @@
 //! {..}}`; other keys are errors.
 
 use ahash::AHashSet;
+use ringscrape_config::text;
 use ringscrape_config::yaml::{self, Entry, Node, Value};
 use ringscrape_model::labels::Labels;
-use serde::Deserialize;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 /// Targets that came from one place, with what they have in common.
@@ -64,34 +66,78 @@ impl Listed {
     }
 }
 
-/// Prometheus reads keys of JSON in any letter case; these are the ones that people write.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A group as it is written. An address or a value may be null, which is an empty text.
+#[derive(Default)]
 struct Group {
-    #[serde(alias = "Targets", alias = "TARGETS")]
-    targets: Option<Vec<String>>,
-    /// A value may be null, which is an empty text.
-    #[serde(alias = "Labels", alias = "LABELS")]
+    targets: Option<Vec<Option<String>>>,
     labels: Option<BTreeMap<String, Option<String>>>,
 }
 
-/// Reads JSON; the bytes are overwritten. `origin` names groups `origin:index`, and `extra` is a
-/// label that each gets, whatever its own says.
+impl<'de> Deserialize<'de> for Group {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Group {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a target group with `targets` and `labels`")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(key) = map.next_key::<String>()? {
+            // Prometheus reads keys of JSON in any letter case.
+            if key.eq_ignore_ascii_case("targets") {
+                self.targets = map.next_value()?;
+            } else if key.eq_ignore_ascii_case("labels") {
+                self.labels = map.next_value()?;
+            } else {
+                return Err(A::Error::custom(unknown_key(&key)));
+            }
+        }
+        Ok(self)
+    }
+}
+
+fn unknown_key(key: &str) -> String {
+    format!("unknown key `{key}`; allowed: targets, labels")
+}
+
+/// Reads JSON. `origin` names groups `origin:index`, and `extra` is a label that each gets,
+/// whatever its own says.
 ///
 /// # Errors
-/// What is wrong; nothing is taken from a list with an error.
+/// What is wrong, and where; nothing is taken from a list with an error.
 pub fn from_json(
     body: &mut [u8],
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
+    let mut copy = text::decode(body)?.into_bytes();
     // An empty text is no JSON and would be taken for one by its first byte.
-    if body.iter().all(u8::is_ascii_whitespace) {
+    if copy.iter().all(u8::is_ascii_whitespace) {
         return Err("not a list of target groups: empty".into());
     }
-    let groups = simd_json::serde::from_slice::<Option<Vec<Option<Group>>>>(body)
-        .map_err(|cause| format!("not a list of target groups in JSON: {cause}"))?;
+    let groups: Option<Vec<Option<Group>>> = match simd_json::serde::from_slice(&mut copy) {
+        Ok(groups) => groups,
+        // The fast reader overwrites its input and knows no places.
+        Err(_) => serde_json::from_str(&text::decode(body)?).map_err(|error| in_words(&error))?,
+    };
     finish(groups.unwrap_or_default(), origin, extra)
+}
+
+fn in_words(error: &serde_json::Error) -> String {
+    let whole = error.to_string();
+    let (cause, _) = whole.rsplit_once(" at line ").unwrap_or((&whole, ""));
+    let cause = cause
+        .replace("invalid type:", "found")
+        .replace("EOF while parsing", "the text ends inside")
+        .replace("sequence", "list")
+        .replace("expected a string", "expected a text in quotation marks");
+    let (line, column) = (error.line(), error.column().max(1));
+    format!("not a list of target groups in JSON: line {line}, column {column}: {cause}")
 }
 
 /// Reads YAML, as [`from_json`].
@@ -133,10 +179,7 @@ pub fn from_yaml(
                 );
             }
         };
-        let mut group = Group {
-            targets: None,
-            labels: None,
-        };
+        let mut group = Group::default();
         for entry in entries {
             let node = &entry.node;
             match (entry.key.as_str(), &node.value) {
@@ -145,7 +188,8 @@ pub fn from_yaml(
                     let mut targets = Vec::with_capacity(items.len());
                     for item in items {
                         match &item.value {
-                            Value::Text(address) => targets.push(address.clone()),
+                            Value::Null => targets.push(None),
+                            Value::Text(address) => targets.push(Some(address.clone())),
                             _ => {
                                 return at(
                                     item,
@@ -186,10 +230,7 @@ pub fn from_yaml(
                     );
                 }
                 (key, _) => {
-                    return at(
-                        node,
-                        format!("unknown key `{key}`; allowed: targets, labels"),
-                    );
+                    return at(node, unknown_key(key));
                 }
             }
         }
@@ -212,9 +253,11 @@ fn finish(
             ));
         }
         labels.insert(extra.0.to_owned(), Some(extra.1.to_owned()));
+        let targets = group.targets.into_iter().flatten();
+        let targets: Vec<String> = targets.map(Option::unwrap_or_default).collect();
         Ok(Arc::new(TargetGroup {
             source: format!("{origin}:{index}"),
-            targets: addresses(&group.targets.unwrap_or_default()),
+            targets: addresses(&targets),
             labels: Labels::from_pairs(
                 labels
                     .into_iter()
@@ -285,6 +328,11 @@ mod tests {
             r#"[{"targets": ["a:1"], "labels": {"x": null, "y": "z"}}]"#,
             Ok("o:0 [a:1] {__meta_x=o y=z}"),
         );
+        // As in Prometheus, an empty entry fails alone, as a target without an address.
+        both(
+            r#"[{"targets": [null, "a:1"]}]"#,
+            Ok("o:0 [ a:1] {__meta_x=o}"),
+        );
         // What the source says of itself doesn't count.
         both(
             r#"[{"labels": {"__meta_x": "mine"}}]"#,
@@ -305,7 +353,6 @@ mod tests {
             r#"[{"target": ["a"]}]"#,
             r#"[{"targets": "a"}]"#,
             r#"[{"targets": [["a"]]}]"#,
-            r#"[{"targets": [null]}]"#,
             r#"[{"labels": ["a"]}]"#,
             r#"[{"labels": {"a": ["b"]}}]"#,
             r#"[{"labels": {"": "b"}}]"#,
@@ -320,6 +367,12 @@ mod tests {
         assert_eq!(
             (groups[0].targets.len(), groups[0].labels.get("x")),
             (1, "y")
+        );
+        let mut number = b"[{},\n {\"labels\": {\"port\": 80}}]".to_vec();
+        assert_eq!(
+            from_json(&mut number, "o", EXTRA).unwrap_err(),
+            "not a list of target groups in JSON: line 2, column 23: found integer `80`, expected \
+             a text in quotation marks"
         );
         assert!(from_json(&mut [], "o", EXTRA).is_err());
         assert!(from_yaml("", "o", EXTRA).is_ok_and(|groups| groups.is_empty()));
