@@ -37,5 +37,5 @@ pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
 pub use run::{MoreOptions, RunError, RunOptions, run, run_with};
-pub use server::check_web_config;
+pub use server::{Mount, check_web_config};
 pub use storage::{Storage, StorageError};

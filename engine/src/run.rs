@@ -2,14 +2,15 @@
 //! stop.
 
 use crate::config::{Config, ConfigError};
-use crate::control::{Clustering, Control, Service};
+use crate::control::{Clustering, Control, Service, Threads};
 use crate::gossip::{ClusterOptions, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::metrics::{nofile_limits, raise_nofile_limit};
-use crate::server::Sites;
+use crate::server::{Mount, Sites};
 use crate::service::settings::ServiceSettings;
 use crate::service::store::{self, GossipLinks, StorePlace};
 use crate::storage::{Storage, StorageError};
 use crate::{follow, task};
+use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::{self, Io};
 use ringscrape_shard::log::SyncPolicy;
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
@@ -18,6 +19,7 @@ use ringscrape_shard::{FormerLog, ShardOptions, ShardThread};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -55,9 +57,12 @@ pub struct RunOptions {
 /// What it may be told besides; the default changes nothing.
 #[derive(Debug, Clone, Default)]
 pub struct MoreOptions {
-    /// How shards reach the kernel, whatever it allows; `None`: the log by io_uring if it can be,
-    /// scrapes by epoll.
+    /// How shards reach the kernel, whatever it allows; `None`: by io_uring where it is allowed.
     pub io: Option<Io>,
+    /// Where the API listens besides `listen_address`.
+    pub more_listen_addresses: Vec<SocketAddr>,
+    /// The path under which API and pages are served.
+    pub mount: Mount,
     /// Whether a configuration that asks for what only a server does is refused.
     pub strict: bool,
     /// How often is looked whether the text of the configuration has changed, to reload it then;
@@ -174,14 +179,14 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         .enable_all()
         .build()
         .map_err(|error| start_error("the control thread", &error))?;
+    let network = Background::start("network");
+    let network = network.map_err(|error| start_error("the network thread", &error))?;
     let result = runtime.block_on(async {
-        let listener = tokio::net::TcpListener::bind(options.listen_address)
-            .await
-            .map_err(|source| RunError::Listen {
-                address: options.listen_address,
-                source,
-            })?;
-        let address = listener.local_addr().unwrap_or(options.listen_address);
+        let mut listeners = vec![listen(options.listen_address, &network)?];
+        for address in &more.more_listen_addresses {
+            listeners.push(listen(*address, &network)?);
+        }
+        let address = listeners[0].local_addr().unwrap_or(options.listen_address);
         let clustering = match options.cluster.clone() {
             Some(cluster) => Some(join(cluster, storage.path(), address)?),
             None => None,
@@ -189,6 +194,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         let service = match &config.scraping_service {
             Some(settings) => {
                 let links = clustering.as_ref().map(Clustering::store_links);
+                let _on_network = network.enter();
                 Some(serve(&config, settings, &storage, links)?)
             }
             None => None,
@@ -210,8 +216,6 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
                 shard,
                 shard_count,
                 io,
-                // Below some 1,000 scrapes a second and core a ring costs more than it saves.
-                scrapes_io: more.io.unwrap_or(Io::Epoll),
                 // Fewer threads than cores may move: others may be pinned to the same ones.
                 core: (shard_count >= cores.len()).then(|| cores[shard % cores.len()]),
                 former: former.clone(),
@@ -242,7 +246,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             version = env!("CARGO_PKG_VERSION"),
             shards = shard_count,
             io = io.as_str(),
-            api = %format_args!("{scheme}://{address}"),
+            api = %format_args!("{scheme}://{address}{}", more.mount.route_prefix()),
             storage = %options.storage_path.display(),
             config = %options.config_file.display(),
             "ringscrape starts"
@@ -251,21 +255,35 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             let file = options.config_file.clone();
             task::spawn(follow::reload_on_change(file, interval_ms));
         }
-        Control::new(
-            (options, more),
-            config,
-            sites,
+        let threads = Threads {
+            network,
             shards,
             reported,
-            clustering,
-            service,
-        )
-        .run(listener)
-        .await
+        };
+        Control::new((options, more), config, sites, threads, clustering, service)
+            .run(listeners)
+            .await
     });
     // A look-up that hangs in the system's resolver must not keep the process.
     runtime.shutdown_background();
     result
+}
+
+/// Connections that may wait to be accepted.
+const BACKLOG: u32 = 1024;
+
+fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunError> {
+    let _on_network = network.enter();
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    };
+    let listener = socket.and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    });
+    listener.map_err(|source| RunError::Listen { address, source })
 }
 
 /// Starts this node's part in its cluster.

@@ -13,6 +13,7 @@ mod storage;
 mod targets;
 mod version2;
 mod victoria;
+mod web_flags;
 
 use std::path::Path;
 use std::time::Duration;

@@ -142,7 +142,7 @@ impl Shard {
             connections_max: options.connections_max,
             ..FetcherLimits::default()
         };
-        let fetcher = Fetcher::with_driver(sockets(options.scrapes_io)?, limits);
+        let fetcher = Fetcher::with_driver(sockets(options.io)?, limits);
         let dir = shard_dir(&options.storage_path, options.shard);
         let first_segment = prepare(&dir).map_err(|error| error.to_string())?;
         let log = Rc::new(RefCell::new(ShardLog::new(

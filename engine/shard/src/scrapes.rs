@@ -191,12 +191,12 @@ impl Scrapes {
             self.figures.handovers_used += u64::from(self.moves.restore(&mut slot.state));
         }
         slot.last_scrape_ms = Some(begun.timestamp_ms);
-        slot.flight = Some(Flight {
+        slot.flight = Some(Box::new(Flight {
             timestamp_ms: begun.timestamp_ms,
             started_us,
             walk: None,
             resolving: false,
-        });
+        }));
         if let Some(reason) = slot.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
             let error = FetchError::Body { cause, message };

@@ -44,7 +44,7 @@ pub(super) struct Slot {
     pub(super) timer: Option<Timer>,
     pub(super) request: Result<Arc<FetchRequest>, String>,
     pub(super) host: Host,
-    pub(super) flight: Option<Flight>,
+    pub(super) flight: Option<Box<Flight>>,
     /// The target is gone: its series end at this slot time, unless it comes back before.
     pub(super) ends_at_ms: Option<i64>,
     /// Another target with the same labels goes on with its series: they do not end.

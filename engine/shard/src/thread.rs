@@ -32,10 +32,8 @@ pub struct ShardOptions {
     pub shard: ShardIndex,
     /// How many there are.
     pub shard_count: usize,
-    /// How the log reaches the kernel.
+    /// How scrapes and the log reach the kernel.
     pub io: Io,
-    /// How scrapes do.
-    pub scrapes_io: Io,
     /// The core it is pinned to; `None`: it may use any.
     pub core: Option<usize>,
     /// Logs of former numbers of shards, oldest first.

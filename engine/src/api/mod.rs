@@ -1,6 +1,6 @@
 //! HTTP requests of people and scrapers -> questions to the control loop -> answers.
 //!
-//! Runs on the control thread. It holds no state of its own: every answer comes from the control
+//! Runs on the network thread. It holds no state of its own: every answer comes from the control
 //! loop, over bounded channels.
 
 pub mod cluster;

@@ -58,6 +58,7 @@ pub(crate) fn router(
         .route("/-/healthy", get(|| async { "ringscrape is healthy.\n" }))
         .route("/-/ready", get(ready))
         .route("/-/reload", any(reload))
+        .route("/-/quit", any(quit))
         .route("/api/v1/targets", get(targets))
         .route("/version", get(version))
         .merge(cluster::routes())
@@ -140,14 +141,30 @@ async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     })
 }
 
-async fn reload(State(context): State<Context>, request: Request) -> Result<Response, Response> {
+/// The answer to a request for `action` that is not allowed; `signal` does the same.
+fn refusal(context: &Context, request: &Request, action: &str, signal: &str) -> Option<Response> {
     if !matches!(request.method().as_str(), "POST" | "PUT") {
-        return Ok((StatusCode::METHOD_NOT_ALLOWED, "use POST or PUT\n").into_response());
+        return Some((StatusCode::METHOD_NOT_ALLOWED, "use POST or PUT\n").into_response());
     }
-    if is_lifecycle_refused(&context) {
-        let text =
-            "reloading over HTTP is off: start with --web.enable-lifecycle, or send SIGHUP\n";
-        return Ok((StatusCode::FORBIDDEN, text).into_response());
+    let text =
+        format!("{action} over HTTP is off: start with --web.enable-lifecycle, or send {signal}\n");
+    is_lifecycle_refused(context).then(|| (StatusCode::FORBIDDEN, text).into_response())
+}
+
+async fn quit(State(context): State<Context>, request: Request) -> Response {
+    refusal(&context, &request, "stopping", "SIGTERM").unwrap_or_else(|| {
+        // In a task of its own, which runs when the answer has been written.
+        crate::task::spawn(async {
+            // SAFETY: a signal to this process, which the control loop handles.
+            unsafe { libc::raise(libc::SIGTERM) };
+        });
+        "ringscrape stops.\n".into_response()
+    })
+}
+
+async fn reload(State(context): State<Context>, request: Request) -> Result<Response, Response> {
+    if let Some(refusal) = refusal(&context, &request, "reloading", "SIGHUP") {
+        return Ok(refusal);
     }
     Ok(match ask(&context, Query::Reload).await? {
         Ok(()) => StatusCode::OK.into_response(),

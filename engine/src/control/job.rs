@@ -5,8 +5,9 @@ use super::jobs::{Change, Configured};
 use super::ownership::{JobVersions, Ownership, Share};
 use super::shard_of;
 use super::version::{Version, same};
+use crate::config::ScrapeConfig;
 use crate::discovery::TargetGroup;
-use crate::target::Target;
+use crate::target::{Known, Progress, Target};
 use ahash::AHashMap;
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
@@ -38,6 +39,8 @@ pub(super) struct Job {
     /// The shards are to be told of all targets anew: of another route, or of `over`.
     pub(super) tells_all: bool,
     route: Arc<Route>,
+    /// Targets by the settings of a reload that is not in force yet.
+    upcoming: Known,
     /// How often was looked what is to be told.
     look: u64,
     has_warned_loopback: bool,
@@ -81,6 +84,7 @@ impl Job {
                 id: next_id(),
                 endpoints: Box::default(),
             }),
+            upcoming: Known::default(),
             look: 0,
             has_warned_loopback: false,
             may_be_loopback: true,
@@ -117,16 +121,56 @@ impl Job {
         }
     }
 
+    /// Relabels targets of an update ahead of it, while `has_time`. True: all are done.
+    pub(super) fn prepare_groups(
+        &mut self,
+        groups: &[Arc<TargetGroup>],
+        progress: &mut Progress,
+        has_time: &dyn Fn() -> bool,
+    ) -> bool {
+        progress.advance(groups, has_time, &mut |discovered| {
+            for version in &mut self.versions {
+                version.known.prepare(&version.config, discovered);
+            }
+        })
+    }
+
+    /// Relabels the targets by the settings of a reload ahead of it, while `has_time`. True: all
+    /// are done.
+    pub(super) fn prepare_config(
+        &mut self,
+        config: &Arc<ScrapeConfig>,
+        progress: &mut Progress,
+        has_time: &dyn Fn() -> bool,
+    ) -> bool {
+        if *progress == Progress::default() && self.cache_for(config).is_some() {
+            return true;
+        }
+        progress.advance(&self.groups, has_time, &mut |discovered| {
+            self.upcoming.prepare(config, discovered);
+        })
+    }
+
+    fn cache_for(&self, config: &Arc<ScrapeConfig>) -> Option<&Known> {
+        let mut caches = self.versions.iter().rev().map(|version| &version.known);
+        caches.find(|known| known.holds_for(config))
+    }
+
     /// Makes these settings the newest ones.
-    pub(super) fn take(&mut self, fresh: Version) {
+    pub(super) fn take(&mut self, mut fresh: Version) {
+        let upcoming = std::mem::take(&mut self.upcoming);
         let same = |version: &Version| version.hash == fresh.hash;
         let Some(index) = self.versions.iter().position(same) else {
+            fresh.known = self.cache_for(&fresh.config).cloned().unwrap_or(upcoming);
             return self.versions.push(fresh);
         };
         let mut known = self.versions.remove(index);
         if index < self.versions.len() {
             // They are back.
             known.since_ms = fresh.since_ms;
+        }
+        if upcoming.holds_for(&fresh.config) {
+            known.known = upcoming;
         }
         known.config = fresh.config;
         self.versions.push(known);

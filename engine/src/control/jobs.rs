@@ -169,6 +169,10 @@ impl Jobs {
         changes
     }
 
+    pub(super) fn named(&mut self, name: &str) -> Option<&mut Job> {
+        self.jobs.get_mut(*self.index.get(name)?)
+    }
+
     /// Takes over what discovery says of one job.
     #[cfg(test)]
     pub(super) fn update(&mut self, update: JobUpdate, now_ms: i64) -> Vec<Change> {

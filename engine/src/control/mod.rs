@@ -25,6 +25,7 @@ mod ownership;
 mod pages;
 mod placing;
 mod rate;
+mod relabelling;
 mod reloading;
 mod routes;
 mod service;
@@ -56,7 +57,9 @@ use followers::Followers;
 use former::FormerLogs;
 use jobs::Jobs;
 use pages::Pages;
+use relabelling::Relabelling;
 use reloading::{Loaded, Reloads};
+use ringscrape_runtime::background::Background;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::clock;
 use ringscrape_shard::executor::Io;
@@ -79,6 +82,16 @@ const QUERIES_MAX: usize = 64;
 /// Job updates of discovery that may wait.
 const UPDATES_MAX: usize = 64;
 
+/// The threads that the control loop gives work to.
+pub(crate) struct Threads {
+    /// Serves the API, posts remote write requests and talks to the store of configurations, so
+    /// that none of them waits while the control loop goes through many targets.
+    pub(crate) network: Background,
+    pub(crate) shards: Vec<ShardThread>,
+    /// What the shards report.
+    pub(crate) reported: mpsc::Receiver<(ShardIndex, FromShard)>,
+}
+
 /// The control plane.
 pub(crate) struct Control {
     options: RunOptions,
@@ -91,7 +104,9 @@ pub(crate) struct Control {
     shards: Vec<ShardThread>,
     ready: Vec<bool>,
     reported: mpsc::Receiver<(ShardIndex, FromShard)>,
+    network: Background,
     jobs: Jobs,
+    relabelling: Relabelling,
     endpoints: Endpoints,
     figures: ControlFigures,
     pages: Pages,
@@ -111,6 +126,8 @@ enum Event {
     Wake,
     Costs(Vec<CostReport>),
     Job(JobUpdate),
+    /// Targets wait to be relabelled, and other tasks have had their turn.
+    Relabel,
     /// The store of configurations says something.
     Stored(Stored),
     Resolved(Answer),
@@ -125,11 +142,15 @@ impl Control {
         (options, more): (RunOptions, MoreOptions),
         config: Config,
         sites: Arc<Sites>,
-        shards: Vec<ShardThread>,
-        reported: mpsc::Receiver<(ShardIndex, FromShard)>,
+        threads: Threads,
         clustering: Option<Clustering>,
         service: Option<Service>,
     ) -> Self {
+        let Threads {
+            network,
+            shards,
+            reported,
+        } = threads;
         let ready = vec![false; shards.len()];
         let jobs = Jobs::new(shards.len());
         let figures = ControlFigures::new(
@@ -149,7 +170,9 @@ impl Control {
             shards,
             ready,
             reported,
+            network,
             jobs,
+            relabelling: Relabelling::default(),
             endpoints,
             figures,
             pages: Pages::new(clock::now_ms()),
@@ -161,7 +184,7 @@ impl Control {
     }
 
     /// Serves until a signal asks to stop. `Ok`: all shards have stopped as asked.
-    pub(crate) async fn run(mut self, listener: TcpListener) -> Result<(), RunError> {
+    pub(crate) async fn run(mut self, listeners: Vec<TcpListener>) -> Result<(), RunError> {
         let (queries, mut asked) = mpsc::channel(QUERIES_MAX);
         let api = api::router(
             queries.clone(),
@@ -172,8 +195,13 @@ impl Control {
             self.config_changes.clone(),
             self.sites.clone(),
         );
-        let server = task::spawn(server::serve(listener, api, self.sites.clone()));
-        let followed = task::spawn(self.sites.clone().follow());
+        let api = self.more.mount.apply(api);
+        let servers: Vec<_> = {
+            let _on_network = self.network.enter();
+            let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
+            let followed = task::spawn(self.sites.clone().follow());
+            listeners.into_iter().map(serve).chain([followed]).collect()
+        };
         let (reloads, reload) = mpsc::unbounded_channel();
         let (files, mut loaded) = mpsc::channel(1);
         let (options, sites) = (
@@ -189,7 +217,10 @@ impl Control {
             .map(|shard| shard.mailbox.clone())
             .collect();
         let (mut resolver, mut resolved) = Resolver::new(mailboxes);
-        task::spawn(ShardThread::keep_awake(&self.shards));
+        {
+            let _on_network = self.network.enter();
+            task::spawn(ShardThread::keep_awake(&self.shards));
+        }
         let signal_error = |error: std::io::Error| RunError::Start {
             what: "signal handling".to_owned(),
             reason: error.to_string(),
@@ -226,6 +257,7 @@ impl Control {
                 message = Clustering::receive(&mut self.clustering) => Event::Gossip(message),
                 () = wake => Event::Wake,
                 Some(update) = updated.recv() => Event::Job(update),
+                () = self.relabelling.turn() => Event::Relabel,
                 stored = Service::next(&mut self.service) => Event::Stored(stored),
                 Some(answer) = resolved.recv() => Event::Resolved(answer),
                 Some(reports) = reported_costs.recv() => Event::Costs(reports),
@@ -275,12 +307,19 @@ impl Control {
                         break Ok(());
                     }
                 }
-                Event::Job(update) => self.take_updates(update, &mut updated).await,
+                Event::Job(update) => {
+                    self.relabelling.add_update(update);
+                    while let Ok(update) = updated.try_recv() {
+                        self.relabelling.add_update(update);
+                    }
+                    self.relabel(&mut discovery).await;
+                }
+                Event::Relabel => self.relabel(&mut discovery).await,
                 Event::Stored(stored) => self.take_stored(&stored, &mut discovery).await,
                 Event::Resolved(answer) => resolver.answered(answer).await,
                 Event::Query(query) => self.answer(query, &discovery, &reloads).await,
                 Event::Hangup => self.ask_reload(&reloads, None),
-                Event::Loaded(read) => self.take_loaded(*read, &mut discovery).await,
+                Event::Loaded(read) => self.relabelling.add_reload(*read),
                 Event::Stop(signal) if self.begin_to_leave().await => {
                     info!(
                         signal,
@@ -296,8 +335,7 @@ impl Control {
                 }
             }
         };
-        server.abort();
-        followed.abort();
+        servers.iter().for_each(|task| task.abort());
         // Questions that come now are answered: the process is stopping.
         drop(asked);
         drop(discovery);
@@ -333,12 +371,14 @@ impl Control {
     async fn apply(&mut self, discovery: &mut Discovery) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
         let wanted = self.wanted();
+        let on_network = self.network.enter();
         let links = self.endpoints.apply(
             &self.config.remote_write,
             &wanted.endpoints,
             self.shards.len(),
             now_ms,
         )?;
+        drop(on_network);
         for (shard, links) in self.shards.iter().zip(links.into_iter().flatten()) {
             // A shard that has ended says so in its own report.
             let _ = shard.mailbox.send(ToShard::Endpoints(links)).await;

@@ -6,7 +6,7 @@
 
 use super::Control;
 use super::service::{Fresh, Service, Texts};
-use crate::config::{Config, remote_write};
+use crate::config::{Config, ScrapeConfig, remote_write};
 use crate::discovery::Discovery;
 use crate::run::{MoreOptions, RunOptions};
 use crate::server::Sites;
@@ -37,6 +37,16 @@ pub(super) struct Loaded {
     config: Result<(Config, Option<Fresh>), String>,
     web: Result<(), String>,
     answers: Vec<Answer>,
+}
+
+impl Loaded {
+    /// The jobs of the file; none if it is wrong.
+    pub(super) fn jobs(&self) -> &[Arc<ScrapeConfig>] {
+        match &self.config {
+            Ok((config, _)) => &config.scrape_configs,
+            Err(_) => &[],
+        }
+    }
 }
 
 /// Reads the files as long as somebody may ask for it: once for all who ask meanwhile.

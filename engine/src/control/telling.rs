@@ -9,11 +9,7 @@ use crate::discovery::JobUpdate;
 use ringscrape_shard::clock;
 use ringscrape_shard::mailbox::{TARGETS_PER_MESSAGE_MAX, ToShard};
 use std::collections::HashSet;
-use tokio::sync::mpsc;
 use tracing::warn;
-
-/// Updates of discovery that are taken over in one turn of the loop.
-const UPDATES_MAX: usize = 64;
 
 /// The same changes, put together. Of each, targets are removed before others are added, so one
 /// that removes what another one has added stays behind it.
@@ -67,21 +63,11 @@ impl Control {
         self.warn_if_too_many();
     }
 
-    /// Takes over what discovery says, and what else it has said meanwhile, unless that is much.
-    pub(super) async fn take_updates(
-        &mut self,
-        first: JobUpdate,
-        more: &mut mpsc::Receiver<JobUpdate>,
-    ) {
-        let mut next = Some(first);
-        let (mut touched, mut updates, mut targets) = (Vec::new(), 0, 0);
-        while let Some(update) = next.take() {
-            updates += 1;
-            targets += (update.groups.iter()).fold(0, |sum, group| sum + group.targets.len());
+    /// Takes over what discovery says.
+    pub(super) async fn take_updates(&mut self, updates: Vec<JobUpdate>) {
+        let mut touched = Vec::new();
+        for update in updates {
             touched.extend(self.jobs.find_targets(update));
-            if updates < UPDATES_MAX && targets < TARGETS_PER_MESSAGE_MAX {
-                next = more.try_recv().ok();
-            }
         }
         touched.sort_unstable();
         touched.dedup();

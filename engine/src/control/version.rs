@@ -41,7 +41,7 @@ pub(super) struct Version {
     merged: u64,
     unstable: Unstable,
     labels: OnceCell<AHashSet<Labels>>,
-    known: Known,
+    pub(super) known: Known,
 }
 
 impl Version {

@@ -12,7 +12,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Largest file that is read.
@@ -20,6 +20,11 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// After a change is noticed: how long to wait for more before reading.
 const SETTLE: Duration = Duration::from_millis(50);
+
+/// The pause after a reading is so many times its length, so that a large file which changes all
+/// the time does not take a whole core.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Groups of each file.
 type Files = BTreeMap<PathBuf, Listed>;
@@ -41,6 +46,7 @@ pub(super) async fn run(config: FileSdConfig, publisher: Publisher, shared: Shar
         let Ok(turn) = shared.reads.acquire().await else {
             return;
         };
+        let began = Instant::now();
         let Ok(read) = crate::task::blocking(reading).await else {
             return;
         };
@@ -48,6 +54,7 @@ pub(super) async fn run(config: FileSdConfig, publisher: Publisher, shared: Shar
         (watched, known) = read;
         let groups = known.values().flat_map(|listed| &listed.groups);
         publisher.publish(groups.cloned().collect());
+        tokio::time::sleep((began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX)).await;
         let refresh = Duration::from_millis(config.refresh_interval_ms);
         if tokio::time::timeout(refresh, changed.notified())
             .await

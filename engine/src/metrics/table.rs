@@ -58,7 +58,7 @@ metrics! {
     SHARDS = Gauge "ringscrape_shards" []
         "Data plane threads, each pinned to a core.";
     IO_INFO = Gauge "ringscrape_io_info" ["io"]
-        "1, labelled with how the log reaches the kernel: uring, or epoll where io_uring is refused.";
+        "1, labelled with how shards reach the kernel: uring, or epoll where io_uring is refused.";
     START_TIME = Gauge "process_start_time_seconds" []
         "Start of the process, seconds since the Unix epoch.";
     CPU_SECONDS = Counter "process_cpu_seconds_total" []

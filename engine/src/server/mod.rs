@@ -10,6 +10,7 @@ mod handshake;
 mod identity;
 mod line;
 mod listen;
+mod mount;
 mod passwords;
 mod sites;
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub use sites::check_web_config;
 pub(crate) use figures::FiguresNow;
 pub(crate) use identity::Identity;
 pub(crate) use listen::serve;
+pub use mount::Mount;
 pub(crate) use passwords::Verdict;
 pub(crate) use sites::{Site, Sites};
 

@@ -133,7 +133,8 @@ export async function ask(path) {
   const headers = { Accept: "application/json" };
   const token = sessionStorage.getItem("token");
   if (token && path.startsWith("/agent/")) headers.Authorization = `Bearer ${token}`;
-  const response = await fetch(path, { headers });
+  // Relative, as the pages may be served under a prefix.
+  const response = await fetch(`.${path}`, { headers });
   const text = await response.text();
   let answer = null;
   try { answer = JSON.parse(text); } catch { /* Not every error is JSON. */ }

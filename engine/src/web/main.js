@@ -10,14 +10,13 @@ const pages = {
   "/cluster": ["Cluster", cluster], "/targets": ["Targets", targets],
   "/configs": ["Configurations", configs],
 };
-const [title, build] = pages[location.pathname] || ["Overview", overview];
+const [title, build] = pages[location.pathname.replace(/.*\//, "/")] || ["Overview", overview];
 const main = document.getElementById("main");
 const live = document.getElementById("live");
 
 document.title = `${title} · ringscrape`;
 for (const link of document.querySelectorAll("nav a")) {
-  const here = link.pathname === (pages[location.pathname] ? location.pathname : "/");
-  if (here) link.setAttribute("aria-current", "page");
+  if (link.pathname === location.pathname) link.setAttribute("aria-current", "page");
 }
 main.replaceChildren(make("h1", {}, title));
 

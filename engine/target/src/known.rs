@@ -10,14 +10,83 @@ use ringscrape_config::ScrapeConfig;
 use std::sync::Arc;
 
 /// What became of a job's groups.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Known {
-    /// The settings that it became so by.
-    config: Option<Arc<ScrapeConfig>>,
+    /// The settings as they were last given, and as the targets have them: without their sources.
+    configs: Option<(Arc<ScrapeConfig>, Arc<ScrapeConfig>)>,
     outcomes: AHashMap<Discovered, Outcome>,
 }
 
+/// How far a pass over the targets of some groups has come.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    group: usize,
+    target: usize,
+}
+
+impl Progress {
+    /// Visits the next target, and more while `has_time`. True: none is left.
+    pub fn advance(
+        &mut self,
+        groups: &[Arc<TargetGroup>],
+        has_time: &dyn Fn() -> bool,
+        visit: &mut dyn FnMut(&Discovered),
+    ) -> bool {
+        while let Some(group) = groups.get(self.group) {
+            while let Some(own) = group.targets.get(self.target) {
+                self.target += 1;
+                visit(&Discovered {
+                    own: own.clone(),
+                    group: group.labels.clone(),
+                });
+                if !has_time() {
+                    return false;
+                }
+            }
+            (self.group, self.target) = (self.group + 1, 0);
+        }
+        true
+    }
+}
+
+/// Where targets are found does not decide what becomes of each.
+fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
+    ScrapeConfig {
+        static_configs: Vec::new(),
+        file_sd_configs: Vec::new(),
+        http_sd_configs: Vec::new(),
+        ..config.clone()
+    }
+}
+
 impl Known {
+    /// Whether these settings make the same of each target as those last given.
+    pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
+        self.configs.as_ref().is_some_and(|(given, of_targets)| {
+            Arc::ptr_eq(given, config) || **of_targets == without_sources(config)
+        })
+    }
+
+    /// Forgets what other settings made; returns the settings for targets.
+    fn configure(&mut self, config: &Arc<ScrapeConfig>) -> Arc<ScrapeConfig> {
+        let of_targets = match &self.configs {
+            Some((_, of_targets)) if self.holds_for(config) => of_targets.clone(),
+            _ => {
+                self.outcomes.clear();
+                Arc::new(without_sources(config))
+            }
+        };
+        self.configs = Some((config.clone(), of_targets.clone()));
+        of_targets
+    }
+
+    /// Builds one target ahead of the next call of [`Known::targets`].
+    pub fn prepare(&mut self, config: &Arc<ScrapeConfig>, discovered: &Discovered) {
+        let config = self.configure(config);
+        let entry = self.outcomes.entry(discovered.clone());
+        entry.or_insert_with(|| populate(&config, discovered));
+    }
+
     /// Builds the targets of a job from all its groups. Those that were among the last ones, too,
     /// are the same `Arc`s, unless the settings have changed.
     pub fn targets(
@@ -25,11 +94,7 @@ impl Known {
         config: &Arc<ScrapeConfig>,
         groups: &[Arc<TargetGroup>],
     ) -> JobTargets {
-        let same = |known: &Arc<ScrapeConfig>| Arc::ptr_eq(known, config) || known == config;
-        if !self.config.as_ref().is_some_and(same) {
-            self.outcomes.clear();
-        }
-        self.config = Some(config.clone());
+        let config = &self.configure(config);
         let keep_dropped = match config.keep_dropped_targets {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
@@ -106,6 +171,17 @@ mod tests {
         prop::collection::vec(one, 0..5)
     }
 
+    #[test]
+    fn other_static_targets_rebuild_none_of_those_that_stay() {
+        let groups = [group(&[], &["h:1"])];
+        let mut known = Known::default();
+        let mut first = |text| known.targets(&job(text), &groups).targets.remove(0);
+        let before = first("  static_configs: [{targets: ['h:1']}]\n");
+        let after = first("  static_configs: [{targets: ['h:1', 'h:2']}]\n");
+        assert!(Arc::ptr_eq(&before, &after));
+        assert!(!Arc::ptr_eq(&before, &first("  sample_limit: 1\n")));
+    }
+
     proptest! {
         #[test]
         fn what_is_known_changes_no_result(
@@ -118,6 +194,9 @@ mod tests {
                     true => job(JOBS[index]),
                     false => jobs[index].clone(),
                 };
+                Progress::default().advance(&groups, &|| is_anew, &mut |discovered| {
+                    known.prepare(&config, discovered);
+                });
                 let found = known.targets(&config, &groups);
                 let expected = targets(&config, &groups);
                 prop_assert_eq!(format!("{found:?}"), format!("{expected:?}"));

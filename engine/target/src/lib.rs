@@ -13,7 +13,7 @@ mod url;
 
 pub use discovered::Discovered;
 pub use groups::TargetGroup;
-pub use known::Known;
+pub use known::{Known, Progress};
 pub use url::TargetUrl;
 
 use ringscrape_cluster::member::{JobId, ZoneId};
@@ -39,7 +39,7 @@ pub struct Target {
     pub spot: Spot,
     /// The name of the zone that it is in; empty = none.
     pub zone_name: Box<str>,
-    /// The job's settings.
+    /// The job's settings, without the sources of its targets.
     pub scrape_config: Arc<ScrapeConfig>,
     /// Final labels: what samples get. No name begins with `__`, but for that of replicas if the
     /// job says so.
@@ -145,7 +145,7 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
 }
 
 /// What becomes of something that was discovered.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Outcome {
     /// All replicas of a target; at least one.
     Targets(Box<[Arc<Target>]>),

@@ -33,7 +33,8 @@ pub fn main() -> ExitCode {
                 tracing::warn!("{note}");
             }
             let more = arguments.more_options();
-            let options = arguments.into_options().unwrap_or_else(|text| {
+            let both = more.and_then(|more| Ok((arguments.into_options()?, more)));
+            let (options, more) = both.unwrap_or_else(|text| {
                 Cli::command()
                     .error(ErrorKind::ArgumentConflict, text)
                     .exit()

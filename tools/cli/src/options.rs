@@ -7,7 +7,7 @@ use crate::http::AccessArguments;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ringscrape_engine::config::{parse_duration_ms, parse_size_bytes};
-use ringscrape_engine::{Io, MoreOptions, RunOptions, SyncPolicy};
+use ringscrape_engine::{Io, MoreOptions, Mount, RunOptions, SyncPolicy};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
@@ -22,7 +22,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Scrape the targets of a Prometheus configuration and forward their samples.
-    Run(RunArguments),
+    Run(Box<RunArguments>),
     /// Check a file without running anything.
     Check {
         #[command(subcommand)]
@@ -228,21 +228,28 @@ pub(crate) struct RunArguments {
     /// loses nothing that was written.
     #[arg(long = "wal.sync", value_name = "POLICY", default_value = "1s")]
     sync: SyncPolicy,
-    /// Where /metrics and the API listen; :PORT is all addresses of this host.
+    /// Where /metrics and the API listen; :PORT is all addresses of this host. May be repeated.
     #[arg(
         long = "web.listen-address",
         value_name = "HOST:PORT",
         default_value = "127.0.0.1:9095",
         value_parser = listen_address
     )]
-    listen_address: SocketAddr,
+    listen_addresses: Vec<SocketAddr>,
+    /// The URL under which a proxy offers API and pages, such as https://host/agent.
+    #[arg(long = "web.external-url", value_name = "URL")]
+    external_url: Option<String>,
+    /// What all paths begin with; default: the path of --web.external-url. Give / if the proxy
+    /// takes that path off.
+    #[arg(long = "web.route-prefix", value_name = "PATH")]
+    route_prefix: Option<String>,
     /// How the address is listened on, in Prometheus' web configuration format: TLS, client
     /// certificates, users with passwords. The file and what it names are read again on a reload
     /// and when they change. Without it: plain HTTP for everybody.
     #[arg(long = "web.config.file", value_name = "FILE")]
     web_config_file: Option<PathBuf>,
-    /// Serve POST /-/reload, /api/v1/cluster/drain and /api/v1/cluster/undrain, and let other hosts
-    /// change configurations of the scraping service without a token.
+    /// Serve POST /-/reload, /-/quit, /api/v1/cluster/drain and /api/v1/cluster/undrain, and let
+    /// other hosts change configurations of the scraping service without a token.
     #[arg(long = "web.enable-lifecycle")]
     enable_lifecycle: bool,
     /// Serve GET /agent/api/v1/configs/NAME and lists with contents: the texts of configurations of
@@ -266,9 +273,8 @@ pub(crate) struct RunArguments {
         value_parser = seconds_or_duration_ms
     )]
     flush_deadline_ms: u64,
-    /// How the data plane reaches the kernel. auto: the log by io_uring if the kernel allows it,
-    /// scrapes by epoll. uring: both by io_uring, which is worth it from some 1,000 scrapes a
-    /// second and core on. epoll: neither.
+    /// How scrapes and the log reach the kernel. auto: by io_uring where the kernel allows it, else
+    /// by epoll and ordinary files.
     #[arg(long, value_enum, default_value = "auto")]
     io: IoChoice,
     /// Data plane threads; default: one per core that the process may use. What another number of
@@ -286,14 +292,18 @@ pub(crate) struct RunArguments {
 }
 
 impl RunArguments {
-    pub(crate) fn more_options(&self) -> MoreOptions {
-        MoreOptions {
+    /// # Errors
+    /// `--web.external-url` is no URL.
+    pub(crate) fn more_options(&self) -> Result<MoreOptions, String> {
+        Ok(MoreOptions {
+            more_listen_addresses: self.listen_addresses[1..].to_vec(),
+            mount: Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?,
             io: self.io.io(),
             strict: self.strict,
             reload_interval_ms: self
                 .auto_reload
                 .then_some(self.auto_reload_interval_ms.max(RELOAD_INTERVAL_MS_MIN)),
-        }
+        })
     }
 
     /// # Errors
@@ -307,7 +317,7 @@ impl RunArguments {
                 .retention_ms
                 .unwrap_or_else(|| self.retention_hours.saturating_mul(3_600_000)),
             sync: self.sync,
-            listen_address: self.listen_address,
+            listen_address: self.listen_addresses[0],
             web_config_file: self.web_config_file,
             lifecycle: self.enable_lifecycle,
             reads_configs: self.enable_read_api,

@@ -1,0 +1,152 @@
+//! Takes updates of discovery and reloaded configurations, and gives them back once their targets
+//! are relabelled.
+//!
+//! Relabelling a million targets takes seconds. It is done in slices between the other events of
+//! the control loop, into each job's cache, while the former targets stay in force. Applying the
+//! update or the configuration then finds everything in the cache.
+
+use super::Control;
+use super::jobs::Jobs;
+use super::reloading::Loaded;
+use crate::discovery::{Discovery, JobUpdate};
+use crate::target::Progress;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// How long updates, and then a reload, are worked on before other events get their turn.
+const SLICE: Duration = Duration::from_millis(5);
+
+/// What waits for its targets to be relabelled.
+#[derive(Default)]
+pub(super) struct Relabelling {
+    /// At most one for each job. They take turns, so a large job holds up no small one.
+    updates: VecDeque<Update>,
+    /// In the order in which they were read.
+    reloads: VecDeque<Reload>,
+}
+
+struct Update {
+    update: JobUpdate,
+    progress: Progress,
+    /// The latest of those that came meanwhile. If it replaced `update`, a job that changes faster
+    /// than it is relabelled would never get its targets.
+    next: Option<JobUpdate>,
+}
+
+struct Reload {
+    loaded: Loaded,
+    jobs_done: usize,
+    progress: Progress,
+}
+
+impl Relabelling {
+    pub(super) fn add_update(&mut self, update: JobUpdate) {
+        let mut waiting = self.updates.iter_mut();
+        match waiting.find(|one| one.update.job_name == update.job_name) {
+            Some(waiting) => waiting.next = Some(update),
+            None => self.updates.push_back(Update {
+                update,
+                progress: Progress::default(),
+                next: None,
+            }),
+        }
+    }
+
+    pub(super) fn add_reload(&mut self, loaded: Loaded) {
+        self.reloads.push_back(Reload {
+            loaded,
+            jobs_done: 0,
+            progress: Progress::default(),
+        });
+    }
+
+    /// Completes when the next slice is due; never while nothing waits.
+    pub(super) async fn turn(&self) {
+        match self.updates.is_empty() && self.reloads.is_empty() {
+            true => std::future::pending().await,
+            false => tokio::task::yield_now().await,
+        }
+    }
+
+    /// Works while `has_time`; returns the updates that are ready to be applied.
+    fn advance_updates(&mut self, jobs: &mut Jobs, has_time: &dyn Fn() -> bool) -> Vec<JobUpdate> {
+        let mut ready = Vec::new();
+        while let Some(mut one) = self.updates.pop_front() {
+            if let Some(job) = jobs.named(&one.update.job_name)
+                && !job.prepare_groups(&one.update.groups, &mut one.progress, has_time)
+            {
+                self.updates.push_back(one);
+                break;
+            }
+            ready.push(one.update);
+            if let Some(next) = one.next {
+                self.add_update(next);
+                // Applying the former one would evict from the cache what is done for this one.
+                break;
+            }
+        }
+        ready
+    }
+
+    /// Works while `has_time`; returns the oldest reload if it is ready to be applied.
+    fn advance_reload(&mut self, jobs: &mut Jobs, has_time: &dyn Fn() -> bool) -> Option<Loaded> {
+        let reload = self.reloads.front_mut()?;
+        while let Some(config) = reload.loaded.jobs().get(reload.jobs_done) {
+            if let Some(job) = jobs.named(&config.job_name)
+                && !job.prepare_config(config, &mut reload.progress, has_time)
+            {
+                return None;
+            }
+            reload.jobs_done += 1;
+            reload.progress = Progress::default();
+        }
+        self.reloads.pop_front().map(|reload| reload.loaded)
+    }
+}
+
+impl Control {
+    /// Relabels for one slice, and applies what is ready then.
+    pub(super) async fn relabel(&mut self, discovery: &mut Discovery) {
+        let slice = || {
+            let end = Instant::now() + SLICE;
+            move || Instant::now() < end
+        };
+        let updates = self.relabelling.advance_updates(&mut self.jobs, &slice());
+        if !updates.is_empty() {
+            self.take_updates(updates).await;
+        }
+        if let Some(loaded) = self.relabelling.advance_reload(&mut self.jobs, &slice()) {
+            self.take_loaded(loaded, discovery).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::jobs::tests::{configured, found};
+    use super::*;
+
+    #[test]
+    fn a_large_job_holds_up_no_other_and_ends_with_its_latest_update() {
+        let mut jobs = Jobs::new(1);
+        jobs.apply(
+            &[configured("large", None), configured("small", None)],
+            0,
+            0,
+        );
+        let mut relabelling = Relabelling::default();
+        for (job, targets) in [("large", 50), ("large", 60), ("small", 2), ("large", 70)] {
+            relabelling.add_update(found(job, targets));
+        }
+        let (mut slices, mut active) = (0, Vec::new());
+        while !relabelling.updates.is_empty() {
+            slices += 1;
+            for update in relabelling.advance_updates(&mut jobs, &|| false) {
+                jobs.update(update, 0);
+                active.push(jobs.active_count());
+            }
+        }
+        assert_eq!(active, [2, 52, 72]);
+        assert!(slices >= 122, "{slices} slices of one target each");
+    }
+}

@@ -1,0 +1,91 @@
+//! Starts the program with Prometheus' flags for its web server and log, and checks their effect.
+
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::{http, net, wait};
+use tempfile::TempDir;
+
+use crate::LIMIT;
+
+/// A process that is ready at `prefix`.
+fn start(flags: &[&str], prefix: &str) -> (Running, TempDir) {
+    let dir = TempDir::new().expect("a folder");
+    let running = Running::start(Engine::Ringscrape, dir.path(), "", flags);
+    wait::until(
+        "it is ready",
+        LIMIT,
+        || running.process.log_tail(),
+        || {
+            running
+                .get(&format!("{prefix}/-/ready"))
+                .ok()
+                .filter(|answer| answer.status == 200)
+        },
+    );
+    (running, dir)
+}
+
+fn location(running: &Running, path: &str) -> String {
+    let mut headers = running.get(path).expect("an answer").headers.into_iter();
+    headers
+        .find(|(name, _)| name == "location")
+        .expect("a redirect")
+        .1
+}
+
+#[test]
+fn all_routes_are_under_the_path_of_the_external_url() {
+    let (running, _dir) = start(&["--web.external-url=https://proxy.test/a/b/"], "/a/b");
+    let get = |path| running.get(path).expect("an answer");
+    for path in [
+        "/a/b/",
+        "/a/b/metrics",
+        "/a/b/web/main.js",
+        "/a/b/api/v1/targets?state=any",
+    ] {
+        assert_eq!(get(path).status, 200, "{path}");
+    }
+    for path in ["/metrics", "/a/bmetrics", "/a/b/nothing"] {
+        assert_eq!(get(path).status, 404, "{path}");
+    }
+    assert!(
+        !get("/a/b/targets").text().contains("=\"/"),
+        "a link leaves the prefix"
+    );
+    assert_eq!(location(&running, "/"), "/a/b/");
+    assert_eq!(location(&running, "/a/b"), "/a/b/");
+    assert_eq!(location(&running, "/a/b/clustering"), "/a/b/cluster");
+    for (origin, status) in [("https://proxy.test", 200), ("https://other.test", 403)] {
+        let answer = http::request(
+            running.address,
+            "POST",
+            "/a/b/-/reload",
+            &[("Origin", origin)],
+        );
+        assert_eq!(answer.expect("an answer").status, status, "{origin}");
+    }
+}
+
+#[test]
+fn a_proxy_may_take_the_prefix_off() {
+    let (running, _dir) = start(&["--web.external-url=/agent", "--web.route-prefix=/"], "");
+    assert_eq!(location(&running, "/clustering"), "/agent/cluster");
+}
+
+#[test]
+fn a_second_address_is_served_and_quit_stops_the_process() {
+    let second = net::free_address();
+    let flags = [
+        &format!("--web.listen-address={second}"),
+        "--log.format=logfmt",
+        "--storage.remote.flush-deadline=1m",
+    ];
+    let (mut running, _dir) = start(&flags, "");
+    assert_eq!(http::get(second, "/-/quit").expect("an answer").status, 405);
+    assert_eq!(
+        http::post(second, "/-/quit").expect("an answer").status,
+        200
+    );
+    assert!(running.process.wait(LIMIT).success());
+    let log = running.process.log();
+    assert!(log.contains(" msg=\"ringscrape starts\""), "{log}");
+}
