@@ -1,7 +1,7 @@
 //! Options -> locked storage, one pinned executor per core, the control loop; returns when asked to
 //! stop.
 
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, Features};
 use crate::control::{Clustering, Control, Service, Threads};
 use crate::gossip::{ClusterOptions, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::metrics::{nofile_limits, raise_nofile_limit};
@@ -65,6 +65,8 @@ pub struct MoreOptions {
     pub mount: Mount,
     /// Whether a configuration that asks for what only a server does is refused.
     pub strict: bool,
+    /// What `--enable-feature` has turned on.
+    pub features: Features,
     /// How often is looked whether the text of the configuration has changed, to reload it then;
     /// `None`: never.
     pub reload_interval_ms: Option<u64>,
@@ -73,7 +75,7 @@ pub struct MoreOptions {
 impl RunOptions {
     /// Reads the configuration file. What the command line says wins.
     pub(crate) fn load_config(&self, more: &MoreOptions) -> Result<Config, ConfigError> {
-        let mut config = Config::load(&self.config_file)?;
+        let mut config = Config::load_with(&self.config_file, more.features)?;
         if more.strict {
             config = config.strictly(&self.config_file)?;
         }
@@ -82,6 +84,8 @@ impl RunOptions {
         {
             Arc::make_mut(settings).tokens_file = Some(path.clone());
         }
+        ringscrape_shard::failure_log::create_files(&config)
+            .map_err(|message| ConfigError::of_file(&self.config_file, message))?;
         Ok(config)
     }
 }

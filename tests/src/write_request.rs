@@ -31,7 +31,7 @@ pub struct Histogram {
     pub spans: BTreeMap<u64, Vec<(i64, u64)>>,
     /// Differences of counts by field.
     pub deltas: BTreeMap<u64, Vec<i64>>,
-    /// Bits of counts by field.
+    /// Bits of counts, and of custom bounds, by field.
     pub counts: BTreeMap<u64, Vec<u64>>,
 }
 
@@ -97,7 +97,7 @@ fn decode_sample(bytes: &[u8]) -> Result<(u64, i64), String> {
     Ok(sample)
 }
 
-fn decode_histogram(bytes: &[u8]) -> Result<Histogram, String> {
+pub(crate) fn decode_histogram(bytes: &[u8]) -> Result<Histogram, String> {
     let mut histogram = Histogram::default();
     for field in Fields(bytes) {
         match field? {
@@ -128,7 +128,7 @@ fn decode_histogram(bytes: &[u8]) -> Result<Histogram, String> {
                     deltas.push(unzigzag(delta));
                 }
             }
-            (field @ (10 | 13), Value::Bytes(packed)) => {
+            (field @ (10 | 13 | 16), Value::Bytes(packed)) => {
                 let (all, _) = packed.as_chunks();
                 let counts = histogram.counts.entry(field).or_default();
                 counts.extend(all.iter().map(|bytes| u64::from_le_bytes(*bytes)));

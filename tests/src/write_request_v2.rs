@@ -3,7 +3,7 @@
 //! Only what is no protobuf of this schema is an error here, so that a test can look at each rule.
 //! Source: `prompb/io/prometheus/write/v2/types.proto` of Prometheus.
 
-use crate::write_request::{Fields, Value};
+use crate::write_request::{Fields, Histogram, Value, decode_histogram};
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -22,7 +22,7 @@ pub struct Series {
     /// Value bits, timestamp and start timestamp in ms since the epoch.
     pub samples: Vec<(u64, i64, i64)>,
     /// Native histograms.
-    pub histograms: usize,
+    pub histograms: Vec<Histogram>,
     /// Exemplars.
     pub exemplars: Vec<Exemplar>,
     /// Type, and places of help and unit.
@@ -99,7 +99,7 @@ fn decode_series(bytes: &[u8]) -> Result<Series, String> {
         match field? {
             (1, refs) => put_refs(&mut series.labels_refs, refs)?,
             (2, Value::Bytes(sample)) => series.samples.push(decode_sample(sample)?),
-            (3, Value::Bytes(_)) => series.histograms += 1,
+            (3, Value::Bytes(one)) => series.histograms.push(decode_histogram(one)?),
             (4, Value::Bytes(exemplar)) => series.exemplars.push(decode_exemplar(exemplar)?),
             (5, Value::Bytes(metadata)) => series.metadata = Some(decode_metadata(metadata)?),
             (number, _) => return Err(format!("unexpected field {number} in a series")),

@@ -230,7 +230,7 @@ fn every_series_has_labels_refs_in_pairs() {
 fn every_series_has_samples_or_histograms_and_not_both() {
     every_request(|_, message| {
         for series in &message.series {
-            assert!((series.histograms == 0) != series.samples.is_empty());
+            assert!(series.histograms.is_empty() != series.samples.is_empty());
         }
     });
 }

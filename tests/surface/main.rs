@@ -1,5 +1,6 @@
 //! Bad input, faults and operator's actions -> a clear answer each, and a process that lives on.
 
+mod check_metrics;
 mod commands;
 mod configuration;
 mod conformance;
@@ -9,6 +10,7 @@ mod histograms;
 mod io;
 mod lifecycle;
 mod receivers;
+mod scrape_keys;
 mod storage;
 mod targets;
 mod version2;

@@ -36,6 +36,12 @@ impl fmt::Display for Problem {
 const PROBLEMS_SHOWN_MAX: usize = 20;
 
 impl ConfigError {
+    /// One problem, of the file as a whole.
+    pub fn of_file(file: &Path, message: String) -> Self {
+        let at = At::default();
+        Self::new(file, vec![Problem { at, message }])
+    }
+
     pub(crate) fn new(path: &Path, mut problems: Vec<Problem>) -> Self {
         problems.sort();
         problems.dedup();

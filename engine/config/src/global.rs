@@ -1,10 +1,12 @@
 //! The file's outermost mapping and `global` -> defaults for all jobs.
 
 use super::expand::expand;
+use super::naming::{self, Naming};
 use super::section::{Fields, Section, key, one_of, pick};
 use super::yaml::Value;
-use super::{ScrapeProtocol, ScrapeRules, server};
+use super::{Features, ScrapeProtocol, ScrapeRules, StartTimestamps, server, storage};
 use ringscrape_model::labels::Labels;
+use std::path::{Path, PathBuf};
 
 /// The file itself.
 pub(crate) const FILE: Section = Section {
@@ -100,18 +102,9 @@ pub(crate) const GLOBAL: Section = Section {
             "false",
             EXTRA_METRICS,
         ),
-        key(
-            "metric_name_validation_scheme",
-            "`utf8`",
-            "`utf8`",
-            "Only the default.",
-        ),
-        key(
-            "metric_name_escaping_scheme",
-            "`allow-utf-8`",
-            "`allow-utf-8`",
-            "Only the default.",
-        ),
+        naming::VALIDATION,
+        naming::ESCAPING,
+        key("scrape_failure_log_file", "path", "none", FAILURE_LOG),
         key("scrape_native_histograms", "true or false", "false", NATIVE),
         key(
             "always_scrape_classic_histograms",
@@ -121,9 +114,9 @@ pub(crate) const GLOBAL: Section = Section {
         ),
         key(
             "convert_classic_histograms_to_nhcb",
-            "`false`",
+            "true or false",
             "false",
-            "Only the default.",
+            CONVERT_CLASSIC,
         ),
         key(
             "query_log_file",
@@ -138,7 +131,7 @@ pub(crate) const GLOBAL: Section = Section {
             "No effect: there are no rules to evaluate.",
         ),
     ],
-    unsupported: &[&["scrape_failure_log_file"]],
+    unsupported: &[],
 };
 
 pub(crate) const PROTOCOLS_DEFAULT: &str = "`OpenMetricsText1.0.0`, `OpenMetricsText0.0.1`, \
@@ -146,9 +139,15 @@ pub(crate) const PROTOCOLS_DEFAULT: &str = "`OpenMetricsText1.0.0`, `OpenMetrics
 pub(crate) const PROTOCOLS: &str = "Formats offered, best first. If no list is given, \
                                     `scrape_native_histograms` puts `PrometheusProto` first.";
 pub(crate) const NATIVE: &str = "Whether native histograms are read, from `PrometheusProto`; their \
-                                 classic buckets are not, then.";
-pub(crate) const ALWAYS_CLASSIC: &str =
-    "Whether classic buckets are read also of histograms that have native ones.";
+    classic buckets are not, then. For one target: label `__scrape_native_histograms__`.";
+pub(crate) const ALWAYS_CLASSIC: &str = "Whether the classic series are kept also of histograms \
+    that are native or converted. For one target: label `__always_scrape_classic_histograms__`.";
+pub(crate) const CONVERT_CLASSIC: &str = "Whether classic histograms become [native ones with \
+    custom buckets](scraping.md#histograms), which only remote write 2.0 can send. For one target: \
+    label `__convert_classic_histograms_to_nhcb__`.";
+pub(crate) const FAILURE_LOG: &str = "Each failed scrape is appended to it as a line of JSON with \
+    `time`, `level`, `msg`, `job_name` and `target`. It can be rotated without a reload. Not for \
+    stored configurations.";
 pub(crate) const LIMIT_BODY: &str = "A scrape whose uncompressed body reaches this size fails.";
 pub(crate) const LIMIT_SAMPLES: &str =
     "A scrape with more samples after `metric_relabel_configs` fails.";
@@ -189,6 +188,11 @@ pub struct Global {
     pub(crate) scrape_protocols: Option<Vec<ScrapeProtocol>>,
     pub(crate) scrape_native_histograms: bool,
     pub(crate) always_scrape_classic_histograms: bool,
+    pub(crate) convert_classic_histograms_to_nhcb: bool,
+    pub(crate) naming: Naming,
+    pub(crate) failure_log_file: Option<PathBuf>,
+    pub(crate) out_of_order_window_ms: u64,
+    pub(crate) start_timestamps: StartTimestamps,
     pub(crate) limits: Limits,
     pub(crate) extra_scrape_metrics: bool,
 }
@@ -234,15 +238,22 @@ impl Limits {
     }
 }
 
-/// Reads `global`. `variable` looks up an environment variable.
-pub(crate) fn read(fields: &Fields<'_>, variable: &dyn Fn(&str) -> Option<String>) -> Global {
+/// Reads the defaults of a file in `folder`. `variable` looks up an environment variable.
+pub(crate) fn read(
+    file: &Fields<'_>,
+    folder: &Path,
+    variable: &dyn Fn(&str) -> Option<String>,
+    features: Features,
+) -> Global {
+    let fields = &file.subsection("global", &GLOBAL);
     let given = |name| fields.duration_ms(name).filter(|ms| *ms > 0);
     let scrape_interval_ms = given("scrape_interval").unwrap_or(INTERVAL_MS_DEFAULT);
     let scrape_timeout_ms = timeout(fields, given("scrape_timeout"), scrape_interval_ms);
     fields.duration_ms("evaluation_interval");
     fields.duration_ms("rule_query_offset");
     fields.text("query_log_file");
-    refuse_schemes(fields);
+    let naming = Naming::default().overridden_by(fields);
+    naming.check_external_labels(fields);
     let default = ScrapeRules::default();
     let flag = |name, default| fields.flag(name).unwrap_or(default);
     let extra = fields.flag("extra_scrape_metrics");
@@ -260,8 +271,13 @@ pub(crate) fn read(fields: &Fields<'_>, variable: &dyn Fn(&str) -> Option<String
             "always_scrape_classic_histograms",
             default.always_scrape_classic_histograms,
         ),
+        convert_classic_histograms_to_nhcb: flag("convert_classic_histograms_to_nhcb", false),
+        naming,
+        failure_log_file: failure_log_file(fields, folder),
+        out_of_order_window_ms: storage::out_of_order_window_ms(file),
+        start_timestamps: features.start_timestamps,
         limits: Limits::read(fields),
-        extra_scrape_metrics: extra.unwrap_or(default.extra_scrape_metrics),
+        extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
     }
 }
 
@@ -280,11 +296,10 @@ pub(crate) fn timeout(fields: &Fields<'_>, given: Option<u64>, interval_ms: u64)
     Some(timeout_ms)
 }
 
-/// Settings whose other values need another naming scheme or histograms with bounds of their own.
-pub(crate) fn refuse_schemes(fields: &Fields<'_>) {
-    fields.only("metric_name_validation_scheme", &["utf8", ""]);
-    fields.only("metric_name_escaping_scheme", &["allow-utf-8", ""]);
-    fields.only("convert_classic_histograms_to_nhcb", &["false"]);
+/// `scrape_failure_log_file`, if given.
+pub(crate) fn failure_log_file(fields: &Fields<'_>, folder: &Path) -> Option<PathBuf> {
+    let path = fields.text("scrape_failure_log_file")?;
+    (!path.is_empty()).then(|| folder.join(path))
 }
 
 /// `scrape_protocols`, if given.
@@ -319,8 +334,8 @@ pub(crate) fn protocols(fields: &Fields<'_>) -> Option<Vec<ScrapeProtocol>> {
 }
 
 /// What is offered where no list is given.
-pub(crate) fn protocols_default(native_histograms: bool) -> Vec<ScrapeProtocol> {
-    let first = native_histograms.then_some(ScrapeProtocol::PrometheusProto);
+pub(crate) fn protocols_default(protobuf_first: bool) -> Vec<ScrapeProtocol> {
+    let first = protobuf_first.then_some(ScrapeProtocol::PrometheusProto);
     let others = ScrapeRules::default().scrape_protocols;
     first.into_iter().chain(others).collect()
 }

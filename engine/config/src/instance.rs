@@ -146,12 +146,14 @@ pub fn read(
                        target or job does";
         fields.refuse("write_stale_on_shutdown", message);
     }
+    defaults.naming.check_external_labels(&fields);
     let own = fields.labels("external_labels", str::to_owned);
     // Of a repeated name the last value wins.
     let external_labels = Labels::from_pairs(defaults.external_labels.iter().chain(own.iter()));
     let global = Global {
         external_labels: external_labels.clone(),
         is_stored: true,
+        failure_log_file: None,
         ..defaults.clone()
     };
     let by = fields.choice("distribute_by", &[(false, "target"), (true, "config")]);
@@ -266,6 +268,13 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
 /// Takes out, and refuses, what reads files.
 fn refuse_files(root: &mut Node, problems: &Problems) {
     for job in items_of(root, "scrape_configs") {
+        if let Some(node) = value_of(job, "scrape_failure_log_file")
+            && matches!(&node.value, Value::Text(path) if !path.is_empty())
+        {
+            let message = "`scrape_failure_log_file` is not for stored configurations, which write \
+                           no files of the node: leave it out";
+            problems.add(node.at, message);
+        }
         let Value::Map(entries) = &mut job.value else {
             continue;
         };

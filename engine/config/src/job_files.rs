@@ -5,8 +5,8 @@
 
 use super::error::{ConfigError, Problem};
 use super::section::{Fields, Problems, Section, key};
-use super::yaml::{self, At, Value};
-use super::{Config, scrape, text};
+use super::yaml::{self, Value};
+use super::{Config, file_checks, scrape, text};
 use std::path::{Path, PathBuf};
 
 /// One of these files.
@@ -62,8 +62,7 @@ impl Config {
             let text = bytes.and_then(|bytes| text::decode(&bytes));
             let text = text.map_err(|cause| {
                 let message = format!("cannot read this file of `scrape_config_files`: {cause}");
-                let at = At::default();
-                ConfigError::new(&path, vec![Problem { at, message }])
+                ConfigError::of_file(&path, message)
             })?;
             self.add_jobs(&path, &text)?;
         }
@@ -77,6 +76,7 @@ impl Config {
         })?;
         let problems = Problems::default();
         let fields = Fields::new(&root, &JOB_FILE, &problems);
+        file_checks::check(&root, &problems);
         let folder = path.parent().unwrap_or(Path::new(""));
         let jobs = scrape::read(&fields, &self.defaults, folder, &self.scrape_configs);
         match problems.into_vec() {

@@ -10,11 +10,14 @@ mod clustering;
 mod discovery;
 mod error;
 mod expand;
+mod features;
+mod file_checks;
 mod global;
 mod http_client;
 mod instance;
 mod job_files;
 pub mod model;
+mod naming;
 mod reference;
 mod relabel;
 pub mod remote_write;
@@ -24,6 +27,7 @@ mod section;
 mod server;
 mod service;
 mod settings_hash;
+mod storage;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -33,6 +37,7 @@ pub mod web_settings;
 pub mod yaml;
 
 pub use error::{ConfigError, Problem};
+pub use features::Features;
 pub use global::Global;
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
@@ -44,7 +49,7 @@ pub use web::{cost, read as read_web};
 
 use section::{Fields, Problems};
 use std::path::Path;
-use yaml::{At, Node, Value};
+use yaml::At;
 
 impl Config {
     /// Reads and validates the file at `path`. Environment variables are looked up for
@@ -53,20 +58,21 @@ impl Config {
     /// # Errors
     /// The file can't be read, is not YAML, or holds what can't be used; all problems at once.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        let path = path.as_ref();
+        Self::load_with(path.as_ref(), Features::default())
+    }
+
+    /// The same with the features of `--enable-feature`.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn load_with(path: &Path, features: Features) -> Result<Self, ConfigError> {
         let bytes = std::fs::read(path).map_err(|cause| cause.to_string());
         let text = bytes.and_then(|bytes| text::decode(&bytes));
         let text = text.map_err(|cause| {
             let message = format!("cannot read the configuration file: {cause}");
-            ConfigError::new(
-                path,
-                vec![Problem {
-                    at: At::default(),
-                    message,
-                }],
-            )
+            ConfigError::of_file(path, message)
         })?;
-        let mut config = Self::parse(path, &text, &|name| {
+        let mut config = Self::parse_with(path, &text, features, &|name| {
             let value = std::env::var(name).ok();
             if value.is_none() {
                 tracing::warn!("external_labels name ${name}, which is not set: taken as empty");
@@ -106,6 +112,15 @@ impl Config {
         text: &str,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
+        Self::parse_with(path, text, Features::default(), variable)
+    }
+
+    fn parse_with(
+        path: &Path,
+        text: &str,
+        features: Features,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, ConfigError> {
         let root = yaml::parse(text).map_err(|(at, message)| {
             ConfigError::new(
                 path,
@@ -121,23 +136,15 @@ impl Config {
             false => root,
         };
         let file = Fields::new(&root, &global::FILE, &problems);
-        let nothing = Node {
-            at: root.at,
-            value: Value::Null,
-        };
-        let section = Fields::new(
-            file.node("global").unwrap_or(&nothing),
-            &global::GLOBAL,
-            &problems,
-        );
-        let global = global::read(&section, variable);
+        file_checks::check(&root, &problems);
         let folder = path.parent().unwrap_or(Path::new(""));
+        let global = global::read(&file, folder, variable, features);
         let config = Self {
             scrape_configs: scrape::read(&file, &global, folder, &[]),
             remote_write: remote_write::read(&file, &global, folder),
             external_labels: global.external_labels.clone(),
             scraping_service: service::read(&file, folder),
-            not_done: server::not_done(&file),
+            not_done: server::not_done(&file, global.naming.validation),
             scrape_config_files: job_files::patterns(&file, folder),
             defaults: global,
         };

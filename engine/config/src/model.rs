@@ -53,6 +53,8 @@ pub struct ScrapeConfig {
     pub target_limit: u64,
     /// `keep_dropped_targets`; 0 = no bound.
     pub keep_dropped_targets: u64,
+    /// `scrape_failure_log_file`.
+    pub failure_log_file: Option<PathBuf>,
     /// `clustering.enabled`, default true: in a cluster, each target is one node's.
     pub is_clustered: bool,
     /// `clustering.key_labels` or `clustering.exclude_labels`.

@@ -3,8 +3,8 @@
 use super::http_client::keys;
 use super::section::Section;
 use super::{
-    agent_file, clustering, discovery, global, instance, relabel, remote_write, scrape, service,
-    web,
+    agent_file, clustering, discovery, features, global, instance, relabel, remote_write, scrape,
+    service, storage, web,
 };
 use std::fmt::Write as _;
 
@@ -23,12 +23,14 @@ page is made from the tables that the reader checks against.
   small. A size is written `512KB` or `16MB`; 1KB is 1024 bytes.
 - A key without a value has the empty value of its type, as in Prometheus: an empty text, `false`,
   or for the rest the same as no key.
+- Environment variables are replaced in `external_labels` only; a `${VAR}` left in a URL is refused.
 - A limit of 0 in a job takes the value of `global`.
 ";
 
 const SECTIONS: &[(&Section, &str)] = &[
     (&global::FILE, "The file"),
     (&global::GLOBAL, "`global`"),
+    (&storage::TSDB, "`storage.tsdb`"),
     (&scrape::SCRAPE, "`scrape_configs[]`: one job"),
     (&clustering::CLUSTERING, "`clustering`"),
     (&scrape::STATIC, "`static_configs[]`"),
@@ -104,5 +106,5 @@ pub fn reference() -> String {
             );
         }
     }
-    page
+    page + features::REFERENCE
 }

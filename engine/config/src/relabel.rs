@@ -2,6 +2,7 @@
 
 use super::section::{Fields, Problems, Section, key, one_of};
 use super::yaml::{Node, Value};
+use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 
 /// `relabel_configs[]`, `metric_relabel_configs[]`, `write_relabel_configs[]`.
@@ -51,13 +52,13 @@ pub(crate) const RULE: Section = Section {
 };
 
 /// Reads and compiles the rules under `name`.
-pub(crate) fn rules(fields: &Fields<'_>, name: &str) -> Rules {
+pub(crate) fn rules(fields: &Fields<'_>, name: &str, validation: Validation) -> Rules {
     let items = fields.list(name).unwrap_or_default();
     let configs = items
         .iter()
         .map(|item| rule(item, fields.problems))
         .collect();
-    Rules::new(configs).unwrap_or_else(|error| {
+    Rules::with_validation(configs, validation).unwrap_or_else(|error| {
         let at = items.get(error.index).map_or(fields.at, |item| item.at);
         fields.problems.add(at, format!("`{name}` {error}"));
         Rules::default()

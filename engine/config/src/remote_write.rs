@@ -264,7 +264,11 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
         former_identities,
         start_at: fields.choice("start_at", &STARTS).unwrap_or_default(),
         remote_timeout_ms: positive(fields, "remote_timeout").unwrap_or(30_000),
-        write_relabel_configs: relabel::rules(fields, "write_relabel_configs"),
+        write_relabel_configs: relabel::rules(
+            fields,
+            "write_relabel_configs",
+            global.naming.validation,
+        ),
         external_labels: global.external_labels.clone(),
         protobuf_message: match fields.text("protobuf_message") {
             Some("") => ProtobufMessage::default(),
@@ -369,10 +373,14 @@ fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {
     headers
 }
 
+pub(crate) const MAX_SHARDS_DEFAULT: u32 = 50;
+
 fn queue(node: &Node, endpoint: &Fields<'_>) -> QueueConfig {
     let fields = Fields::new(node, &QUEUE, endpoint.problems);
     fields.count("capacity");
-    let requests_in_flight_max = fields.count_from_1("max_shards").unwrap_or(50);
+    let requests_in_flight_max = fields
+        .count_from_1("max_shards")
+        .unwrap_or(MAX_SHARDS_DEFAULT);
     let backoff_min_ms = positive(&fields, "min_backoff").unwrap_or(30);
     let backoff_max_ms = positive(&fields, "max_backoff").unwrap_or(5_000.max(backoff_min_ms));
     if backoff_min_ms > backoff_max_ms {

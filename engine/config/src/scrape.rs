@@ -3,6 +3,7 @@
 use super::global::{self, *};
 use super::http_client::{self, Reader};
 use super::model::NATIVE_SCHEMAS;
+use super::naming::{self, Naming};
 use super::section::{Fields, Problems, Section, key, not_supported};
 use super::yaml::{At, Node, Value};
 use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel};
@@ -98,17 +99,13 @@ pub(crate) const SCRAPE: Section = Section {
             "as `global`",
             EXTRA_METRICS,
         ),
+        naming::VALIDATION,
+        naming::ESCAPING,
         key(
-            "metric_name_validation_scheme",
-            "`utf8`",
-            "`utf8`",
-            "Only the default.",
-        ),
-        key(
-            "metric_name_escaping_scheme",
-            "`allow-utf-8`",
-            "`allow-utf-8`",
-            "Only the default.",
+            "scrape_failure_log_file",
+            "path",
+            "as `global`",
+            FAILURE_LOG,
         ),
         key(
             "scrape_native_histograms",
@@ -124,9 +121,9 @@ pub(crate) const SCRAPE: Section = Section {
         ),
         key(
             "convert_classic_histograms_to_nhcb",
-            "`false`",
-            "false",
-            "Only the default.",
+            "true or false",
+            "as `global`",
+            CONVERT_CLASSIC,
         ),
         key(
             "native_histogram_bucket_limit",
@@ -173,7 +170,7 @@ pub(crate) const SCRAPE: Section = Section {
             "Change or drop scraped series.",
         ),
     ],
-    unsupported: &[discovery::OTHER_KINDS, &["scrape_failure_log_file"]],
+    unsupported: &[discovery::OTHER_KINDS],
 };
 
 /// `static_configs[]`.
@@ -242,9 +239,10 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     } else {
         fields.choice("scheme", &[((), "http")]);
     }
-    global::refuse_schemes(fields);
+    let naming = global.naming.overridden_by(fields);
+    naming.check_job(fields);
     let limits = Limits::read(fields).or(global.limits);
-    let relabel_configs = relabel::rules(fields, "relabel_configs");
+    let relabel_configs = relabel::rules(fields, "relabel_configs", naming.validation);
     let clustering = clustering::read(fields);
     let clients = Reader::new(global, folder);
     ScrapeConfig {
@@ -254,10 +252,11 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         metrics_path: fields.text("metrics_path").unwrap_or("/metrics").to_owned(),
         scheme: "http".to_owned(),
         params: params(fields),
-        rules: Arc::new(rules(fields, global, limits)),
+        rules: Arc::new(rules(fields, global, naming, limits)),
         http_client: clients.client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,
+        failure_log_file: failure_log_file(fields, folder).or(global.failure_log_file.clone()),
         is_clustered: clustering.is_enabled,
         key_labels: clustering.key_labels,
         replication_factor: clustering.factor,
@@ -272,7 +271,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     }
 }
 
-fn rules(fields: &Fields<'_>, global: &Global, limits: Limits) -> ScrapeRules {
+fn rules(fields: &Fields<'_>, global: &Global, naming: Naming, limits: Limits) -> ScrapeRules {
     let default = ScrapeRules::default();
     let flag = |name, default| fields.flag(name).unwrap_or(default);
     let fallback = fields
@@ -287,7 +286,7 @@ fn rules(fields: &Fields<'_>, global: &Global, limits: Limits) -> ScrapeRules {
             "track_timestamps_staleness",
             default.track_timestamps_staleness,
         ),
-        metric_relabel_configs: relabel::rules(fields, "metric_relabel_configs"),
+        metric_relabel_configs: relabel::rules(fields, "metric_relabel_configs", naming.validation),
         sample_limit: limits.samples,
         label_limit: limits.labels,
         label_name_length_limit: limits.label_name_bytes,
@@ -296,12 +295,21 @@ fn rules(fields: &Fields<'_>, global: &Global, limits: Limits) -> ScrapeRules {
         extra_scrape_metrics: flag("extra_scrape_metrics", global.extra_scrape_metrics),
         enable_compression: flag("enable_compression", default.enable_compression),
         follow_redirects: flag("follow_redirects", default.follow_redirects),
-        scrape_protocols: offered.unwrap_or_else(|| protocols_default(native)),
+        scrape_protocols: offered
+            .unwrap_or_else(|| protocols_default(native || global.start_timestamps.are_read())),
         scrape_native_histograms: native,
         always_scrape_classic_histograms: flag(
             "always_scrape_classic_histograms",
             global.always_scrape_classic_histograms,
         ),
+        convert_classic_histograms_to_nhcb: flag(
+            "convert_classic_histograms_to_nhcb",
+            global.convert_classic_histograms_to_nhcb,
+        ),
+        validation: naming.validation,
+        escaping: naming.escaping,
+        out_of_order_window_ms: global.out_of_order_window_ms,
+        start_timestamps: global.start_timestamps,
         native_histogram_bucket_limit: fields.count("native_histogram_bucket_limit").unwrap_or(0),
         native_histogram_schema_max: fields
             .number("native_histogram_min_bucket_factor")

@@ -30,6 +30,11 @@ pub(crate) struct Key {
     pub(crate) effect: &'static str,
 }
 
+/// A key that only a Prometheus server has a use for.
+pub(crate) const fn unused(name: &'static str, kind: &'static str) -> Key {
+    key(name, kind, "none", "No effect.")
+}
+
 /// Shorthand for tables of keys.
 pub(crate) const fn key(
     name: &'static str,
@@ -194,6 +199,37 @@ impl<'a> Fields<'a> {
             .map(|entry| &entry.node)
     }
 
+    /// The mapping under `name`, which has no keys if it is not given.
+    pub(crate) fn subsection(&self, name: &str, section: &'static Section) -> Self {
+        match self.node(name) {
+            Some(node) => Self::new(node, section, self.problems),
+            None => Self {
+                section,
+                shared: &[],
+                entries: Vec::new(),
+                ..*self
+            },
+        }
+    }
+
+    /// As `new`, for a section that lists only some of the keys: the others are passed over.
+    pub(crate) fn partial(
+        node: &'a Node,
+        section: &'static Section,
+        problems: &'a Problems,
+    ) -> Self {
+        match &node.value {
+            Value::Map(entries) => Self {
+                at: node.at,
+                section,
+                shared: &[],
+                entries: entries.iter().collect(),
+                problems,
+            },
+            _ => Self::new(node, section, problems),
+        }
+    }
+
     /// Where `name` stands, else where the mapping begins.
     pub(crate) fn at(&self, name: &str) -> At {
         self.node(name).map_or(self.at, |node| node.at)
@@ -267,6 +303,12 @@ impl<'a> Fields<'a> {
             let number = u32::try_from(units::parse_count(text)?).ok();
             number.filter(|number| *number > 0)
         })
+    }
+
+    /// As `choice`; an empty text counts as not given.
+    pub(crate) fn choice_or_empty<T: Copy>(&self, name: &str, choices: &[(T, &str)]) -> Option<T> {
+        self.text(name).filter(|text| !text.is_empty())?;
+        self.choice(name, choices)
     }
 
     /// One of `choices` by name.

@@ -3,8 +3,12 @@
 //! Half of all files have such sections, and an agent often runs beside the server that they are
 //! for. So they are taken, and named: who replaces that server must see it.
 
-use super::section::{Fields, Key, key};
-use super::yaml::{Node, Value};
+use super::http_client::headers::RESERVED_HEADERS;
+use super::relabel;
+use super::section::{Fields, Key, Section, key, unused};
+use super::yaml::Value;
+use ringscrape_model::names::Validation;
+use std::collections::HashSet;
 
 /// Their keys in the file.
 pub(crate) const RULE_FILES: Key = key(
@@ -29,8 +33,7 @@ pub(crate) const STORAGE: Key = key(
     "storage",
     "mapping",
     "none",
-    "No effect: samples are kept until they are sent. There is a warning if samples out of order \
-     are to be taken (`tsdb.out_of_order_time_window`).",
+    "Only `tsdb.out_of_order_time_window` has an effect: samples are kept until they are sent.",
 );
 pub(crate) const OTLP: Key = key(
     "otlp",
@@ -46,80 +49,206 @@ pub(crate) const TRACING: Key = key(
 );
 pub(crate) const RUNTIME: Key = key("runtime", "mapping", "none", "No effect.");
 
+const FLAG: &str = "true or false";
+
+const ALERTING_KEYS: Section = Section {
+    path: "alerting",
+    keys: &[
+        unused("alertmanagers", "list"),
+        unused("alert_relabel_configs", "list"),
+    ],
+    unsupported: &[],
+};
+
+/// Those that are checked; discovery and the HTTP client are not.
+const ALERTMANAGER_KEYS: Section = Section {
+    path: "alerting.alertmanagers[]",
+    keys: &[
+        unused("timeout", "duration"),
+        unused("relabel_configs", "list"),
+        unused("alert_relabel_configs", "list"),
+    ],
+    unsupported: &[],
+};
+
+/// Those that are checked.
+const REMOTE_READ_KEYS: Section = Section {
+    path: "remote_read[]",
+    keys: &[
+        unused("url", "URL"),
+        unused("name", "text"),
+        unused("remote_timeout", "duration"),
+        unused("headers", "mapping"),
+    ],
+    unsupported: &[],
+};
+
+const OTLP_KEYS: Section = Section {
+    path: "otlp",
+    keys: &[
+        unused("promote_all_resource_attributes", FLAG),
+        unused("promote_resource_attributes", "list"),
+        unused("ignore_resource_attributes", "list"),
+        unused("translation_strategy", "text"),
+        unused("keep_identifying_resource_attributes", FLAG),
+        unused("convert_histograms_to_nhcb", FLAG),
+        unused("promote_scope_metadata", FLAG),
+        unused("label_name_underscore_sanitization", FLAG),
+        unused("label_name_preserve_multiple_underscores", FLAG),
+    ],
+    unsupported: &[],
+};
+
+const TRACING_KEYS: Section = Section {
+    path: "tracing",
+    keys: &[
+        unused("client_type", "text"),
+        unused("endpoint", "text"),
+        unused("sampling_fraction", "number"),
+        unused("insecure", FLAG),
+        unused("tls_config", "mapping"),
+        unused("headers", "mapping"),
+        unused("compression", "text"),
+        unused("timeout", "duration"),
+    ],
+    unsupported: &[],
+};
+
 /// Checks the form of these sections, and says of each that has something in it what is not done.
-pub(super) fn not_done(file: &Fields<'_>) -> Vec<String> {
-    let mut not_done = Vec::new();
-    let rule_files = file.texts("rule_files").unwrap_or_default();
-    for path in &rule_files {
+pub(super) fn not_done(file: &Fields<'_>, validation: Validation) -> Vec<String> {
+    file.map("runtime");
+    let notes = [
+        rule_files(file),
+        alerting(file, validation),
+        remote_read(file),
+        otlp(file, validation),
+        tracing(file),
+    ];
+    notes.into_iter().flatten().collect()
+}
+
+fn rule_files(file: &Fields<'_>) -> Option<String> {
+    let paths = file.texts("rule_files").filter(|paths| !paths.is_empty())?;
+    for path in &paths {
         let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
         if folder.contains('*') {
-            let message = format!("`rule_files`: {path:?} may have a `*` in its last element only");
+            let message =
+                format!("`rule_files`: path {path:?} may have a `*` in its last element only");
             file.refuse("rule_files", message);
         }
     }
-    if !rule_files.is_empty() {
-        not_done.push(format!(
-            "rules are not evaluated (`rule_files` has {})",
-            counted(rule_files.len(), "entry", "entries")
-        ));
-    }
-    let alertmanagers = file.map("alerting").iter().any(|entry| {
-        entry.key == "alertmanagers"
-            && matches!(&entry.node.value, Value::List(all) if !all.is_empty())
-    });
-    if alertmanagers {
-        not_done.push("alerts are not sent (`alerting`)".to_owned());
-    }
-    let remote_read = file.list("remote_read").unwrap_or_default();
-    for source in remote_read {
-        if text_of(source, "url").is_none_or(str::is_empty) {
-            file.problems
-                .add(source.at, "`remote_read`: `url` is missing or empty");
-        }
-    }
-    if !remote_read.is_empty() {
-        not_done.push(format!(
-            "queries are not answered (`remote_read` has {})",
-            counted(remote_read.len(), "entry", "entries")
-        ));
-    }
-    if !file.map("otlp").is_empty() {
-        not_done.push("no metrics are received (`otlp`)".to_owned());
-    }
-    if !file.map("tracing").is_empty() {
-        if file
-            .node("tracing")
-            .and_then(|node| text_of(node, "endpoint"))
-            .is_none()
-        {
-            file.refuse("tracing", "`tracing`: `endpoint` is missing or empty");
-        }
-        not_done.push("no traces are sent (`tracing`)".to_owned());
-    }
-    file.map("runtime");
-    if file.map("storage").iter().any(|entry| {
-        entry.key == "tsdb"
-            && text_of(&entry.node, "out_of_order_time_window")
-                .is_some_and(|window| !window.starts_with('0'))
-    }) {
-        not_done.push(
-            "samples older than the newest of their series are dropped \
-             (`storage.tsdb.out_of_order_time_window`)"
-                .to_owned(),
-        );
-    }
-    not_done
+    let entries = counted(paths.len(), "entry", "entries");
+    Some(format!(
+        "rules are not evaluated (`rule_files` has {entries})"
+    ))
 }
 
-/// The text under a key of a mapping.
-fn text_of<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
-    let Value::Map(entries) = &node.value else {
-        return None;
-    };
-    let entry = entries.iter().find(|entry| entry.key == key)?;
-    match &entry.node.value {
-        Value::Text(text) => Some(text),
-        _ => None,
+fn alerting(file: &Fields<'_>, validation: Validation) -> Option<String> {
+    let alerting = file.subsection("alerting", &ALERTING_KEYS);
+    relabel::rules(&alerting, "alert_relabel_configs", validation);
+    let alertmanagers = alerting.list("alertmanagers")?;
+    for node in alertmanagers {
+        let fields = Fields::partial(node, &ALERTMANAGER_KEYS, file.problems);
+        fields.duration_ms("timeout");
+        relabel::rules(&fields, "relabel_configs", validation);
+        relabel::rules(&fields, "alert_relabel_configs", validation);
+    }
+    (!alertmanagers.is_empty()).then(|| "alerts are not sent (`alerting`)".to_owned())
+}
+
+fn remote_read(file: &Fields<'_>) -> Option<String> {
+    let sources = file.list("remote_read").filter(|all| !all.is_empty())?;
+    let mut names = HashSet::new();
+    for node in sources {
+        if matches!(node.value, Value::Null) {
+            file.problems.add(node.at, "empty entry in `remote_read`");
+            continue;
+        }
+        let fields = Fields::partial(node, &REMOTE_READ_KEYS, file.problems);
+        if fields.text("url").is_none_or(str::is_empty) {
+            fields.refuse("url", "`remote_read`: `url` is missing or empty");
+        }
+        let name = fields.text("name").unwrap_or_default();
+        if !name.is_empty() && !names.insert(name) {
+            fields.refuse(
+                "name",
+                format!("`remote_read`: name {name:?} is there twice"),
+            );
+        }
+        fields.duration_ms("remote_timeout");
+        check_headers(&fields);
+    }
+    let entries = counted(sources.len(), "entry", "entries");
+    Some(format!(
+        "queries are not answered (`remote_read` has {entries})"
+    ))
+}
+
+fn otlp(file: &Fields<'_>, validation: Validation) -> Option<String> {
+    file.map("otlp").first()?;
+    let fields = file.subsection("otlp", &OTLP_KEYS);
+    for key in OTLP_KEYS.keys.iter().filter(|key| key.kind == FLAG) {
+        fields.flag(key.name);
+    }
+    let promotes_all = fields.flag("promote_all_resource_attributes") == Some(true);
+    for (key, needed) in [
+        ("promote_resource_attributes", false),
+        ("ignore_resource_attributes", true),
+    ] {
+        let attributes = fields.texts(key).unwrap_or_default();
+        if !attributes.is_empty() && promotes_all != needed {
+            fields.refuse(
+                key,
+                format!("`{key}` needs `promote_all_resource_attributes: {needed}`"),
+            );
+        }
+        let mut seen = HashSet::new();
+        for name in attributes.iter().map(|name| name.trim()) {
+            if name.is_empty() {
+                fields.refuse(key, format!("empty entry in `{key}`"));
+            } else if !seen.insert(name) {
+                fields.refuse(key, format!("`{key}`: {name:?} is there twice"));
+            }
+        }
+    }
+    let strategies = [
+        (false, "UnderscoreEscapingWithSuffixes"),
+        (false, "UnderscoreEscapingWithoutSuffixes"),
+        (true, "NoUTF8EscapingWithSuffixes"),
+        (true, "NoTranslation"),
+    ];
+    let needs_utf8 = fields.choice_or_empty("translation_strategy", &strategies);
+    if needs_utf8 == Some(true) && validation == Validation::Legacy {
+        let message = "this `translation_strategy` needs `metric_name_validation_scheme: utf8`";
+        fields.refuse("translation_strategy", message);
+    }
+    Some("no metrics are received (`otlp`)".to_owned())
+}
+
+fn tracing(file: &Fields<'_>) -> Option<String> {
+    file.map("tracing").first()?;
+    let fields = file.subsection("tracing", &TRACING_KEYS);
+    if fields.text("endpoint").is_none_or(str::is_empty) {
+        fields.refuse("endpoint", "`tracing`: `endpoint` is missing or empty");
+    }
+    fields.choice("client_type", &[((), "grpc"), ((), "http")]);
+    fields.choice_or_empty("compression", &[((), "gzip")]);
+    fields.number("sampling_fraction");
+    fields.flag("insecure");
+    fields.map("tls_config");
+    fields.duration_ms("timeout");
+    check_headers(&fields);
+    Some("no traces are sent (`tracing`)".to_owned())
+}
+
+fn check_headers(fields: &Fields<'_>) {
+    for (name, _, at) in fields.text_map("headers") {
+        let lower = name.to_ascii_lowercase();
+        if RESERVED_HEADERS.contains(&lower.as_str()) {
+            fields
+                .problems
+                .add(at, format!("`headers`: {name:?} is reserved; leave it out"));
+        }
     }
 }
 

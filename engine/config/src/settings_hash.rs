@@ -13,6 +13,7 @@ use super::{
 };
 use ringscrape_model::http_client::HttpClientConfig;
 use ringscrape_model::labels::Labels;
+use ringscrape_model::names::{Escaping, Validation};
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -182,6 +183,21 @@ impl Form {
         self.list(&rules.scrape_protocols, Self::protocol);
         self.option(rules.fallback_scrape_protocol.as_ref(), Self::protocol);
         // What came later counts where it is set.
+        for (is_set, name) in [
+            (rules.convert_classic_histograms_to_nhcb, "nhcb"),
+            (rules.validation == Validation::Legacy, "legacy"),
+            (rules.escaping != Escaping::AllowUtf8, rules.escaping.name()),
+            (rules.start_timestamps.as_zero_samples, "zero_samples"),
+            (rules.start_timestamps.stored, "start_timestamps"),
+        ] {
+            if is_set {
+                self.text(name);
+            }
+        }
+        if rules.out_of_order_window_ms > 0 {
+            self.text("out_of_order_time_window");
+            self.number(rules.out_of_order_window_ms);
+        }
         let (native, default) = (native_of(rules), native_of(&ScrapeRules::default()));
         if native != default {
             self.text("native_histograms");
@@ -255,6 +271,10 @@ mod tests {
             "  scrape_interval: 7s\n",
             "  metrics_path: /x\n",
             "  honor_labels: true\n",
+            "  convert_classic_histograms_to_nhcb: true\n",
+            "  metric_name_validation_scheme: legacy\n",
+            "  metric_name_escaping_scheme: underscores\n",
+            "storage: {tsdb: {out_of_order_time_window: 1m}}\n",
             "  clustering: {enabled: false}\n",
             "  clustering: {key_labels: [a]}\n",
             "  clustering: {key_labels: [a, b]}\n",

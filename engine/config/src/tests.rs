@@ -100,8 +100,6 @@ fn what_a_server_would_do_is_named() {
             "queries are not answered (`remote_read` has 1 entry)",
             "no metrics are received (`otlp`)",
             "no traces are sent (`tracing`)",
-            "samples older than the newest of their series are dropped \
-             (`storage.tsdb.out_of_order_time_window`)",
         ]
     );
     assert_eq!(config.scrape_configs[0].rules.sample_limit, 50_000);

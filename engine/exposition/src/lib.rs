@@ -247,6 +247,11 @@ pub fn kind_matters(dialect: Dialect, series: &[u8]) -> bool {
     series::kind_matters(dialect, series)
 }
 
+/// The number that a label such as `le` holds.
+pub fn parse_float(text: &str) -> Option<f64> {
+    number::float(text.as_bytes()).ok()
+}
+
 /// The labels of an exemplar (`{` to `}`) as exposed, unescaped, in their order.
 pub fn exemplar_labels(labels: &[u8]) -> Vec<(String, String)> {
     series::exemplar(labels)

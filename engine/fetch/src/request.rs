@@ -4,6 +4,7 @@
 //! path and host only.
 //! Source: Prometheus scrape/scrape.go (`acceptHeader`, `targetScraper.scrape`).
 
+use ringscrape_model::names::Escaping;
 use ringscrape_model::networks::Networks;
 use ringscrape_model::settings::{ScrapeProtocol, ScrapeRules};
 use std::fmt::Write as _;
@@ -36,7 +37,7 @@ impl RequestSettings {
             "User-Agent: ringscrape/{}\r\nAccept: {}\r\nAccept-Encoding: {encoding}\r\n\
              X-Prometheus-Scrape-Timeout-Seconds: {}\r\n\r\n",
             env!("CARGO_PKG_VERSION"),
-            accept(&rules.scrape_protocols),
+            accept_escaped(&rules.scrape_protocols, rules.escaping),
             scrape_timeout_ms as f64 / 1000.0,
         );
         RequestSettings {
@@ -55,15 +56,23 @@ impl RequestSettings {
 /// The `Accept` header for `protocols`, byte for byte as Prometheus sends it: weights fall by 0.1
 /// from 0.6 in order of preference, and anything is accepted last.
 pub fn accept(protocols: &[ScrapeProtocol]) -> String {
+    accept_escaped(protocols, Escaping::default())
+}
+
+/// The same with an escaping scheme, which only the formats of version 1.0.0 have.
+fn accept_escaped(protocols: &[ScrapeProtocol], escaping: Escaping) -> String {
+    let escaping = escaping.name();
     let mut header = String::new();
     let mut weight = 6;
     for protocol in protocols {
-        let media_type = match protocol {
+        let media_type: &str = match protocol {
             ScrapeProtocol::OpenMetricsText1_0_0 => {
-                "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8"
+                &format!("application/openmetrics-text;version=1.0.0;escaping={escaping}")
             }
             ScrapeProtocol::OpenMetricsText0_0_1 => "application/openmetrics-text;version=0.0.1",
-            ScrapeProtocol::PrometheusText1_0_0 => "text/plain;version=1.0.0;escaping=allow-utf-8",
+            ScrapeProtocol::PrometheusText1_0_0 => {
+                &format!("text/plain;version=1.0.0;escaping={escaping}")
+            }
             ScrapeProtocol::PrometheusText0_0_4 => "text/plain;version=0.0.4",
             ScrapeProtocol::PrometheusProto => {
                 "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;\

@@ -4,6 +4,7 @@
 pub mod cloud;
 pub mod http_client;
 pub mod labels;
+pub mod names;
 pub mod networks;
 pub mod relabel;
 pub mod settings;

@@ -3,6 +3,7 @@
 
 use crate::http_client::HttpClientConfig;
 use crate::labels::Labels;
+use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
 use crate::relabel::Rules;
 use std::ops::RangeInclusive;
@@ -45,6 +46,16 @@ pub struct ScrapeRules {
     /// `always_scrape_classic_histograms`, default false: classic buckets are read also where
     /// there are native ones.
     pub always_scrape_classic_histograms: bool,
+    /// `convert_classic_histograms_to_nhcb`, default false.
+    pub convert_classic_histograms_to_nhcb: bool,
+    /// `metric_name_validation_scheme`.
+    pub validation: Validation,
+    /// `metric_name_escaping_scheme`.
+    pub escaping: Escaping,
+    /// `storage.tsdb.out_of_order_time_window`, default 0.
+    pub out_of_order_window_ms: u64,
+    /// What is done with start timestamps, by default nothing.
+    pub start_timestamps: StartTimestamps,
     /// `native_histogram_bucket_limit`; 0 = none. A histogram with more is made coarser.
     pub native_histogram_bucket_limit: u64,
     /// The finest schema that `native_histogram_min_bucket_factor` allows, default 8.
@@ -59,6 +70,25 @@ impl ScrapeRules {
         self.networks.is_some()
     }
 }
+
+/// What is done with the start ("created") timestamps of counters, summaries and histograms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct StartTimestamps {
+    /// `created-timestamp-zero-ingestion`: a series gets a sample of 0 at its start.
+    pub as_zero_samples: bool,
+    /// `st-storage`: they are logged with the samples, and sent with remote write 2.0.
+    pub stored: bool,
+}
+
+impl StartTimestamps {
+    /// Whether scrapes have to read them.
+    pub fn are_read(self) -> bool {
+        self.as_zero_samples || self.stored
+    }
+}
+
+/// The schema of native histograms with custom buckets (NHCB).
+pub const CUSTOM_BUCKETS_SCHEMA: i32 = -53;
 
 /// Schemas of native histograms, from the coarsest to the finest: at schema n the bounds of a
 /// bucket are a factor of 2^(2^-n) apart.
@@ -89,6 +119,11 @@ impl Default for ScrapeRules {
             fallback_scrape_protocol: None,
             scrape_native_histograms: false,
             always_scrape_classic_histograms: false,
+            convert_classic_histograms_to_nhcb: false,
+            validation: Validation::default(),
+            escaping: Escaping::default(),
+            out_of_order_window_ms: 0,
+            start_timestamps: StartTimestamps::default(),
             native_histogram_bucket_limit: 0,
             native_histogram_schema_max: *NATIVE_SCHEMAS.end(),
             networks: None,

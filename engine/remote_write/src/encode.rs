@@ -6,9 +6,9 @@
 //!
 //! Cost: five short copies a sample, no allocation but the growth of `out`.
 
+use super::histograms::put_histogram;
 use super::wire::{
-    TAG_FIELD_1, TAG_FIELD_3, TAG_HISTOGRAMS, TAG_SAMPLES, field_len, put_bytes, put_label,
-    put_varint, varint_len,
+    TAG_FIELD_1, TAG_FIELD_3, TAG_SAMPLES, field_len, put_bytes, put_label, put_varint, varint_len,
 };
 use ringscrape_wal::definition::{Block, Hole, Run, Target};
 use ringscrape_wal::scrape::{Exemplar, STALE_NAN_BITS, Scrape, Sides};
@@ -80,6 +80,8 @@ pub struct Counts {
     pub too_old: u32,
     /// Positions left out because the record contradicts its layout.
     pub malformed: u32,
+    /// Histograms left out because 1.0 has no custom buckets.
+    pub custom_buckets: u32,
     /// Newest timestamp written, Unix ms; meaningless if `samples` is 0.
     pub timestamp_ms_newest: i64,
     /// Position after the last one that was dealt with: the end of `range` unless `bytes_max`
@@ -95,6 +97,7 @@ impl Counts {
         self.exemplars += other.exemplars;
         self.relabel_dropped += other.relabel_dropped;
         self.too_old += other.too_old;
+        self.custom_buckets += other.custom_buckets;
         self.malformed += other.malformed;
         self.timestamp_ms_newest = self.timestamp_ms_newest.max(other.timestamp_ms_newest);
     }
@@ -331,7 +334,7 @@ impl Writer<'_> {
                 .count();
             let (own_exemplars, rest) = exemplars.split_at(count);
             exemplars = rest;
-            if skip || (histogram.is_some() && self.options.without_histograms) {
+            if skip || histogram.is_some_and(|side| self.options.omits(&side.bytes, self.counts)) {
                 continue;
             }
             let timestamp_ms = explicit.map_or(scrape.timestamp_ms, |side| side.timestamp_ms);
@@ -434,15 +437,6 @@ pub(super) fn put_labels(
         out.extend_from_slice(&target.bytes[label]);
     }
     out.extend_from_slice(&block.bytes[at..bytes.end]);
-}
-
-pub(super) fn put_histogram(out: &mut Vec<u8>, bytes: &[u8], timestamp_ms: i64) {
-    let len = bytes.len() + 1 + varint_len(timestamp_ms as u64);
-    out.push(TAG_HISTOGRAMS);
-    put_varint(out, len as u64);
-    out.extend_from_slice(bytes);
-    out.push(0x78);
-    put_varint(out, timestamp_ms as u64);
 }
 
 pub(super) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {

@@ -189,6 +189,7 @@ impl ShardQueue {
         let refused = left_out.saturating_sub(asked);
         stats.drop_samples(DropCause::Refused, refused.into());
         stats.drop_samples(DropCause::TooOld, counts.too_old.into());
+        stats.drop_samples(DropCause::CustomBuckets, counts.custom_buckets.into());
         stats.drop_samples(DropCause::Malformed, counts.malformed.into());
         if counts.end >= total {
             self.read = end;
@@ -364,8 +365,10 @@ impl ShardQueue {
                 return true;
             }
         }
-        *free -= 1;
-        self.start(sequence, out);
+        if self.drop_custom_buckets(sequence) {
+            *free -= 1;
+            self.start(sequence, out);
+        }
         true
     }
 }

@@ -46,6 +46,7 @@ mod window;
 mod answer;
 mod fill;
 mod held;
+mod histograms;
 mod offer;
 pub mod progress;
 pub mod queue;

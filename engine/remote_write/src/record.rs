@@ -4,9 +4,8 @@
 
 use super::construct::{Part, Single, Source};
 use super::edits::{Form, Head, Words, segments};
-use super::encode::{
-    Counts, Options, Stamp, TargetLabels, encode, put_exemplar, put_histogram, tail_from, take,
-};
+use super::encode::{Counts, Options, Stamp, TargetLabels, encode, put_exemplar, tail_from, take};
+use super::histograms::put_histogram;
 use super::places::{Places, write_like};
 use super::sink::Sink;
 use super::wire::{TAG_FIELD_1, varint_len};
@@ -238,7 +237,7 @@ impl State {
             let own = exemplars.iter().take_while(|one| one.index == position);
             let (own_exemplars, rest) = exemplars.split_at(own.count());
             exemplars = rest;
-            if skip || (histogram.is_some() && part.options.without_histograms) {
+            if skip || histogram.is_some_and(|side| part.options.omits(&side.bytes, counts)) {
                 is_next &= head.form() == Form::Dropped;
                 continue;
             }

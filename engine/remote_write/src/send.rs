@@ -5,6 +5,7 @@
 use super::queue::{METADATA_FIRST_MS, Now, Request, ShardQueue};
 use super::request::{Compression, Form, Message};
 use super::stats::DropCause;
+use super::v2::rewrite::fit_first_version;
 use super::window::{Kind, RequestId, State};
 
 impl ShardQueue {
@@ -54,7 +55,7 @@ impl ShardQueue {
                 later(due_ms);
             } else if self.is_too_old(sequence, now) {
                 self.drop_batch(sequence, DropCause::TooOld);
-            } else if *free > 0 {
+            } else if *free > 0 && self.drop_custom_buckets(sequence) {
                 if are_apart {
                     if self.window.is_ahead(sequence) || !self.sort_out(sequence, now) {
                         continue;
@@ -100,6 +101,33 @@ impl ShardQueue {
             is_form_known: piece.form == form && self.offer.is_known(),
         });
         batch.state = State::InFlight(id);
+    }
+
+    /// Takes out of what was made as 2.0 what cannot go as 1.0, if the receiver has turned out to
+    /// take only that. `false`: nothing is left, and the batch is finished.
+    pub(super) fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
+        let pieces = &mut self.window.get_mut(sequence).pieces;
+        while self.offer.form().message == Message::V1
+            && let Some(piece) = pieces.front().filter(|one| one.form.message == Message::V2)
+        {
+            let fit = fit_first_version(&piece.raw());
+            let fits = |index: u32, _: &[u8]| fit.get(index as usize) != Some(&false);
+            let [rest, Some(custom)] = piece.split(&mut self.compressor, fits) else {
+                break;
+            };
+            self.stats
+                .drop_samples(DropCause::CustomBuckets, custom.series.into());
+            pieces.pop_front();
+            if let Some(rest) = rest {
+                pieces.push_front(rest);
+                break;
+            }
+        }
+        let is_empty = pieces.is_empty();
+        if is_empty {
+            self.window.finish(sequence);
+        }
+        !is_empty
     }
 
     /// What was made before the receiver said that it is too large need not be refused to be cut.

@@ -29,11 +29,13 @@ pub enum DropCause {
     OutOfOrder = 9,
     /// The receiver takes no more series of this tenant (a 429 that lasts), and this is a new one.
     SeriesLimit = 10,
+    /// A native histogram with custom buckets, which remote write 1.0 does not have.
+    CustomBuckets = 11,
 }
 
 impl DropCause {
     /// All causes, in the order of their numbers.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Refused,
         Self::BudgetSpent,
         Self::RateLimited,
@@ -45,6 +47,7 @@ impl DropCause {
         Self::DiskUsage,
         Self::OutOfOrder,
         Self::SeriesLimit,
+        Self::CustomBuckets,
     ];
 
     /// Whether the receiver's answers are the cause, and not our own settings.
@@ -68,6 +71,7 @@ impl DropCause {
             Self::BudgetSpent => "refused_undivided",
             Self::RateLimited => "rate_limited",
             Self::TooLarge => "too_large",
+            Self::CustomBuckets => "nhcb_in_rw1_not_supported",
             Self::TooOld => "too_old",
             Self::Relabelled => "write_relabelled",
             Self::Malformed => "malformed",

@@ -10,6 +10,7 @@ use super::series_added;
 use super::sides::sides;
 use super::staleness;
 use super::target_state::TargetState;
+use super::text_converter::TextConverter;
 use super::timestamps::{self, Judged};
 use crate::matcher::{Derivation, Layout, Matcher, Parts, Scratch, Segment, Source, Tables, kinds};
 use ringscrape_exposition::Dialect;
@@ -28,6 +29,8 @@ pub struct Walk {
     matcher: Matcher,
     /// Of a protobuf body.
     protobuf: Option<Box<Reader>>,
+    /// Of a text body that the matcher does not get as it is.
+    converter: Option<Box<TextConverter>>,
     error: Option<ScrapeError>,
 }
 
@@ -44,6 +47,7 @@ impl Walk {
         Self {
             matcher,
             protobuf,
+            converter: TextConverter::new(&state.rules, dialect),
             error: None,
         }
     }
@@ -55,6 +59,7 @@ impl Walk {
         Self {
             matcher: Matcher::new(scratch, hasher, None, dialect),
             protobuf: None,
+            converter: None,
             error: None,
         }
     }
@@ -74,7 +79,11 @@ impl Walk {
             self.error = fed.as_ref().err().cloned();
             return fed.map(|()| window.len());
         }
-        self.matcher.feed(window, last).map_err(|error| {
+        let fed = match &mut self.converter {
+            Some(converter) => converter.feed(&mut self.matcher, window, last),
+            None => self.matcher.feed(window, last),
+        };
+        fed.map_err(|error| {
             let error = ScrapeError::Parse {
                 line: error.line,
                 column: error.column,
@@ -99,6 +108,9 @@ impl Walk {
         self.matcher.close();
         if let Some(reader) = self.protobuf.take() {
             reader.give(&mut self.matcher.scratch);
+        }
+        if let Some(converter) = self.converter.take() {
+            converter.give(&mut self.matcher.scratch);
         }
         if !state.rules.honor_timestamps {
             self.matcher.scratch.stamps.clear();
@@ -187,6 +199,7 @@ impl Walk {
         Stats {
             matched: self.matcher.matched,
             parsed: self.matcher.parsed,
+            invalid_histograms: self.matcher.scratch.invalid_histograms,
             ..Stats::default()
         }
     }
@@ -233,14 +246,9 @@ impl Walk {
         self.matcher.forget_guess();
         let old = state.layout.clone();
         let dialect = self.matcher.dialect();
-        let followed = self.matcher.expect.clone();
         let scratch = &mut self.matcher.scratch;
-        let mut segments = kinds::resolve(
-            followed.as_deref(),
-            !state.patched,
-            &scratch.segments,
-            &mut scratch.fresh,
-        );
+        let mut segments = scratch.segments.clone();
+        kinds::resolve(old.as_deref(), &segments, &mut scratch.fresh);
         let runs = tables.runs(
             &derivation,
             dialect,

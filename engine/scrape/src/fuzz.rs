@@ -25,6 +25,7 @@ pub fn protobuf(data: &[u8]) {
         always_scrape_classic_histograms: choice & 2 != 0,
         native_histogram_bucket_limit: if choice & 4 != 0 { 3 } else { 0 },
         native_histogram_schema_max: if choice & 8 != 0 { 0 } else { 8 },
+        convert_classic_histograms_to_nhcb: choice & 32 != 0,
         honor_timestamps: honors,
         ..ScrapeRules::default()
     });

@@ -8,8 +8,8 @@
 //! **Deviations**, each on purpose:
 //! 1. Series that collide after relabelling: the first is logged, the others are counted as
 //!    duplicates. Prometheus' agent sends them all, and its receiver keeps one.
-//! 2. What the labels of a series are depends on this body alone. Prometheus keeps what it parsed
-//!    first even if the TYPE line goes away, as long as the series' text stays.
+//! 2. A series keeps the spelling of `le` and `quantile` also when other rules come. Prometheus
+//!    reads it anew then, with the TYPE in force.
 //! 3. The last explicit timestamp of a series is forgotten when a successful scrape lacks it, or
 //!    when other rules come.
 //! 4. An automatic series that the target exposes itself is not written a second time at the same
@@ -24,8 +24,10 @@ mod finish;
 pub mod fuzz;
 mod handover;
 mod limits;
+mod line_buffer;
 pub mod matcher;
 pub mod model;
+mod nhcb;
 mod outcome;
 mod protobuf;
 mod report;
@@ -34,7 +36,9 @@ mod series_added;
 mod sides;
 mod staleness;
 mod target_state;
+mod text_converter;
 mod timestamps;
+mod zero_samples;
 
 #[cfg(test)]
 mod tests;

@@ -4,131 +4,32 @@
 //! layouts must come to the same [`Record`]. Source: Prometheus scrape/scrape.go `append`,
 //! `checkAddError`, `scrapeCache`; tsdb/agent/db.go `Append`. The deviations are those of `scrape`.
 
-use super::outcome::{Failure, Outcome, Report, ScrapeError};
+mod record;
+
+pub use record::{ExemplarOf, Record, Sample};
+
+use super::outcome::{Failure, Report};
 use crate::matcher::SeriesRules;
-use crate::matcher::template::labels_of;
 use ringscrape_exposition::{self as exposition, Dialect, Exemplar, Next, Piece};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::relabel::Verdict;
 use ringscrape_model::settings::ScrapeRules;
-use ringscrape_wal::definition::{FamilyKind, Run, Target};
-use ringscrape_wal::scrape::STALE_NAN_BITS;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use ringscrape_wal::definition::{FamilyKind, Target};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
-
-/// A sample: series, bits of the value, timestamp in milliseconds.
-pub type Sample = (Labels, u64, i64);
-
-/// An exemplar: series, label set, bits of the value, timestamp in milliseconds.
-pub type ExemplarOf = (Labels, Vec<(String, String)>, u64, i64);
 
 /// An exemplar as exposed: label set, bits of the value, timestamp.
 type Shown = (Vec<(String, String)>, u64, Option<i64>);
-
-/// What a scrape says, free of how it is stored.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct Record {
-    /// Exposed and automatic samples, in order.
-    pub samples: Vec<Sample>,
-    /// Series that get a marker.
-    pub stale: BTreeSet<Labels>,
-    /// Sorted.
-    pub exemplars: Vec<ExemplarOf>,
-    /// What kind of error there was.
-    pub error: Option<&'static str>,
-    /// Samples dropped: duplicate, out of order, too far ahead.
-    pub dropped: [u32; 3],
-}
-
-impl Record {
-    /// What `outcome` says of `target`. `None`: its blocks are damaged, or its parts don't fit.
-    pub fn of(outcome: &Outcome, target: &Target) -> Option<Self> {
-        let series = each(&outcome.layout.runs, target)?;
-        if series.len() != outcome.values.len() || series.len() != outcome.layout.len as usize {
-            return None;
-        }
-        let sides = outcome.sides.as_deref().cloned().unwrap_or_default();
-        let times: HashMap<_, _> = sides
-            .timestamps
-            .iter()
-            .map(|side| (side.index, side.timestamp_ms))
-            .collect();
-        let mut record = Self {
-            error: outcome.error.as_ref().map(kind_of),
-            dropped: [
-                outcome.stats.duplicates,
-                outcome.stats.out_of_order,
-                outcome.stats.out_of_bounds,
-            ],
-            ..Self::default()
-        };
-        for (index, (labels, value)) in series.iter().zip(&outcome.values).enumerate() {
-            let index = index as u32;
-            if sides.skipped.binary_search(&index).is_err() {
-                let timestamp_ms = times.get(&index).copied().unwrap_or(outcome.timestamp_ms);
-                record
-                    .samples
-                    .push((labels.clone(), value.to_bits(), timestamp_ms));
-            }
-        }
-        for exemplar in &sides.exemplars {
-            let pairs = exemplar
-                .labels
-                .iter()
-                .map(|(n, v)| (n.to_string(), v.to_string()));
-            record.exemplars.push((
-                series.get(exemplar.index as usize)?.clone(),
-                pairs.collect(),
-                exemplar.value.to_bits(),
-                exemplar.timestamp_ms,
-            ));
-        }
-        record.exemplars.sort();
-        let stale = each(&outcome.stale, target)?;
-        let count = stale.len();
-        record.stale = stale.into_iter().collect();
-        (record.stale.len() == count).then_some(record)
-    }
-
-    /// The same record as a receiver sees it: series and time to value, markers included.
-    pub fn points(&self, timestamp_ms: i64) -> BTreeMap<(Labels, i64), u64> {
-        let samples = self.samples.iter().map(|(l, v, t)| ((l.clone(), *t), *v));
-        let stale = self
-            .stale
-            .iter()
-            .map(|l| ((l.clone(), timestamp_ms), STALE_NAN_BITS));
-        samples.chain(stale).collect()
-    }
-}
-
-fn each(runs: &[Run], target: &Target) -> Option<Vec<Labels>> {
-    let entries = runs
-        .iter()
-        .flat_map(|run| (run.from..run.to).map(|index| (&run.block, index)));
-    entries
-        .map(|(block, index)| labels_of(block, index, target))
-        .collect()
-}
-
-fn kind_of(error: &ScrapeError) -> &'static str {
-    match error {
-        ScrapeError::Parse { .. } | ScrapeError::Protobuf { .. } => "parse",
-        ScrapeError::Histogram(_) | ScrapeError::BucketLimit { .. } => "histogram",
-        ScrapeError::Series(_) => "series",
-        ScrapeError::LabelLimit(_) => "label limit",
-        ScrapeError::SampleLimit { .. } => "sample limit",
-        ScrapeError::Incomplete => "incomplete",
-        ScrapeError::Failed(_) => "failed",
-    }
-}
 
 /// One target.
 #[derive(Debug)]
 pub struct Model {
     target: Arc<Target>,
     rules: Arc<ScrapeRules>,
-    /// Series texts that do not count as added, with what they became (deviation 2).
+    /// Series texts that do not count as added, with what they became.
     cache: HashSet<(Vec<u8>, Labels)>,
+    /// The TYPE in force when each series text was first seen.
+    kinds: HashMap<Vec<u8>, FamilyKind>,
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
     last_exemplar: HashMap<Labels, Shown>,
@@ -164,6 +65,7 @@ impl Model {
             target,
             rules,
             cache: HashSet::new(),
+            kinds: HashMap::new(),
             tracked: BTreeSet::new(),
             last_ms: HashMap::new(),
             last_exemplar: HashMap::new(),
@@ -217,6 +119,7 @@ impl Model {
             ..Pass::default()
         };
         let mut rest = body;
+        let mut texts = HashSet::new();
         let mut kind = FamilyKind::Unknown;
         while pass.error.is_none() {
             match exposition::next_piece(dialect, rest, true) {
@@ -224,7 +127,12 @@ impl Model {
                 Ok(Next::Sample(piece)) => {
                     kind = exposition::kind_in_force(dialect, piece.prefix, kind);
                     rest = &rest[piece.len..];
-                    self.sample(&mut pass, dialect, kind, &piece, report);
+                    let first = self.kinds.get(piece.series).copied().unwrap_or(kind);
+                    self.sample(&mut pass, dialect, first, &piece, report);
+                    if pass.error.is_none() {
+                        self.kinds.insert(piece.series.to_vec(), first);
+                        texts.insert(piece.series);
+                    }
                 }
                 Ok(_) => break,
             }
@@ -241,6 +149,7 @@ impl Model {
         };
         if pass.error.is_none() {
             self.cache.extend(pass.cache);
+            self.kinds.retain(|text, _| texts.contains(&text[..]));
             self.cache.retain(|line| pass.lines.contains(line));
             for (series, last_ms) in &mut pass.last_ms {
                 *last_ms = (*last_ms).max(self.last_ms.get(series).copied().unwrap_or(i64::MIN));
@@ -309,6 +218,7 @@ impl Model {
         let line = (piece.series.to_vec(), labels.clone());
         let again = !pass.lines.insert(line.clone());
         let timestamp_ms = explicit_ms.unwrap_or(report.timestamp_ms);
+        let window_ms = rules.out_of_order_window_ms as i64;
         let mut appended = false;
         let mut rejected = false;
         if again && explicit_ms.is_none() {
@@ -327,12 +237,13 @@ impl Model {
                 // Deviation 1: Prometheus appends it, but one sample of a series is enough.
                 pass.dropped[0] += 1;
                 appended = true;
-            } else if last_ms.is_some_and(|&last_ms| timestamp_ms <= last_ms) {
+            } else if last_ms.is_some_and(|&last_ms| timestamp_ms <= last_ms - window_ms) {
                 pass.dropped[1] += 1;
                 rejected = true;
             } else {
                 appended = true;
-                pass.last_ms.insert(labels.clone(), timestamp_ms);
+                let newest_ms = last_ms.map_or(timestamp_ms, |&last_ms| last_ms.max(timestamp_ms));
+                pass.last_ms.insert(labels.clone(), newest_ms);
                 pass.samples
                     .push((labels.clone(), piece.value.to_bits(), timestamp_ms));
                 if explicit_ms.is_none() || rules.track_timestamps_staleness {
@@ -384,7 +295,11 @@ impl Model {
         if rules.metric_relabel_configs.apply(&mut labels) == Verdict::Drop || labels.is_empty() {
             return Ok(None);
         }
-        if labels.text("__name__").is_empty() {
+        if !rules.validation.allows_metric(labels.text("__name__"))
+            || labels
+                .iter()
+                .any(|(name, _)| !name.is_empty() && !rules.validation.allows_label(name))
+        {
             return Err("series");
         }
         let over = |have: usize, limit: u64| limit > 0 && have as u64 > limit;

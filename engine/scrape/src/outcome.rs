@@ -104,6 +104,8 @@ pub struct Stats {
     pub out_of_bounds: u32,
     /// Exemplars dropped: too long, or of a sample that was dropped.
     pub exemplars_dropped: u32,
+    /// Classic histograms that were not converted because they contradict themselves.
+    pub invalid_histograms: u32,
     /// Sample lines found where they were expected.
     pub matched: u32,
     /// Sample lines that the parser had to read.
@@ -119,7 +121,7 @@ pub struct Outcome {
     /// As in the report.
     pub timestamp_ms: i64,
     /// Series of the values. The automatic series are always the last run, except in the outcome
-    /// of `end_of_run`, whose layout is empty.
+    /// of `end_of_run`, whose layout is empty, and in that of `TargetState::zero_samples`.
     pub layout: Arc<Layout>,
     /// `values.len() == layout.len`.
     pub values: Vec<f64>,

@@ -117,8 +117,7 @@ fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
     ranges
 }
 
-/// Text and series of a sample line, if relabelling kept it. The same text under another TYPE can
-/// be another series.
+/// Text and series of a sample line, if relabelling kept it.
 type Line = (Vec<u8>, Vec<u8>);
 
 fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {

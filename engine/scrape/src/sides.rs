@@ -17,17 +17,12 @@ pub(super) fn sides(
     report: &Report,
     stats: &mut Stats,
 ) -> Option<Box<Sides>> {
-    let mut sides = Sides::default();
+    let mut sides = Sides {
+        timestamps: by_position(layout, &judged.accepted),
+        start_timestamps: by_position(layout, &scratch.starts),
+        ..Sides::default()
+    };
     let logged = layout.logged();
-    let mut positions = layout.positions();
-    for &(raw, timestamp_ms) in &judged.accepted {
-        if let Some(index) = positions.of(raw) {
-            sides.timestamps.push(SideTimestamp {
-                index,
-                timestamp_ms,
-            });
-        }
-    }
     let mut positions = layout.positions();
     sides
         .skipped
@@ -57,6 +52,17 @@ pub(super) fn sides(
     }
     let empty = sides == Sides::default();
     (!empty).then(|| Box::new(sides))
+}
+
+fn by_position(layout: &Layout, by_raw: &[(u32, i64)]) -> Vec<SideTimestamp> {
+    let mut positions = layout.positions();
+    let side = |&(raw, timestamp_ms): &(u32, i64)| {
+        Some(SideTimestamp {
+            index: positions.of(raw)?,
+            timestamp_ms,
+        })
+    };
+    by_raw.iter().filter_map(side).collect()
 }
 
 #[allow(clippy::too_many_arguments)]

@@ -1,6 +1,7 @@
 //! What a shard remembers of one target between scrapes.
 
 use crate::matcher::{Derivation, Layout, SeriesRules, Tables, push_run};
+use crate::zero_samples::LastWritten;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition as wal;
 use ringscrape_wal::scrape::Scrape;
@@ -46,6 +47,8 @@ pub struct TargetState {
     pub(super) written_ms: i64,
     /// The same per canonical entry, where it differs between them.
     pub(super) written_each_ms: Option<Box<[i64]>>,
+    /// Only if start timestamps become zero samples.
+    pub(super) last_written: Option<Box<LastWritten>>,
     /// Labels of the target whose values are longer than `label_value_length_limit`.
     pub(super) oversized: Vec<u16>,
     /// Sample lines of the last successful scrape that had any.
@@ -74,6 +77,7 @@ impl TargetState {
             exemplars: HashMap::new(),
             written_ms: NEVER_MS,
             written_each_ms: None,
+            last_written: None,
             oversized,
             successful_len: 0,
             reported: false,
@@ -115,6 +119,9 @@ impl TargetState {
             return false;
         }
         self.taken_over.clear();
+        if self.rules.start_timestamps.as_zero_samples {
+            self.last_written.get_or_insert_default().restore(scrape);
+        }
         let mut hidden: Vec<u32> = Vec::new();
         if let Some(sides) = &scrape.sides {
             hidden.extend(&sides.skipped);

@@ -3,8 +3,8 @@
 //! Only series that have or had explicit timestamps remember their last one; that of the others is
 //! the time when the target was written last.
 //!
-//! Source: Prometheus tsdb/agent/db.go `Append` (a sample must be newer than the last one),
-//! scrape/target.go `timeLimitAppender`.
+//! Source: Prometheus tsdb/agent/db.go `Append` (a sample must be newer than the last one, less the
+//! out-of-order window), scrape/target.go `timeLimitAppender`.
 
 use super::change::Change;
 use super::outcome::Report;
@@ -42,6 +42,7 @@ pub(super) fn judge(
         return judged;
     }
     let new = change.new;
+    let window_ms = state.rules.out_of_order_window_ms;
     let carried = change.carry(&state.times);
     let mut last_ms = carried.clone();
     let mut stamped_series = BTreeSet::new();
@@ -63,7 +64,9 @@ pub(super) fn judge(
             Err(_) => report.timestamp_ms,
         };
         let too_far = stamp.is_ok() && timestamp_ms > report.now_ms.saturating_add(AHEAD_MAX_MS);
-        if too_far || last.is_some_and(|last| timestamp_ms <= last) {
+        if too_far
+            || last.is_some_and(|last| timestamp_ms <= last.saturating_sub_unsigned(window_ms))
+        {
             judged.rejected.push(raw);
             match too_far {
                 true => judged.out_of_bounds += 1,
@@ -74,7 +77,7 @@ pub(super) fn judge(
             }
             continue;
         }
-        last_ms.insert(series, timestamp_ms);
+        last_ms.insert(series, timestamp_ms.max(last.unwrap_or(i64::MIN)));
         if stamp.is_ok() {
             judged.accepted.push((raw, timestamp_ms));
         }

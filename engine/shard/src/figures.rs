@@ -62,6 +62,10 @@ pub struct ShardFigures {
     pub relabel_dropped: u64,
     /// Exemplars that were not logged.
     pub exemplars_dropped: u64,
+    /// Classic histograms that could not be converted to native ones.
+    pub invalid_histograms: u64,
+    /// Lines that were not written to a `scrape_failure_log_file`.
+    pub failure_log_lines_lost: u64,
     /// Timestamp of the newest logged sample, milliseconds since the Unix epoch.
     pub highest_timestamp_ms: i64,
     /// Gauge: memory by purpose, in bytes.

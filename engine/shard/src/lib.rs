@@ -10,6 +10,7 @@
 
 mod costs;
 pub mod executor;
+pub mod failure_log;
 pub mod figures;
 mod former;
 pub mod latency;

@@ -14,6 +14,7 @@ impl Shard {
         figures.cursor_saves_failed = self.log.borrow().cursors().failed_saves();
         figures.former_unreadable = self.former.borrow().unreadable();
         figures.former_dirs = self.former.borrow().dirs_left();
+        figures.failure_log_lines_lost = self.scrapes.failure_log.lost();
         figures.memory = self.memory();
         figures
     }

@@ -6,6 +6,7 @@ use super::shown;
 use super::targets::{Flight, Host, Slot, Targets};
 use crate::Fetcher;
 use crate::clock;
+use crate::failure_log::FailureLog;
 use crate::figures::ShardFigures;
 use crate::mailbox::{Addresses, FromShard, HostPort, ShardIndex};
 use crate::schedule::{Due, Wheel};
@@ -33,6 +34,7 @@ pub(super) struct Scrapes {
     /// What is known of targets from former runs and from other nodes, and for other nodes.
     pub(super) moves: Moves,
     pub(super) names: Names,
+    pub(super) failure_log: FailureLog,
     /// No scrape begins.
     pub(super) is_held: bool,
     /// A scrape that begins later than this after its turn did shows that the shard stood still, in
@@ -61,6 +63,7 @@ impl Scrapes {
             figures: ShardFigures::default(),
             moves: Moves::new(shard, reports.clone()),
             names: Names::new(shard, reports),
+            failure_log: FailureLog::default(),
             is_held: false,
             standstill_ms,
             due: Vec::new(),
@@ -312,13 +315,17 @@ impl Scrapes {
             self.figures.body_bytes += stats.body_bytes;
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
-        let (outcome, cause) = outcome(&mut self.tables, slot, flight.walk, result, report);
+        let (mut outcome, cause) = outcome(&mut self.tables, slot, flight.walk, result, report);
         slot.last_duration_s = duration_us as f64 / 1e6;
         slot.health = if cause == "ok" {
             Health::Up
         } else {
+            self.failure_log.add(&slot.target, &slot.last_error, now_ms);
             Health::Down
         };
+        if let Some(zeros) = slot.state.zero_samples(&mut outcome) {
+            self.log_outcome(index, zeros, now_ms);
+        }
         *self.figures.scrapes.entry(cause).or_insert(0) += 1;
         self.figures.exceeded_sample_limit += u64::from(cause == "sample_limit");
         self.figures.exceeded_body_limit += u64::from(cause == "body_size_limit");
@@ -351,6 +358,7 @@ impl Scrapes {
                 .saturating_sub(stats.samples_post_relabel),
         );
         figures.exemplars_dropped += u64::from(stats.exemplars_dropped);
+        figures.invalid_histograms += u64::from(stats.invalid_histograms);
         figures.stale_markers += u64::from(stats.stale_markers);
         figures.samples += u64::from(outcome.layout.len);
         figures.highest_timestamp_ms = figures.highest_timestamp_ms.max(outcome.timestamp_ms);

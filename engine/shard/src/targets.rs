@@ -192,7 +192,7 @@ impl Targets {
         };
         let is_anew = rescheduled || own.after_crash;
         slot.turns = slot.turns.no_earlier_than(&slot.slots, is_anew, first_ms);
-        slot.state.set_rules(target.scrape_config.rules.clone());
+        slot.state.set_rules(target.rules());
         slot.host = host(&target);
         slot.target = target;
         slot.route = route;
@@ -225,7 +225,7 @@ impl Targets {
         });
         let slots = target.slots();
         let index = self.slab.insert(Slot {
-            state: TargetState::new(log_target.clone(), target.scrape_config.rules.clone()),
+            state: TargetState::new(log_target.clone(), target.rules()),
             turns: Turns::starting_at(&slots, own.from_ms),
             from_ms: own.from_ms,
             until: own.until,

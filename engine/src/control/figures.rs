@@ -261,6 +261,14 @@ fn scrapes(out: &mut Exposition, shards: &[ShardFigures]) {
     add(&table::SAMPLES_DROPPED, &[("cause", "exemplar")], |shard| {
         shard.exemplars_dropped
     });
+    add(
+        &table::SAMPLES_DROPPED,
+        &[("cause", "invalid_histogram")],
+        |shard| shard.invalid_histograms,
+    );
+    add(&table::FAILURE_LOG_LINES_LOST, &[], |shard| {
+        shard.failure_log_lines_lost
+    });
     add(&table::EXCEEDED_SAMPLE_LIMIT, &[], |shard| {
         shard.exceeded_sample_limit
     });

@@ -151,6 +151,8 @@ metrics! {
         "Connections opened to targets; the others were reused.";
     SAMPLES_DROPPED = Counter "ringscrape_samples_dropped_total" ["cause"]
         "Exposed samples that were not logged, by cause.";
+    FAILURE_LOG_LINES_LOST = Counter "ringscrape_scrape_failure_log_lines_lost_total" []
+        "Failed scrapes that a scrape_failure_log_file lacks: it was too slow or not writable.";
     EXCEEDED_SAMPLE_LIMIT = Counter "prometheus_target_scrapes_exceeded_sample_limit_total" []
         "Scrapes that failed for sample_limit.";
     EXCEEDED_BODY_LIMIT = Counter "prometheus_target_scrapes_exceeded_body_size_limit_total" []
@@ -220,7 +222,7 @@ metrics! {
     RW_ANSWER = Gauge "ringscrape_remote_storage_last_answer" ["remote_name", "url"]
         "HTTP status of the latest answer; 0: there was none.";
     RW_DROPPED = Counter "prometheus_remote_storage_samples_dropped_total" ["remote_name", "url", "cause"]
-        "Samples that were not to be sent, by cause: write relabelling, sample_age_limit, max_disk_usage.";
+        "Samples that were not to be sent, by cause: write relabelling, sample_age_limit, max_disk_usage, histograms with custom buckets in remote write 1.0.";
     RW_RETRIED = Counter "prometheus_remote_storage_samples_retried_total" ["remote_name", "url"]
         "Samples of requests that had to be repeated.";
     RW_RESENT = Counter "ringscrape_remote_storage_samples_resent_total" ["remote_name", "url"]

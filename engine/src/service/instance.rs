@@ -393,6 +393,12 @@ remote_write: [{url: 'http://127.0.0.1:9009/api/prom/push'}]
     }
 
     #[test]
+    fn nothing_writes_files_of_the_node() {
+        let problems = bad("scrape_configs: [{job_name: a, scrape_failure_log_file: a.log}]");
+        assert!(problems[0].contains("`scrape_failure_log_file` is not for stored"));
+    }
+
+    #[test]
     fn nothing_reads_files_of_the_node() {
         let problems = bad("scrape_configs:
 - job_name: a

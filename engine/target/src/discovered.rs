@@ -1,6 +1,6 @@
 //! What a source says of a target + its job's settings -> the labels that `relabel_configs` get.
 
-use super::{INTERVAL, METRICS_PATH, PARAM_PREFIX, SCHEME, TIMEOUT};
+use super::{Histograms, INTERVAL, METRICS_PATH, PARAM_PREFIX, SCHEME, TIMEOUT};
 use ringscrape_config::{ScrapeConfig, format_duration};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 
@@ -37,13 +37,9 @@ impl Discovered {
         default(TIMEOUT, &format_duration(config.scrape_timeout_ms));
         default(METRICS_PATH, &config.metrics_path);
         default(SCHEME, &config.scheme);
-        default("__convert_classic_histograms_to_nhcb__", "false");
-        let word = |flag| if flag { "true" } else { "false" };
-        let rules = &config.rules;
-        let classic = word(rules.always_scrape_classic_histograms);
-        default("__always_scrape_classic_histograms__", classic);
-        let native = word(rules.scrape_native_histograms);
-        default("__scrape_native_histograms__", native);
+        for (name, value) in Histograms::of_job(&config.rules).labels() {
+            default(name, value);
+        }
         for (name, values) in &config.params {
             if let Some(first) = values.first() {
                 default(&format!("{PARAM_PREFIX}{name}"), first);

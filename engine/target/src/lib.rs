@@ -6,6 +6,7 @@
 
 mod discovered;
 pub mod groups;
+mod histograms;
 mod known;
 #[cfg(test)]
 mod tests;
@@ -13,12 +14,13 @@ mod url;
 
 pub use discovered::Discovered;
 pub use groups::TargetGroup;
+pub use histograms::Histograms;
 pub use known::{Known, Progress};
 pub use url::TargetUrl;
 
 use ringscrape_cluster::member::{JobId, ZoneId};
 use ringscrape_cluster::{Replica, Slots, Spot, TargetKey};
-use ringscrape_config::{KeyLabels, ScrapeConfig, format_duration, parse_duration_ms};
+use ringscrape_config::{KeyLabels, ScrapeConfig, ScrapeRules, format_duration, parse_duration_ms};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::Verdict;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ pub struct Target {
     pub url: TargetUrl,
     /// The same as one text, as Prometheus shows it.
     pub scrape_url: String,
+    /// How its histograms are scraped.
+    pub histograms: Histograms,
     /// Time between two scrapes; at least 1.
     pub interval_ms: u64,
     /// Time that a scrape may take; at least 1, at most the interval.
@@ -68,6 +72,11 @@ impl Target {
     /// Its labels before `relabel_configs`.
     pub fn discovered_labels(&self) -> Labels {
         self.discovered.labels(&self.scrape_config)
+    }
+
+    /// The rules of its job, with what its labels override.
+    pub fn rules(&self) -> Arc<ScrapeRules> {
+        self.histograms.apply(&self.scrape_config.rules)
     }
 
     /// When it is scraped.
@@ -202,6 +211,7 @@ fn build(
             "scrape timeout {timeout} is longer than the scrape interval {interval}"
         ));
     }
+    let histograms = Histograms::of_job(&config.rules).overridden_by(&labels)?;
     labels.retain(|name| !name.starts_with(META_PREFIX));
     if labels.get("instance").is_none() {
         labels.set_text("instance", &address);
@@ -238,6 +248,7 @@ fn build(
         discovered: discovered.clone(),
         url,
         scrape_url,
+        histograms,
         interval_ms,
         timeout_ms,
         blocked,

@@ -2,7 +2,9 @@
 //!
 //! Exit codes are those of Prometheus' `promtool`: 1 for an error, 3 for what is only unwise.
 
+mod families;
 mod metrics;
+mod style;
 mod targets;
 
 use crate::http::Http;
@@ -32,7 +34,11 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
             agent: _,
         } => return check_configs(files, lint, *lint_fatal, *syntax_only),
         CheckCommand::WebConfig { file } => ringscrape_engine::check_web_config(file),
-        CheckCommand::Metrics { openmetrics } => metrics::check(*openmetrics),
+        CheckCommand::Metrics {
+            openmetrics,
+            extended,
+            lint,
+        } => return metrics::check(*openmetrics, lint != "none", *extended),
         CheckCommand::ServiceDiscovery {
             file,
             job,

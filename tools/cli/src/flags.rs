@@ -4,6 +4,7 @@
 //! Names that both have are in `options`, as second names. Here is what has no effect, and what a
 //! server has and an agent has not. Source: Prometheus 3, `prometheus --help`.
 
+use ringscrape_engine::config::Features;
 use std::collections::VecDeque;
 use std::ffi::OsString;
 
@@ -92,6 +93,8 @@ const FEATURES_THERE: &[&str] = &[
 pub(crate) struct Sorted {
     /// Those that are left.
     pub(crate) arguments: Vec<OsString>,
+    /// What `--enable-feature` turns on.
+    pub(crate) features: Features,
     /// What the operator should know.
     pub(crate) notes: Vec<String>,
 }
@@ -146,11 +149,7 @@ fn enable(feature: &str, sorted: &mut Sorted) {
         "" => {}
         "auto-reload-config" => sorted.arguments.push("--config.auto-reload".into()),
         there if FEATURES_THERE.contains(&there) => {}
-        "extra-scrape-metrics" => sorted.notes.push(
-            "--enable-feature=extra-scrape-metrics has no effect here: set `extra_scrape_metrics: \
-             true` under `global`"
-                .to_owned(),
-        ),
+        known if sorted.features.enable(known) => {}
         other => {
             let note = format!("--enable-feature={other} has no effect here");
             sorted.notes.push(note);

@@ -32,7 +32,7 @@ pub fn main() -> ExitCode {
             for note in &sorted.notes {
                 tracing::warn!("{note}");
             }
-            let more = arguments.more_options();
+            let more = arguments.more_options(sorted.features);
             let both = more.and_then(|more| Ok((arguments.into_options()?, more)));
             let (options, more) = both.unwrap_or_else(|text| {
                 Cli::command()

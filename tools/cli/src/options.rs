@@ -6,7 +6,7 @@ use crate::config_sync::ConfigSyncArguments;
 use crate::http::AccessArguments;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringscrape_engine::config::{parse_duration_ms, parse_size_bytes};
+use ringscrape_engine::config::{Features, parse_duration_ms, parse_size_bytes};
 use ringscrape_engine::{Io, MoreOptions, Mount, RunOptions, SyncPolicy};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
@@ -93,11 +93,18 @@ pub(crate) enum CheckCommand {
         /// The file.
         file: PathBuf,
     },
-    /// Read an exposition from standard input and say what is wrong with it.
+    /// Read an exposition from standard input and say what is wrong with it. Exits with 1 if it
+    /// cannot be read, with 3 if there are findings on its style.
     Metrics {
         /// Read it as OpenMetrics instead of Prometheus text.
         #[arg(long)]
         openmetrics: bool,
+        /// Print how many series each metric has.
+        #[arg(long)]
+        extended: bool,
+        /// With `none`, check only that a scrape would read it.
+        #[arg(long, value_parser = ["all", "none"], default_value = "all")]
+        lint: String,
     },
 }
 
@@ -294,12 +301,13 @@ pub(crate) struct RunArguments {
 impl RunArguments {
     /// # Errors
     /// `--web.external-url` is no URL.
-    pub(crate) fn more_options(&self) -> Result<MoreOptions, String> {
+    pub(crate) fn more_options(&self, features: Features) -> Result<MoreOptions, String> {
         Ok(MoreOptions {
             more_listen_addresses: self.listen_addresses[1..].to_vec(),
             mount: Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?,
             io: self.io.io(),
             strict: self.strict,
+            features,
             reload_interval_ms: self
                 .auto_reload
                 .then_some(self.auto_reload_interval_ms.max(RELOAD_INTERVAL_MS_MIN)),

@@ -15,6 +15,7 @@ pub use rule::with_regex_bytes_max;
 pub use rule::{Action, RuleConfig};
 
 use crate::labels::LabelsBuilder;
+use crate::names::Validation;
 use rule::Rule;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -59,15 +60,25 @@ impl Rules {
     /// # Errors
     /// The first rule that Prometheus would refuse, or whose expression is too large to compile.
     pub fn new(configs: Vec<RuleConfig>) -> Result<Self, RuleError> {
+        Self::with_validation(configs, Validation::Utf8)
+    }
+
+    /// The same for rules that may only set the label names that `validation` allows.
+    ///
+    /// # Errors
+    /// As [`Rules::new`].
+    pub fn with_validation(
+        configs: Vec<RuleConfig>,
+        validation: Validation,
+    ) -> Result<Self, RuleError> {
         if configs.is_empty() {
             return Ok(Self::default());
         }
         let mut hasher = std::hash::DefaultHasher::new();
         configs.hash(&mut hasher);
-        let rules = configs
-            .into_iter()
-            .enumerate()
-            .map(|(index, config)| Rule::new(config).map_err(|cause| RuleError { index, cause }));
+        let rules = configs.into_iter().enumerate().map(|(index, config)| {
+            Rule::new(config, validation).map_err(|cause| RuleError { index, cause })
+        });
         let inner = Inner {
             hash: hasher.finish(),
             rules: rules.collect::<Result<_, _>>()?,
@@ -105,6 +116,14 @@ impl Rules {
         self.rules().iter().map(|rule| &rule.config)
     }
 
+    /// Which label names the rules may set; the default if there are no rules.
+    pub fn validation(&self) -> Validation {
+        self.rules()
+            .first()
+            .map(|rule| rule.validation)
+            .unwrap_or_default()
+    }
+
     fn rules(&self) -> &[Rule] {
         self.inner.as_deref().map_or(&[], |inner| &inner.rules)
     }
@@ -115,7 +134,10 @@ impl PartialEq for Rules {
         match (&self.inner, &other.inner) {
             (None, None) => true,
             (Some(a), Some(b)) => {
-                Arc::ptr_eq(a, b) || (a.hash == b.hash && self.configs().eq(other.configs()))
+                Arc::ptr_eq(a, b)
+                    || (a.hash == b.hash
+                        && self.validation() == other.validation()
+                        && self.configs().eq(other.configs()))
             }
             _ => false,
         }

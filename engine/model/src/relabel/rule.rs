@@ -1,13 +1,13 @@
 //! One relabelling rule: as configured -> validated and compiled.
 //!
-//! Source: Prometheus model/relabel/relabel.go, `Config`, `Validate` and `relabel`, with the UTF-8
-//! name validation that is Prometheus' default: any non-empty text is a label name.
+//! Source: Prometheus model/relabel/relabel.go, `Config`, `Validate` and `relabel`.
 
 use super::Verdict;
 use super::case::{to_lower, to_upper};
 use super::re2;
 use super::template::Template;
 use crate::labels::{LabelsBuilder, Value};
+use crate::names::{Validation, not_legacy};
 use md5::{Digest, Md5};
 use regex::{Regex, RegexBuilder};
 use std::cell::Cell;
@@ -125,6 +125,7 @@ impl Action {
 #[derive(Debug)]
 pub(super) struct Rule {
     pub(super) config: RuleConfig,
+    pub(super) validation: Validation,
     matcher: Matcher,
     target_label: Template,
     replacement: Template,
@@ -176,13 +177,47 @@ impl RuleConfig {
         }
         Ok(())
     }
+
+    fn validate_legacy_names(&self) -> Result<(), String> {
+        let (key, name) = match self.action {
+            Action::LabelMap => ("replacement", &self.replacement),
+            action if action.needs_target_label() => ("target_label", &self.target_label),
+            _ => return Ok(()),
+        };
+        let is_valid = match self.action {
+            Action::LabelMap | Action::Replace => is_legacy_template(name),
+            _ => Validation::Legacy.allows_label(name),
+        };
+        match is_valid {
+            true => Ok(()),
+            false => Err(format!("`{key}`: {}", not_legacy(name))),
+        }
+    }
+}
+
+/// Whether `template` is a legacy label name but for `$group` and `${group}` in it.
+fn is_legacy_template(template: &str) -> bool {
+    let is_word = |text: &str| {
+        !text.is_empty()
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    };
+    let mut parts = template.split('$');
+    let first = parts.next().unwrap_or_default();
+    (first.is_empty() || Validation::Legacy.allows_label(first))
+        && parts.all(
+            |part| match part.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+                Some((group, rest)) => is_word(group) && (rest.is_empty() || is_word(rest)),
+                None => is_word(part),
+            },
+        )
 }
 
 impl Rule {
     /// # Errors
     /// What Prometheus refuses too, or an expression that compiles to more than 64 MiB.
-    pub(super) fn new(config: RuleConfig) -> Result<Self, String> {
-        config.validate()?;
+    pub(super) fn new(config: RuleConfig, validation: Validation) -> Result<Self, String> {
         let source = config.regex.as_deref().unwrap_or(DEFAULT_REGEX);
         let (matcher, group_names) = if source == DEFAULT_REGEX {
             (Matcher::Everything, vec![None, None])
@@ -196,7 +231,12 @@ impl Rule {
                 .map_err(|error| failed(error.to_string()))?;
             (Matcher::Regex(regex), translated.group_names)
         };
+        config.validate()?;
+        if validation == Validation::Legacy {
+            config.validate_legacy_names()?;
+        }
         Ok(Self {
+            validation,
             matcher,
             target_label: Template::new(&config.target_label, &group_names),
             replacement: Template::new(&config.replacement, &group_names),
@@ -288,9 +328,9 @@ impl Rule {
     }
 
     fn replace(&self, labels: &mut LabelsBuilder) {
-        // An empty name is no label name: the rule is skipped, as in Prometheus.
+        // With an invalid name the rule is skipped, as in Prometheus.
         if let Some((name, value)) = self.expand(&self.source(labels))
-            && !name.is_empty()
+            && self.validation.allows_label(&name)
         {
             labels.set_text(&name, &value);
         }

@@ -8,6 +8,7 @@ use super::{
     TAG_EXEMPLAR, TAG_HELP, TAG_HISTOGRAM, TAG_METADATA, TAG_REFERENCES, TAG_SERIES, TAG_SYMBOL,
     TAG_UNIT,
 };
+use crate::histograms::has_custom_buckets;
 use crate::wire::{
     Malformed, TAG_FIELD_1, TAG_FIELD_3, TAG_HISTOGRAMS, TAG_SAMPLES, get_content, get_varint,
     put_bytes, put_label, put_varint,
@@ -227,6 +228,16 @@ pub(super) fn without_unused(symbols: &[u8], series: &[u8]) -> (Vec<u8>, Vec<u8>
     }
     let fields = part.symbols.map(|symbols| symbols.fields().to_vec());
     (fields.unwrap_or_default(), part.series)
+}
+
+/// For each series, whether 1.0 can hold it: it is no histogram with custom buckets.
+pub(crate) fn fit_first_version(raw: &[u8]) -> Vec<bool> {
+    let is_custom =
+        |(tag, content, _)| tag == u64::from(TAG_HISTOGRAM) && has_custom_buckets(content);
+    let (_, series) = sections(raw);
+    fields(series)
+        .map(|(_, one, _)| !fields(one).any(is_custom))
+        .collect()
 }
 
 /// The same series in the form of 1.0, which has no metadata and no start timestamps in them.

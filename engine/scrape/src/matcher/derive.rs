@@ -9,6 +9,7 @@ use super::text_block::{Lines, RC_BYTES, TextBlock};
 use ahash::RandomState;
 use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
 use ringscrape_model::labels::{LabelsBuilder, Value};
+use ringscrape_model::names::{Validation, not_legacy};
 use ringscrape_model::relabel::{Rules, Verdict};
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Id, next_id};
@@ -35,6 +36,7 @@ pub(crate) const AUTOMATIC_NAMES: [&str; 8] = [
 pub(crate) struct SeriesRules {
     pub(crate) honor_labels: bool,
     pub(crate) metric_relabel_configs: Rules,
+    pub(crate) validation: Validation,
     pub(crate) label_limit: u64,
     pub(crate) label_name_length_limit: u64,
     pub(crate) label_value_length_limit: u64,
@@ -46,6 +48,7 @@ impl SeriesRules {
         Self {
             honor_labels: rules.honor_labels,
             metric_relabel_configs: rules.metric_relabel_configs.clone(),
+            validation: rules.validation,
             label_limit: rules.label_limit,
             label_name_length_limit: rules.label_name_length_limit,
             label_value_length_limit: rules.label_value_length_limit,
@@ -58,6 +61,7 @@ impl SeriesRules {
     /// Nothing is relabelled and nothing limited.
     fn is_plain(&self) -> bool {
         self.metric_relabel_configs.is_empty()
+            && self.validation == Validation::Utf8
             && self.label_limit == 0
             && self.label_name_length_limit == 0
             && self.label_value_length_limit == 0
@@ -311,6 +315,9 @@ impl Derivation {
                 format!("missing metric name (__name__ label) after relabelling: {series}");
             return Err(Reject::Series(reason));
         }
+        if self.rules.validation == Validation::Legacy {
+            check_legacy_names(labels)?;
+        }
         self.check_limits(labels)?;
         Ok(true)
     }
@@ -373,6 +380,23 @@ impl Derivation {
             }
         }
         Ok(())
+    }
+}
+
+fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), Reject> {
+    let metric = labels.text("__name__");
+    if !Validation::Legacy.allows_metric(metric) {
+        return Err(Reject::Series(format!("metric {}", not_legacy(metric))));
+    }
+    match labels
+        .iter()
+        .find(|(name, _)| !Validation::Legacy.allows_label(name))
+    {
+        Some((name, _)) => Err(Reject::Series(format!(
+            "metric {metric:.100}: label {}",
+            not_legacy(name)
+        ))),
+        None => Ok(()),
     }
 }
 

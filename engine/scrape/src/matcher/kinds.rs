@@ -1,105 +1,88 @@
-//! Where entries of a body came from + metric types -> the same with types right.
+//! Takes the new lines of a body and gives each the metric type that its labels are read with.
 //!
-//! The labels `le` and `quantile` depend on the TYPE in force, which may be declared many lines
-//! before. So an entry whose labels depend on it holds only under the type that it was derived
-//! with; under another one it is a new entry with the same text.
+//! `le="1"` becomes `le="1.0"` under the TYPE histogram, and `quantile` likewise under summary. As
+//! in Prometheus, the type in force when a series is first seen counts for as long as the target
+//! exposes it: a TYPE line that comes, goes or moves renames nothing.
 
 use super::layout::Layout;
 use super::scratch::{Segment, Source};
-use super::text_block::Fresh;
+use super::text_block::{Fresh, bound_labels};
+use ahash::AHashSet;
 use ringscrape_wal::definition::FamilyKind;
 
-/// Tells all new entries the type in force, and turns known entries for which it changed into new
-/// ones. `consistent`: `old` is the layout of a body; if not, it was put together from several,
-/// and every entry is looked at.
-pub(crate) fn resolve(
-    old: Option<&Layout>,
-    consistent: bool,
-    segments: &[Segment],
-    fresh: &mut Fresh,
-) -> Vec<Segment> {
-    let mut resolved = Vec::with_capacity(segments.len());
-    let mut kind = FamilyKind::Unknown;
+/// Sets the type of all entries of `fresh`. `old`: the target's layout before this body.
+pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fresh) {
+    let mut groups = [
+        FamilyKind::Unknown,
+        FamilyKind::Histogram,
+        FamilyKind::Summary,
+    ]
+    .map(|kind| Group {
+        kind,
+        old,
+        new: Vec::new(),
+        series: None,
+    });
+    let mut in_force = FamilyKind::Unknown;
     for segment in segments {
-        match (segment.source, old) {
-            (Source::New(from), _) => {
+        match segment.source {
+            Source::New(from) => {
                 for index in from..from + segment.len {
-                    kind = fresh.resolve_kind(index, kind);
-                }
-                append(&mut resolved, *segment);
-            }
-            (Source::Old(from), Some(layout)) => {
-                let to = from + segment.len;
-                let mut known = Known {
-                    layout,
-                    next: from,
-                    to,
-                    at: segment.at,
-                };
-                known.each(consistent, &mut kind, fresh, &mut resolved);
-                if known.next < to {
-                    let rest = Segment {
-                        at: known.at,
-                        len: to - known.next,
-                        source: Source::Old(known.next),
-                    };
-                    append(&mut resolved, rest);
-                    kind = last_declared(layout, known.next, to).unwrap_or(kind);
+                    in_force = fresh.declared_kind(index).unwrap_or(in_force);
+                    if fresh.kind_matters(index) {
+                        let group = group_of(&mut groups, fresh, index, in_force);
+                        groups[group].new.push(index);
+                        fresh.set_kind(index, groups[group].kind);
+                    }
                 }
             }
-            (Source::Old(_), None) => debug_assert!(false, "BUG: a segment of no layout"),
+            Source::Old(from) => {
+                let declared = old.and_then(|old| last_declared(old, from, from + segment.len));
+                in_force = declared.unwrap_or(in_force);
+            }
         }
     }
-    resolved
 }
 
-/// Known entries that are still to be looked at.
-struct Known<'a> {
-    layout: &'a Layout,
-    /// The next one, and the end.
-    next: u32,
-    to: u32,
-    /// Where the next one stands in the body.
-    at: u32,
+/// The group that has the series of entry `index` already, else that of the type in force. With
+/// all TYPE lines in place only the first group is searched, and that is empty.
+fn group_of(groups: &mut [Group<'_>; 3], fresh: &Fresh, index: u32, in_force: FamilyKind) -> usize {
+    let series = fresh.series(index);
+    let (has_le, has_quantile) = bound_labels(series);
+    let possible = [true, has_le, has_quantile];
+    let own = (1..3)
+        .find(|&at| possible[at] && groups[at].kind == in_force)
+        .unwrap_or(0);
+    (0..3)
+        .find(|&at| at != own && possible[at] && groups[at].contains(series, fresh))
+        .unwrap_or(own)
 }
 
-impl Known<'_> {
-    /// Looks at each entry; if they are `consistent`, only at those before the first that declares
-    /// a type.
-    fn each(
-        &mut self,
-        consistent: bool,
-        kind: &mut FamilyKind,
-        fresh: &mut Fresh,
-        resolved: &mut Vec<Segment>,
-    ) {
-        let (mut run, mut entry) = self.layout.locate(self.next);
-        while self.next < self.to {
-            let text = &self.layout.runs[run];
-            let have = text.block.kinds[entry as usize];
-            if have.declared.is_some() && consistent {
-                return;
-            }
-            *kind = have.declared.unwrap_or(*kind);
-            let source = match have.used {
-                Some(used) if used != *kind => {
-                    let index = fresh.len();
-                    fresh.push_entry(&text.block, entry);
-                    fresh.resolve_kind(index, *kind);
-                    Source::New(index)
+/// The series that are read with one type. They are indexed only when one is looked for.
+struct Group<'a> {
+    kind: FamilyKind,
+    old: Option<&'a Layout>,
+    /// New entries that are not in `series` yet.
+    new: Vec<u32>,
+    series: Option<AHashSet<Vec<u8>>>,
+}
+
+impl Group<'_> {
+    fn contains(&mut self, series: &[u8], fresh: &Fresh) -> bool {
+        let known = self.series.get_or_insert_with(|| {
+            let (mut known, mut text) = (AHashSet::new(), Vec::new());
+            for run in self.old.iter().flat_map(|old| &old.runs) {
+                let kinds = &run.block.kinds[run.from as usize..run.to as usize];
+                for (kind, entry) in kinds.iter().zip(run.from..) {
+                    if kind.used == Some(self.kind) {
+                        known.insert(run.block.series(entry, &mut text).to_vec());
+                    }
                 }
-                _ => Source::Old(self.next),
-            };
-            let (at, len) = (self.at, 1);
-            append(resolved, Segment { at, len, source });
-            self.next += 1;
-            self.at += 1;
-            entry += 1;
-            if entry == text.to {
-                run += 1;
-                entry = self.layout.runs.get(run).map_or(0, |next| next.from);
             }
-        }
+            known
+        });
+        known.extend(self.new.drain(..).map(|index| fresh.series(index).to_vec()));
+        known.contains(series)
     }
 }
 
@@ -118,21 +101,4 @@ fn last_declared(layout: &Layout, from: u32, to: u32) -> Option<FamilyKind> {
         }
     }
     None
-}
-
-/// Adds a segment, to the last one if it follows it in the body and in its source.
-fn append(segments: &mut Vec<Segment>, segment: Segment) {
-    if let Some(last) = segments.last_mut() {
-        let follows = match (last.source, segment.source) {
-            (Source::Old(a), Source::Old(b)) | (Source::New(a), Source::New(b)) => {
-                a + last.len == b
-            }
-            _ => false,
-        };
-        if follows {
-            last.len += segment.len;
-            return;
-        }
-    }
-    segments.push(segment);
 }

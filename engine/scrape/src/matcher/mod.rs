@@ -33,4 +33,4 @@ pub(crate) use scratch::{HistogramFault, RawExemplar, RawHistogram, Scratch, Seg
 pub use sweep::MemoryUse;
 pub(crate) use tables::Parts;
 pub use tables::Tables;
-pub(crate) use walk::Matcher;
+pub(crate) use walk::{BodyError, Matcher};

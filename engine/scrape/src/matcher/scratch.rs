@@ -33,6 +33,20 @@ pub(crate) struct RawExemplar {
     pub(crate) timestamp_ms: Option<i64>,
 }
 
+impl RawExemplar {
+    /// The exemplar of line `raw`; its labels are copied to `arena`.
+    pub(crate) fn new(raw: u32, exemplar: &Exemplar<'_>, arena: &mut Vec<u8>) -> Self {
+        let start = arena.len();
+        arena.extend_from_slice(exemplar.labels);
+        Self {
+            raw,
+            labels: (start, arena.len()),
+            value: exemplar.value,
+            timestamp_ms: exemplar.timestamp_ms,
+        }
+    }
+}
+
 /// A native histogram of a sample line, or why the scrape fails if the line is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RawHistogram {
@@ -60,10 +74,14 @@ pub(crate) struct Scratch {
     pub(crate) values: Vec<f64>,
     /// Raw index and explicit timestamp, rising by index.
     pub(crate) stamps: Vec<(u32, i64)>,
+    /// Raw index and start timestamp, rising by index.
+    pub(crate) starts: Vec<(u32, i64)>,
     pub(crate) exemplars: Vec<RawExemplar>,
     pub(crate) arena: Vec<u8>,
     /// Rising by index; the values of these lines are unused.
     pub(crate) histograms: Vec<RawHistogram>,
+    /// Classic histograms that could not be converted, and have no line.
+    pub(crate) invalid_histograms: u32,
     pub(crate) segments: Vec<Segment>,
     pub(crate) fresh: Fresh,
     /// Empty, to be swapped with `fresh`.
@@ -78,6 +96,8 @@ impl Scratch {
     pub(super) fn clear(&mut self) {
         self.values.clear();
         self.stamps.clear();
+        self.starts.clear();
+        self.invalid_histograms = 0;
         self.exemplars.clear();
         self.arena.clear();
         self.histograms.clear();
@@ -104,7 +124,7 @@ impl Scratch {
     /// Bytes of memory that this holds.
     pub(super) fn memory_bytes(&self) -> usize {
         self.values.capacity() * size_of::<f64>()
-            + self.stamps.capacity() * size_of::<(u32, i64)>()
+            + (self.stamps.capacity() + self.starts.capacity()) * size_of::<(u32, i64)>()
             + self.exemplars.capacity() * size_of::<RawExemplar>()
             + self.segments.capacity() * size_of::<Segment>()
             + self.arena.capacity()
@@ -123,14 +143,8 @@ impl Scratch {
             self.stamps.push((raw, timestamp_ms));
         }
         if let Some(exemplar) = exemplar {
-            let start = self.arena.len();
-            self.arena.extend_from_slice(exemplar.labels);
-            self.exemplars.push(RawExemplar {
-                raw,
-                labels: (start, self.arena.len()),
-                value: exemplar.value,
-                timestamp_ms: exemplar.timestamp_ms,
-            });
+            self.exemplars
+                .push(RawExemplar::new(raw, &exemplar, &mut self.arena));
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) const RC_BYTES: usize = 16;
 pub(crate) struct EntryKind {
     /// The TYPE that the entry's comments declare; it stays in force after the entry.
     pub(crate) declared: Option<FamilyKind>,
-    /// The TYPE in force at the entry, if its labels depend on it.
+    /// The TYPE that its labels are read with, if they depend on it.
     pub(crate) used: Option<FamilyKind>,
 }
 
@@ -309,12 +309,25 @@ impl Fresh {
         self.push_parts(other.prefix(index), other.entries[index as usize]);
     }
 
-    /// Tells entry `index` which TYPE is in force before it, and returns the one after it.
-    pub(crate) fn resolve_kind(&mut self, index: u32, before: FamilyKind) -> FamilyKind {
-        let entry = &mut self.entries[index as usize];
-        let kind = entry.kind.declared.unwrap_or(before);
-        entry.kind.used = entry.kind_matters.then_some(kind);
-        kind
+    /// The TYPE that the comments of entry `index` declare.
+    pub(super) fn declared_kind(&self, index: u32) -> Option<FamilyKind> {
+        self.entries[index as usize].kind.declared
+    }
+
+    /// Whether the labels of entry `index` depend on a TYPE.
+    pub(super) fn kind_matters(&self, index: u32) -> bool {
+        self.entries[index as usize].kind_matters
+    }
+
+    /// Sets the TYPE that the labels of entry `index` are read with.
+    pub(super) fn set_kind(&mut self, index: u32, kind: FamilyKind) {
+        self.entries[index as usize].kind.used = Some(kind);
+    }
+
+    /// Name and labels of entry `index` as exposed.
+    pub(super) fn series(&self, index: u32) -> &[u8] {
+        let entry = &self.entries[index as usize];
+        &self.prefix(index)[entry.series_start as usize..][..entry.series_len as usize]
     }
 
     fn push_parts(&mut self, prefix: &[u8], entry: Entry) {
@@ -419,14 +432,23 @@ fn has_bound_label(dialect: Dialect, series: &[u8]) -> bool {
     may_have_bound_label(series) && exposition::kind_matters(dialect, series)
 }
 
-/// Whether a `=`, be it in a value, comes after `le`, which `quantile` ends with too: all other
-/// series need not be parsed to know.
+/// If not, the series need not be parsed to know.
 fn may_have_bound_label(series: &[u8]) -> bool {
-    memchr::memchr_iter(b'=', series).any(|at| {
+    bound_labels(series) != (false, false)
+}
+
+/// Whether a series may have the label `le`, and `quantile`: a `=`, be it in a value, follows it.
+pub(super) fn bound_labels(series: &[u8]) -> (bool, bool) {
+    let (mut le, mut quantile) = (false, false);
+    for at in memchr::memchr_iter(b'=', series) {
         let before = series[..at].trim_ascii_end();
         let name = before.strip_suffix(b"\"").unwrap_or(before);
-        name.ends_with(b"le")
-    })
+        match name.ends_with(b"quantile") {
+            true => quantile = true,
+            false => le |= name.ends_with(b"le"),
+        }
+    }
+    (le, quantile)
 }
 
 /// The keyed hash under which a prefix is looked up.

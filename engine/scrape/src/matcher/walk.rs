@@ -30,6 +30,24 @@ pub(crate) struct BodyError {
     pub(crate) near: String,
 }
 
+impl BodyError {
+    /// An error in `rest`, which begins with line number `line` of the body.
+    pub(crate) fn new(line: u64, rest: &[u8], error: ParseError) -> Self {
+        let before = &rest[..error.offset.min(rest.len())];
+        let line_start = memchr::memrchr(b'\n', before).map_or(0, |at| at + 1);
+        Self {
+            line: line + newlines(before),
+            column: (before.len() - line_start) as u64 + 1,
+            reason: error.reason,
+            near: error.near,
+        }
+    }
+}
+
+fn newlines(bytes: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', bytes).count() as u64
+}
+
 /// One body on its way along a layout.
 #[derive(Debug)]
 pub(crate) struct Matcher {
@@ -437,7 +455,6 @@ impl Matcher {
     /// Counts the lines before `rest`, which are known from the text of the samples read.
     fn locate(&mut self, rest: &[u8], error: ParseError) -> BodyError {
         self.close();
-        let newlines = |bytes: &[u8]| memchr::memchr_iter(b'\n', bytes).count() as u64;
         let mut line = 1;
         let mut prefix = Vec::new();
         for segment in &self.scratch.segments {
@@ -456,13 +473,6 @@ impl Matcher {
                 }
             }
         }
-        let before = &rest[..error.offset.min(rest.len())];
-        let line_start = memchr::memrchr(b'\n', before).map_or(0, |at| at + 1);
-        BodyError {
-            line: line + newlines(before),
-            column: (before.len() - line_start) as u64 + 1,
-            reason: error.reason,
-            near: error.near,
-        }
+        BodyError::new(line, rest, error)
     }
 }

@@ -1,39 +1,36 @@
 //! Metric families -> lines of `Dialect::Protobuf` that name the series, and beside them values,
 //! timestamps, exemplars and native histograms by number of line.
-//!
-//! Every line ends in the value 0: lines of two scrapes are the same as long as the series are, so
-//! that the matcher knows them again by comparing bytes.
 
 use super::message::{Bucket, Exemplar, Family, Histogram, Metric, Type};
 use super::native::{self, Limits};
-use crate::matcher::{HistogramFault, RawExemplar, RawHistogram, Scratch};
-use ringscrape_exposition::{NORMAL_NAN, bound};
+use crate::line_buffer::{LineBuffer, put_escaped, put_label, put_name};
+use crate::matcher::{HistogramFault, RawExemplar, RawHistogram};
+use crate::nhcb::Classic;
+use ringscrape_exposition::bound;
+use ringscrape_model::names::Validation;
 
 /// Text that the lines of a body may have in any case, in bytes.
 const TEXT_BYTES_FREE: usize = 16 << 20;
 /// And for each byte of the body: a histogram's labels stand in the line of each of its buckets.
 const TEXT_PER_BYTE: usize = 64;
 
-/// What of histograms is read.
+/// What is read besides values.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Options {
     /// Native buckets, where there are any.
     pub(super) native: bool,
     /// Classic buckets also where there are native ones.
     pub(super) always_classic: bool,
+    /// Classic buckets become custom ones, where there are no native ones.
+    pub(super) convert: bool,
+    pub(super) start_timestamps: bool,
     pub(super) limits: Limits,
 }
 
 /// What was read of a body.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    /// Lines that were not taken yet.
-    pub(super) text: Vec<u8>,
-    values: Vec<f64>,
-    stamps: Vec<(u32, i64)>,
-    exemplars: Vec<RawExemplar>,
-    arena: Vec<u8>,
-    histograms: Vec<RawHistogram>,
+    pub(super) out: LineBuffer,
     family: FamilyText,
     /// Bytes of text that there have been, and that there may be.
     text_bytes: usize,
@@ -52,6 +49,8 @@ struct FamilyText {
     labels: Vec<u8>,
     /// Of the metric; 0 = none.
     timestamp_ms: i64,
+    /// Its start timestamp; 0 = none.
+    start_ms: i64,
 }
 
 impl Lines {
@@ -82,7 +81,7 @@ impl Lines {
         let own = &mut self.family;
         own.name.clear();
         own.name.push_str(name);
-        own.is_plain = is_plain(name, b":");
+        own.is_plain = Validation::Legacy.allows_metric(name);
         let comments = &mut own.comments;
         comments.clear();
         let mut comment = |word: &str, write: &dyn Fn(&mut Vec<u8>)| {
@@ -121,6 +120,9 @@ impl Lines {
         self.family.labels = labels;
         put?;
         self.family.timestamp_ms = metric.timestamp_ms;
+        if options.start_timestamps {
+            self.family.start_ms = metric.start_ms(kind).map_err(|error| error.to_string())?;
+        }
         match kind {
             Type::Counter => {
                 let raw = self.line("", None, metric.counter)?;
@@ -144,34 +146,58 @@ impl Lines {
                 Ok(())
             }
             Type::Histogram | Type::GaugeHistogram => {
-                let histogram = &metric.histogram;
-                let is_native = options.native && histogram.is_native();
-                if is_native {
-                    self.native(histogram, kind == Type::GaugeHistogram, options.limits)?;
-                }
-                let has_buckets = !histogram.buckets.is_empty();
-                if !is_native || (options.always_classic && has_buckets) {
-                    self.classic(histogram)?;
-                }
-                Ok(())
+                self.histogram(&metric.histogram, kind == Type::GaugeHistogram, options)
             }
         }
+    }
+
+    fn histogram(
+        &mut self,
+        histogram: &Histogram<'_>,
+        is_gauge: bool,
+        options: &Options,
+    ) -> Result<(), String> {
+        if options.native && histogram.is_native() {
+            self.native(
+                histogram,
+                native::log_form(histogram, is_gauge, options.limits),
+            )?;
+            if options.always_classic && !histogram.buckets.is_empty() {
+                self.classic(histogram)?;
+            }
+            return Ok(());
+        }
+        if options.always_classic || !options.convert {
+            self.classic(histogram)?;
+        }
+        if options.convert {
+            let pair = |one: &Bucket<'_>| (one.upper_bound, either(one.count_float, one.count));
+            let classic = Classic {
+                buckets: histogram.buckets.iter().map(pair).collect(),
+                count: Some(either(histogram.count_float, histogram.count)),
+                sum: histogram.sum,
+            };
+            self.native(
+                histogram,
+                classic.log_form(is_gauge, options.limits.buckets_max),
+            )?;
+        }
+        Ok(())
     }
 
     fn native(
         &mut self,
         histogram: &Histogram<'_>,
-        is_gauge: bool,
-        limits: Limits,
+        form: Result<Box<[u8]>, HistogramFault>,
     ) -> Result<(), String> {
         let raw = self.line("", None, 0.0)?;
-        let form = native::log_form(histogram, is_gauge, limits).map_err(|fault| match fault {
+        let form = form.map_err(|fault| match fault {
             HistogramFault::Invalid(reason) => {
                 HistogramFault::Invalid(format!("{}: {reason}", self.family.name))
             }
             HistogramFault::Buckets => fault,
         });
-        self.histograms.push(RawHistogram { raw, form });
+        self.out.histograms.push(RawHistogram { raw, form });
         let of_buckets: Vec<_> = match histogram.exemplars.is_empty() {
             true => histogram
                 .buckets
@@ -180,7 +206,7 @@ impl Lines {
                 .collect(),
             false => Vec::new(),
         };
-        let first = self.exemplars.len();
+        let first = self.out.exemplars.len();
         for exemplar in histogram.exemplars.iter().chain(&of_buckets) {
             let exemplar = Exemplar::read(exemplar).map_err(|error| error.to_string())?;
             // Which of them are new, only timestamps tell.
@@ -188,16 +214,11 @@ impl Lines {
                 self.put_exemplar(raw, &exemplar)?;
             }
         }
-        self.exemplars[first..].sort_by_key(|exemplar| exemplar.timestamp_ms);
+        self.out.exemplars[first..].sort_by_key(|exemplar| exemplar.timestamp_ms);
         Ok(())
     }
 
     fn classic(&mut self, histogram: &Histogram<'_>) -> Result<(), String> {
-        // A count of floats, if there is one, counts.
-        let either = |float: f64, whole: u64| match float == 0.0 {
-            true => whole as f64,
-            false => float,
-        };
         let count = either(histogram.count_float, histogram.count);
         self.line("_count", None, count)?;
         self.line("_sum", None, histogram.sum)?;
@@ -228,7 +249,7 @@ impl Lines {
         bound_label: Option<(&str, f64)>,
         value: f64,
     ) -> Result<u32, String> {
-        let (family, text) = (&mut self.family, &mut self.text);
+        let (family, text) = (&mut self.family, &mut self.out.text);
         self.text_bytes += family.comments.len() + family.name.len() + family.labels.len();
         if self.text_bytes > self.text_bytes_max {
             return Err(format!(
@@ -265,13 +286,10 @@ impl Lines {
         if separator == b"," {
             text.push(b'}');
         }
-        text.extend_from_slice(b" 0\n");
-        let raw = self.values.len() as u32;
-        // A target can't set staleness markers.
-        self.values
-            .push(if value.is_nan() { NORMAL_NAN } else { value });
-        if family.timestamp_ms != 0 {
-            self.stamps.push((raw, family.timestamp_ms));
+        let timestamp_ms = Some(family.timestamp_ms).filter(|ms| *ms != 0);
+        let raw = self.out.end_line(value, timestamp_ms);
+        if family.start_ms != 0 {
+            self.out.starts.push((raw, family.start_ms));
         }
         Ok(raw)
     }
@@ -287,32 +305,23 @@ impl Lines {
     }
 
     fn put_exemplar(&mut self, raw: u32, exemplar: &Exemplar<'_>) -> Result<(), String> {
-        let start = self.arena.len();
-        self.arena.push(b'{');
-        put_labels(&mut self.arena, &exemplar.labels)?;
-        self.arena.push(b'}');
-        self.exemplars.push(RawExemplar {
+        let start = self.out.arena.len();
+        self.out.arena.push(b'{');
+        put_labels(&mut self.out.arena, &exemplar.labels)?;
+        self.out.arena.push(b'}');
+        self.out.exemplars.push(RawExemplar {
             raw,
-            labels: (start, self.arena.len()),
+            labels: (start, self.out.arena.len()),
             value: exemplar.value,
             timestamp_ms: exemplar.timestamp_ms,
         });
         Ok(())
     }
+}
 
-    /// Gives `scratch`, which has as many values as lines were read, what stands beside them.
-    pub(super) fn give(mut self, scratch: &mut Scratch) {
-        let count = scratch.values.len().min(self.values.len());
-        scratch.values[..count].copy_from_slice(&self.values[..count]);
-        let is_read = |raw: u32| (raw as usize) < count;
-        self.stamps.retain(|&(raw, _)| is_read(raw));
-        self.exemplars.retain(|exemplar| is_read(exemplar.raw));
-        self.histograms.retain(|histogram| is_read(histogram.raw));
-        scratch.stamps = self.stamps;
-        scratch.exemplars = self.exemplars;
-        scratch.arena = self.arena;
-        scratch.histograms = self.histograms;
-    }
+/// A count of floats, if there is one, counts.
+fn either(float: f64, whole: u64) -> f64 {
+    if float == 0.0 { whole as f64 } else { float }
 }
 
 /// As Prometheus: a unit must be the last part of its family's name; in that of a counter the last
@@ -336,16 +345,6 @@ fn text<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
     })
 }
 
-/// Whether a name needs no quotes. `more`: what may stand in it besides letters, digits and `_`.
-fn is_plain(name: &str, more: &[u8]) -> bool {
-    let may = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || more.contains(&byte);
-    let starts = name
-        .bytes()
-        .next()
-        .is_some_and(|byte| !byte.is_ascii_digit());
-    starts && name.bytes().all(may)
-}
-
 fn put_labels(out: &mut Vec<u8>, labels: &[(&[u8], &[u8])]) -> Result<(), String> {
     for (index, (name, value)) in labels.iter().enumerate() {
         let (name, value) = (text(name, "a label name")?, text(value, "a label value")?);
@@ -355,34 +354,7 @@ fn put_labels(out: &mut Vec<u8>, labels: &[(&[u8], &[u8])]) -> Result<(), String
         if index > 0 {
             out.push(b',');
         }
-        put_name(out, name, is_plain(name, b""));
-        out.extend_from_slice(b"=\"");
-        put_escaped(out, value);
-        out.push(b'"');
+        put_label(out, name, value);
     }
     Ok(())
-}
-
-fn put_name(out: &mut Vec<u8>, name: &str, is_plain: bool) {
-    if is_plain {
-        out.extend_from_slice(name.as_bytes());
-        return;
-    }
-    out.push(b'"');
-    put_escaped(out, name);
-    out.push(b'"');
-}
-
-fn put_escaped(out: &mut Vec<u8>, text: &str) {
-    let mut rest = text.as_bytes();
-    while let Some(at) = memchr::memchr3(b'"', b'\\', b'\n', rest) {
-        out.extend_from_slice(&rest[..at]);
-        out.extend_from_slice(match rest[at] {
-            b'\n' => b"\\n",
-            b'"' => b"\\\"",
-            _ => b"\\\\",
-        });
-        rest = &rest[at + 1..];
-    }
-    out.extend_from_slice(rest);
 }

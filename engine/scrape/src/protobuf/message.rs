@@ -2,7 +2,7 @@
 //!
 //! Source of the field numbers: `io/prometheus/client/metrics.proto` of
 //! <https://github.com/prometheus/client_model>. Repeated numbers are read packed and unpacked;
-//! created timestamps and fields that are not known are passed over.
+//! fields that are not known are passed over.
 
 use ringscrape_exposition::protobuf::{Fields, Malformed, Value, get_varint, unzigzag};
 
@@ -37,13 +37,15 @@ pub(super) struct Metric<'a> {
     pub(super) counter: f64,
     pub(super) untyped: f64,
     pub(super) counter_exemplar: Option<&'a [u8]>,
-    pub(super) summary: Summary,
+    counter_start: Option<Value<'a>>,
+    pub(super) summary: Summary<'a>,
     pub(super) histogram: Histogram<'a>,
 }
 
 /// `Summary`.
 #[derive(Debug, Default)]
-pub(super) struct Summary {
+pub(super) struct Summary<'a> {
+    start: Option<Value<'a>>,
     pub(super) count: u64,
     pub(super) sum: f64,
     /// Quantile and value.
@@ -53,6 +55,7 @@ pub(super) struct Summary {
 /// `Histogram`.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Histogram<'a> {
+    pub(super) start: Option<Value<'a>>,
     pub(super) count: u64,
     pub(super) count_float: f64,
     pub(super) sum: f64,
@@ -155,11 +158,23 @@ impl<'a> Metric<'a> {
         Ok(metric)
     }
 
+    /// Its start timestamp in a family of this type; 0 = none.
+    pub(super) fn start_ms(&self, kind: Type) -> Result<i64, Malformed> {
+        let start = match kind {
+            Type::Counter => self.counter_start,
+            Type::Summary => self.summary.start,
+            Type::Histogram | Type::GaugeHistogram => self.histogram.start,
+            Type::Gauge | Type::Untyped => None,
+        };
+        start.map_or(Ok(0), |start| unix_ms(start.bytes()?))
+    }
+
     fn read_counter(&mut self, bytes: &'a [u8]) -> Result<(), Malformed> {
         for field in Fields::new(bytes) {
             match field? {
                 (1, value) => self.counter = value.double()?,
                 (2, exemplar) => self.counter_exemplar = Some(exemplar.bytes()?),
+                (3, start) => self.counter_start = Some(start),
                 _ => {}
             }
         }
@@ -167,8 +182,8 @@ impl<'a> Metric<'a> {
     }
 }
 
-impl Summary {
-    fn add(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+impl<'a> Summary<'a> {
+    fn add(&mut self, bytes: &'a [u8]) -> Result<(), Malformed> {
         for field in Fields::new(bytes) {
             match field? {
                 (1, count) => self.count = count.varint()?,
@@ -184,6 +199,7 @@ impl Summary {
                     }
                     self.quantiles.push(pair);
                 }
+                (4, start) => self.start = Some(start),
                 _ => {}
             }
         }
@@ -210,6 +226,7 @@ impl<'a> Histogram<'a> {
                 (12, one) => self.positive.spans.push(span(one.bytes()?)?),
                 (13, some) => deltas(some, &mut self.positive.deltas)?,
                 (14, some) => counts(some, &mut self.positive.counts)?,
+                (15, start) => self.start = Some(start),
                 (16, exemplar) => self.exemplars.push(exemplar.bytes()?),
                 _ => {}
             }

@@ -12,7 +12,7 @@
 
 mod lines;
 mod message;
-mod native;
+pub(crate) mod native;
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -60,6 +60,8 @@ impl Reader {
             options: Options {
                 native: rules.scrape_native_histograms,
                 always_classic: rules.always_scrape_classic_histograms,
+                convert: rules.convert_classic_histograms_to_nhcb,
+                start_timestamps: rules.start_timestamps.are_read(),
                 limits: native::Limits {
                     schema_max: rules.native_histogram_schema_max,
                     buckets_max: rules.native_histogram_bucket_limit,
@@ -92,7 +94,7 @@ impl Reader {
             }
             // A body without a byte has no end either.
             let offset = self.offset;
-            let text = &mut self.lines.text;
+            let text = &mut self.lines.out.text;
             text.extend_from_slice(if offset == 0 { b"" } else { b"# EOF\n" });
             let ended = take(text, true).map(|_| ());
             text.clear();
@@ -131,7 +133,7 @@ impl Reader {
         if last && result.is_ok() && at < bytes.len() {
             result = Err("the body ends in the middle of a message".to_owned());
         }
-        if !self.lines.text.is_empty() {
+        if !self.lines.out.text.is_empty() {
             result = self.flush(take).and(result);
         }
         self.offset += at as u64;
@@ -150,7 +152,7 @@ impl Reader {
 
     /// Gives `scratch`, which has read the lines, what stands beside them.
     pub(super) fn give(self, scratch: &mut Scratch) {
-        self.lines.give(scratch);
+        self.lines.out.give(scratch);
     }
 
     fn family(&mut self, message: &[u8], take: Take<'_>) -> Result<(), String> {
@@ -163,7 +165,7 @@ impl Reader {
         for metric in &family.metrics {
             let metric = Metric::read(metric).map_err(|error| error.to_string())?;
             self.lines.metric(kind, &metric, &self.options)?;
-            if self.lines.text.len() >= TEXT_BYTES {
+            if self.lines.out.text.len() >= TEXT_BYTES {
                 self.flush(take)?;
             }
         }
@@ -171,7 +173,7 @@ impl Reader {
     }
 
     fn flush(&mut self, take: Take<'_>) -> Result<(), String> {
-        let text = &mut self.lines.text;
+        let text = &mut self.lines.out.text;
         let taken = take(text);
         text.drain(..*taken.as_ref().unwrap_or(&text.len()));
         taken.map(|_| ())

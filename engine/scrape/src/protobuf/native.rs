@@ -8,7 +8,7 @@
 use super::message::{Histogram, Side};
 use crate::matcher::HistogramFault;
 use ringscrape_exposition::NORMAL_NAN;
-use ringscrape_exposition::protobuf::{put_bytes, put_varint, zigzag};
+use ringscrape_exposition::protobuf::{Fields, Value, put_bytes, put_varint, zigzag};
 use ringscrape_model::settings::NATIVE_SCHEMAS;
 use std::ops::AddAssign;
 
@@ -67,9 +67,7 @@ pub(super) fn log_form(
         put_double(&mut out, 5, exposed.zero_threshold);
         put_double(&mut out, 7, exposed.zero_count_float);
         for (field, side) in [(8, &both.negative), (11, &both.positive)] {
-            put_spans(&mut out, field, side)?;
-            let counts = side.iter().flat_map(|(_, count)| count.to_le_bytes());
-            put_packed(&mut out, field + 2, &counts.collect::<Vec<_>>());
+            put_float_buckets(&mut out, field, side)?;
         }
     } else {
         let mut both = Both {
@@ -85,18 +83,10 @@ pub(super) fn log_form(
         put_double(&mut out, 5, exposed.zero_threshold);
         put_number(&mut out, 6, exposed.zero_count);
         for (field, side) in [(8, &both.negative), (11, &both.positive)] {
-            put_spans(&mut out, field, side)?;
-            let mut deltas = Vec::with_capacity(side.len() * 2);
-            let mut before = 0;
-            for &(_, count) in side {
-                put_varint(&mut deltas, zigzag(count.wrapping_sub(before) as i64));
-                before = count;
-            }
-            put_packed(&mut out, field + 1, &deltas);
+            put_whole_buckets(&mut out, field, side)?;
         }
     }
-    // What made the counts go back is not known; a gauge's may.
-    put_number(&mut out, 14, if is_gauge { 3 } else { 0 });
+    put_reset_hint(&mut out, is_gauge);
     Ok(out.into())
 }
 
@@ -216,6 +206,66 @@ impl<T: Copy + AddAssign> Both<T> {
     }
 }
 
+/// The empty histogram that one in the form of the log has started from.
+pub(crate) fn zero_form(form: &[u8]) -> Box<[u8]> {
+    let mut out = Vec::new();
+    for field in Fields::new(form).map_while(Result::ok) {
+        match field {
+            (count @ (1 | 6), _) => put_number(&mut out, count as u8, 0),
+            (count @ (2 | 7), _) => put_double(&mut out, count as u8, 0.0),
+            (4, Value::Varint(schema)) => put_number(&mut out, 4, schema),
+            (5, Value::Fixed64(threshold)) => put_double(&mut out, 5, f64::from_bits(threshold)),
+            // The hint that counts were reset.
+            (14, _) => put_number(&mut out, 14, 1),
+            (16, bounds) => put_custom_values(&mut out, bounds.bytes().unwrap_or_default()),
+            _ => {}
+        }
+    }
+    out.into()
+}
+
+/// What made the counts go back is not known; a gauge's may.
+pub(crate) fn put_reset_hint(out: &mut Vec<u8>, is_gauge: bool) {
+    put_number(out, 14, if is_gauge { 3 } else { 0 });
+}
+
+/// Writes field 16, whose tag takes two bytes.
+pub(crate) fn put_custom_values(out: &mut Vec<u8>, packed: &[u8]) {
+    if !packed.is_empty() {
+        out.push(0x82);
+        put_bytes(out, 0x01, packed);
+    }
+}
+
+/// Writes spans as `field`, and their counts.
+pub(crate) fn put_float_buckets(
+    out: &mut Vec<u8>,
+    field: u8,
+    side: &Buckets<f64>,
+) -> Result<(), HistogramFault> {
+    put_spans(out, field, side)?;
+    let counts = side.iter().flat_map(|(_, count)| count.to_le_bytes());
+    put_packed(out, field + 2, &counts.collect::<Vec<_>>());
+    Ok(())
+}
+
+/// Writes spans as `field`, and the differences of their counts.
+pub(crate) fn put_whole_buckets(
+    out: &mut Vec<u8>,
+    field: u8,
+    side: &Buckets<u64>,
+) -> Result<(), HistogramFault> {
+    put_spans(out, field, side)?;
+    let mut deltas = Vec::with_capacity(side.len() * 2);
+    let mut before = 0;
+    for &(_, count) in side {
+        put_varint(&mut deltas, zigzag(count.wrapping_sub(before) as i64));
+        before = count;
+    }
+    put_packed(out, field + 1, &deltas);
+    Ok(())
+}
+
 fn put_spans<T>(out: &mut Vec<u8>, field: u8, side: &Buckets<T>) -> Result<(), HistogramFault> {
     let mut next = 0_i64;
     let mut at = 0;
@@ -243,12 +293,12 @@ fn put_packed(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     }
 }
 
-fn put_number(out: &mut Vec<u8>, field: u8, value: u64) {
+pub(crate) fn put_number(out: &mut Vec<u8>, field: u8, value: u64) {
     out.push(field << 3);
     put_varint(out, value);
 }
 
-fn put_double(out: &mut Vec<u8>, field: u8, value: f64) {
+pub(crate) fn put_double(out: &mut Vec<u8>, field: u8, value: f64) {
     out.push(field << 3 | 1);
     out.extend_from_slice(&value.to_le_bytes());
 }

@@ -121,7 +121,7 @@ impl Trio {
 }
 
 /// What went wrong where; how much of the line is quoted depends on the windows.
-fn place(outcome: &Outcome) -> Option<ScrapeError> {
+pub(super) fn place(outcome: &Outcome) -> Option<ScrapeError> {
     let mut error = outcome.error.clone();
     if let Some(ScrapeError::Parse { near, .. }) = &mut error {
         near.clear();
@@ -147,7 +147,7 @@ fn check_error(body: &[u8], outcome: &Outcome) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn run(
+pub(super) fn run(
     mut walk: Walk,
     tables: &mut Tables,
     state: &mut TargetState,

@@ -4,6 +4,7 @@ use super::relabel;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use ringscrape_exposition::Dialect;
+use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::Action;
 use ringscrape_model::settings::ScrapeRules;
 
@@ -228,21 +229,29 @@ pub(super) fn scrape_rules() -> impl Strategy<Value = ScrapeRules> {
         any::<[bool; 2]>(),
         prop::bool::weighted(0.8),
         prop::collection::vec(select(&RULES[..]), 0..3),
-        (limit(12), limit(8), limit(12), limit(6)),
-        any::<bool>(),
+        (limit(12), limit(8), limit(12), limit(6), limit(60_000)),
+        (any::<bool>(), prop::bool::weighted(0.1)),
     )
         .prop_map(
-            |([honor_labels, track], honor_timestamps, configs, limits, extra)| ScrapeRules {
-                honor_labels,
-                honor_timestamps,
-                track_timestamps_staleness: track,
-                metric_relabel_configs: hashmod_relabel(&configs),
-                sample_limit: limits.0,
-                label_limit: limits.1,
-                label_name_length_limit: limits.2,
-                label_value_length_limit: limits.3,
-                extra_scrape_metrics: extra,
-                ..ScrapeRules::default()
+            |([honor_labels, track], honor_timestamps, configs, limits, (extra, legacy))| {
+                ScrapeRules {
+                    honor_labels,
+                    honor_timestamps,
+                    track_timestamps_staleness: track,
+                    metric_relabel_configs: hashmod_relabel(&configs),
+                    sample_limit: limits.0,
+                    label_limit: limits.1,
+                    label_name_length_limit: limits.2,
+                    label_value_length_limit: limits.3,
+                    extra_scrape_metrics: extra,
+                    out_of_order_window_ms: limits.4,
+                    validation: if legacy {
+                        Validation::Legacy
+                    } else {
+                        Validation::Utf8
+                    },
+                    ..ScrapeRules::default()
+                }
             },
         )
 }

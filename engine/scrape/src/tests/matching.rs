@@ -252,12 +252,12 @@ fn text_of_one_target_alone_is_given_up() {
     assert_eq!((stats.series_added, stats.stale_markers), (1, 1));
     let stats = scrape(&mut tables, 0, &body, 42_000);
     assert_eq!((stats.matched, stats.parsed), (600, 0));
-    // A TYPE that changes changes the labels of lines that only their hashes are known of.
+    // A TYPE that changes renames nothing, also where only the hashes of lines are known.
     let body = body.replace("# TYPE h60 histogram", "# TYPE h60 gauge");
     let stats = scrape(&mut tables, 0, &body, 43_000);
     assert_eq!(
         (stats.series_added, stats.stale_markers),
-        (1, 1),
+        (0, 0),
         "{stats:?}"
     );
 }

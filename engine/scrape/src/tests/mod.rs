@@ -1,5 +1,6 @@
 //! Tests of scrapes: named after Prometheus' own where there is one, and against the model.
 
+mod converted;
 mod differential;
 mod families;
 mod generate;

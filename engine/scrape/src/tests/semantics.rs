@@ -28,14 +28,24 @@ fn changed_help_moved_lines_and_new_rules_end_no_series() {
 }
 
 #[test]
-fn the_type_in_force_decides_on_bounds() {
+fn bounds_keep_the_spelling_that_they_were_first_seen_with() {
     let mut h = Harness::new(ScrapeRules::default());
-    let typed = h.scrape("# TYPE a histogram\nx 1\na_bucket{le=\"1\"} 1\na_bucket{le=\"2\"} 1\n");
-    assert_eq!(exposed(&typed)[1].0, "a_bucket{le=1.0}");
-    let untyped = h.scrape("x 1\na_bucket{le=\"1\"} 1\na_bucket{le=\"2\"} 1\n");
-    assert_eq!(exposed(&untyped)[1].0, "a_bucket{le=1}");
-    assert_eq!(stale(&untyped), ["a_bucket{le=1.0}", "a_bucket{le=2.0}"]);
-    assert!(stale(&h.scrape("x 1\na_bucket{le=\"1\"} 1\na_bucket{le=\"2\"} 1\n")).is_empty());
+    let (kind, one, two) = ("# TYPE a histogram\n", "a{le=\"1\"} 1\n", "a{le=\"2\"} 1\n");
+    let steps: [(&[&str], &[&str], f64); 6] = [
+        (&[kind, one], &["a{le=1.0}"], 1.0),
+        (&[one, two], &["a{le=1.0}", "a{le=2}"], 1.0),
+        (&[kind, one, two], &["a{le=1.0}", "a{le=2}"], 0.0),
+        (&[one, kind, two], &["a{le=1.0}", "a{le=2}"], 0.0),
+        // A series that was gone is read anew.
+        (&[one], &["a{le=1.0}"], 0.0),
+        (&[one, kind, two], &["a{le=1.0}", "a{le=2.0}"], 1.0),
+    ];
+    for (lines, wanted, added) in steps {
+        let record = h.scrape(&lines.concat());
+        let series: Vec<_> = exposed(&record).into_iter().map(|(name, _)| name).collect();
+        assert_eq!(series, wanted);
+        assert_eq!(automatic(&record)[3], added, "{lines:?}");
+    }
 }
 
 #[test]

@@ -1,55 +1,55 @@
-//! An exposition on standard input -> how many samples it has, or its first error with its place.
+//! Takes an exposition on standard input and prints its first error, or findings on its style.
 
-use ringscrape_engine::parse::{Dialect, Next, kind_in_force, next_piece, series_labels};
-use std::io::Read;
+use super::families::{Families, Family};
+use super::{UNWISE, style, tell};
+use ringscrape_engine::parse::Dialect;
+use std::io::{Read, Write};
+use std::process::ExitCode;
 
 /// Reads all of standard input.
-///
-/// # Errors
-/// It can't be read, or is no exposition.
-pub(super) fn check(is_openmetrics: bool) -> Result<String, String> {
+pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> ExitCode {
     let dialect = match is_openmetrics {
         true => Dialect::OpenMetrics,
         false => Dialect::Text,
     };
     let mut body = Vec::new();
-    match std::io::stdin().lock().read_to_end(&mut body) {
-        Ok(_) => check_body(dialect, &body),
-        Err(error) => Err(format!("cannot read standard input: {error}")),
+    if let Err(error) = std::io::stdin().lock().read_to_end(&mut body) {
+        return tell(Err(format!("cannot read standard input: {error}")));
+    }
+    let families = match Families::read(dialect, &body, lints || is_extended) {
+        Ok(families) => families,
+        Err(error) => return tell(Err(error)),
+    };
+    let mut has_findings = false;
+    for (name, family) in families.iter().filter(|_| lints) {
+        for finding in style::findings(name, family) {
+            // Who has stopped reading still gets the exit code.
+            let _ = writeln!(std::io::stderr(), "{name} {finding}");
+            has_findings = true;
+        }
+    }
+    let total = families.iter().map(|(_, family)| family.samples).sum();
+    if is_extended {
+        let _ = std::io::stdout().write_all(cardinalities(families, total).as_bytes());
+    }
+    match has_findings {
+        true => ExitCode::from(UNWISE),
+        false => tell(Ok(format!("{total} samples"))),
     }
 }
 
-/// How many samples `body` has, or its first error with line and column.
-fn check_body(dialect: Dialect, body: &[u8]) -> Result<String, String> {
-    let mut labels = ringscrape_engine::labels::LabelsBuilder::new();
-    let mut kind = ringscrape_wal::definition::FamilyKind::Unknown;
-    let (mut at, mut samples) = (0, 0u64);
-    loop {
-        let located = |error: ringscrape_engine::parse::ParseError, base: usize| {
-            let before = &body[..(base + error.offset).min(body.len())];
-            let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-            let column = before
-                .iter()
-                .rev()
-                .take_while(|byte| **byte != b'\n')
-                .count()
-                + 1;
-            format!(
-                "line {line}, column {column}: {}: {:?}",
-                error.reason, error.near
-            )
-        };
-        match next_piece(dialect, &body[at..], true).map_err(|error| located(error, at))? {
-            Next::Sample(piece) => {
-                let series_at = piece.series.as_ptr().addr() - body.as_ptr().addr();
-                kind = kind_in_force(dialect, piece.prefix, kind);
-                series_labels(dialect, piece.series, kind, &mut labels)
-                    .map_err(|error| located(error, series_at))?;
-                samples += 1;
-                at += piece.len;
-            }
-            Next::End { .. } => return Ok(format!("{samples} samples")),
-            Next::NeedMore => return Err("the exposition ends in the middle of a line".to_owned()),
-        }
+/// The table of series by metric, the largest first.
+fn cardinalities(mut families: Vec<(String, Family)>, total: u64) -> String {
+    families.sort_by_key(|(_, family)| std::cmp::Reverse(family.samples));
+    let mut rows = vec![["Metric", "Cardinality", "Percentage"].map(str::to_owned)];
+    for (name, Family { samples, .. }) in families {
+        let share = 100.0 * samples as f64 / total as f64;
+        rows.push([name, samples.to_string(), format!("{share:.2}%")]);
     }
+    rows.push(["Total".to_owned(), total.to_string(), "100%".to_owned()]);
+    let width = rows.iter().map(|[name, ..]| name.chars().count()).max();
+    let width = width.unwrap_or(0).min(200);
+    let line =
+        |[name, count, share]: [String; 3]| format!("{name:width$}    {count:11}    {share}\n");
+    rows.into_iter().map(line).collect()
 }

@@ -1,0 +1,36 @@
+//! Takes the names given to `--enable-feature` and gives the defaults that they change.
+
+use super::StartTimestamps;
+
+/// Their part of the reference page.
+pub(crate) const REFERENCE: &str = "
+## `--enable-feature`
+
+| Name | Effect |
+| --- | --- |
+| `extra-scrape-metrics` | `extra_scrape_metrics` is true by default. |
+| `created-timestamp-zero-ingestion` | A new or restarted series gets a sample of 0 at its \
+[start timestamp](scraping.md#start-timestamps). |
+| `st-storage` | Start timestamps are logged, and sent with remote write 2.0. |
+| `auto-reload-config` | As `--config.auto-reload`. |
+";
+
+/// The features that change what a configuration means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Features {
+    pub(crate) extra_scrape_metrics: bool,
+    pub(crate) start_timestamps: StartTimestamps,
+}
+
+impl Features {
+    /// Turns a feature on. `false`: it is none of these.
+    pub fn enable(&mut self, name: &str) -> bool {
+        match name {
+            "extra-scrape-metrics" => self.extra_scrape_metrics = true,
+            "created-timestamp-zero-ingestion" => self.start_timestamps.as_zero_samples = true,
+            "st-storage" => self.start_timestamps.stored = true,
+            _ => return false,
+        }
+        true
+    }
+}

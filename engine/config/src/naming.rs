@@ -1,0 +1,66 @@
+//! Reads the validation and escaping schemes of `global` or of a job.
+//!
+//! Source: Prometheus config/config.go, `ScrapeConfig.Validate`.
+
+use super::section::{Fields, Key, key};
+use ringscrape_model::names::{Escaping, Validation, not_legacy};
+
+pub(crate) const VALIDATION: Key = key(
+    "metric_name_validation_scheme",
+    "`utf8` or `legacy`",
+    "`utf8`; in a job as `global`",
+    "With `legacy`, names consist of ASCII letters, digits and `_`, metric names also of `:`, and \
+     begin with no digit. Another name fails the scrape if it is left after \
+     `metric_relabel_configs`, and is refused in rules and `external_labels`.",
+);
+pub(crate) const ESCAPING: Key = key(
+    "metric_name_escaping_scheme",
+    "`allow-utf-8`, `underscores`, `dots` or `values`",
+    "`allow-utf-8`, with `legacy` `underscores`; in a job that sets neither key as `global`",
+    "How targets are asked, in `Accept`, to write names that are not legacy ones.",
+);
+
+/// Both schemes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Naming {
+    pub(crate) validation: Validation,
+    pub(crate) escaping: Escaping,
+}
+
+impl Naming {
+    /// The schemes of `fields`, with these as defaults.
+    pub(crate) fn overridden_by(self, fields: &Fields<'_>) -> Self {
+        use Escaping::*;
+        let validations = [(Validation::Utf8, "utf8"), (Validation::Legacy, "legacy")];
+        let escapings = [AllowUtf8, Underscores, Dots, Values].map(|one| (one, one.name()));
+        let validation = fields.choice_or_empty(VALIDATION.name, &validations);
+        let escaping = fields.choice_or_empty(ESCAPING.name, &escapings);
+        Self {
+            validation: validation.unwrap_or(self.validation),
+            escaping: escaping.unwrap_or(match validation {
+                None => self.escaping,
+                Some(Validation::Utf8) => AllowUtf8,
+                Some(Validation::Legacy) => Underscores,
+            }),
+        }
+    }
+
+    /// Refuses a job that asks for names which would fail its scrapes.
+    pub(crate) fn check_job(self, job: &Fields<'_>) {
+        if (self.validation, self.escaping) == (Validation::Legacy, Escaping::AllowUtf8) {
+            let message = "`metric_name_escaping_scheme: allow-utf-8` needs \
+                           `metric_name_validation_scheme: utf8`";
+            job.refuse(ESCAPING.name, message);
+        }
+    }
+
+    /// Refuses the names of `external_labels` that only `utf8` allows, unless that is in force.
+    pub(crate) fn check_external_labels(self, fields: &Fields<'_>) {
+        for label in fields.map("external_labels") {
+            if !label.key.is_empty() && !self.validation.allows_label(&label.key) {
+                let message = format!("`external_labels`: {}", not_legacy(&label.key));
+                fields.problems.add(label.key_at, message);
+            }
+        }
+    }
+}

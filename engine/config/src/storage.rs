@@ -1,0 +1,69 @@
+//! Checks the section `storage` and gives the one setting of it that concerns an agent.
+
+use super::section::{Fields, Section, key, unused};
+
+const STORAGE: Section = Section {
+    path: "storage",
+    keys: &[unused("tsdb", "mapping"), unused("exemplars", "mapping")],
+    unsupported: &[],
+};
+
+/// `storage.tsdb`.
+pub(crate) const TSDB: Section = Section {
+    path: "storage.tsdb",
+    keys: &[
+        key(
+            "out_of_order_time_window",
+            "duration",
+            "0",
+            "A sample is dropped, and counted, if it is at least this much older than the newest \
+             of its series. Above 0, one whose exposed timestamp stays the same is sent each time. \
+             The receiver has to take samples out of order, too.",
+        ),
+        unused("retention", "mapping"),
+        unused("chunk_encoding", "mapping"),
+        unused("stale_series_compaction_threshold", "number"),
+    ],
+    unsupported: &[],
+};
+
+const RETENTION: Section = Section {
+    path: "storage.tsdb.retention",
+    keys: &[
+        unused("time", "duration"),
+        unused("size", "size"),
+        unused("percentage", "number"),
+    ],
+    unsupported: &[],
+};
+
+const CHUNK_ENCODING: Section = Section {
+    path: "storage.tsdb.chunk_encoding",
+    keys: &[unused("floats", "text")],
+    unsupported: &[],
+};
+
+const EXEMPLARS: Section = Section {
+    path: "storage.exemplars",
+    keys: &[unused("max_exemplars", "number")],
+    unsupported: &[],
+};
+
+/// `storage.tsdb.out_of_order_time_window`.
+pub(crate) fn out_of_order_window_ms(file: &Fields<'_>) -> u64 {
+    let storage = file.subsection("storage", &STORAGE);
+    storage
+        .subsection("exemplars", &EXEMPLARS)
+        .number("max_exemplars");
+    let tsdb = storage.subsection("tsdb", &TSDB);
+    tsdb.number("stale_series_compaction_threshold");
+    let encoding = tsdb.subsection("chunk_encoding", &CHUNK_ENCODING);
+    encoding.choice_or_empty("floats", &[((), "xor"), ((), "xor2")]);
+    let retention = tsdb.subsection("retention", &RETENTION);
+    retention.duration_ms("time");
+    retention.size_bytes("size");
+    if !(0.0..=100.0).contains(&retention.number("percentage").unwrap_or(0.0)) {
+        retention.refuse("percentage", "`percentage` must be from 0 to 100");
+    }
+    tsdb.duration_ms("out_of_order_time_window").unwrap_or(0)
+}

@@ -1,0 +1,32 @@
+//! Takes a native histogram of the log and writes it for remote write 1.0, if it can go that way.
+
+use super::encode::{Counts, Options};
+use super::wire::{TAG_HISTOGRAMS, put_varint, varint_len};
+use ringscrape_exposition::protobuf::{Fields, zigzag};
+use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
+
+/// Whether a `Histogram` message has custom buckets, which a receiver of 1.0 would misread.
+pub(super) fn has_custom_buckets(histogram: &[u8]) -> bool {
+    let schema = Fields::new(histogram)
+        .map_while(Result::ok)
+        .find(|(field, _)| *field == 4);
+    schema.is_some_and(|(_, schema)| schema.varint() == Ok(zigzag(CUSTOM_BUCKETS_SCHEMA.into())))
+}
+
+impl Options {
+    /// Whether a request of 1.0 goes without this histogram; counts one that it cannot hold.
+    pub(super) fn omits(self, histogram: &[u8], counts: &mut Counts) -> bool {
+        let is_custom = has_custom_buckets(histogram);
+        counts.custom_buckets += u32::from(is_custom);
+        is_custom || self.without_histograms
+    }
+}
+
+pub(super) fn put_histogram(out: &mut Vec<u8>, bytes: &[u8], timestamp_ms: i64) {
+    let len = bytes.len() + 1 + varint_len(timestamp_ms as u64);
+    out.push(TAG_HISTOGRAMS);
+    put_varint(out, len as u64);
+    out.extend_from_slice(bytes);
+    out.push(0x78);
+    put_varint(out, timestamp_ms as u64);
+}

@@ -1,0 +1,83 @@
+//! Takes the samples of a body that the matcher cannot read as it is, and gives it lines of text.
+//!
+//! Every line ends in the value 0, so the lines of two scrapes are the same as long as the series
+//! are. Values and all else stand beside the text, by number of line.
+
+use crate::matcher::{RawExemplar, RawHistogram, Scratch};
+use ringscrape_exposition::NORMAL_NAN;
+use ringscrape_model::names::Validation;
+
+/// What was read of a body; the fields are those of `Scratch`.
+#[derive(Debug, Default)]
+pub(crate) struct LineBuffer {
+    /// Lines that the matcher has not taken yet.
+    pub(crate) text: Vec<u8>,
+    values: Vec<f64>,
+    stamps: Vec<(u32, i64)>,
+    pub(crate) starts: Vec<(u32, i64)>,
+    pub(crate) exemplars: Vec<RawExemplar>,
+    pub(crate) arena: Vec<u8>,
+    pub(crate) histograms: Vec<RawHistogram>,
+}
+
+impl LineBuffer {
+    /// Ends the line whose series was written last; gives its number.
+    pub(crate) fn end_line(&mut self, value: f64, timestamp_ms: Option<i64>) -> u32 {
+        self.text.extend_from_slice(b" 0\n");
+        let raw = self.values.len() as u32;
+        // A target can't set staleness markers.
+        self.values
+            .push(if value.is_nan() { NORMAL_NAN } else { value });
+        self.stamps.extend(timestamp_ms.map(|ms| (raw, ms)));
+        raw
+    }
+
+    /// Gives `scratch`, which has as many values as lines were read, what stands beside them.
+    pub(crate) fn give(mut self, scratch: &mut Scratch) {
+        let count = scratch.values.len().min(self.values.len());
+        scratch.values[..count].copy_from_slice(&self.values[..count]);
+        let is_read = |raw: u32| (raw as usize) < count;
+        self.stamps.retain(|&(raw, _)| is_read(raw));
+        self.exemplars.retain(|exemplar| is_read(exemplar.raw));
+        self.histograms.retain(|histogram| is_read(histogram.raw));
+        self.starts.retain(|&(raw, _)| is_read(raw));
+        scratch.starts = self.starts;
+        scratch.stamps = self.stamps;
+        scratch.exemplars = self.exemplars;
+        scratch.arena = self.arena;
+        scratch.histograms = self.histograms;
+    }
+}
+
+/// Writes `name="value"`.
+pub(crate) fn put_label(out: &mut Vec<u8>, name: &str, value: &str) {
+    put_name(out, name, Validation::Legacy.allows_label(name));
+    out.extend_from_slice(b"=\"");
+    put_escaped(out, value);
+    out.push(b'"');
+}
+
+/// Writes a name, in quotes unless it `is_plain`.
+pub(crate) fn put_name(out: &mut Vec<u8>, name: &str, is_plain: bool) {
+    if is_plain {
+        out.extend_from_slice(name.as_bytes());
+        return;
+    }
+    out.push(b'"');
+    put_escaped(out, name);
+    out.push(b'"');
+}
+
+pub(crate) fn put_escaped(out: &mut Vec<u8>, text: &str) {
+    let mut rest = text.as_bytes();
+    while let Some(at) = memchr::memchr3(b'"', b'\\', b'\n', rest) {
+        out.extend_from_slice(&rest[..at]);
+        out.extend_from_slice(match rest[at] {
+            b'\n' => b"\\n",
+            b'"' => b"\\\"",
+            _ => b"\\\\",
+        });
+        rest = &rest[at + 1..];
+    }
+    out.extend_from_slice(rest);
+}

@@ -1,0 +1,111 @@
+//! Takes the outcome of a scrape and gives its samples with plain labels, to be compared.
+
+use crate::matcher::template::labels_of;
+use crate::outcome::{Outcome, ScrapeError};
+use ringscrape_model::labels::Labels;
+use ringscrape_wal::definition::{Run, Target};
+use ringscrape_wal::scrape::STALE_NAN_BITS;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// A sample: series, bits of the value, timestamp in milliseconds.
+pub type Sample = (Labels, u64, i64);
+
+/// An exemplar: series, label set, bits of the value, timestamp in milliseconds.
+pub type ExemplarOf = (Labels, Vec<(String, String)>, u64, i64);
+
+/// What a scrape says, free of how it is stored.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Record {
+    /// Exposed and automatic samples, in order.
+    pub samples: Vec<Sample>,
+    /// Series that get a marker.
+    pub stale: BTreeSet<Labels>,
+    /// Sorted.
+    pub exemplars: Vec<ExemplarOf>,
+    /// What kind of error there was.
+    pub error: Option<&'static str>,
+    /// Samples dropped: duplicate, out of order, too far ahead.
+    pub dropped: [u32; 3],
+}
+
+impl Record {
+    /// What `outcome` says of `target`. `None`: its blocks are damaged, or its parts don't fit.
+    pub fn of(outcome: &Outcome, target: &Target) -> Option<Self> {
+        let series = each(&outcome.layout.runs, target)?;
+        if series.len() != outcome.values.len() || series.len() != outcome.layout.len as usize {
+            return None;
+        }
+        let sides = outcome.sides.as_deref().cloned().unwrap_or_default();
+        let times: HashMap<_, _> = sides
+            .timestamps
+            .iter()
+            .map(|side| (side.index, side.timestamp_ms))
+            .collect();
+        let mut record = Self {
+            error: outcome.error.as_ref().map(kind_of),
+            dropped: [
+                outcome.stats.duplicates,
+                outcome.stats.out_of_order,
+                outcome.stats.out_of_bounds,
+            ],
+            ..Self::default()
+        };
+        for (index, (labels, value)) in series.iter().zip(&outcome.values).enumerate() {
+            let index = index as u32;
+            if sides.skipped.binary_search(&index).is_err() {
+                let timestamp_ms = times.get(&index).copied().unwrap_or(outcome.timestamp_ms);
+                record
+                    .samples
+                    .push((labels.clone(), value.to_bits(), timestamp_ms));
+            }
+        }
+        for exemplar in &sides.exemplars {
+            let pairs = exemplar
+                .labels
+                .iter()
+                .map(|(n, v)| (n.to_string(), v.to_string()));
+            record.exemplars.push((
+                series.get(exemplar.index as usize)?.clone(),
+                pairs.collect(),
+                exemplar.value.to_bits(),
+                exemplar.timestamp_ms,
+            ));
+        }
+        record.exemplars.sort();
+        let stale = each(&outcome.stale, target)?;
+        let count = stale.len();
+        record.stale = stale.into_iter().collect();
+        (record.stale.len() == count).then_some(record)
+    }
+
+    /// The same record as a receiver sees it: series and time to value, markers included.
+    pub fn points(&self, timestamp_ms: i64) -> BTreeMap<(Labels, i64), u64> {
+        let samples = self.samples.iter().map(|(l, v, t)| ((l.clone(), *t), *v));
+        let stale = self
+            .stale
+            .iter()
+            .map(|l| ((l.clone(), timestamp_ms), STALE_NAN_BITS));
+        samples.chain(stale).collect()
+    }
+}
+
+fn each(runs: &[Run], target: &Target) -> Option<Vec<Labels>> {
+    let entries = runs
+        .iter()
+        .flat_map(|run| (run.from..run.to).map(|index| (&run.block, index)));
+    entries
+        .map(|(block, index)| labels_of(block, index, target))
+        .collect()
+}
+
+fn kind_of(error: &ScrapeError) -> &'static str {
+    match error {
+        ScrapeError::Parse { .. } | ScrapeError::Protobuf { .. } => "parse",
+        ScrapeError::Histogram(_) | ScrapeError::BucketLimit { .. } => "histogram",
+        ScrapeError::Series(_) => "series",
+        ScrapeError::LabelLimit(_) => "label limit",
+        ScrapeError::SampleLimit { .. } => "sample limit",
+        ScrapeError::Incomplete => "incomplete",
+        ScrapeError::Failed(_) => "failed",
+    }
+}

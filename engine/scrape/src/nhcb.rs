@@ -1,0 +1,124 @@
+//! Takes a classic histogram and gives a native one with custom buckets, in the form of the log.
+//!
+//! Source of the rules: Prometheus util/convertnhcb.
+
+use crate::matcher::HistogramFault;
+use crate::protobuf::native::{
+    put_custom_values, put_double, put_float_buckets, put_number, put_reset_hint, put_whole_buckets,
+};
+use ringscrape_exposition::NORMAL_NAN;
+use ringscrape_exposition::protobuf::zigzag;
+use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
+
+/// Among integer counts so many empty buckets in a row are kept: a new span would be longer.
+const GAP_MAX: i32 = 2;
+
+/// A classic histogram as exposed.
+#[derive(Debug, Default)]
+pub(crate) struct Classic {
+    /// Upper bound and cumulative count, in any order; of equal bounds the first counts.
+    pub(crate) buckets: Vec<(f64, f64)>,
+    pub(crate) count: Option<f64>,
+    pub(crate) sum: f64,
+}
+
+impl Classic {
+    /// `Histogram` of remote write without its timestamp. `buckets_max`: 0 = any number.
+    pub(crate) fn log_form(
+        mut self,
+        is_gauge: bool,
+        buckets_max: u64,
+    ) -> Result<Box<[u8]>, HistogramFault> {
+        let count = self.complete().map_err(HistogramFault::Invalid)?;
+        let is_whole =
+            count < i64::MAX as f64 && self.buckets.iter().all(|(_, count)| count.fract() == 0.0);
+        let buckets = self.compacted(if is_whole { GAP_MAX } else { 0 });
+        if buckets_max > 0 && buckets.len() as u64 > buckets_max {
+            return Err(HistogramFault::Buckets);
+        }
+        let mut out = Vec::with_capacity(32 + 10 * self.buckets.len());
+        match is_whole {
+            true => put_number(&mut out, 1, count as u64),
+            false => put_double(&mut out, 2, count),
+        }
+        put_double(
+            &mut out,
+            3,
+            if self.sum.is_nan() {
+                NORMAL_NAN
+            } else {
+                self.sum
+            },
+        );
+        put_number(&mut out, 4, zigzag(CUSTOM_BUCKETS_SCHEMA.into()));
+        if is_whole {
+            put_number(&mut out, 6, 0);
+            // Above 2^53 only the difference of integers is exact.
+            let up_to = |index| usize::try_from(index).map_or(0, |at| self.buckets[at].1 as u64);
+            let whole = buckets
+                .iter()
+                .map(|&(index, _)| (index, up_to(index) - up_to(index - 1)));
+            put_whole_buckets(&mut out, 11, &whole.collect())?;
+        } else {
+            put_double(&mut out, 7, 0.0);
+            put_float_buckets(&mut out, 11, &buckets)?;
+        }
+        put_reset_hint(&mut out, is_gauge);
+        // The last bound, +Inf, is implied.
+        self.buckets.pop();
+        let bounds = self
+            .buckets
+            .iter()
+            .flat_map(|(bound, _)| bound.to_le_bytes());
+        put_custom_values(&mut out, &bounds.collect::<Vec<_>>());
+        Ok(out.into())
+    }
+
+    /// Sorts and checks the buckets, adds +Inf if it is missing, and gives the count.
+    fn complete(&mut self) -> Result<f64, String> {
+        let buckets = &mut self.buckets;
+        if buckets.iter().any(|(bound, _)| bound.is_nan()) {
+            return Err("the bound of a bucket is NaN".to_owned());
+        }
+        buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
+        buckets.dedup_by_key(|(bound, _)| *bound);
+        let (highest_bound, highest_count) = buckets.last().copied().unwrap_or_default();
+        let count = self.count.unwrap_or(highest_count);
+        if highest_bound != f64::INFINITY {
+            buckets.push((f64::INFINITY, count));
+        } else if highest_count != count {
+            return Err(format!(
+                "{highest_count} observations in buckets, but the count is {count}"
+            ));
+        }
+        let mut below = 0.0;
+        for &(bound, count) in &*buckets {
+            if count.is_nan() || count < below {
+                return Err(format!(
+                    "the bucket up to {bound} is not cumulative: {count} after {below}"
+                ));
+            }
+            below = count;
+        }
+        Ok(count)
+    }
+
+    /// Index and own count of the buckets that are not empty, or in a gap of up to `gap_max`.
+    fn compacted(&self, gap_max: i32) -> Vec<(i32, f64)> {
+        let mut kept: Vec<(i32, f64)> = Vec::with_capacity(self.buckets.len());
+        let mut below = 0.0;
+        for (&(_, count), index) in self.buckets.iter().zip(0..) {
+            if count == below {
+                continue;
+            }
+            if let Some(&(last, _)) = kept.last()
+                && index - last - 1 <= gap_max
+            {
+                kept.extend((last + 1..index).map(|empty| (empty, 0.0)));
+            }
+            kept.push((index, count - below));
+            below = count;
+        }
+        kept
+    }
+}

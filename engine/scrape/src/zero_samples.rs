@@ -1,0 +1,135 @@
+//! Takes the record of a scrape and gives a sample of 0 for each series that has just started.
+//!
+//! Source: Prometheus tsdb/agent, `bestEffortAppendSTZeroSample`: the start timestamp must lie
+//! after the last sample or marker of the series, and before the new sample.
+
+use crate::matcher::push_run;
+use crate::matcher::template::write_identity;
+use crate::outcome::{Outcome, Stats};
+use crate::protobuf::native::zero_form;
+use crate::target_state::{NEVER_MS, TargetState};
+use ahash::AHashMap;
+use ringscrape_wal::definition::{Block, Layout, Run, Target, next_id};
+use ringscrape_wal::scrape::{Scrape, SideBytes, SideTimestamp, Sides};
+use std::sync::Arc;
+
+/// A series that is gone is remembered for at least so long, and at most twice as long.
+const REMEMBERED_MS: i64 = 30 * 60 * 1000;
+
+/// When each series of a target was written last.
+#[derive(Debug, Default)]
+pub(crate) struct LastWritten {
+    /// By hash of the labels: the newest timestamp, and whether it was seen since the last sweep.
+    series: AHashMap<u64, (i64, bool)>,
+    swept_ms: i64,
+    labels: Vec<u8>,
+}
+
+impl LastWritten {
+    /// Notes a record from before a restart, or from the node that had the target before.
+    pub(crate) fn restore(&mut self, scrape: &Scrape) {
+        for (block, entry) in entries(&scrape.layout.runs).chain(entries(&scrape.stale)) {
+            self.note(&scrape.target, block, entry, scrape.timestamp_ms);
+        }
+    }
+
+    /// Notes a sample, and gives the newest timestamp of its series before.
+    fn note(&mut self, target: &Target, block: &Block, entry: u32, timestamp_ms: i64) -> i64 {
+        self.labels.clear();
+        write_identity(block, entry, Some(target), &mut self.labels);
+        let hash = self.series.hasher().hash_one(&self.labels);
+        let known = self.series.entry(hash).or_insert((NEVER_MS, true));
+        let before_ms = known.0;
+        *known = (before_ms.max(timestamp_ms), true);
+        before_ms
+    }
+
+    fn sweep(&mut self, now_ms: i64) {
+        if now_ms.saturating_sub(self.swept_ms) >= REMEMBERED_MS {
+            self.series.retain(|_, (_, seen)| std::mem::take(seen));
+            self.swept_ms = now_ms;
+        }
+    }
+
+    fn zeros(&mut self, target: &Target, outcome: &Outcome) -> Option<Outcome> {
+        let no_sides = Sides::default();
+        let sides = outcome.sides.as_deref().unwrap_or(&no_sides);
+        let (mut runs, mut zeros) = (Vec::new(), Sides::default());
+        for ((block, entry), position) in entries(&outcome.layout.runs).zip(0..) {
+            let timestamp_ms = match sides.skipped.binary_search(&position) {
+                Ok(_) => NEVER_MS,
+                Err(_) => at(&sides.timestamps, position).unwrap_or(outcome.timestamp_ms),
+            };
+            let last_ms = self.note(target, block, entry, timestamp_ms);
+            let start_ms = at(&sides.start_timestamps, position);
+            let Some(start_ms) = start_ms.filter(|&ms| last_ms < ms && ms < timestamp_ms) else {
+                continue;
+            };
+            let index = zeros.timestamps.len() as u32;
+            push_run(&mut runs, block, entry, entry + 1);
+            zeros.timestamps.push(SideTimestamp {
+                index,
+                timestamp_ms: start_ms,
+            });
+            if let Ok(found) = sides
+                .histograms
+                .binary_search_by_key(&position, |side| side.index)
+            {
+                let bytes = zero_form(&sides.histograms[found].bytes);
+                zeros.histograms.push(SideBytes { index, bytes });
+            }
+        }
+        for (block, entry) in entries(&outcome.stale) {
+            self.note(target, block, entry, outcome.timestamp_ms);
+        }
+        // However long a target is down, its series may come back as they were.
+        if outcome.error.is_none() {
+            self.sweep(outcome.timestamp_ms);
+        }
+        let len = zeros.timestamps.len();
+        (len > 0).then(|| Outcome {
+            timestamp_ms: outcome.timestamp_ms,
+            layout: Arc::new(Layout {
+                id: next_id(),
+                runs: runs.into(),
+                len: len as u32,
+            }),
+            values: vec![0.0; len],
+            stale: Box::default(),
+            sides: Some(Box::new(zeros)),
+            error: None,
+            stats: Stats::default(),
+        })
+    }
+}
+
+impl TargetState {
+    /// The record of zero samples that is to be logged before `outcome`, if the rules ask for them
+    /// and a series has started. To be called with the outcome of every scrape, which loses its
+    /// start timestamps unless they are to be stored.
+    pub fn zero_samples(&mut self, outcome: &mut Outcome) -> Option<Outcome> {
+        let wanted = self.rules.start_timestamps;
+        if !wanted.as_zero_samples {
+            return None;
+        }
+        let zeros = self
+            .last_written
+            .get_or_insert_default()
+            .zeros(&self.target, outcome);
+        if let Some(sides) = outcome.sides.as_mut().filter(|_| !wanted.stored) {
+            sides.start_timestamps = Vec::new();
+        }
+        outcome.sides.take_if(|sides| **sides == Sides::default());
+        zeros
+    }
+}
+
+fn entries(runs: &[Run]) -> impl Iterator<Item = (&Arc<Block>, u32)> {
+    runs.iter()
+        .flat_map(|run| (run.from..run.to).map(|entry| (&run.block, entry)))
+}
+
+fn at(column: &[SideTimestamp], position: u32) -> Option<i64> {
+    let found = column.binary_search_by_key(&position, |side| side.index);
+    Some(column[found.ok()?].timestamp_ms)
+}

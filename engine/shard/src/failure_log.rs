@@ -1,0 +1,99 @@
+//! Takes failed scrapes and appends them to the `scrape_failure_log_file` of their job.
+//!
+//! A shard never waits for the file: it hands lines to a thread, which starts with the first one.
+//! Lines that do not fit in the queue, or cannot be written, are counted.
+
+use ringscrape_config::Config;
+use ringscrape_target::Target;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::{Duration, UNIX_EPOCH};
+use tracing::warn;
+
+/// Lines of one shard that may wait to be written.
+const QUEUE_LINES_MAX: usize = 4096;
+/// Of a longer reason only the beginning is written.
+const REASON_CHARS_MAX: usize = 2000;
+
+/// Creates the files that the jobs name. Blocks on the disk.
+///
+/// # Errors
+/// One cannot be opened for writing.
+pub fn create_files(config: &Config) -> Result<(), String> {
+    for job in &config.scrape_configs {
+        if let Some(path) = &job.failure_log_file {
+            open(path).map_err(|error| {
+                let (job, path) = (&job.job_name, path.display());
+                format!("`scrape_failure_log_file` of job {job:?}: cannot open {path}: {error}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).open(path)
+}
+
+/// One shard's end of the queue.
+#[derive(Debug, Default)]
+pub(crate) struct FailureLog {
+    queue: Option<SyncSender<(PathBuf, String)>>,
+    lost: Arc<AtomicU64>,
+}
+
+impl FailureLog {
+    /// Queues a line, if the target's job has a file.
+    pub(crate) fn add(&mut self, target: &Target, reason: &str, now_ms: i64) {
+        let Some(path) = &target.scrape_config.failure_log_file else {
+            return;
+        };
+        let time = UNIX_EPOCH + Duration::from_millis(now_ms.max(0).unsigned_abs());
+        let line = serde_json::json!({
+            "time": humantime::format_rfc3339_millis(time).to_string(),
+            "level": "ERROR",
+            "msg": format!("{reason:.REASON_CHARS_MAX$}"),
+            "job_name": target.scrape_config.job_name,
+            "target": target.scrape_url,
+        });
+        if self.queue.is_none() {
+            let (queue, lines) = sync_channel(QUEUE_LINES_MAX);
+            let lost = self.lost.clone();
+            let thread = std::thread::Builder::new().name("failure-log".to_owned());
+            let started = thread.spawn(move || write_lines(&lines, &lost));
+            self.queue = started.is_ok().then_some(queue);
+        }
+        let entry = (path.clone(), format!("{line}\n"));
+        if self
+            .queue
+            .as_ref()
+            .is_none_or(|queue| queue.try_send(entry).is_err())
+        {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// How many lines were not written.
+    pub(crate) fn lost(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
+    }
+}
+
+/// Opens the file for each line, so that it can be rotated at any time.
+fn write_lines(lines: &Receiver<(PathBuf, String)>, lost: &AtomicU64) {
+    let mut failing = std::collections::HashSet::new();
+    for (path, line) in lines {
+        let Err(error) = open(&path).and_then(|mut file| file.write_all(line.as_bytes())) else {
+            failing.remove(&path);
+            continue;
+        };
+        lost.fetch_add(1, Ordering::Relaxed);
+        if failing.insert(path.clone()) {
+            warn!(file = %path.display(), %error, "cannot write to a scrape_failure_log_file");
+        }
+    }
+}

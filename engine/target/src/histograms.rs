@@ -1,0 +1,67 @@
+//! Takes a target's labels after relabelling and gives how its histograms are scraped.
+
+use ringscrape_model::labels::LabelsBuilder;
+use ringscrape_model::settings::ScrapeRules;
+use std::sync::Arc;
+
+const NATIVE: &str = "__scrape_native_histograms__";
+const ALWAYS_CLASSIC: &str = "__always_scrape_classic_histograms__";
+const CONVERT: &str = "__convert_classic_histograms_to_nhcb__";
+
+/// The settings of a job that labels can override for one target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Histograms {
+    native: bool,
+    always_classic: bool,
+    convert: bool,
+}
+
+impl Histograms {
+    pub(super) fn of_job(rules: &ScrapeRules) -> Self {
+        Self {
+            native: rules.scrape_native_histograms,
+            always_classic: rules.always_scrape_classic_histograms,
+            convert: rules.convert_classic_histograms_to_nhcb,
+        }
+    }
+
+    /// The settings as `relabel_configs` see them.
+    pub(super) fn labels(self) -> [(&'static str, &'static str); 3] {
+        [
+            (CONVERT, self.convert),
+            (ALWAYS_CLASSIC, self.always_classic),
+            (NATIVE, self.native),
+        ]
+        .map(|(name, flag)| (name, if flag { "true" } else { "false" }))
+    }
+
+    /// Takes the spellings of Go's `strconv.ParseBool`, and refuses any other.
+    pub(super) fn overridden_by(self, labels: &LabelsBuilder) -> Result<Self, String> {
+        let flag = |name, default| match labels.text(name) {
+            "" => Ok(default),
+            "true" | "True" | "TRUE" | "t" | "T" | "1" => Ok(true),
+            "false" | "False" | "FALSE" | "f" | "F" | "0" => Ok(false),
+            other => Err(format!(
+                "label `{name}`: {other:?} is neither true nor false"
+            )),
+        };
+        Ok(Self {
+            native: flag(NATIVE, self.native)?,
+            always_classic: flag(ALWAYS_CLASSIC, self.always_classic)?,
+            convert: flag(CONVERT, self.convert)?,
+        })
+    }
+
+    /// The job's rules with these settings.
+    pub(super) fn apply(self, rules: &Arc<ScrapeRules>) -> Arc<ScrapeRules> {
+        if self == Self::of_job(rules) {
+            return rules.clone();
+        }
+        Arc::new(ScrapeRules {
+            scrape_native_histograms: self.native,
+            always_scrape_classic_histograms: self.always_classic,
+            convert_classic_histograms_to_nhcb: self.convert,
+            ..ScrapeRules::clone(rules)
+        })
+    }
+}

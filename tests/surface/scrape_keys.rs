@@ -1,0 +1,476 @@
+//! Runs jobs with the keys and features that change a scrape, and looks at what is received.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::exporter::{Exporter, Page, Scrape};
+use ringscrape_tests::families::{CONTENT_TYPE, COUNTER, HISTOGRAM, Message, family};
+use ringscrape_tests::recorder::{Answer, Histogram, Recorder, Sample};
+use ringscrape_tests::server::{After, Server, answer};
+use ringscrape_tests::write_request_v2::{Series, decode};
+use ringscrape_tests::{http, wait};
+use tempfile::TempDir;
+
+use crate::{LIMIT, one_job};
+
+/// Series of remote write 2.0, each with its job and name.
+type Received = Arc<Mutex<Vec<(String, String, Series)>>>;
+
+/// One exporter, the engine, and a receiver of each version of remote write.
+struct Setup {
+    running: Running,
+    first: Recorder,
+    second: Received,
+    dir: TempDir,
+    _peers: (Exporter, Server),
+}
+
+impl Setup {
+    /// `head`: the file after `global:` and its interval. `jobs`: name, which is also the path,
+    /// and keys.
+    fn start(
+        head: &str,
+        jobs: &[(&str, &str)],
+        flags: &[&str],
+        page: fn(&Scrape<'_>) -> Page,
+    ) -> Self {
+        let (exporter, first, second) = (
+            Exporter::start(page),
+            Recorder::start(),
+            Received::default(),
+        );
+        let receiver = second_receiver(second.clone());
+        let queue = "queue_config: {batch_send_deadline: 100ms}";
+        let mut config = format!(
+            "global:\n  scrape_interval: 1s\n{head}\nremote_write:\n\
+             - {{url: '{}', send_native_histograms: true, {queue}}}\n\
+             - {{url: 'http://{}/', protobuf_message: io.prometheus.write.v2.Request, {queue}}}\n\
+             scrape_configs:\n",
+            first.url("w"),
+            receiver.address()
+        );
+        let targets = format!("static_configs: [{{targets: ['{}']}}]", exporter.address());
+        for (name, keys) in jobs {
+            config +=
+                &format!("- {{job_name: {name}, metrics_path: /{name}, {targets}, {keys}}}\n");
+        }
+        let dir = TempDir::new().expect("cannot make a temporary directory");
+        let mut running = Running::start(Engine::Ringscrape, dir.path(), &config, flags);
+        running.wait_ready();
+        Self {
+            running,
+            first,
+            second,
+            dir,
+            _peers: (exporter, receiver),
+        }
+    }
+
+    fn until(&self, what: &str, holds: impl Fn() -> bool) {
+        wait::until(
+            what,
+            LIMIT,
+            || self.running.process.log_tail(),
+            || holds().then_some(()),
+        );
+    }
+
+    /// What has come by remote write 1.0, without markers, once that is `count` samples or more.
+    fn samples(&self, job: &str, name: &str, count: usize) -> Vec<Sample> {
+        let is_it =
+            |one: &Sample| one.label("job") == Some(job) && one.name() == name && !one.is_stale();
+        self.until(&format!("{name} of {job} arrives"), || {
+            self.first.count("w", is_it) >= count
+        });
+        self.first.samples("w").into_iter().filter(is_it).collect()
+    }
+
+    /// What has come by remote write 2.0, once that is `count` series or more.
+    fn series(&self, job: &str, name: &str, count: usize) -> Vec<Series> {
+        let found = || -> Vec<Series> {
+            let all = self.second.lock().expect("BUG: never poisoned");
+            all.iter()
+                .filter(|one| one.0 == job && one.1 == name)
+                .map(|one| one.2.clone())
+                .collect()
+        };
+        self.until(&format!("{name} of {job} arrives"), || {
+            found().len() >= count
+        });
+        found()
+    }
+
+    fn wait_for_error(&self, text: &str) {
+        self.until(text, || {
+            self.running
+                .get("/api/v1/targets")
+                .is_ok_and(|page| page.text().contains(text))
+        });
+    }
+
+    fn wait_for_count(&self, metric: &str, labels: &[&str]) {
+        self.until(metric, || self.running.metric(metric, labels) > 0.0);
+    }
+}
+
+fn second_receiver(received: Received) -> Server {
+    Server::start(&[[127, 0, 0, 1].into()], 0, move |request, stream| {
+        let body = snap::raw::Decoder::new().decompress_vec(&request.body)?;
+        let request = decode(&body).map_err(std::io::Error::other)?;
+        let (mut samples, mut histograms) = (0, 0);
+        for series in &request.series {
+            let labels = request.labels(series);
+            let label = |name| {
+                labels
+                    .iter()
+                    .find(|pair| pair.0 == name)
+                    .cloned()
+                    .unwrap_or_default()
+                    .1
+            };
+            let mut received = received.lock().expect("BUG: never poisoned");
+            received.push((label("job"), label("__name__"), series.clone()));
+            samples += series.samples.len();
+            histograms += series.histograms.len();
+        }
+        let written = [
+            (
+                "X-Prometheus-Remote-Write-Samples-Written",
+                &*samples.to_string(),
+            ),
+            (
+                "X-Prometheus-Remote-Write-Histograms-Written",
+                &*histograms.to_string(),
+            ),
+        ];
+        answer(stream, 204, &written, b"")?;
+        Ok(After::KeepAlive)
+    })
+}
+
+#[test]
+fn a_bucket_keeps_its_name_while_its_type_line_comes_and_goes() {
+    let setup = Setup::start("", &[("a", "")], &[], |scrape| {
+        let odd = scrape.number % 2;
+        let kind = "# TYPE h histogram\n".repeat(odd as usize);
+        Page::text(format!("{kind}h_bucket{{le=\"1\"}} {odd}\n"))
+    });
+    let samples = || setup.samples("a", "h_bucket", 2);
+    setup.until("both bodies", || {
+        samples()
+            .windows(2)
+            .any(|two| two[0].value() != two[1].value())
+    });
+    let names: BTreeSet<_> = samples().into_iter().map(|one| one.labels).collect();
+    assert_eq!(names.len(), 1, "{names:?}");
+}
+
+#[test]
+fn legacy_names_are_asked_for_and_enforced() {
+    let rules = "metric_relabel_configs: [{source_labels: [text], target_label: '${1}'}, \
+                 {source_labels: [__name__], regex: 'a.b', action: drop}]";
+    let jobs = [
+        ("underscores", rules),
+        ("dots", "metric_name_escaping_scheme: dots"),
+        ("values", "metric_name_escaping_scheme: values"),
+        ("allow-utf-8", "metric_name_validation_scheme: utf8"),
+        ("metric", ""),
+        ("label", ""),
+    ];
+    let setup = Setup::start(
+        "  metric_name_validation_scheme: legacy",
+        &jobs,
+        &[],
+        |scrape| {
+            let accept = scrape.request.header("accept").unwrap_or_default();
+            let more = match scrape.request.path() {
+                "/dots" | "/values" => "",
+                "/label" => "a{\"c:d\"=\"1\"} 1\n",
+                _ => "{\"a.b\"} 1\n",
+            };
+            Page::text(format!("the:accept{{text=\"{accept}\"}} 1\n{more}"))
+        },
+    );
+    for (job, _) in &jobs[..4] {
+        let sample = &setup.samples(job, "the:accept", 1)[0];
+        let accept = sample.label("text").unwrap_or_default();
+        assert_eq!(
+            accept.matches(&format!("1.0.0;escaping={job};q")).count(),
+            2,
+            "{accept}"
+        );
+        assert_eq!(sample.labels.len(), 4, "a rule sets no invalid name");
+    }
+    setup.samples("allow-utf-8", "a.b", 1);
+    setup.wait_for_error(r#"metric \"a.b\" is not a valid name"#);
+    setup.wait_for_error(r#"label \"c:d\" is not a valid name"#);
+}
+
+#[test]
+fn failed_scrapes_are_logged_and_never_wait_for_the_file() {
+    let jobs = [("a", ""), ("b", "scrape_failure_log_file: own.log")];
+    let head = "  scrape_failure_log_file: all.log";
+    let mut setup = Setup::start(head, &jobs, &[], |_| Page {
+        status: 503,
+        ..Page::text("")
+    });
+    let (all, own) = (
+        setup.dir.path().join("all.log"),
+        setup.dir.path().join("own.log"),
+    );
+    for (path, job) in [(&all, "a"), (&own, "b"), (&own, "b")] {
+        let text = || std::fs::read_to_string(path).unwrap_or_default();
+        setup.until("a line is logged", || {
+            text().contains("status 503") && text().ends_with('\n')
+        });
+        let line: serde_json::Value = text().lines().next().unwrap().parse().expect("it is JSON");
+        assert_eq!(line["job_name"], job);
+        assert!(
+            line["target"]
+                .as_str()
+                .unwrap()
+                .ends_with(&format!("/{job}"))
+        );
+        assert!(line["time"].is_string() && line["msg"].is_string() && line["level"] == "ERROR");
+        std::fs::remove_file(path).expect("cannot rotate the file");
+    }
+    let replace = |make: &[&str]| {
+        let mut command = std::process::Command::new(make[0]);
+        let made = command
+            .args(&make[1..])
+            .arg("new")
+            .current_dir(&setup.dir)
+            .status();
+        assert!(made.is_ok_and(|status| status.success()));
+        std::fs::rename(setup.dir.path().join("new"), &own).expect("cannot replace the file");
+    };
+    replace(&["ln", "-s", "no/folder"]);
+    setup.wait_for_count("ringscrape_scrape_failure_log_lines_lost_total", &[]);
+    let refused = http::post(setup.running.address, "/-/reload")
+        .expect("an answer")
+        .text();
+    assert!(
+        refused.contains("`scrape_failure_log_file` of job"),
+        "{refused}"
+    );
+    // To open a pipe that nobody reads takes for ever.
+    replace(&["mkfifo"]);
+    setup.samples("b", "up", setup.samples("b", "up", 1).len() + 3);
+    assert!(setup.running.process.terminate(LIMIT).success());
+}
+
+#[test]
+fn samples_within_the_out_of_order_window_are_sent() {
+    let head = "storage: {tsdb: {out_of_order_time_window: 1m}}";
+    let setup = Setup::start(head, &[("a", "")], &["--config.strict"], |_| {
+        Page::text("x 1 1000000\nx 2 940001\nx 3 940000\n")
+    });
+    let times: Vec<_> = setup
+        .samples("a", "x", 4)
+        .iter()
+        .map(|one| one.timestamp_ms)
+        .collect();
+    assert_eq!(times[..4], [1_000_000, 940_001, 1_000_000, 940_001]);
+    setup.wait_for_count("ringscrape_samples_dropped_total", &["out_of_order"]);
+}
+
+/// A counter and a histogram that started at 1,500 s, in the format that is asked for first. In
+/// protobuf the histogram has native buckets too.
+fn counter_and_histogram(scrape: &Scrape<'_>) -> Page {
+    let new = Message::default;
+    let accept = scrape.request.header("accept").unwrap_or_default();
+    let text = "# TYPE c counter\nc_total 7\nc_created 1500\n# TYPE h histogram\n\
+                h_bucket{le=\"1\"} 2\nh_bucket{le=\"+Inf\"} 5\nh_sum 9\nh_count 5\nh_created 1500\n\
+                # TYPE bad histogram\nbad_bucket{le=\"+Inf\"} 5\nbad_count 4\n# EOF\n";
+    if !accept.starts_with("application/vnd.google.protobuf") {
+        let content_type = accept.split(';').next().unwrap_or_default().to_owned();
+        return Page {
+            content_type,
+            ..Page::text(text)
+        };
+    }
+    let start = new().number(1, 1500);
+    let counter = new().double(1, 7.0).inner(3, &start);
+    let histogram = new()
+        .number(1, 5)
+        .double(2, 9.0)
+        .inner(3, &new().number(1, 2).double(2, 1.0));
+    let histogram = histogram.number(7, 5).inner(15, &start);
+    let families = [
+        family("c_total", "", COUNTER, &[new().inner(3, &counter)]),
+        family("h", "", HISTOGRAM, &[new().inner(7, &histogram)]),
+    ];
+    Page {
+        content_type: CONTENT_TYPE.to_owned(),
+        ..Page::text(families.concat())
+    }
+}
+
+/// The schema of custom buckets, -53, as it is encoded.
+const CUSTOM: u64 = 105;
+
+fn converted() -> Histogram {
+    Histogram {
+        numbers: [(1, 5), (4, CUSTOM)].into(),
+        doubles: [(3, 9_f64.to_bits())].into(),
+        spans: [(11, vec![(0, 2)])].into(),
+        deltas: [(12, vec![2, 1])].into(),
+        counts: [(16, vec![1_f64.to_bits()])].into(),
+    }
+}
+
+#[test]
+fn classic_histograms_are_converted_by_job_and_by_target() {
+    let protobuf = "scrape_protocols: [PrometheusProto]";
+    let label = |name: &str, value: &str| {
+        format!("{protobuf}, relabel_configs: [{{target_label: __{name}__, replacement: {value}}}]")
+    };
+    let jobs = [
+        ("text", "scrape_protocols: [PrometheusText0.0.4]"),
+        ("openmetrics", ""),
+        ("protobuf", protobuf),
+        ("both", &label("always_scrape_classic_histograms", "true")),
+        (
+            "classic",
+            &label("convert_classic_histograms_to_nhcb", "false"),
+        ),
+        ("native", &label("scrape_native_histograms", "true")),
+        ("wrong", &label("scrape_native_histograms", "maybe")),
+        ("limited", "native_histogram_bucket_limit: 1"),
+    ];
+    let head = "  convert_classic_histograms_to_nhcb: true";
+    let setup = Setup::start(head, &jobs, &[], counter_and_histogram);
+    for (job, _) in &jobs[..4] {
+        assert_eq!(
+            setup.series(job, "h", 2)[0].histograms,
+            [converted()],
+            "{job}"
+        );
+        assert_eq!(setup.series(job, "h_bucket", 0).is_empty(), *job != "both");
+    }
+    setup.series("classic", "h_bucket", 3);
+    assert_eq!(setup.series("classic", "h", 0), []);
+    assert_eq!(
+        setup.series("native", "h", 1)[0].histograms[0].numbers,
+        [(1, 5), (6, 5)].into()
+    );
+    assert_eq!(setup.series("wrong", "up", 0), []);
+    setup.wait_for_error("native_histogram_bucket_limit exceeded");
+    setup.wait_for_count("ringscrape_samples_dropped_total", &["invalid_histogram"]);
+    // Remote write 1.0 gets the native one only.
+    setup.wait_for_count(
+        "prometheus_remote_storage_samples_dropped_total",
+        &["nhcb_in_rw1"],
+    );
+    setup.samples("text", "h_created", 2);
+    setup.samples("native", "c_total", 2);
+    let schemas = setup
+        .first
+        .histograms("w")
+        .into_iter()
+        .map(|(_, one)| one.numbers.get(&4).copied());
+    assert_eq!(schemas.collect::<BTreeSet<_>>(), [None].into());
+}
+
+#[test]
+fn custom_buckets_are_left_out_when_a_receiver_turns_out_to_take_only_1_0() {
+    let exporter = Exporter::start(counter_and_histogram);
+    let recorder = Recorder::judging(|request| {
+        let is_second = request
+            .header("content-type")
+            .is_some_and(|text| text.contains(".v2."));
+        Answer::status(if is_second { 415 } else { 204 })
+    });
+    let second = "protobuf_message: io.prometheus.write.v2.Request\n  queue_config";
+    let config = one_job(&recorder.url("w"), &exporter.address().to_string())
+        .replace("queue_config", second)
+        + BOTH_FORMS;
+    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let running = Running::start(Engine::Ringscrape, dir.path(), &config, &[]);
+    wait::until(
+        "two scrapes arrive",
+        LIMIT,
+        || running.process.log_tail(),
+        || (recorder.count("w", |one| one.name() == "h_sum") > 1).then_some(()),
+    );
+    assert_eq!(recorder.histograms("w"), []);
+}
+
+const BOTH_FORMATS: [(&str, &str); 2] = [
+    ("protobuf", ""),
+    ("openmetrics", "scrape_protocols: [OpenMetricsText1.0.0]"),
+];
+const BOTH_FORMS: &str =
+    "  convert_classic_histograms_to_nhcb: true\n  always_scrape_classic_histograms: true";
+
+#[test]
+fn start_timestamps_are_sent_with_their_samples() {
+    let setup = Setup::start(
+        BOTH_FORMS,
+        &BOTH_FORMATS,
+        &["--enable-feature=st-storage"],
+        counter_and_histogram,
+    );
+    for (job, _) in BOTH_FORMATS {
+        for name in ["c_total", "h_bucket", "h_sum"] {
+            assert_eq!(
+                setup.series(job, name, 1)[0].samples[0].2,
+                1_500_000,
+                "{job} {name}"
+            );
+        }
+        assert_eq!(
+            setup.series(job, "h", 2)[0].histograms[0].numbers[&17],
+            1_500_000
+        );
+        assert_eq!(setup.series(job, "c_created", 0), []);
+        assert_eq!(
+            setup.series(job, "bad_count", 0).is_empty(),
+            job == "protobuf"
+        );
+    }
+}
+
+#[test]
+fn a_series_gets_one_zero_at_its_start() {
+    let flags = ["--enable-feature=created-timestamp-zero-ingestion"];
+    let setup = Setup::start(BOTH_FORMS, &BOTH_FORMATS, &flags, counter_and_histogram);
+    let empty = Histogram {
+        numbers: [(4, CUSTOM), (14, 1)].into(),
+        counts: converted().counts,
+        ..Histogram::default()
+    };
+    for (job, _) in BOTH_FORMATS {
+        let samples = setup.samples(job, "c_total", 3);
+        assert_eq!(
+            (samples[0].value(), samples[0].timestamp_ms),
+            (0.0, 1_500_000)
+        );
+        assert!(
+            samples[1..].iter().all(|one| one.value() == 7.0),
+            "{samples:?}"
+        );
+        let series = setup.series(job, "h", 2);
+        assert_eq!(series[0].histograms[0], empty);
+        assert_eq!(series[1].histograms[0], converted());
+    }
+    assert_eq!(setup.first.violations(), [""; 0]);
+}
+
+#[test]
+fn a_feature_makes_extra_scrape_metrics_the_default() {
+    let jobs = [("a", ""), ("b", "extra_scrape_metrics: false")];
+    let setup = Setup::start(
+        "",
+        &jobs,
+        &["--enable-feature=extra-scrape-metrics"],
+        |_| Page::text(""),
+    );
+    assert_eq!(
+        setup.samples("a", "scrape_timeout_seconds", 1)[0].value(),
+        1.0
+    );
+    setup.samples("b", "up", 2);
+    assert!(setup.samples("b", "scrape_timeout_seconds", 0).is_empty());
+}

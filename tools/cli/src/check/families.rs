@@ -1,0 +1,152 @@
+//! Takes an exposition and gives its metric families, or its first error with the place.
+
+use ringscrape_engine::parse::{self, Comment, Dialect, Exposed, Next, ParseError};
+use ringscrape_wal::definition::FamilyKind;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+/// What the style of a family is judged by.
+#[derive(Debug, Default)]
+pub(super) struct Family {
+    pub(super) kind: Option<FamilyKind>,
+    pub(super) has_help: bool,
+    pub(super) samples: u64,
+    pub(super) label_names: BTreeSet<String>,
+    pub(super) has_duplicates: bool,
+    /// Whether a sample has the family's name with `_total` added, as in OpenMetrics.
+    pub(super) adds_total: bool,
+}
+
+/// The families so far.
+pub(super) struct Families {
+    dialect: Dialect,
+    is_strict: bool,
+    by_name: BTreeMap<String, Family>,
+    series: HashSet<Vec<(String, String)>>,
+}
+
+impl Families {
+    /// The families that have samples, sorted by name. `is_strict`: refuse also what the format
+    /// forbids and a scrape puts up with.
+    pub(super) fn read(
+        dialect: Dialect,
+        body: &[u8],
+        is_strict: bool,
+    ) -> Result<Vec<(String, Family)>, String> {
+        let mut families = Self {
+            dialect,
+            is_strict,
+            by_name: BTreeMap::new(),
+            series: HashSet::new(),
+        };
+        let located = |error: ParseError, base: usize| {
+            format!(
+                "{}: {}: {:?}",
+                place(body, base + error.offset),
+                error.reason,
+                error.near
+            )
+        };
+        let (mut at, mut labels) = (0, Vec::new());
+        loop {
+            let next = parse::next_piece(dialect, &body[at..], true);
+            let in_comments = |reason| format!("{}: {reason}", place(body, at));
+            match next.map_err(|error| located(error, at))? {
+                Next::Sample(piece) => {
+                    families.comments(piece.prefix).map_err(in_comments)?;
+                    let series_at = piece.series.as_ptr().addr() - body.as_ptr().addr();
+                    parse::sorted_labels(dialect, piece.series, FamilyKind::Unknown, &mut labels)
+                        .map_err(|error| located(error, series_at))?;
+                    families
+                        .sample(&labels)
+                        .map_err(|reason| format!("{}: {reason}", place(body, series_at)))?;
+                    at += piece.len;
+                }
+                Next::End { tail } => break families.comments(tail).map_err(in_comments)?,
+                Next::NeedMore => return Err("the exposition ends in the middle of a line".into()),
+            }
+        }
+        let last = body.iter().rfind(|byte| !b" \t".contains(byte));
+        if is_strict && dialect == Dialect::Text && last.is_some_and(|byte| *byte != b'\n') {
+            return Err(format!(
+                "{}: the last line has no line feed",
+                place(body, body.len())
+            ));
+        }
+        families.by_name.retain(|_, family| family.samples > 0);
+        Ok(families.by_name.into_iter().collect())
+    }
+
+    fn comments(&mut self, text: &[u8]) -> Result<(), String> {
+        let is_strict = self.is_strict;
+        for comment in parse::comments(self.dialect, text) {
+            match comment {
+                Comment::Help(name, help) if !help.is_empty() => {
+                    if std::mem::replace(&mut self.family_of(&name).0.has_help, true) && is_strict {
+                        return Err(format!("a second HELP line for {name:?}"));
+                    }
+                }
+                Comment::Type(name, kind) => {
+                    let (family, _) = self.family_of(&name);
+                    if (family.kind.replace(kind).is_some() || family.samples > 0) && is_strict {
+                        return Err(format!(
+                            "a second TYPE line for {name:?}, or one after its samples"
+                        ));
+                    }
+                }
+                Comment::Help(..) | Comment::Unit(..) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn sample(&mut self, labels: &[Exposed<'_>]) -> Result<(), String> {
+        let is_strict = self.is_strict;
+        let value_of = |name| Some(&*labels.iter().find(|label| label.name == name)?.value);
+        let pairs = labels
+            .iter()
+            .map(|label| (label.name.to_string(), label.value.to_string()));
+        let is_duplicate = is_strict && !self.series.insert(pairs.collect());
+        let (family, suffix) = self.family_of(value_of("__name__").unwrap_or_default());
+        family.samples += 1;
+        family.has_duplicates |= is_duplicate;
+        family.adds_total |= suffix == "total";
+        family
+            .label_names
+            .extend(labels.iter().map(|label| label.name.to_string()));
+        let bound = match family.kind {
+            Some(FamilyKind::Histogram | FamilyKind::GaugeHistogram) => "le",
+            Some(FamilyKind::Summary) => "quantile",
+            _ => return Ok(()),
+        };
+        match value_of(bound).filter(|value| is_strict && parse::parse_float(value).is_none()) {
+            Some(value) => Err(format!("label `{bound}` must be a number, not {value:?}")),
+            None => Ok(()),
+        }
+    }
+
+    /// The family that a metric name belongs to, and the word that the name adds to the family's.
+    fn family_of<'a>(&mut self, name: &'a str) -> (&mut Family, &'a str) {
+        use FamilyKind::*;
+        let is_openmetrics = self.dialect == Dialect::OpenMetrics;
+        let split = name.rsplit_once('_').filter(|(base, suffix)| {
+            let kind = self.by_name.get(*base).and_then(|family| family.kind);
+            !self.by_name.contains_key(name)
+                && match (kind.unwrap_or_default(), *suffix) {
+                    (Histogram, "bucket") | (Histogram | Summary, "count" | "sum") => true,
+                    (GaugeHistogram, "bucket" | "gcount" | "gsum") | (Info, "info") => true,
+                    (Counter, "total") | (Counter | Histogram | Summary, "created") => {
+                        is_openmetrics
+                    }
+                    _ => false,
+                }
+        });
+        let (base, suffix) = split.unwrap_or((name, ""));
+        (self.by_name.entry(base.to_owned()).or_default(), suffix)
+    }
+}
+
+fn place(body: &[u8], offset: usize) -> String {
+    let lines = body[..offset.min(body.len())].split(|byte| *byte == b'\n');
+    let column = lines.clone().next_back().map_or(0, <[u8]>::len) + 1;
+    format!("line {}, column {column}", lines.count())
+}
