@@ -15,7 +15,9 @@ use std::fmt;
 
 /// Lists and mappings inside each other, those that aliases stand for included.
 const DEPTH_MAX: usize = 500;
-/// Each mended comment costs a pass over the text; all passes together read at most so much.
+/// Most blanks that are added to a text.
+const BLANKS_MAX: usize = 1_000;
+/// Each added blank costs a pass over the text; all passes together read at most so much.
 const MENDING_BYTES_MAX: usize = 16 << 20;
 /// Mappings with fewer keys are searched from their beginning.
 const KEYS_SEARCHED: usize = 16;
@@ -79,21 +81,27 @@ impl Node {
 /// # Errors
 /// The first thing that is not YAML, a repeated key, an unknown anchor, a second document.
 pub fn parse(text: &str) -> Result<Node, (At, String)> {
-    parse_exactly(text).or_else(|problem| match with_comments_apart(text) {
+    parse_exactly(text).or_else(|problem| match with_missing_blanks(text) {
         Some(text) => parse_exactly(&text),
         None => Err(problem),
     })
 }
 
-/// Prometheus takes a comment right behind a bracket or quotation mark, as in `[a]# b`, and YAML
-/// does not. The text with a blank before each such comment; `None` if there is none.
-fn with_comments_apart(text: &str) -> Option<String> {
+/// Prometheus takes two things that YAML does not: a comment right behind a bracket or quotation
+/// mark, and a quoted text that goes on in a line which is not indented. Gives the text with the
+/// blanks that are missing there; `None` if none is.
+fn with_missing_blanks(text: &str) -> Option<String> {
     let mut mended = text.to_owned();
-    for _ in 0..MENDING_BYTES_MAX / text.len().max(1) {
+    for _ in 0..(MENDING_BYTES_MAX / text.len().max(1)).min(BLANKS_MAX) {
         let error = Parser::new_from_str(&mended).find_map(Result::err);
-        let error = error.filter(|error| matches!(error.kind(), ErrorKind::CommentNotSeparated));
+        let error = error.filter(|error| {
+            matches!(
+                error.kind(),
+                ErrorKind::CommentNotSeparated | ErrorKind::InvalidQuotedScalarIndent
+            )
+        });
         match error.and_then(|error| mended.char_indices().nth(error.marker().index())) {
-            Some((offset, '#')) => mended.insert(offset, ' '),
+            Some((offset, _)) => mended.insert(offset, ' '),
             _ => break,
         }
     }
