@@ -1,4 +1,4 @@
-//! Takes files of certificates and keys, and gives the TLS settings of a client that reads them once.
+//! Takes files of certificates and keys, reads them once, and gives the TLS settings of a client.
 //!
 //! Keys of P-521 are not understood. A client that is given no authorities trusts the system's.
 

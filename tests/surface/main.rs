@@ -10,6 +10,7 @@ mod histograms;
 mod io;
 mod lifecycle;
 mod receivers;
+mod scrape_client;
 mod scrape_keys;
 mod storage;
 mod targets;

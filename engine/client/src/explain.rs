@@ -1,4 +1,4 @@
-//! Takes a failure of TLS or a refusal of a server or proxy, and gives a message that says what to do.
+//! Takes a failure of TLS, or a refusal of a server or proxy, and says what to do about it.
 
 use crate::rustls::pki_types::UnixTime;
 use crate::rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage};
@@ -8,6 +8,9 @@ use std::time::{Duration, SystemTime};
 const NAMES_MAX: usize = 10;
 /// The last second that has a date of four digits.
 const YEAR_9999_S: u64 = 253_402_300_799;
+
+const UNTRUSTED_CLIENT: &str = "the server requires a client certificate that it trusts: check \
+                                `cert_file` and `key_file` in `tls_config`";
 
 /// Why a TLS connection failed.
 pub fn tls_error(error: &Error) -> String {
@@ -32,10 +35,7 @@ pub fn tls_error(error: &Error) -> String {
             | Alert::CertificateRevoked
             | Alert::UnsupportedCertificate
             | Alert::AccessDenied,
-        ) => {
-            "the server requires a client certificate that it trusts: check `cert_file` and \
-             `key_file` in `tls_config`"
-        }
+        ) => UNTRUSTED_CLIENT,
         Error::AlertReceived(Alert::ProtocolVersion) | Error::PeerIncompatible(_) => {
             "no TLS version in common with the server: check `min_version` and `max_version` in \
              `tls_config`; versions before 1.2 are not supported"
@@ -127,4 +127,37 @@ pub fn proxy_refusal(status: u16) -> String {
         _ => "allow this host and port there, or name the host in `no_proxy`",
     };
     format!("the proxy refuses with status {status}: {advice}")
+}
+
+/// What to do about an answer that is a complaint about TLS and not about the request, as Go's
+/// server, nginx and Apache send them.
+pub fn tls_complaint(status: u16, body: &str) -> Option<&'static str> {
+    let says = |texts: &[&str]| {
+        matches!(status, 400 | 495..=497) && texts.iter().any(|text| body.contains(text))
+    };
+    if says(&[
+        "Client sent an HTTP request to an HTTPS server",
+        "<title>400 The plain HTTP request was sent to HTTPS port",
+        "speaking plain HTTP to an SSL-enabled server port",
+    ]) {
+        return Some("the server speaks TLS on this port: use https instead of http");
+    }
+    says(&[
+        "<title>400 No required SSL certificate",
+        "<title>400 The SSL certificate error",
+    ])
+    .then_some(UNTRUSTED_CLIENT)
+}
+
+/// An error with all that caused it; one of TLS as [`tls_error`] puts it.
+pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut texts = Vec::new();
+    for cause in std::iter::successors(Some(error), |error| error.source()) {
+        let inner = cause.downcast_ref().and_then(std::io::Error::get_ref);
+        if let Some(error) = inner.and_then(|inner| inner.downcast_ref()) {
+            return tls_error(error);
+        }
+        texts.push(cause.to_string());
+    }
+    texts.join(": ")
 }

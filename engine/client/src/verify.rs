@@ -88,7 +88,7 @@ impl ServerCertVerifier for Authorities {
 }
 
 /// Takes any certificate, as `insecure_skip_verify` asks for. A signature by a key that anybody may
-/// have proves nothing, and is not checked: so old devices' certificates of version 1 are taken too.
+/// have proves nothing, and is not checked: so old devices' certificates of version 1 pass too.
 #[derive(Debug)]
 pub struct AnyCertificate;
 

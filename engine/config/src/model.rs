@@ -41,7 +41,7 @@ pub struct ScrapeConfig {
     pub scrape_timeout_ms: u64,
     /// `metrics_path`, default `/metrics`.
     pub metrics_path: String,
-    /// `scheme`: `http`.
+    /// `scheme`: `http` or `https`.
     pub scheme: String,
     /// `params`, sorted by key.
     pub params: Vec<(String, Vec<String>)>,

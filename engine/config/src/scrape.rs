@@ -4,7 +4,7 @@ use super::global::{self, *};
 use super::http_client::{self, Reader};
 use super::model::NATIVE_SCHEMAS;
 use super::naming::{self, Naming};
-use super::section::{Fields, Problems, Section, key, not_supported};
+use super::section::{Fields, Problems, Section, key};
 use super::yaml::{At, Node, Value};
 use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel};
 use std::path::Path;
@@ -45,7 +45,12 @@ pub(crate) const SCRAPE: Section = Section {
             "`/metrics`",
             "Label `__metrics_path__`: path of the URL.",
         ),
-        key("scheme", "`http`", "`http`", "Label `__scheme__`."),
+        key(
+            "scheme",
+            "`http` or `https`",
+            "`http`",
+            "Label `__scheme__`.",
+        ),
         key(
             "params",
             "mapping of lists",
@@ -234,11 +239,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let given = |name| fields.duration_ms(name).filter(|ms| *ms > 0);
     let scrape_interval_ms = given("scrape_interval").unwrap_or(global.scrape_interval_ms);
     let timeout = global::timeout(fields, given("scrape_timeout"), scrape_interval_ms);
-    if fields.text("scheme") == Some("https") {
-        fields.refuse("scheme", not_supported("`scheme: https`"));
-    } else {
-        fields.choice("scheme", &[((), "http")]);
-    }
+    let scheme = fields.choice("scheme", &[("http", "http"), ("https", "https")]);
     let naming = global.naming.overridden_by(fields);
     naming.check_job(fields);
     let limits = Limits::read(fields).or(global.limits);
@@ -250,7 +251,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         scrape_interval_ms,
         scrape_timeout_ms: timeout.unwrap_or(global.scrape_timeout_ms.min(scrape_interval_ms)),
         metrics_path: fields.text("metrics_path").unwrap_or("/metrics").to_owned(),
-        scheme: "http".to_owned(),
+        scheme: scheme.unwrap_or("http").to_owned(),
         params: params(fields),
         rules: Arc::new(rules(fields, global, naming, limits)),
         http_client: clients.client(fields),

@@ -4,10 +4,11 @@
 use super::wake::LoopWaker;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Non-blocking TCP connections and a queue of what happened to them.
+/// Non-blocking connections and a queue of what happened to them.
 ///
 /// `io::ErrorKind::WouldBlock` means "not now, an event will come"; only [`Driver::wait`] waits.
 pub trait Driver {
@@ -20,6 +21,14 @@ pub trait Driver {
     /// # Errors
     /// No socket could be had, or the system refused at once; nothing is left open.
     fn connect(&mut self, token: u64, address: SocketAddr) -> Result<Self::Connection, OpenError>;
+
+    /// As [`Driver::connect`], to a Unix socket.
+    ///
+    /// # Errors
+    /// The same; or the driver has no such sockets.
+    fn connect_unix(&mut self, _token: u64, _path: &Path) -> Result<Self::Connection, OpenError> {
+        Err(OpenError::Socket(libc::EAFNOSUPPORT))
+    }
 
     /// Sends a part of `bytes`, at least one byte, and says how many.
     ///

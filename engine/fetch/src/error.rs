@@ -2,8 +2,21 @@
 
 use super::inflate::GzipError;
 use super::response::ResponseError;
+use ringscrape_client::{explain, rustls};
 use std::fmt;
 use std::net::SocketAddr;
+
+/// What rustls found wrong with a connection.
+#[derive(Debug, Clone)]
+pub struct TlsError(pub Box<rustls::Error>);
+
+impl PartialEq for TlsError {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.to_string() == other.0.to_string()
+    }
+}
+
+impl Eq for TlsError {}
 
 /// How far a fetch had come. Displayed as what it was doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,6 +25,14 @@ pub enum Phase {
     Resolve,
     /// The connection is being made.
     Connect(SocketAddr),
+    /// As many handshakes as allowed are under way.
+    HandshakeQueue,
+    /// The proxy is being asked for a connection.
+    Proxy,
+    /// Within the TLS handshake.
+    Handshake,
+    /// The job's files are being read, or its token is being fetched.
+    Credentials,
     /// The request is being sent.
     Send,
     /// The request is sent, nothing has come back.
@@ -31,8 +52,12 @@ pub enum Phase {
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Phase::Resolve => f.write_str("resolving the host of a redirect"),
+            Phase::Resolve => f.write_str("resolving the host"),
             Phase::Connect(address) => write!(f, "connecting to {address}"),
+            Phase::HandshakeQueue => f.write_str("waiting for other handshakes to end"),
+            Phase::Proxy => f.write_str("connecting through the proxy"),
+            Phase::Handshake => f.write_str("doing the TLS handshake"),
+            Phase::Credentials => f.write_str("waiting for the job's credentials"),
             Phase::Send => f.write_str("sending the request"),
             Phase::Wait => f.write_str("waiting for the response"),
             Phase::Queue => f.write_str("waiting for a receive buffer, too many bodies in flight"),
@@ -95,6 +120,41 @@ pub enum FetchError {
         /// How far the fetch had come.
         phase: Phase,
     },
+    /// The job's credentials or TLS settings are not to be had.
+    #[error("{0}")]
+    Access(String),
+    /// A URL is `https`, and the request has no TLS settings.
+    #[error("the TLS settings of the job are not loaded")]
+    NeedsTls,
+    /// TLS with the target failed.
+    #[error("{}", explain::tls_error(&.0.0))]
+    Tls(TlsError),
+    /// TLS with the proxy failed.
+    #[error("connecting to the proxy: {}", explain::tls_error(&.0.0))]
+    ProxyTls(TlsError),
+    /// The connection ended inside a record.
+    #[error("unexpected EOF: the server closed the connection inside a TLS record")]
+    TlsTruncated,
+    /// A proxy refused, with this status.
+    #[error("{}", explain::proxy_refusal(*.0))]
+    ProxyStatus(u16),
+    /// Status 401.
+    #[error("server returned HTTP status 401 Unauthorized: {}", explain::unauthorized(*has_credentials, challenge.as_deref()))]
+    Unauthorized {
+        /// Whether the request had any.
+        has_credentials: bool,
+        /// What the server asks for.
+        challenge: Option<String>,
+    },
+    /// No certificate can be checked against the host.
+    #[error("{0}: set `server_name` in `tls_config`")]
+    ServerName(String),
+    /// A SOCKS5 proxy gave no connection.
+    #[error("SOCKS5 proxy: {0}")]
+    Socks(&'static str),
+    /// Another error, and what to do about it.
+    #[error("{0}: {1}")]
+    Advised(Box<FetchError>, &'static str),
     /// The scrape's time was up.
     #[error("context deadline exceeded (while {0})")]
     Timeout(Phase),
@@ -151,6 +211,18 @@ pub enum FetchError {
 }
 
 impl FetchError {
+    pub(crate) fn advise(self, advice: &'static str) -> FetchError {
+        FetchError::Advised(Box::new(self), advice)
+    }
+
+    pub(crate) fn of_tls(error: rustls::Error) -> FetchError {
+        FetchError::Tls(TlsError(Box::new(error)))
+    }
+
+    pub(crate) fn of_proxy_tls(error: rustls::Error) -> FetchError {
+        FetchError::ProxyTls(TlsError(Box::new(error)))
+    }
+
     /// The address that the text names: after a redirect, of where that led.
     pub fn address(&self) -> Option<SocketAddr> {
         let phase = match self {
@@ -159,7 +231,17 @@ impl FetchError {
             | FetchError::Socket { address, .. }
             | FetchError::Connection { address, .. } => return Some(*address),
             FetchError::Timeout(phase) | FetchError::Response { phase, .. } => phase,
+            FetchError::Advised(error, _) => return error.address(),
             FetchError::Resolve { .. }
+            | FetchError::Access(_)
+            | FetchError::NeedsTls
+            | FetchError::Tls(_)
+            | FetchError::ProxyTls(_)
+            | FetchError::TlsTruncated
+            | FetchError::ProxyStatus(_)
+            | FetchError::ServerName(_)
+            | FetchError::Unauthorized { .. }
+            | FetchError::Socks(_)
             | FetchError::ConnectionsMax(_)
             | FetchError::Status { .. }
             | FetchError::Redirect(_)
@@ -174,6 +256,10 @@ impl FetchError {
         match phase {
             Phase::Connect(address) => Some(*address),
             Phase::Resolve
+            | Phase::HandshakeQueue
+            | Phase::Proxy
+            | Phase::Handshake
+            | Phase::Credentials
             | Phase::Send
             | Phase::Wait
             | Phase::Queue
@@ -201,12 +287,20 @@ impl FetchError {
             },
             FetchError::ConnectionsMax(_) => "no_file_descriptor",
             FetchError::Connection { .. } => "connection",
+            FetchError::Access(_) | FetchError::NeedsTls => "credentials",
+            FetchError::Tls(_) | FetchError::ServerName(_) => "tls",
+            FetchError::TlsTruncated => "closed",
+            FetchError::ProxyTls(_) | FetchError::ProxyStatus(_) | FetchError::Socks(_) => "proxy",
+            FetchError::Advised(error, _) => error.cause(),
             FetchError::Timeout(phase) => match phase {
                 Phase::Resolve => "timeout_resolve",
                 Phase::Connect(_) => "timeout_connect",
                 Phase::Send => "timeout_send",
                 Phase::Wait => "timeout_wait",
-                Phase::Queue => "timeout_queue",
+                Phase::Queue | Phase::HandshakeQueue => "timeout_queue",
+                Phase::Proxy => "timeout_proxy",
+                Phase::Handshake => "timeout_tls",
+                Phase::Credentials => "timeout_credentials",
                 Phase::Head => "timeout_head",
                 Phase::Body { .. } => "timeout_body",
             },
@@ -216,7 +310,7 @@ impl FetchError {
                 | ResponseError::BodyTruncated => "closed",
                 _ => "malformed_response",
             },
-            FetchError::Status { .. } => "http_status",
+            FetchError::Status { .. } | FetchError::Unauthorized { .. } => "http_status",
             FetchError::Redirect(_) => "redirect",
             FetchError::ContentEncoding(_) => "content_encoding",
             FetchError::Gzip(_) => "gzip",

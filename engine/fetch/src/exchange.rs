@@ -5,11 +5,13 @@
 use super::body::Body;
 use super::content_type;
 use super::error::{FetchError, Phase};
+use super::fetcher::Permit;
 use super::pool::BodyPool;
 use super::redirect::{self, Hop};
 use super::request::FetchRequest;
 use super::response::{Encoding, Framing, Head, ResponseError, ResponseReader, Step};
 use super::{BodySink, FetchStats, Now};
+use ringscrape_client::explain::tls_complaint;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ const DRAIN_BYTES_MAX: usize = 64 * 1024;
 pub(super) enum Stage {
     Resolving,
     Connecting,
+    /// With a proxy or a TLS server.
+    Handshaking(Phase),
     /// This many bytes of the request are sent.
     Sending(usize),
     Receiving,
@@ -88,7 +92,10 @@ pub(super) struct Exchange {
     pub(super) pending_counted: usize,
     /// The response is there to its end, not all of it worked on.
     pub(super) is_finishing: bool,
-    started: Now,
+    pub(super) permit: Permit,
+    /// The request has been given to the connection's channel.
+    pub(super) is_sealed: bool,
+    pub(super) started: Now,
     last_arrival_unix_ns: Option<i64>,
     /// Received for it, heads and redirects included.
     pub(super) wire_bytes: u64,
@@ -120,6 +127,8 @@ impl Exchange {
             pending: Vec::new(),
             pending_counted: 0,
             is_finishing: false,
+            permit: Permit::None,
+            is_sealed: false,
             started,
             last_arrival_unix_ns: None,
             wire_bytes: 0,
@@ -145,6 +154,8 @@ impl Exchange {
     pub(super) fn phase(&self) -> Phase {
         match (self.stage, &self.destination) {
             (Stage::Resolving, _) => Phase::Resolve,
+            _ if self.permit == Permit::Waiting => Phase::HandshakeQueue,
+            (Stage::Handshaking(phase), _) => phase,
             (Stage::Connecting, _) => match self.address().or(self.addresses.last().copied()) {
                 Some(address) => Phase::Connect(address),
                 None => Phase::Resolve,
@@ -189,6 +200,16 @@ impl Exchange {
                             body.keep(buffer, rest, pool)?;
                             return Ok(Flow::Paused(from + used));
                         }
+                    }
+                    Destination::Drain {
+                        then: Verdict::Fail(error),
+                        ..
+                    } if let Some(advice) = tls_complaint(
+                        self.status,
+                        &String::from_utf8_lossy(&buffer[range.clone()]),
+                    ) =>
+                    {
+                        return Err(error.clone().advise(advice));
                     }
                     Destination::Drain { left, .. } if *left < range.len() => {
                         return Ok(Flow::Ended { keep_alive: false });
@@ -272,6 +293,7 @@ impl Exchange {
         self.keep_alive = false;
         self.peer_closed = false;
         self.is_finishing = false;
+        self.is_sealed = false;
     }
 
     /// Figures of a scrape that ends now.
@@ -349,6 +371,11 @@ impl Exchange {
                 Ok(hop) => Verdict::Redirect(hop),
                 Err(error) => Verdict::Fail(error),
             }
+        } else if head.status == 401 {
+            Verdict::Fail(FetchError::Unauthorized {
+                has_credentials: self.request.fields().any(|field| field.is_secret),
+                challenge: Some(head.challenge.clone()).filter(|text| !text.is_empty()),
+            })
         } else {
             Verdict::Fail(FetchError::Status {
                 status: head.status,

@@ -3,8 +3,13 @@
 //! A slab of targets by id; an exchange is there only while a scrape is in flight. Connections are
 //! kept between scrapes, one per target.
 
+mod admission;
+mod layered;
 mod steps;
 
+pub(crate) use admission::Permit;
+
+use super::channel::Channel;
 use super::driver::{Driver, EVENTS_MAX, Event};
 use super::error::{FetchError, Phase};
 use super::exchange::{Exchange, Stage, Verdict};
@@ -15,6 +20,7 @@ use super::request::FetchRequest;
 use super::response::{Head, ResponseError};
 use super::wake::LoopWaker;
 use super::{BodySink, Now};
+use admission::Admission;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -29,6 +35,8 @@ const TURN_BYTES: usize = 2 << 10;
 #[derive(Debug)]
 struct Entry<C> {
     connection: Option<C>,
+    /// For targets with TLS, a proxy or a Unix socket.
+    channel: Option<Box<Channel>>,
     /// Counts connections; with the id it is the token of their events.
     epoch: u32,
     /// In the queue of those with something to do.
@@ -51,6 +59,7 @@ pub struct Fetcher<D: Driver = Epoll> {
     /// Ids whose response has to wait for a slot; may hold ids that wait no more.
     parked: VecDeque<u32>,
     slots_used: usize,
+    admission: Admission,
     in_flight: usize,
     /// Steps that will be followed by others soon.
     activity: u64,
@@ -101,6 +110,7 @@ impl<D: Driver> Fetcher<D> {
             ready: VecDeque::new(),
             parked: VecDeque::new(),
             slots_used: 0,
+            admission: Admission::default(),
             in_flight: 0,
             activity: 0,
             flow_bytes: 0,
@@ -131,6 +141,7 @@ impl<D: Driver> Fetcher<D> {
         if index >= self.entries.len() {
             self.entries.resize_with(index + 1, || Entry {
                 connection: None,
+                channel: None,
                 epoch: 0,
                 queued: false,
                 in_idle: false,
@@ -155,9 +166,10 @@ impl<D: Driver> Fetcher<D> {
             position.filter(|_| request.allows(address.ip()))
         };
         let first_address = entry.address.and_then(known);
+        let is_same_route = entry.channel.as_deref().and_then(Channel::route) == request.route();
         let mut exchange = Box::new(Exchange::new(request, addresses, now));
         exchange.first_address = first_address.unwrap_or(0);
-        if first_address.is_some() && entry.connection.is_some() {
+        if first_address.is_some() && entry.connection.is_some() && is_same_route {
             exchange.reused = true;
             exchange.stage = Stage::Sending(0);
         } else {
@@ -194,6 +206,7 @@ impl<D: Driver> Fetcher<D> {
                     self.run(id, exchange, now, sink);
                 }
             }
+            self.admit(now.monotonic_ns);
             let more = full || !self.ready.is_empty();
             if !more || self.pool.budget == 0 {
                 self.driver.flush()?;
@@ -216,8 +229,7 @@ impl<D: Driver> Fetcher<D> {
             entry.address = Some(exchange.addresses[next]);
         }
         let error = FetchError::Timeout(exchange.phase());
-        self.end(id, exchange, false);
-        sink.done(id, Err(error));
+        self.fail(id, exchange, false, error, sink);
     }
 
     /// Closes the connection of `id` and drops what is in flight, without a word to the sink: the
@@ -231,6 +243,7 @@ impl<D: Driver> Fetcher<D> {
             Some(exchange) => self.end(id, exchange, false),
             None => self.close(id),
         }
+        self.entries[id as usize].channel = None;
     }
 
     /// The resolver's answer to [`BodySink::need_address`] for `host`. Too late, it is ignored.
@@ -246,9 +259,7 @@ impl<D: Driver> Fetcher<D> {
             return;
         };
         let waits = |exchange: &Exchange| {
-            let name = exchange.request.host();
-            let name = name.rsplit_once(':').map_or(name, |(name, _)| name);
-            exchange.stage == Stage::Resolving && name == host
+            exchange.stage == Stage::Resolving && exchange.request.peer().0 == host
         };
         let Some(mut exchange) = entry.exchange.take_if(|exchange| waits(exchange)) else {
             return;
@@ -380,8 +391,7 @@ impl<D: Driver> Fetcher<D> {
                         return sink.done(id, Ok(stats));
                     }
                     Some(Verdict::Fail(error)) => {
-                        self.end(id, exchange, keep_alive);
-                        return sink.done(id, Err(error));
+                        return self.fail(id, exchange, keep_alive, error, sink);
                     }
                     Some(Verdict::Redirect(hop)) => {
                         self.redirect(id, &mut exchange, hop, keep_alive, sink);
@@ -415,8 +425,7 @@ impl<D: Driver> Fetcher<D> {
                 exchange.stage = Stage::Connecting;
                 continue;
             }
-            self.end(id, exchange, false);
-            return sink.done(id, Err(error));
+            return self.fail(id, exchange, false, error, sink);
         }
     }
 
@@ -424,6 +433,7 @@ impl<D: Driver> Fetcher<D> {
     fn end(&mut self, id: u32, mut exchange: Box<Exchange>, keep_alive: bool) {
         exchange.release(&mut self.pool);
         self.release_slot(&mut exchange);
+        self.admission.release(id, &mut exchange.permit);
         self.in_flight -= 1;
         let entry = &mut self.entries[id as usize];
         if !keep_alive {
@@ -449,7 +459,13 @@ impl<D: Driver> Fetcher<D> {
     }
 
     fn close(&mut self, id: u32) {
-        if let Some(connection) = self.entries[id as usize].connection.take() {
+        let entry = &mut self.entries[id as usize];
+        if let Some(mut connection) = entry.connection.take() {
+            let alerts = entry.channel.as_deref_mut().map(Channel::close);
+            if let Some(alerts) = alerts.filter(|alerts| !alerts.is_empty()) {
+                // For the server's log only.
+                let _ = self.driver.send(&mut connection, &alerts);
+            }
             self.connections -= 1;
             self.driver.close(connection);
         }

@@ -58,6 +58,8 @@ pub struct Head {
     pub encoding: Encoding,
     /// First `Location`, or empty.
     pub location: String,
+    /// What a 401 asks for, at most 128 bytes; or empty.
+    pub challenge: String,
     /// How the end of the body is found.
     pub framing: Framing,
     /// Whether the connection may serve another request after this body.
@@ -85,6 +87,7 @@ pub(super) fn read(bytes: &[u8], head: &mut Head) -> Result<(), ResponseError> {
     head.has_content_type = false;
     head.content_type.clear();
     head.location.clear();
+    head.challenge.clear();
     head.encoding = Encoding::Identity;
 
     let minor = response.version.unwrap_or(1);
@@ -115,6 +118,10 @@ pub(super) fn read(bytes: &[u8], head: &mut Head) -> Result<(), ResponseError> {
             }
         } else if name.eq_ignore_ascii_case("location") && head.location.is_empty() {
             head.location.push_str(&String::from_utf8_lossy(value));
+        } else if status == 401 && name.eq_ignore_ascii_case("www-authenticate") {
+            let value = String::from_utf8_lossy(value).replace(char::is_control, " ");
+            let all = format!("{}, {value}", head.challenge);
+            set(&mut head.challenge, cut(all.trim_start_matches(", ")));
         }
     }
 

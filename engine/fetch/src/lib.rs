@@ -7,12 +7,14 @@
 //!
 //! **Invariants**
 //! 1. Every started fetch ends in exactly one [`BodySink::done`], unless its id is forgotten.
-//! 2. An idle connection costs a file descriptor and an entry of the slab, no buffer.
+//! 2. An idle connection costs a file descriptor, an entry of the slab and its TLS keys, no buffer.
 //! 3. What a hostile server can make it hold is bounded by [`FetcherLimits`].
 //!
-//! **Not here**: resolving names (a system call that waits), TLS, HTTP/2.
+//! **Not here**: resolving names (a system call that waits), reading credentials, HTTP/2.
 
+mod advice;
 mod body;
+mod channel;
 mod chunked;
 pub mod content_type;
 mod driver;
@@ -29,20 +31,24 @@ mod redirect;
 mod request;
 pub mod response;
 mod ring;
+mod route;
 mod socket;
 mod sockets;
 #[cfg(test)]
 mod tests;
+mod tls;
+mod tunnel;
 mod wake;
 mod whole;
 
 pub use driver::{Driver, EVENTS_MAX, Event, OpenError, Received};
-pub use error::{FetchError, Phase};
+pub use error::{FetchError, Phase, TlsError};
 pub use fetcher::Fetcher;
 pub use limits::{FetcherLimits, MemoryUse};
 pub use poll::Epoll;
 pub use request::{FetchRequest, RequestError, RequestSettings, accept};
 pub use ring::Uring;
+pub use route::{Access, Transport};
 pub use sockets::Sockets;
 pub use wake::LoopWaker;
 

@@ -23,6 +23,9 @@ pub struct FetcherLimits {
     /// Compressed bytes of all bodies waiting for their end, to be inflated whole; the bodies
     /// beyond are inflated as they come. Default 16 MiB.
     pub collected_bytes_max: usize,
+    /// Handshakes with TLS servers and proxies under way at once, without those that have taken
+    /// half a second already. More wait, connected. Default 512.
+    pub handshakes_max: usize,
 }
 
 impl Default for FetcherLimits {
@@ -35,6 +38,7 @@ impl Default for FetcherLimits {
             poll_bytes_max: 256 << 10,
             whole_body_bytes_max: 1 << 20,
             collected_bytes_max: 16 << 20,
+            handshakes_max: 512,
         }
     }
 }

@@ -5,12 +5,15 @@
 //! because the shard reads them up to a tick later.
 
 use super::driver::{Driver, EVENTS_MAX, Event, OpenError, Received};
-use super::socket::{check, errno, is_quiet, open, receive_with_time, retry, socket_error};
+use super::socket::{
+    check, errno, is_quiet, open, receive_with_time, retry, socket_error, unix_address,
+};
 use super::wake::LoopWaker;
 use socket2::{SockAddr, Socket};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,9 +48,9 @@ impl Epoll {
         })
     }
 
-    fn open(&self, token: u64, address: SocketAddr) -> Result<Socket, OpenError> {
+    fn open(&self, token: u64, address: &SockAddr) -> Result<Socket, OpenError> {
         let socket = open(address, libc::SOCK_NONBLOCK).map_err(socket_error)?;
-        match socket.connect(&SockAddr::from(address)) {
+        match socket.connect(address) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => {
                 return Err(OpenError::Connect(errno(&error)));
             }
@@ -78,7 +81,11 @@ impl Driver for Epoll {
     type Connection = Socket;
 
     fn connect(&mut self, token: u64, address: SocketAddr) -> Result<Socket, OpenError> {
-        self.open(token, address)
+        self.open(token, &address.into())
+    }
+
+    fn connect_unix(&mut self, token: u64, path: &Path) -> Result<Socket, OpenError> {
+        self.open(token, &unix_address(path)?)
     }
 
     fn send(&mut self, connection: &mut Socket, bytes: &[u8]) -> io::Result<usize> {

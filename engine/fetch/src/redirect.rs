@@ -2,9 +2,10 @@
 
 use super::error::FetchError;
 use super::request::FetchRequest;
-use std::net::{IpAddr, SocketAddr};
+use ringscrape_client::credentials::keeps_secrets;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use url::{Host, Url};
+use url::Url;
 
 /// Most requests made for one scrape, as in Go's net/http: the tenth answer must not redirect.
 const REQUESTS_MAX: u8 = 10;
@@ -45,15 +46,16 @@ pub(super) fn hop(request: &FetchRequest, location: &str, requests: u8) -> Resul
         let shown: String = location.chars().take(200).collect();
         FetchError::Redirect(format!("failed to follow Location {shown:?}: {reason}"))
     };
-    let base = format!("http://{}{}", request.host(), request.path());
+    let scheme = if request.is_https() { "https" } else { "http" };
+    let base = format!("{scheme}://{}{}", request.host(), request.path());
     let base = Url::parse(&base).map_err(|error| fault(error.to_string()))?;
     let next = base
         .join(location)
         .map_err(|error| fault(error.to_string()))?;
-    if next.scheme() != "http" {
+    if !matches!(next.scheme(), "http" | "https") {
         return Err(fault(format!("unsupported scheme {:?}", next.scheme())));
     }
-    let (Some(host), Some(port)) = (next.host(), next.port_or_known_default()) else {
+    let Some(host) = next.host() else {
         return Err(fault("no host".to_owned()));
     };
     let host_field = match next.port() {
@@ -64,17 +66,19 @@ pub(super) fn hop(request: &FetchRequest, location: &str, requests: u8) -> Resul
         Some(query) => format!("{}?{query}", next.path()),
         None => next.path().to_owned(),
     };
-    let request = FetchRequest::new(&host_field, &path, request.settings().clone())
+    let keeps_secrets = keeps_secrets(&base, &next);
+    let is_https = next.scheme() == "https";
+    let next = FetchRequest::new(&host_field, &path, request.settings().clone())
         .map_err(|error| fault(error.to_string()))?;
-    let same = (base.host(), base.port_or_known_default()) == (Some(host.clone()), Some(port));
-    let authority = match host {
-        _ if same => Authority::Same,
-        Host::Ipv4(ip) => Authority::Address(SocketAddr::new(IpAddr::V4(ip), port)),
-        Host::Ipv6(ip) => Authority::Address(SocketAddr::new(IpAddr::V6(ip), port)),
-        Host::Domain(name) => Authority::Name(name.to_owned(), port),
+    let next = request.redirected(next, is_https, keeps_secrets)?;
+    let ((host, port), before) = (next.peer(), request.peer());
+    let authority = match host.parse() {
+        _ if host.eq_ignore_ascii_case(before.0) && port == before.1 => Authority::Same,
+        Ok(ip) => Authority::Address(SocketAddr::new(ip, port)),
+        Err(_) => Authority::Name(host.to_owned(), port),
     };
     Ok(Hop {
-        request: Arc::new(request),
+        request: Arc::new(next),
         authority,
     })
 }
@@ -137,7 +141,7 @@ mod tests {
     fn what_is_not_followed() {
         let base = request("h", "/");
         for (location, requests, words) in [
-            ("https://h/", 1, "unsupported scheme \"https\""),
+            ("ftp://h/", 1, "unsupported scheme \"ftp\""),
             ("file:///etc/passwd", 1, "unsupported scheme \"file\""),
             ("http://", 1, "empty host"),
             ("http://h:99999/", 1, "invalid port"),

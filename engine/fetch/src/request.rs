@@ -4,11 +4,16 @@
 //! path and host only.
 //! Source: Prometheus scrape/scrape.go (`acceptHeader`, `targetScraper.scrape`).
 
+use crate::error::FetchError;
+use crate::route::{Route, Transport};
+use ringscrape_client::credentials::Field;
+use ringscrape_client::proxy::Proxy;
 use ringscrape_model::names::Escaping;
 use ringscrape_model::networks::Networks;
 use ringscrape_model::settings::{ScrapeProtocol, ScrapeRules};
 use std::fmt::Write as _;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
 /// What all requests of a job with one timeout share.
@@ -105,6 +110,16 @@ pub struct FetchRequest {
     host: Box<str>,
     path: Box<str>,
     settings: Arc<RequestSettings>,
+    /// `None`: plain HTTP, straight to the host.
+    via: Option<Box<Via>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Via {
+    transport: Transport,
+    route: Option<Arc<Route>>,
+    /// A redirect has led away from where the credentials belong.
+    is_foreign: bool,
 }
 
 impl FetchRequest {
@@ -135,7 +150,123 @@ impl FetchRequest {
             host: host.into(),
             path: path.into(),
             settings,
+            via: None,
         })
+    }
+
+    /// The same request by another transport.
+    ///
+    /// # Errors
+    /// It needs TLS settings that `transport` lacks, or a proxy would take it to an address that
+    /// the job may not reach.
+    pub fn via(mut self, transport: Transport) -> Result<FetchRequest, FetchError> {
+        let (host, port) = self.host_and_port(transport.is_https);
+        let route = Route::new(&transport, host, port)?.map(Arc::new);
+        if route.as_ref().is_some_and(|route| route.proxy.is_some())
+            && let Ok(ip) = host.parse()
+            && !self.allows(ip)
+        {
+            let address = SocketAddr::new(ip, port);
+            return Err(FetchError::Network { address });
+        }
+        let via = Via {
+            transport,
+            route,
+            is_foreign: false,
+        };
+        self.via = (via.transport != Transport::default()).then(|| Box::new(via));
+        Ok(self)
+    }
+
+    /// `next` as the request that follows this one after a redirect.
+    pub(crate) fn redirected(
+        &self,
+        next: FetchRequest,
+        is_https: bool,
+        keeps_secrets: bool,
+    ) -> Result<FetchRequest, FetchError> {
+        let transport = self.via.as_ref().map(|via| via.transport.clone());
+        let mut next = next.via(Transport {
+            is_https,
+            ..transport.unwrap_or_default()
+        })?;
+        if let Some(via) = &mut next.via {
+            via.is_foreign = !keeps_secrets || self.withholds_credentials();
+        }
+        Ok(next)
+    }
+
+    fn host_and_port(&self, is_https: bool) -> (&str, u16) {
+        let parts = self
+            .host
+            .rsplit_once(':')
+            .filter(|_| !self.host.ends_with(']'));
+        let (host, port) = parts.unwrap_or((&self.host, ""));
+        let default_port = if is_https { 443 } else { 80 };
+        (
+            host.trim_matches(['[', ']']),
+            port.parse().unwrap_or(default_port),
+        )
+    }
+
+    /// Host and port to connect to: the proxy's if there is one. For a Unix socket it is an
+    /// address that only stands in for it.
+    pub fn peer(&self) -> (&str, u16) {
+        match self.route().map(Arc::as_ref) {
+            Some(Route {
+                unix_socket: Some(_),
+                ..
+            }) => ("0.0.0.0", 0),
+            Some(Route {
+                proxy: Some(proxy), ..
+            }) => (proxy.host.trim_matches(['[', ']']), proxy.port),
+            _ => self.host_and_port(self.is_https()),
+        }
+    }
+
+    /// Whether [`FetchRequest::peer`] is the host of the URL.
+    pub fn is_direct(&self) -> bool {
+        !self.has_proxy() && self.unix_socket().is_none()
+    }
+
+    /// What it was made with.
+    pub fn access(&self) -> Option<&Arc<crate::Access>> {
+        self.via.as_ref()?.transport.access.as_ref()
+    }
+
+    pub(crate) fn route(&self) -> Option<&Arc<Route>> {
+        self.via.as_ref()?.route.as_ref()
+    }
+
+    pub(crate) fn is_https(&self) -> bool {
+        self.via.as_ref().is_some_and(|via| via.transport.is_https)
+    }
+
+    pub(crate) fn unix_socket(&self) -> Option<&Path> {
+        self.route()?.unix_socket.as_deref()
+    }
+
+    pub(crate) fn has_proxy(&self) -> bool {
+        self.route().is_some_and(|route| route.proxy.is_some())
+    }
+
+    /// The proxy, if it reads the request.
+    pub(crate) fn forwarding_proxy(&self) -> Option<&Proxy> {
+        self.route()
+            .filter(|route| route.tunnel.is_none())?
+            .proxy
+            .as_deref()
+    }
+
+    pub(crate) fn withholds_credentials(&self) -> bool {
+        self.via.as_ref().is_some_and(|via| via.is_foreign)
+    }
+
+    /// Those of the job's header fields that go along.
+    pub(crate) fn fields(&self) -> impl Iterator<Item = &Field> {
+        let all = self.access().map_or(&[][..], |access| &access.fields);
+        all.iter()
+            .filter(|field| !(field.is_secret && self.withholds_credentials()))
     }
 
     /// Host and, if given, port, as in the `Host` field.
@@ -156,16 +287,27 @@ impl FetchRequest {
     /// Writes the whole request into `buffer`, cleared first.
     pub fn write(&self, buffer: &mut Vec<u8>) {
         buffer.clear();
-        for part in [
-            "GET ",
-            &self.path,
-            " HTTP/1.1\r\nHost: ",
-            &self.host,
-            "\r\n",
-            &self.settings.fields,
-        ] {
+        let proxy = self.forwarding_proxy();
+        buffer.extend_from_slice(b"GET ");
+        if proxy.is_some() {
+            buffer.extend_from_slice(b"http://");
+            buffer.extend_from_slice(self.host.as_bytes());
+        }
+        for part in [&self.path, " HTTP/1.1\r\nHost: ", &self.host, "\r\n"] {
             buffer.extend_from_slice(part.as_bytes());
         }
+        let mut write_field = |name: &str, value: &str| {
+            for part in [name, ": ", value, "\r\n"] {
+                buffer.extend_from_slice(part.as_bytes());
+            }
+        };
+        if let Some(value) = proxy.and_then(Proxy::authorization) {
+            write_field("Proxy-Authorization", value.expose());
+        }
+        for field in self.fields() {
+            write_field(&field.name, field.value.expose());
+        }
+        buffer.extend_from_slice(self.settings.fields.as_bytes());
     }
 }
 

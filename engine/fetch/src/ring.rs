@@ -14,7 +14,7 @@ mod completions;
 mod slot;
 
 use super::driver::{Driver, Event, OpenError, Received};
-use super::socket::{is_quiet, open, receive_with_time, retry, socket_error};
+use super::socket::{is_quiet, open, receive_with_time, retry, socket_error, unix_address};
 use super::wake::LoopWaker;
 use buffers::{BUFFERS, Buffers, GROUP};
 use completions::Operation;
@@ -26,6 +26,7 @@ use socket2::SockAddr;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -200,15 +201,11 @@ impl Uring {
         self.waker.clear_if_rung();
         Ok(())
     }
-}
 
-impl Driver for Uring {
-    type Connection = RingConnection;
-
-    fn connect(&mut self, token: u64, address: SocketAddr) -> Result<RingConnection, OpenError> {
-        let socket = open(address, 0).map_err(socket_error)?;
+    fn open(&mut self, token: u64, address: SockAddr) -> Result<RingConnection, OpenError> {
+        let socket = open(&address, 0).map_err(socket_error)?;
         let fd = Fd(socket.as_raw_fd());
-        let address = Box::new(SockAddr::from(address));
+        let address = Box::new(address);
         let (at, len) = (address.as_ptr(), address.len());
         let index = self.slots.insert(Slot::new(socket, token, address)) as u32;
         let entry = opcode::Connect::new(fd, at.cast(), len).build();
@@ -219,6 +216,18 @@ impl Driver for Uring {
         let submissions = self.submissions;
         self.slots[index as usize].note_operation(submissions);
         Ok(RingConnection(index))
+    }
+}
+
+impl Driver for Uring {
+    type Connection = RingConnection;
+
+    fn connect(&mut self, token: u64, address: SocketAddr) -> Result<RingConnection, OpenError> {
+        self.open(token, address.into())
+    }
+
+    fn connect_unix(&mut self, token: u64, path: &Path) -> Result<RingConnection, OpenError> {
+        self.open(token, unix_address(path)?)
     }
 
     fn send(&mut self, connection: &mut RingConnection, bytes: &[u8]) -> io::Result<usize> {

@@ -1,29 +1,32 @@
 //! What both drivers do with a socket: open it, read from it together with the time of arrival.
 
 use super::driver::OpenError;
-use socket2::Socket;
+use socket2::{SockAddr, Socket};
 use std::io;
 use std::mem;
-use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
 
 /// Room for the control messages of one recvmsg: one timespec; in u64 for its alignment.
 pub(super) const CONTROL_WORDS: usize = 8;
 
-/// A TCP socket for `address`, with `flags` of socket(2), that notes when bytes arrive.
-pub(super) fn open(address: SocketAddr, flags: libc::c_int) -> io::Result<Socket> {
-    let family = match address {
-        SocketAddr::V4(_) => libc::AF_INET,
-        SocketAddr::V6(_) => libc::AF_INET6,
-    };
+/// A stream socket for `address`, with `flags` of socket(2), that notes when bytes arrive.
+pub(super) fn open(address: &SockAddr, flags: libc::c_int) -> io::Result<Socket> {
+    let family = libc::c_int::from(address.family());
     let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | flags;
     // SAFETY: no pointers are passed.
     let fd = check(unsafe { libc::socket(family, kind, 0) })?;
     // SAFETY: the fd was just made and is owned by nobody else.
     let socket = Socket::from(unsafe { OwnedFd::from_raw_fd(fd) });
-    socket.set_tcp_nodelay(true)?;
+    if !address.is_unix() {
+        socket.set_tcp_nodelay(true)?;
+    }
     enable_timestamps(&socket)?;
     Ok(socket)
+}
+
+pub(super) fn unix_address(path: &Path) -> Result<SockAddr, OpenError> {
+    SockAddr::unix(path).map_err(|_| OpenError::Connect(libc::ENAMETOOLONG))
 }
 
 /// Whether neither data nor an end waits.

@@ -8,6 +8,7 @@ use super::wake::LoopWaker;
 use socket2::Socket;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,13 @@ impl Driver for Sockets {
         match self {
             Self::Epoll(driver) => driver.connect(token, address).map(Connection::Epoll),
             Self::Uring(driver) => driver.connect(token, address).map(Connection::Uring),
+        }
+    }
+
+    fn connect_unix(&mut self, token: u64, path: &Path) -> Result<Connection, OpenError> {
+        match self {
+            Self::Epoll(driver) => driver.connect_unix(token, path).map(Connection::Epoll),
+            Self::Uring(driver) => driver.connect_unix(token, path).map(Connection::Uring),
         }
     }
 

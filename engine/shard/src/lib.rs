@@ -8,6 +8,9 @@
 //! requests sent and the log written in the same turn. The kernel says when bytes arrived, so that
 //! durations are exact all the same.
 
+pub mod access;
+mod clients;
+mod connect;
 mod costs;
 pub mod executor;
 pub mod failure_log;
@@ -361,6 +364,11 @@ impl Shard {
             ToShard::Hold => self.scrapes.is_held = true,
             ToShard::GoOn => self.scrapes.go_on(),
             ToShard::Endpoints(links) => self.keep_links(links),
+            ToShard::Access(answer) => self
+                .scrapes
+                .targets
+                .clients
+                .answered(answer, self.turn_began_ms),
             ToShard::Resolved(name, result) => {
                 self.scrapes.resolved(&mut self.fetcher, &name, result);
             }
@@ -416,6 +424,7 @@ impl Shard {
         if now_ms >= self.sweep_at_ms {
             self.sweep_at_ms = now_ms + SWEEP_MS;
             self.scrapes.tables.sweep();
+            self.scrapes.targets.clients.sweep();
             self.scrapes.names.sweep(now_ms);
             self.scrapes.sweep_moves(now_ms);
             if self.scrapes.targets.have_shrunk() {

@@ -5,8 +5,12 @@
 
 use crate::figures::ShardFigures;
 use crate::status::TargetStatus;
+use ringscrape_client::credentials::Credentials;
 use ringscrape_cluster::member::JobId;
 use ringscrape_config::Endpoint;
+use ringscrape_fetch::Access;
+use ringscrape_model::http_client::HttpClientConfig;
+use ringscrape_model::networks::Networks;
 use ringscrape_remote_write::post::{self, ShardRequest};
 use ringscrape_remote_write::request::Form;
 use ringscrape_target::Target;
@@ -83,6 +87,8 @@ pub enum ToShard {
     Endpoints(Vec<EndpointLink>),
     /// Answer to `FromShard::Resolve`.
     Resolved(HostPort, Result<Addresses, String>),
+    /// Answer to `FromShard::Access`.
+    Access(AccessAnswer),
     /// Asks for the figures of `/metrics`.
     Figures(oneshot::Sender<ShardFigures>),
     /// Asks for the state of all targets.
@@ -217,6 +223,8 @@ pub enum FromShard {
     Ready,
     /// A host name is to be resolved; the answer is `ToShard::Resolved`.
     Resolve(HostPort),
+    /// A job's credentials are to be read; the answer is `ToShard::Access`.
+    Access(ClientKey),
     /// For another node: what is known of targets that it is going to scrape. At most
     /// `HANDOVERS_PER_MESSAGE_MAX`, without values.
     HandOver {
@@ -240,6 +248,30 @@ pub enum FromShard {
     StoodStill,
     /// The shard has ended; `Err` says why if it was not asked to.
     Stopped(Result<(), String>),
+}
+
+/// The HTTP client of one or more jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ClientKey {
+    /// Its settings.
+    pub config: Arc<HttpClientConfig>,
+    /// Where token requests may lead; `None`: anywhere.
+    pub networks: Option<Arc<Networks>>,
+    /// Whether certificates are to be loaded.
+    pub needs_tls: bool,
+}
+
+/// What the control thread has read for a client.
+#[derive(Debug)]
+pub struct AccessAnswer {
+    /// Which one.
+    pub key: ClientKey,
+    /// What to scrape with, or why scrapes fail.
+    pub access: Result<Arc<Access>, String>,
+    /// It will never be another.
+    pub is_final: bool,
+    /// Only held by the shard, so that tokens and TLS settings live as long as their targets.
+    pub source: Arc<Credentials>,
 }
 
 /// A host name, and the port that the addresses are to have.

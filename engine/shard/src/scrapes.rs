@@ -3,12 +3,12 @@
 use super::moves::Moves;
 use super::names::Names;
 use super::shown;
-use super::targets::{Flight, Host, Slot, Targets};
+use super::targets::{Flight, Slot, Targets};
 use crate::Fetcher;
 use crate::clock;
 use crate::failure_log::FailureLog;
 use crate::figures::ShardFigures;
-use crate::mailbox::{Addresses, FromShard, HostPort, ShardIndex};
+use crate::mailbox::{FromShard, HostPort, ShardIndex};
 use crate::schedule::{Due, Wheel};
 use crate::status::Health;
 use ringscrape_exposition::Dialect;
@@ -35,6 +35,8 @@ pub(super) struct Scrapes {
     pub(super) moves: Moves,
     pub(super) names: Names,
     pub(super) failure_log: FailureLog,
+    pub(super) shard: ShardIndex,
+    pub(super) reports: mpsc::Sender<(ShardIndex, FromShard)>,
     /// No scrape begins.
     pub(super) is_held: bool,
     /// A scrape that begins later than this after its turn did shows that the shard stood still, in
@@ -62,8 +64,10 @@ impl Scrapes {
             log,
             figures: ShardFigures::default(),
             moves: Moves::new(shard, reports.clone()),
-            names: Names::new(shard, reports),
             failure_log: FailureLog::default(),
+            names: Names::new(shard, reports.clone()),
+            shard,
+            reports,
             is_held: false,
             standstill_ms,
             due: Vec::new(),
@@ -84,10 +88,11 @@ impl Scrapes {
                 continue;
             };
             slot.timer = None;
-            match &slot.flight {
-                Some(flight) if flight.resolving => {
-                    self.finish(index, Err(FetchError::Timeout(Phase::Resolve)))
-                }
+            match slot.flight.as_deref() {
+                Some(&Flight {
+                    waits_for: Some(phase),
+                    ..
+                }) => self.finish(index, Err(FetchError::Timeout(phase))),
                 Some(_) => {
                     fetcher.timeout(due.id, self);
                     // Whatever the fetcher knows of it: a scrape ends when its time is up.
@@ -99,6 +104,7 @@ impl Scrapes {
             }
         }
         self.due = due;
+        self.poll_clients(fetcher);
     }
 
     /// Schedules a target's next slot; if it has none here, it rests.
@@ -198,7 +204,7 @@ impl Scrapes {
             timestamp_ms: begun.timestamp_ms,
             started_us,
             walk: None,
-            resolving: false,
+            waits_for: None,
         }));
         if let Some(reason) = slot.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
@@ -207,85 +213,11 @@ impl Scrapes {
         }
         let timeout_ms = slot.target.timeout_ms as i64;
         self.set_timer(index, now_ms + timeout_ms);
-        let slot = &mut self.targets.slab[index];
-        match &slot.host {
-            Host::Address(addresses) => {
-                let addresses = addresses.clone();
-                self.fetch(fetcher, index, addresses);
-            }
-            Host::Name(name) => {
-                let name = name.clone();
-                match self
-                    .names
-                    .addresses(&name, index, self.now.monotonic_ns / 1_000_000)
-                {
-                    Some(addresses) => self.fetch(fetcher, index, addresses),
-                    None => {
-                        if let Some(flight) = &mut self.targets.slab[index].flight {
-                            flight.resolving = true;
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    fn fetch(&mut self, fetcher: &mut Fetcher, index: usize, addresses: Addresses) {
-        match &self.targets.slab[index].request {
-            Ok(request) => {
-                let request = request.clone();
-                let now = self.now;
-                fetcher.start(index as u32, request, addresses, now, self);
-            }
-            Err(reason) => {
-                let error = FetchError::Body {
-                    cause: "url",
-                    message: reason.clone(),
-                };
-                self.finish(index, Err(error));
-            }
-        }
-    }
-
-    /// The answer to a question: scrapes that wait for it go on.
-    pub(super) fn resolved(
-        &mut self,
-        fetcher: &mut Fetcher,
-        name: &HostPort,
-        result: Result<Addresses, String>,
-    ) {
-        let waiting = self
-            .names
-            .answered(name, &result, self.now.monotonic_ns / 1_000_000);
-        for index in waiting {
-            let Some(slot) = self.targets.slab.get_mut(index) else {
-                continue;
-            };
-            let own = matches!(&slot.host, Host::Name(own) if own == name);
-            match &mut slot.flight {
-                Some(flight) if flight.resolving && !own => {}
-                Some(flight) if flight.resolving => {
-                    flight.resolving = false;
-                    match &result {
-                        Ok(addresses) => self.fetch(fetcher, index, addresses.clone()),
-                        Err(reason) => {
-                            let (host, reason) = (name.host.to_string(), reason.clone());
-                            self.finish(index, Err(FetchError::Resolve { host, reason }));
-                        }
-                    }
-                }
-                Some(_) => {
-                    let addresses = result.clone().map(|addresses| addresses.to_vec());
-                    let now = self.now;
-                    fetcher.resolved(index as u32, &name.host, addresses, now, self);
-                }
-                None => {}
-            }
-        }
+        self.connect(fetcher, index);
     }
 
     /// A scrape has ended: its outcome goes into the log, and the next slot is scheduled.
-    fn finish(&mut self, index: usize, result: Result<FetchStats, FetchError>) {
+    pub(super) fn finish(&mut self, index: usize, result: Result<FetchStats, FetchError>) {
         let Some(slot) = self.targets.slab.get_mut(index) else {
             return;
         };
@@ -400,7 +332,10 @@ impl BodySink for Scrapes {
     }
 
     fn done(&mut self, id: u32, result: Result<FetchStats, FetchError>) {
-        self.finish(id as usize, result);
+        match result {
+            Ok(_) => self.finish(id as usize, result),
+            Err(error) => self.fetch_failed(id as usize, error),
+        }
     }
 
     fn need_address(&mut self, id: u32, host: &str, port: u16) {

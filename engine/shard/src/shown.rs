@@ -3,6 +3,7 @@
 //! Who may store a configuration, or look at one, can make a node ask any address that it reaches:
 //! the errors of such scrapes quote nothing of what came back.
 
+use ringscrape_client::rustls::{CertificateError, Error};
 use ringscrape_fetch::FetchError;
 use ringscrape_scrape::ScrapeError;
 use ringscrape_target::TargetUrl;
@@ -18,6 +19,18 @@ pub(super) fn fetch_error(error: &FetchError, stored: Option<&TargetUrl>) -> Str
     };
     bounded(match error {
         FetchError::Status { status, .. } => format!("server returned HTTP status {status}"),
+        FetchError::Advised(error, advice) => format!("{}: {advice}", fetch_error(error, stored)),
+        &FetchError::Unauthorized { has_credentials, .. } => {
+            let challenge = None;
+            FetchError::Unauthorized { has_credentials, challenge }.to_string()
+        }
+        FetchError::Tls(tls) | FetchError::ProxyTls(tls) => match *tls.0 {
+            Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
+                "the certificate is for another name: set `server_name` in `tls_config`".to_owned()
+            }
+            _ => error.to_string(),
+        },
+        FetchError::ServerName(_) => "no certificate can have the host's name".to_owned(),
         FetchError::Redirect(_) => "the server's redirect cannot be followed".to_owned(),
         FetchError::ContentType { .. } => "the Content-Type is missing or none that is read, and \
                                            there is no fallback_scrape_protocol"
@@ -36,6 +49,11 @@ pub(super) fn fetch_error(error: &FetchError, stored: Option<&TargetUrl>) -> Str
         | FetchError::Response { .. }
         | FetchError::ContentEncoding(_)
         | FetchError::Gzip(_)
+        | FetchError::Access(_)
+        | FetchError::NeedsTls
+        | FetchError::TlsTruncated
+        | FetchError::ProxyStatus(_)
+        | FetchError::Socks(_)
         | FetchError::BodySizeLimit
         | FetchError::LineTooLong(_)
         | FetchError::CarryLimit(_)
@@ -104,6 +122,7 @@ mod tests {
             scheme: "http".to_owned(),
             host: host.to_owned(),
             port: 80,
+            unix_socket: None,
             authority: host.to_owned(),
             path_and_query: "/".to_owned(),
         }
@@ -204,6 +223,26 @@ mod tests {
                     assert!(!text.contains(ip) && text.contains("the host"), "{text}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn errors_of_stored_configurations_quote_no_challenge_and_no_name_of_a_certificate() {
+        let unauthorized = FetchError::Unauthorized {
+            has_credentials: true,
+            challenge: Some(SECRET.to_owned()),
+        };
+        let names = CertificateError::NotValidForNameContext {
+            expected: "a".try_into().unwrap(),
+            presented: vec![SECRET.to_owned()],
+        };
+        for error in [
+            FetchError::Advised(Box::new(unauthorized), "advice"),
+            FetchError::Tls(ringscrape_fetch::TlsError(Box::new(names.into()))),
+            FetchError::ServerName(SECRET.to_owned()),
+        ] {
+            assert!(fetch_error(&error, None).contains(SECRET));
+            assert!(!fetch_error(&error, Some(&url("a"))).contains(SECRET));
         }
     }
 

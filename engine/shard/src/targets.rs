@@ -1,11 +1,12 @@
 //! The targets of one shard: a slab of their states, found by key.
 
+use super::clients::{Client, Clients};
 use super::costs::Costs;
 use crate::mailbox::{Addresses, Assignment, CostReport, ForcedError, HostPort, Until};
 use crate::schedule::{Timer, Turns};
 use crate::status::{Health, TargetStatus};
 use ringscrape_cluster::slot::Slots;
-use ringscrape_fetch::{FetchRequest, RequestSettings};
+use ringscrape_fetch::{FetchRequest, Phase, RequestSettings};
 use ringscrape_scrape::TargetState;
 use ringscrape_target::Target;
 use ringscrape_wal::definition::{self as wal, Route};
@@ -44,6 +45,8 @@ pub(super) struct Slot {
     pub(super) timer: Option<Timer>,
     pub(super) request: Result<Arc<FetchRequest>, String>,
     pub(super) host: Host,
+    /// `None`: plain HTTP without settings.
+    pub(super) client: Option<Client>,
     pub(super) flight: Option<Box<Flight>>,
     /// The target is gone: its series end at this slot time, unless it comes back before.
     pub(super) ends_at_ms: Option<i64>,
@@ -71,8 +74,8 @@ pub(super) struct Flight {
     pub(super) started_us: u64,
     /// The body so far, once its head has come.
     pub(super) walk: Option<ringscrape_scrape::Walk>,
-    /// The fetch has not begun: the host name is being resolved.
-    pub(super) resolving: bool,
+    /// The fetch has not begun: it needs credentials or an address.
+    pub(super) waits_for: Option<Phase>,
 }
 
 impl Slot {
@@ -96,6 +99,7 @@ pub(super) struct Targets {
     /// One of those whose place is not their key, by place.
     by_place: HashMap<u64, usize>,
     costs: Costs,
+    pub(super) clients: Clients,
     settings: Vec<Arc<RequestSettings>>,
     /// Targets that went since this was last asked.
     removed: usize,
@@ -193,7 +197,8 @@ impl Targets {
         let is_anew = rescheduled || own.after_crash;
         slot.turns = slot.turns.no_earlier_than(&slot.slots, is_anew, first_ms);
         slot.state.set_rules(target.rules());
-        slot.host = host(&target);
+        slot.host = Host::new(&target.url.host, target.url.port);
+        slot.client = self.clients.of(&target, false);
         slot.target = target;
         slot.route = route;
         slot.forced_error = forced_error;
@@ -236,7 +241,8 @@ impl Targets {
             was_held: false,
             slots,
             timer: None,
-            host: host(&target),
+            host: Host::new(&target.url.host, target.url.port),
+            client: self.clients.of(&target, false),
             request,
             target,
             route,
@@ -340,15 +346,15 @@ impl Targets {
     }
 }
 
-/// An address needs no look-up.
-fn host(target: &Target) -> Host {
-    let url = &target.url;
-    let bare = url.host.trim_start_matches('[').trim_end_matches(']');
-    match bare.parse::<IpAddr>() {
-        Ok(ip) => Host::Address([SocketAddr::new(ip, url.port)].into()),
-        Err(_) => Host::Name(HostPort {
-            host: url.host.as_str().into(),
-            port: url.port,
-        }),
+impl Host {
+    /// An address needs no look-up.
+    pub(super) fn new(host: &str, port: u16) -> Host {
+        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) => Host::Address([SocketAddr::new(ip, port)].into()),
+            Err(_) => Host::Name(HostPort {
+                host: host.into(),
+                port,
+            }),
+        }
     }
 }

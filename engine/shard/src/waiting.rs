@@ -94,7 +94,10 @@ impl Shard {
             until_ms = until_ms.min(now_ms + self.tick_ms);
             self.tick_ms = (self.tick_ms * 2).min(TICK_MS_MAX);
         }
-        if self.links.is_some() || self.scrapes.names.has_questions() {
+        if self.links.is_some()
+            || self.scrapes.names.has_questions()
+            || self.scrapes.targets.clients.is_busy()
+        {
             until_ms = until_ms.min(now_ms + RECOVERY_POLL_MS);
         }
         if self.busy_ms > 0 {

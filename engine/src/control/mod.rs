@@ -61,6 +61,7 @@ use relabelling::Relabelling;
 use reloading::{Loaded, Reloads};
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::ShardThread;
+use ringscrape_shard::access::AccessReader;
 use ringscrape_shard::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::mailbox::{CostReport, FromShard, ShardIndex, ToShard};
@@ -217,6 +218,7 @@ impl Control {
             .map(|shard| shard.mailbox.clone())
             .collect();
         let (mut resolver, mut resolved) = Resolver::new(mailboxes);
+        let mut access = AccessReader::default();
         {
             let _on_network = self.network.enter();
             task::spawn(ShardThread::keep_awake(&self.shards));
@@ -270,6 +272,9 @@ impl Control {
             match event {
                 Event::Shard(shard, FromShard::Ready) => self.ready[shard] = true,
                 Event::Shard(shard, FromShard::Resolve(name)) => resolver.ask(shard, name),
+                Event::Shard(shard, FromShard::Access(key)) => {
+                    access.ask(key, self.shards[shard].mailbox.clone())
+                }
                 Event::Shard(shard, FromShard::Stopped(result)) => {
                     let reason = result.err().unwrap_or_else(|| "not asked to".to_owned());
                     error!(shard, reason, "a shard has ended; the process stops");

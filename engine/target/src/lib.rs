@@ -218,9 +218,13 @@ fn build(
     }
     let query = url::encode_query(&query(config, &labels));
     let scheme = labels.text(SCHEME).to_owned();
-    let (url, mut blocked) = TargetUrl::new(&scheme, &address, labels.text(METRICS_PATH), &query);
+    let (mut url, mut blocked) =
+        TargetUrl::new(&scheme, &address, labels.text(METRICS_PATH), &query);
     if labels.get(UNIX_SOCKET).is_some() {
-        blocked = Some("`__unix_socket__` is not supported by this version of ringscrape".into());
+        match config.rules.is_stored() {
+            true => blocked = Some("stored configurations may not use `__unix_socket__`".into()),
+            false => url.unix_socket = Some(std::path::Path::new(labels.text(UNIX_SOCKET)).into()),
+        }
     }
     let scrape_url = url::display(&scheme, &address, labels.text(METRICS_PATH), &query);
     let zone_name = Box::<str>::from(labels.text(ZONE));

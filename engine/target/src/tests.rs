@@ -240,7 +240,7 @@ fn addresses_are_taken_apart() {
         let blocked = one("", &[], address).blocked.clone().unwrap_or_default();
         assert!(blocked.contains(reason), "{address:?}: {blocked}");
     }
-    for scheme in ["https", "ftp"] {
+    for scheme in ["unix", "ftp"] {
         let target = one("", &[("__scheme__", scheme)], "h:1");
         assert!(
             target
@@ -251,6 +251,24 @@ fn addresses_are_taken_apart() {
         );
         assert_eq!(target.scrape_url, format!("{scheme}://h:1/metrics"));
     }
+}
+
+#[test]
+fn https_has_its_own_default_port() {
+    let target = one("  scheme: https\n", &[], "h");
+    assert_eq!((target.url.port, &target.blocked), (443, &None));
+    assert_eq!(target.scrape_url, "https://h/metrics");
+}
+
+#[test]
+fn unix_sockets_are_not_for_stored_configurations() {
+    let labels = [(UNIX_SOCKET, "a.sock")];
+    let target = one("", &labels, "h");
+    assert_eq!(target.url.unix_socket.as_deref(), Some(Path::new("a.sock")));
+    let mut stored = job("");
+    Arc::make_mut(&mut Arc::make_mut(&mut stored).rules).networks = Some(Arc::default());
+    let target = &targets(&stored, &[group(&labels, &["h"])]).targets[0];
+    assert!(target.blocked.is_some() && target.url.unix_socket.is_none());
 }
 
 #[test]

@@ -4,10 +4,13 @@
 //! Prometheus builds a target's URL with. The address is a `host`, `host:port` or `[ipv6]:port`;
 //! no port is added to it, only the connection uses the scheme's.
 
+use std::path::Path;
+use std::sync::Arc;
+
 /// A target's URL in the parts that a request needs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TargetUrl {
-    /// `http`.
+    /// `http` or `https`.
     pub scheme: String,
     /// A name or an address to resolve; IPv6 without brackets, possibly with a `%zone`.
     pub host: String,
@@ -17,11 +20,19 @@ pub struct TargetUrl {
     pub authority: String,
     /// For the request line: begins with `/`, percent-encoded, ASCII only.
     pub path_and_query: String,
+    /// `__unix_socket__`: connected to instead of the host.
+    pub unix_socket: Option<Arc<Path>>,
 }
 
 const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 
 impl TargetUrl {
+    /// Whether it is scraped over TLS.
+    pub fn is_https(&self) -> bool {
+        self.scheme == "https"
+    }
+
     /// `query`: encoded, without `?`. Beside the URL: why it can't be used, if so.
     pub(super) fn new(
         scheme: &str,
@@ -29,7 +40,12 @@ impl TargetUrl {
         path: &str,
         query: &str,
     ) -> (Self, Option<String>) {
-        let (host, port, blocked) = match split(address) {
+        let default_port = if scheme == "https" {
+            HTTPS_PORT
+        } else {
+            HTTP_PORT
+        };
+        let (host, port, blocked) = match split(address, default_port) {
             Ok((host, port)) => (host, port, None),
             Err(cause) => (
                 String::new(),
@@ -38,9 +54,10 @@ impl TargetUrl {
             ),
         };
         let blocked = match scheme {
-            "http" => blocked,
-            "https" => Some("https is not supported by this version of ringscrape".into()),
-            other => Some(format!("scheme {other:?} is not supported; use http")),
+            "http" | "https" => blocked,
+            other => Some(format!(
+                "scheme {other:?} is not supported; use http or https"
+            )),
         };
         let mut path_and_query = encode_path(path);
         if path_and_query.is_empty() {
@@ -67,6 +84,7 @@ impl TargetUrl {
                 port,
                 authority,
                 path_and_query,
+                unix_socket: None,
             },
             blocked,
         )
@@ -74,7 +92,7 @@ impl TargetUrl {
 }
 
 /// Host and port of an address.
-fn split(address: &str) -> Result<(String, u16), &'static str> {
+fn split(address: &str, default_port: u16) -> Result<(String, u16), &'static str> {
     let (host, port) = match address.strip_prefix('[') {
         Some(rest) => {
             let (host, port) = rest.split_once(']').ok_or("the bracket is not closed")?;
@@ -100,7 +118,7 @@ fn split(address: &str) -> Result<(String, u16), &'static str> {
     };
     let digits = port.bytes().all(|b| b.is_ascii_digit());
     match port {
-        "" => Ok((host, HTTP_PORT)),
+        "" => Ok((host, default_port)),
         _ if !digits => Err("the port is not a number"),
         _ => Ok((host, port.parse().map_err(|_| "the port is above 65535")?)),
     }

@@ -22,6 +22,8 @@ const NEEDED: &[(&str, &str)] = &[
     ("openssl", "openssl"),
     // Asks web servers.
     ("curl", "curl"),
+    // A SOCKS5 proxy.
+    ("microsocks", "microsocks"),
     // Counts instructions.
     ("valgrind", "valgrind"),
     // Compiles the fuzzing runtime and the C parts of dependencies.

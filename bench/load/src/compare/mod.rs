@@ -62,6 +62,9 @@ pub enum Scenario {
     /// As `unlike`, with long labels and values of full precision of which 95 % change.
     #[value(name = "busy")]
     Busy,
+    /// As `1000x1000`, scraped over HTTPS.
+    #[value(name = "1000x1000-https")]
+    WideHttps,
 }
 
 /// Run agents one after another on the same load and compare what each costs.
@@ -183,7 +186,9 @@ impl Scenario {
 
     fn fleet(self, args: &CompareArgs) -> FleetArgs {
         let (targets, series, seconds, profile) = match self {
-            Scenario::Wide | Scenario::Unlike => (1000, 1000, 10, Profile::Node),
+            Scenario::Wide | Scenario::WideHttps | Scenario::Unlike => {
+                (1000, 1000, 10, Profile::Node)
+            }
             Scenario::Busy => (1000, 1000, 10, Profile::Busy),
             Scenario::Many => (5000, 100, 10, Profile::Node),
             Scenario::Ksm => (10, 100_000, 15, Profile::Ksm),
@@ -197,6 +202,7 @@ impl Scenario {
             scrape_interval: args.scrape_interval.unwrap_or(Duration::from_secs(seconds)),
             profile,
             unlike,
+            https: self == Scenario::WideHttps,
             // Room for a cycle of bodies of every target, or each is rendered anew.
             cache_mib: match self {
                 _ if unlike => CACHE_UNLIKE_MIB,

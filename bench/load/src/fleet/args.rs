@@ -52,6 +52,10 @@ pub struct FleetArgs {
     /// Never compress, whatever Accept-Encoding says.
     #[arg(long)]
     pub no_gzip: bool,
+    /// Serve HTTPS too, on the same ports, and scrape by it in --write-config. The authority is
+    /// written beside --file-sd, with the extension `ca.pem`. Needs `openssl`.
+    #[arg(long, requires = "file_sd")]
+    pub https: bool,
     /// First port; 0 lets the system choose each.
     #[arg(long, default_value_t = 0)]
     pub port: u16,

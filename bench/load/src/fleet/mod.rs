@@ -1,6 +1,7 @@
 //! Flags -> fake exporters on loopback, and a report of when and how often they were scraped.
 
 mod args;
+mod certificate;
 mod faults;
 mod report;
 mod sd;
@@ -48,6 +49,10 @@ impl Fleet {
             u64::from(args.targets) + u64::from(args.ports) + 64,
             &format!("a fleet of {} targets (one connection each)", args.targets),
         )?;
+        let list = args.file_sd.as_deref().filter(|_| args.https);
+        let tls = list
+            .map(|list| certificate::server_config(args.listen_ip, &certificate::ca_file(list)))
+            .transpose()?;
         let listeners = sd::listen(args)?;
         let addresses = listeners.addresses.clone();
         let file_sd = sd::file_sd(args, &listeners);
@@ -55,6 +60,7 @@ impl Fleet {
         let stop = Arc::new(AtomicBool::new(false));
         let mut handler = serve::Serving::new(args, file_sd.clone(), &listeners);
         let settings = Settings {
+            tls,
             body_bytes_max: 0,
             coalesce: args.coalesce,
         };

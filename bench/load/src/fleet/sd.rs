@@ -130,6 +130,14 @@ pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<
         args.job,
         file_sd.display()
     );
+    if args.https {
+        let ca_file = super::certificate::ca_file(file_sd);
+        let _ = write!(
+            out,
+            "    scheme: https\n    tls_config:\n      ca_file: '{}'\n",
+            ca_file.display()
+        );
+    }
     if let Some(url) = remote_write_url {
         let _ = write!(out, "remote_write:\n  - url: {url}\n");
     }

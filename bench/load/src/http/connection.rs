@@ -1,9 +1,10 @@
 //! One accepted connection: what was read of the next request, what is still to be written.
 
-use std::io::{self, IoSlice, Write as _};
-use std::net::TcpStream;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use super::stream::Stream;
 
 /// A reply in up to three parts, so that shared bodies are never copied.
 pub(crate) struct Reply {
@@ -80,7 +81,7 @@ pub(crate) enum State {
 
 /// A connection of a server.
 pub(crate) struct Connection {
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: Stream,
     pub(crate) input: Vec<u8>,
     /// Bytes that the request being read needs in all; 0 if unknown.
     pub(crate) wanted: usize,
@@ -123,6 +124,11 @@ impl Connection {
                 Err(_) => return Sent::Over,
             }
         }
+        match self.stream.flush() {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Sent::Part(sent),
+            Err(_) => return Sent::Over,
+        }
         match pause {
             Some(pause) if sent < total => Sent::Pause(sent, Instant::now() + pause),
             _ if sent < total => Sent::Over,
@@ -146,6 +152,6 @@ impl Connection {
             }
             start += part.len();
         }
-        self.stream.write_vectored(&slices[..used])
+        self.stream.write(&slices[..used])
     }
 }

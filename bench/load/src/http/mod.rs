@@ -5,3 +5,4 @@ pub(crate) mod client;
 mod connection;
 pub(crate) mod request;
 pub(crate) mod server;
+mod stream;

@@ -8,11 +8,15 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use tokio_rustls::rustls::ServerConfig;
 
 use super::connection::{Connection, Sent, State};
 pub(crate) use super::connection::{Manner, Reply};
 use super::request::{Parsed, Request, parse};
+use super::stream::Stream;
 use crate::error::Error;
 use crate::sys::{self, Epoll, Event, HUNG_UP, READABLE, WRITABLE};
 
@@ -27,8 +31,10 @@ pub(crate) trait Handler {
 }
 
 /// Bounds and timing of one server.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct Settings {
+    /// For clients that begin with a TLS handshake.
+    pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) body_bytes_max: usize,
     /// Pause between looks at the sockets while requests come closer than this; 0 for none.
     pub(crate) coalesce: Duration,
@@ -191,7 +197,7 @@ impl<H: Handler> Server<'_, H> {
             }
             self.generation = self.generation.wrapping_add(1);
             self.connections[slot] = Some(Connection {
-                stream,
+                stream: Stream::new(stream, self.settings.tls.clone()),
                 input: Vec::new(),
                 wanted: 0,
                 state: State::Reading,
@@ -204,7 +210,7 @@ impl<H: Handler> Server<'_, H> {
     fn close(&mut self, slot: usize) {
         if let Some(connection) = self.connections[slot].take() {
             // Events of this one must not be taken for those of the slot's next user.
-            let _ = self.epoll.remove(&connection.stream);
+            let _ = self.epoll.remove(&connection.stream.socket);
             self.free.push(slot);
         }
     }
@@ -227,7 +233,7 @@ impl<H: Handler> Server<'_, H> {
             let Some(connection) = self.connections[slot].as_mut() else {
                 return;
             };
-            let (length, stamp) = match sys::receive(&connection.stream, &mut self.scratch) {
+            let (length, stamp) = match connection.stream.receive(&mut self.scratch) {
                 Ok((0, _)) => return self.close(slot),
                 Ok(received) => received,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -319,7 +325,7 @@ impl<H: Handler> Server<'_, H> {
         let token = slot as u64 + LISTENERS_MAX;
         if self
             .epoll
-            .change(&connection.stream, interest, token)
+            .change(&connection.stream.socket, interest, token)
             .is_err()
         {
             self.close(slot);

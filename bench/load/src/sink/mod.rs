@@ -62,6 +62,7 @@ impl Sink {
         let stop = Arc::new(AtomicBool::new(false));
         let told = stop.clone();
         let settings = Settings {
+            tls: None,
             body_bytes_max: BODY_BYTES_MAX,
             coalesce: Duration::ZERO,
         };

@@ -2,11 +2,13 @@
 //! without waiting.
 
 use super::{Fetcher, Turn};
-use crate::BodySink;
+use crate::channel::Channel;
 use crate::driver::{Driver, OpenError};
 use crate::error::FetchError;
 use crate::exchange::{Exchange, Flow, Stage};
 use crate::redirect::{Authority, Hop};
+use crate::tls::Input;
+use crate::{BodySink, advice};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,12 +28,17 @@ impl<D: Driver> Fetcher<D> {
                     self.connect(id, exchange)?;
                     return Ok(Turn::Wait);
                 }
-                Stage::Connecting | Stage::Sending(_) => {
+                Stage::Receiving => return self.receive(id, exchange, sink),
+                _ if exchange.request.route().is_some() => {
+                    if let Some(turn) = self.send_layered(id, exchange)? {
+                        return Ok(turn);
+                    }
+                }
+                _ => {
                     if !self.send(id, exchange)? {
                         return Ok(Turn::Wait);
                     }
                 }
-                Stage::Receiving => return self.receive(id, exchange, sink),
             }
         }
     }
@@ -55,11 +62,15 @@ impl<D: Driver> Fetcher<D> {
                     .get_or_insert(FetchError::ConnectionsMax(self.connections));
                 break;
             }
-            let mut result = self.driver.connect(token, address);
+            let connect = |driver: &mut D| match exchange.request.unix_socket() {
+                Some(path) => driver.connect_unix(token, path),
+                None => driver.connect(token, address),
+            };
+            let mut result = connect(&mut self.driver);
             if let Err(OpenError::Socket(libc::EMFILE | libc::ENFILE)) = result
                 && self.close_an_idle_connection()
             {
-                result = self.driver.connect(token, address);
+                result = connect(&mut self.driver);
             }
             let error = match result {
                 Ok(connection) => {
@@ -96,22 +107,49 @@ impl<D: Driver> Fetcher<D> {
                     exchange.stage = Stage::Sending(sent);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-                Err(error) if exchange.stage == Stage::Connecting => {
-                    let address = exchange.address().or(entry.address);
-                    let address = address.expect("BUG: a connection without an address");
-                    let errno = errno(&error);
-                    let error = FetchError::Connect { address, errno };
-                    exchange.connect_error.get_or_insert(error);
-                    exchange.tried += 1;
-                    exchange.peer_closed = false;
-                    self.close(id);
-                    return Ok(true);
-                }
-                Err(error) => return Err(connection_error(entry.address, &error, exchange)),
+                Err(error) => return self.send_failed(id, exchange, &error).map(|()| true),
             }
         }
         exchange.stage = Stage::Receiving;
         Ok(true)
+    }
+
+    /// `Ok`: the connection never came about, and the next address is to be tried.
+    pub(super) fn send_failed(
+        &mut self,
+        id: u32,
+        exchange: &mut Exchange,
+        error: &io::Error,
+    ) -> Result<(), FetchError> {
+        let address = self.entries[id as usize].address;
+        if exchange.stage != Stage::Connecting {
+            return Err(connection_error(address, error, exchange));
+        }
+        let address = exchange.address().or(address);
+        let address = address.expect("BUG: a connection without an address");
+        let errno = errno(error);
+        let error = FetchError::Connect { address, errno };
+        exchange.connect_error.get_or_insert(error);
+        exchange.tried += 1;
+        exchange.peer_closed = false;
+        exchange.is_sealed = false;
+        self.admission.release(id, &mut exchange.permit);
+        self.close(id);
+        Ok(())
+    }
+
+    /// Ends an exchange with an error, to which is added what to do about it.
+    pub(super) fn fail<S: BodySink>(
+        &mut self,
+        id: u32,
+        exchange: Box<Exchange>,
+        keep_alive: bool,
+        error: FetchError,
+        sink: &mut S,
+    ) {
+        let error = advice::explain(error, &exchange.request);
+        self.end(id, exchange, keep_alive);
+        sink.done(id, Err(error));
     }
 
     /// Reads and works on what has arrived.
@@ -134,65 +172,87 @@ impl<D: Driver> Fetcher<D> {
             self.slots_used += 1;
         }
         loop {
-            let mut pending = std::mem::take(&mut exchange.pending);
-            let is_pending = !pending.is_empty() || exchange.is_finishing;
             let entry = &mut self.entries[id as usize];
             let Some(connection) = &mut entry.connection else {
                 return Ok(Turn::Wait);
             };
-            let (buffer, range, drained) = if !is_pending {
-                let received = match self.driver.receive(connection) {
-                    Ok(received) => received,
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        if !exchange.has_response() {
-                            self.release_slot(exchange);
+            let mut channel = entry
+                .channel
+                .as_deref_mut()
+                .filter(|channel| channel.is_ready());
+            let mut input = Input {
+                lent: &mut [],
+                range: 0..exchange.pending.len(),
+                owned: std::mem::take(&mut exchange.pending),
+            };
+            let mut drained = false;
+            if input.range.is_empty() && !exchange.is_finishing {
+                if !channel.as_deref().is_some_and(Channel::is_closed) {
+                    let received = match self.driver.receive(connection) {
+                        Ok(received) => received,
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                        Err(error) => {
+                            return Err(connection_error(entry.address, &error, exchange));
                         }
-                        return Ok(Turn::Wait);
+                    };
+                    (input.lent, input.range) = (received.buffer, received.start..received.end);
+                    if !input.range.is_empty() {
+                        exchange.note_received(input.range.len(), received.arrival_unix_ns);
                     }
-                    Err(error) => return Err(connection_error(entry.address, &error, exchange)),
-                };
-                if received.start == received.end {
+                    drained = received.drained && !exchange.peer_closed;
+                }
+                if input.range.is_empty() {
+                    channel.as_deref().map_or(Ok(()), Channel::check_end)?;
                     return Ok(match exchange.closed(id, &mut self.pool, sink)? {
                         Flow::Ended { keep_alive } => Turn::Ended { keep_alive },
                         _ => Turn::Again,
                     });
                 }
-                exchange.note_received(received.end - received.start, received.arrival_unix_ns);
-                let drained = received.drained && !exchange.peer_closed;
-                (received.buffer, received.start..received.end, drained)
-            } else {
-                let end = pending.len();
-                (&mut pending[..], 0..end, false)
-            };
-            let (pool, head) = (&mut self.pool, &mut self.head);
-            match exchange.receive(id, buffer, range.clone(), pool, head, sink)? {
+                if let Some(channel) = &mut channel {
+                    channel.open(&mut input, exchange.started.monotonic_ns, &mut self.pool)?;
+                    drained &= !channel.is_closed();
+                }
+            }
+            let (pool, head, range) = (&mut self.pool, &mut self.head, input.range.clone());
+            match exchange.receive(id, input.buffer(), range.clone(), pool, head, sink)? {
                 Flow::Ended { keep_alive } => {
-                    self.pool.give_buffer(pending);
+                    self.pool.give_buffer(input.owned);
+                    let keep_alive =
+                        keep_alive && channel.as_deref().is_none_or(Channel::is_reusable);
                     return Ok(Turn::Ended { keep_alive });
                 }
                 Flow::Finishing => {
-                    self.pool.give_buffer(pending);
+                    self.pool.give_buffer(input.owned);
                     return Ok(Turn::Again);
                 }
-                Flow::Paused(from) if !is_pending => {
+                Flow::Paused(from) if input.owned.is_empty() => {
                     exchange.pending = self.pool.take_buffer();
-                    exchange.pending.extend_from_slice(&buffer[from..range.end]);
+                    exchange
+                        .pending
+                        .extend_from_slice(&input.lent[from..range.end]);
                     return Ok(Turn::Again);
                 }
                 Flow::Paused(from) => {
-                    pending.drain(..from);
-                    exchange.pending = pending;
+                    exchange.pending = input.owned;
+                    exchange.pending.truncate(range.end);
+                    exchange.pending.drain(..from);
                     return Ok(Turn::Again);
                 }
-                Flow::NeedMore => self.pool.give_buffer(pending),
+                Flow::NeedMore => self.pool.give_buffer(input.owned),
             }
             if drained {
-                return Ok(Turn::Wait);
+                break;
             }
             if self.pool.budget == 0 {
                 return Ok(Turn::Again);
             }
         }
+        let channel = self.entries[id as usize].channel.as_deref();
+        if !exchange.has_response() && channel.is_none_or(Channel::is_reusable) {
+            // It holds no buffer.
+            self.release_slot(exchange);
+        }
+        Ok(Turn::Wait)
     }
 
     /// Makes the exchange ready for a redirect's next hop.
@@ -206,10 +266,11 @@ impl<D: Driver> Fetcher<D> {
     ) {
         exchange.expect_response(&mut self.pool);
         self.release_slot(exchange);
+        let is_same_route = exchange.request.route() == hop.request.route();
         exchange.request = hop.request;
         exchange.requests += 1;
         exchange.retried = false;
-        exchange.reused = keep_alive && hop.authority == Authority::Same;
+        exchange.reused = keep_alive && hop.authority == Authority::Same && is_same_route;
         if exchange.reused {
             exchange.stage = Stage::Sending(0);
             return;
@@ -249,7 +310,7 @@ pub(super) fn set_addresses(exchange: &mut Exchange, addresses: Arc<[SocketAddr]
     exchange.stage = Stage::Connecting;
 }
 
-fn connection_error(
+pub(super) fn connection_error(
     address: Option<SocketAddr>,
     error: &io::Error,
     exchange: &Exchange,

@@ -415,7 +415,7 @@ fn redirects_that_end_in_failure<D: Loopback>() {
             "status 304",
         ),
         (
-            redirect("308 Permanent Redirect", "https://h/"),
+            redirect("308 Permanent Redirect", "ftp://h/"),
             true,
             "unsupported scheme",
         ),

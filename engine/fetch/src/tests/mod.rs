@@ -14,6 +14,8 @@ mod ring;
 mod scripted;
 mod server;
 mod sink;
+mod tls;
+mod tls_peers;
 
 pub(super) fn rules() -> ScrapeRules {
     ScrapeRules {

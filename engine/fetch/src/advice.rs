@@ -1,0 +1,49 @@
+//! Takes the error of a fetch and its request, and adds what to do about it where that is known.
+
+use crate::error::{FetchError, Phase};
+use crate::request::FetchRequest;
+use crate::response::ResponseError;
+
+pub(crate) fn explain(error: FetchError, request: &FetchRequest) -> FetchError {
+    if let (Some(path), Some(address)) = (request.unix_socket(), error.address()) {
+        let message = error.to_string().replacen("dial tcp", "dial unix", 1);
+        return FetchError::Body {
+            cause: error.cause(),
+            message: message.replacen(&address.to_string(), &path.to_string_lossy(), 1),
+        };
+    }
+    let advice = match &error {
+        FetchError::Unauthorized { .. } if request.withholds_credentials() => {
+            "credentials follow no redirect to another host or to http, scrape the final URL"
+        }
+        FetchError::Status { status: 407, .. } => return FetchError::ProxyStatus(407),
+        FetchError::Unauthorized { .. }
+        | FetchError::Status {
+            status: 403 | 500..,
+            ..
+        } if request.forwarding_proxy().is_some() => "this may be the answer of the proxy",
+        FetchError::Connect { .. }
+        | FetchError::Network { .. }
+        | FetchError::Timeout(Phase::Connect(_))
+            if request.has_proxy() =>
+        {
+            "this is the proxy, check proxy_url"
+        }
+        FetchError::Response {
+            phase: Phase::Proxy,
+            ..
+        } => "check scheme and port of proxy_url",
+        FetchError::Response {
+            phase: Phase::Handshake,
+            ..
+        }
+        | FetchError::Timeout(Phase::Handshake) => "check that the port speaks TLS 1.2 or 1.3",
+        // The first byte of a TLS alert.
+        FetchError::Response {
+            error: ResponseError::NotHttp(first),
+            ..
+        } if first == "\u{15}" => "the server speaks TLS on this port, use https instead of http",
+        _ => return error,
+    };
+    error.advise(advice)
+}

@@ -1,0 +1,297 @@
+//! A driver in memory whose connections lead through proxies to rustls servers, and that cuts,
+//! truncates and damages what these send.
+
+use crate::*;
+use ringscrape_client::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use ringscrape_client::rustls::crypto::ring;
+use ringscrape_client::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use ringscrape_client::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use ringscrape_client::rustls::{
+    ClientConfig, DigitallySignedStruct, Error, HandshakeKind, ServerConfig, ServerConnection,
+    SignatureAlgorithm, SignatureScheme, SupportedCipherSuite,
+};
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// As long as an RSA certificate with its intermediate.
+const CHAIN_BYTES: usize = 2000;
+
+#[derive(Debug)]
+struct AnyCertificate;
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+}
+
+pub(super) fn client_config() -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .dangerous();
+    Arc::new(
+        builder
+            .with_custom_certificate_verifier(Arc::new(AnyCertificate))
+            .with_no_client_auth(),
+    )
+}
+
+/// Each cipher in both versions.
+pub(super) fn suites() -> Vec<SupportedCipherSuite> {
+    let all = ring::ALL_CIPHER_SUITES.iter().copied();
+    all.filter(|suite| suite.usable_for_signature_algorithm(SignatureAlgorithm::ED25519))
+        .collect()
+}
+
+pub(super) fn server_config(
+    suite: SupportedCipherSuite,
+    record_bytes: Option<usize>,
+) -> Arc<ServerConfig> {
+    // PKCS #8 around an Ed25519 seed (RFC 8410).
+    let mut key = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20".to_vec();
+    key.extend([7; 32]);
+    let key = ring::sign::any_eddsa_type(&key.into()).unwrap();
+    let certified = CertifiedKey::new(vec![vec![1; CHAIN_BYTES].into()], key);
+    let mut provider = ring::default_provider();
+    provider.cipher_suites = vec![suite];
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[suite.version()])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    config.max_fragment_size = record_bytes;
+    Arc::new(config)
+}
+
+/// A message that is expected, and its answer.
+pub(super) type Line = (&'static [u8], &'static [u8]);
+
+#[derive(Clone)]
+pub(super) enum Layer {
+    Tls(Arc<ServerConfig>),
+    /// A proxy's part until its tunnel is open.
+    Dialogue(&'static [Line]),
+    Silence,
+}
+
+enum Running {
+    Tls(Box<ServerConnection>),
+    Dialogue(&'static [Line], Vec<u8>),
+    Silence,
+}
+
+/// What happens to the byte at an offset of all that a connection receives.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Harm {
+    End(usize),
+    Flip(usize, u8),
+}
+
+#[derive(Default)]
+pub(super) struct Peers {
+    pub(super) layers: Vec<Layer>,
+    pub(super) response: Vec<u8>,
+    /// Lengths of the pieces that are received, in turn.
+    pub(super) cuts: Vec<usize>,
+    pub(super) harm: Option<Harm>,
+    pub(super) updates_keys: bool,
+    /// Sends `close_notify` behind a response.
+    pub(super) closes: bool,
+    pub(super) requests: Vec<u8>,
+    pub(super) handshakes: Vec<HandshakeKind>,
+    pub(super) hellos: usize,
+    pub(super) received_bytes: usize,
+    pub(super) events: Vec<Event>,
+    pub(super) servers: Vec<Server>,
+    pub(super) buffer: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(super) struct Server {
+    token: u64,
+    layers: Vec<Running>,
+    output: Vec<u8>,
+    offset: usize,
+    was_spoken_to: bool,
+}
+
+impl Peers {
+    fn tell(&mut self, token: u64) {
+        self.events.push(Event {
+            token,
+            closed: false,
+            readable: true,
+        });
+    }
+
+    fn answer(&mut self, layers: &mut [Running], mut bytes: &[u8]) -> Vec<u8> {
+        let mut output = Vec::new();
+        match layers {
+            _ if bytes.is_empty() => {}
+            [] => {
+                self.requests.extend(bytes);
+                if self.requests.ends_with(b"\r\n\r\n") {
+                    output.clone_from(&self.response);
+                }
+            }
+            [Running::Silence, ..] => {}
+            [Running::Dialogue([], _), inner @ ..] => return self.answer(inner, bytes),
+            [Running::Dialogue(lines, heard), ..] => {
+                heard.extend(bytes);
+                if heard == lines[0].0 {
+                    heard.clear();
+                    output.extend(lines[0].1);
+                    *lines = &lines[1..];
+                }
+            }
+            [Running::Tls(tls), inner @ ..] => {
+                let (mut plain, was_handshaking) = (Vec::new(), tls.is_handshaking());
+                while !bytes.is_empty()
+                    && tls.read_tls(&mut bytes).is_ok_and(|read| read > 0)
+                    && tls.process_new_packets().is_ok()
+                {
+                    let _ = tls.reader().read_to_end(&mut plain);
+                }
+                if was_handshaking && !tls.is_handshaking() {
+                    self.handshakes.extend(tls.handshake_kind());
+                }
+                let answer = self.answer(inner, &plain);
+                tls.set_buffer_limit(None);
+                if self.updates_keys && !answer.is_empty() {
+                    // TLS 1.2 has none.
+                    let _ = tls.refresh_traffic_keys();
+                }
+                tls.writer().write_all(&answer).unwrap();
+                if self.closes && inner.is_empty() && !answer.is_empty() {
+                    tls.send_close_notify();
+                }
+                while tls.wants_write() {
+                    tls.write_tls(&mut output).unwrap();
+                }
+            }
+        }
+        output
+    }
+}
+
+impl Driver for Peers {
+    type Connection = usize;
+
+    fn connect(&mut self, token: u64, _: SocketAddr) -> Result<usize, OpenError> {
+        let start = |layer: &Layer| match layer {
+            Layer::Tls(config) => {
+                Running::Tls(Box::new(ServerConnection::new(config.clone()).unwrap()))
+            }
+            Layer::Dialogue(lines) => Running::Dialogue(lines, Vec::new()),
+            Layer::Silence => Running::Silence,
+        };
+        let layers = self.layers.iter().map(start).collect();
+        self.servers.push(Server {
+            token,
+            layers,
+            ..Server::default()
+        });
+        self.tell(token);
+        Ok(self.servers.len() - 1)
+    }
+
+    fn send(&mut self, connection: &mut usize, bytes: &[u8]) -> io::Result<usize> {
+        let server = self.servers.get_mut(*connection);
+        let mut server = std::mem::take(server.ok_or(io::Error::from_raw_os_error(libc::EPIPE))?);
+        self.hellos += usize::from(!std::mem::replace(&mut server.was_spoken_to, true));
+        let taken = &bytes[..bytes.len().min(200)];
+        server.output.extend(self.answer(&mut server.layers, taken));
+        self.tell(server.token);
+        self.servers[*connection] = server;
+        Ok(taken.len())
+    }
+
+    fn receive(&mut self, connection: &mut usize) -> io::Result<Received<'_>> {
+        let server = &mut self.servers[*connection];
+        if server.output.is_empty() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.cuts.rotate_left(1);
+        let mut len = self.cuts[0].min(server.output.len());
+        match self.harm {
+            Some(Harm::End(at)) => len = len.min(at - server.offset),
+            Some(Harm::Flip(at, bits)) if (server.offset..server.offset + len).contains(&at) => {
+                server.output[at - server.offset] ^= bits;
+            }
+            _ => {}
+        }
+        server.offset += len;
+        self.received_bytes += len;
+        self.buffer = server.output.drain(..len).collect();
+        let (token, is_last) = (server.token, server.output.is_empty());
+        let pauses = len.is_multiple_of(2) && !is_last;
+        if pauses {
+            self.tell(token);
+        }
+        Ok(Received {
+            buffer: &mut self.buffer,
+            start: 0,
+            end: len,
+            arrival_unix_ns: None,
+            drained: pauses || is_last,
+        })
+    }
+
+    fn is_quiet(&mut self, connection: &mut usize) -> bool {
+        self.servers[*connection].output.is_empty()
+    }
+
+    fn close(&mut self, _: usize) {}
+
+    fn events(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        events.append(&mut self.events);
+        Ok(())
+    }
+
+    fn wait(&mut self, _: Option<Duration>, _: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn waker(&self) -> Arc<LoopWaker> {
+        LoopWaker::new().expect("a descriptor")
+    }
+
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+}

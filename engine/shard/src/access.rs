@@ -1,0 +1,84 @@
+//! Answers the shards' questions for a job's current credentials, TLS settings and proxies.
+//!
+//! Runs on the control thread, each question as a task: shards read no files and fetch no tokens.
+
+use crate::mailbox::{AccessAnswer, ClientKey, ToShard};
+use ringscrape_client::credentials::Credentials;
+use ringscrape_client::proxy::Proxies;
+use ringscrape_fetch::Access;
+use ringscrape_model::http_client::{Auth, HttpClientConfig, Source};
+use ringscrape_runtime::task;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use tokio::sync::mpsc;
+
+/// One source of credentials for all jobs and shards with equal settings, while a shard holds it.
+#[derive(Debug, Default)]
+pub struct AccessReader {
+    sources: HashMap<ClientKey, Weak<Credentials>>,
+}
+
+impl AccessReader {
+    /// Sends the answer to `shard` as soon as it is known.
+    pub fn ask(&mut self, key: ClientKey, shard: mpsc::Sender<ToShard>) {
+        let common = ClientKey {
+            needs_tls: false,
+            ..key.clone()
+        };
+        let known = self.sources.get(&common).and_then(Weak::upgrade);
+        let source = known.unwrap_or_else(|| {
+            let source = Arc::new(Credentials::new(key.config.clone(), key.networks.clone()));
+            self.sources.retain(|_, source| source.strong_count() > 0);
+            self.sources.insert(common, Arc::downgrade(&source));
+            source
+        });
+        task::spawn(async move {
+            let access = read(&key, &source).await;
+            let is_final = access.is_ok() && !may_change(&key.config);
+            let answer = AccessAnswer {
+                key,
+                access,
+                is_final,
+                source,
+            };
+            // A shard that has ended needs no answer.
+            let _ = shard.send(ToShard::Access(answer)).await;
+        });
+    }
+}
+
+async fn read(key: &ClientKey, source: &Credentials) -> Result<Arc<Access>, String> {
+    let proxies = Proxies::new(&key.config.proxy, &|name| std::env::var(name).ok())?;
+    let tls = match key.needs_tls {
+        true => Some(source.tls().await?),
+        false => None,
+    };
+    let fields = source.fields().await?;
+    Ok(Arc::new(Access {
+        fields,
+        tls,
+        proxies,
+    }))
+}
+
+/// Whether the settings name a file or a token server.
+fn may_change(config: &HttpClientConfig) -> bool {
+    let mut sources = match &config.auth {
+        None => Vec::new(),
+        Some(Auth::Basic { username, password }) => vec![username, password],
+        Some(Auth::Authorization { credentials, .. }) => vec![credentials],
+        Some(_) => return true,
+    };
+    sources.extend(config.headers.iter().map(|header| &header.value));
+    sources.extend(&config.tls.ca);
+    sources.extend(
+        config
+            .tls
+            .identity
+            .iter()
+            .flat_map(|(cert, key)| [cert, key]),
+    );
+    sources
+        .iter()
+        .any(|source| !matches!(source, Source::Inline(_)))
+}

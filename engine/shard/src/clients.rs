@@ -1,0 +1,197 @@
+//! Keeps the credentials and TLS settings that the control thread has read for a shard's jobs, and
+//! says when to ask again and which scrapes wait for the answer.
+//!
+//! A job that is scraped all the time asks once a second and never waits. One that is scraped
+//! seldom asks before each scrape, and costs nothing in between.
+
+use crate::mailbox::{AccessAnswer, ClientKey};
+use ringscrape_fetch::Access;
+use ringscrape_target::Target;
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// An answer of this age is asked for again when it is used.
+const REFRESH_MS: u64 = 1_000;
+/// At this age scrapes wait for the next one.
+const STALE_MS: u64 = 3_000;
+/// They wait no longer than this, so that a slow disk or token server stops no scrapes.
+const PATIENCE_MS: u64 = 200;
+
+/// Shared by the targets with equal HTTP client settings.
+pub(super) type Client = Rc<RefCell<State>>;
+
+/// What is known of one client.
+pub(super) struct State {
+    key: ClientKey,
+    answer: Option<AccessAnswer>,
+    answered_ms: u64,
+    /// While a question is open.
+    asked_ms: Option<u64>,
+    /// Slots of targets.
+    waiting: Vec<usize>,
+}
+
+/// All clients of a shard.
+#[derive(Default)]
+pub(super) struct Clients {
+    by_key: HashMap<ClientKey, Client>,
+    /// For the control thread.
+    pub(super) questions: VecDeque<ClientKey>,
+    /// When the patience with a question ends, the earliest first.
+    deadlines: VecDeque<(u64, Client)>,
+    /// Slots of targets whose scrape can go on.
+    pub(super) woken: Vec<usize>,
+}
+
+impl Clients {
+    /// The client of a target; `None` for plain HTTP without settings. `needs_tls`: also if its URL
+    /// is `http`.
+    pub(super) fn of(&mut self, target: &Target, needs_tls: bool) -> Option<Client> {
+        let job = &target.scrape_config;
+        let needs_tls = needs_tls || target.url.is_https();
+        let is_needed =
+            needs_tls || job.http_client.digest.is_some() || target.url.unix_socket.is_some();
+        is_needed.then(|| {
+            self.with_key(ClientKey {
+                config: job.http_client.clone(),
+                networks: job.rules.networks.clone(),
+                needs_tls,
+            })
+        })
+    }
+
+    fn with_key(&mut self, key: ClientKey) -> Client {
+        let state = State {
+            key: key.clone(),
+            answer: None,
+            answered_ms: 0,
+            asked_ms: None,
+            waiting: Vec::new(),
+        };
+        self.by_key
+            .entry(key)
+            .or_insert_with(|| Rc::new(RefCell::new(state)))
+            .clone()
+    }
+
+    /// What to scrape with, or why there is nothing. `None`: the target in slot `index` waits.
+    pub(super) fn access(
+        &mut self,
+        client: &Client,
+        index: usize,
+        now_ms: u64,
+    ) -> Option<Result<Arc<Access>, String>> {
+        let state = &mut *client.borrow_mut();
+        let age_ms = match &state.answer {
+            None => u64::MAX,
+            Some(answer) if answer.is_final => 0,
+            Some(_) => now_ms.saturating_sub(state.answered_ms),
+        };
+        if age_ms >= REFRESH_MS && state.asked_ms.is_none() {
+            state.asked_ms = Some(now_ms);
+            self.questions.push_back(state.key.clone());
+            self.deadlines
+                .push_back((now_ms + PATIENCE_MS, client.clone()));
+        }
+        let is_overdue = state
+            .asked_ms
+            .is_some_and(|at_ms| now_ms >= at_ms + PATIENCE_MS);
+        match &state.answer {
+            Some(answer) if age_ms < STALE_MS || is_overdue => Some(answer.access.clone()),
+            _ => {
+                if state.waiting.len() == state.waiting.capacity() {
+                    // Scrapes that ran out of time come again.
+                    state.waiting.sort_unstable();
+                    state.waiting.dedup();
+                    state.waiting.reserve(state.waiting.len());
+                }
+                state.waiting.push(index);
+                None
+            }
+        }
+    }
+
+    pub(super) fn answered(&mut self, mut answer: AccessAnswer, now_ms: u64) {
+        let Some(client) = self.by_key.get(&answer.key) else {
+            return;
+        };
+        let mut state = client.borrow_mut();
+        if let Some(known) = state
+            .answer
+            .take()
+            .filter(|known| known.access == answer.access)
+        {
+            // Requests are made anew when it is another `Arc`.
+            answer.access = known.access;
+        }
+        (state.answer, state.answered_ms, state.asked_ms) = (Some(answer), now_ms, None);
+        self.woken.extend(std::mem::take(&mut state.waiting));
+    }
+
+    /// The slots of targets that wait no longer.
+    pub(super) fn take_woken(&mut self, now_ms: u64) -> Vec<usize> {
+        let is_over = |(at_ms, client): &mut (u64, Client)| {
+            now_ms >= *at_ms || client.borrow().asked_ms.is_none()
+        };
+        while let Some((_, client)) = self.deadlines.pop_front_if(is_over) {
+            self.woken.append(&mut client.borrow_mut().waiting);
+        }
+        std::mem::take(&mut self.woken)
+    }
+
+    /// Whether the shard has to look again soon.
+    pub(super) fn is_busy(&self) -> bool {
+        !(self.questions.is_empty() && self.deadlines.is_empty() && self.woken.is_empty())
+    }
+
+    /// Forgets the clients that no target has.
+    pub(super) fn sweep(&mut self) {
+        self.by_key.retain(|_, client| Rc::strong_count(client) > 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_client::credentials::Credentials;
+
+    #[test]
+    fn scrapes_wait_for_the_first_answer_and_briefly_when_the_last_is_stale() {
+        let key = ClientKey {
+            config: Arc::default(),
+            networks: None,
+            needs_tls: false,
+        };
+        let access = Err("missing".to_owned());
+        let answer = |is_final| AccessAnswer {
+            key: key.clone(),
+            access: access.clone(),
+            is_final,
+            source: Arc::new(Credentials::new(Arc::default(), None)),
+        };
+        let mut clients = Clients::default();
+        let client = clients.with_key(key.clone());
+        assert!(clients.access(&client, 1, 0).is_none());
+        assert!(clients.access(&client, 2, 5_000).is_none());
+        clients.answered(answer(false), 5_000);
+        assert_eq!(clients.take_woken(5_000), [1, 2]);
+        for (now_ms, questions) in [(5_999, 1), (6_000, 2), (6_001, 2)] {
+            assert_eq!(clients.access(&client, 1, now_ms), Some(access.clone()));
+            assert_eq!(clients.questions.len(), questions);
+        }
+        clients.answered(answer(false), 6_002);
+        assert!(clients.take_woken(6_002).is_empty());
+        assert!(clients.access(&client, 1, 20_000).is_none());
+        assert!(clients.take_woken(20_199).is_empty());
+        assert_eq!(clients.take_woken(20_200), [1]);
+        assert!(clients.access(&client, 1, 20_200).is_some());
+        clients.answered(answer(true), 21_000);
+        clients.questions.clear();
+        assert!(clients.access(&client, 1, 99_000).is_some() && !clients.is_busy());
+        drop(client);
+        clients.sweep();
+        assert!(clients.by_key.is_empty());
+    }
+}

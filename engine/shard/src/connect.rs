@@ -1,0 +1,144 @@
+//! Takes a scrape that has begun, gets its credentials and addresses, and starts its fetch.
+
+use crate::Fetcher;
+use crate::mailbox::{Addresses, FromShard, HostPort};
+use crate::scrapes::Scrapes;
+use crate::targets::{Host, Slot};
+use ringscrape_fetch::{Access, FetchError, FetchRequest, Phase, Transport};
+use std::sync::Arc;
+
+impl Scrapes {
+    /// Starts the fetch of a target's flight, or lets it wait for the control thread.
+    pub(super) fn connect(&mut self, fetcher: &mut Fetcher, index: usize) {
+        let now_ms = self.now.monotonic_ns / 1_000_000;
+        let slot = &mut self.targets.slab[index];
+        slot.wait_for(None);
+        let access = match &slot.client {
+            None => None,
+            Some(client) => match self.targets.clients.access(client, index, now_ms) {
+                None => return slot.wait_for(Some(Phase::Credentials)),
+                Some(Err(reason)) => return self.finish(index, Err(FetchError::Access(reason))),
+                Some(Ok(access)) => Some(access),
+            },
+        };
+        let request = match slot.request_with(access) {
+            Ok(request) => request,
+            Err(error) => return self.fetch_failed(index, error),
+        };
+        let addresses = match &slot.host {
+            Host::Address(addresses) => Some(addresses.clone()),
+            Host::Name(name) => self.names.addresses(name, index, now_ms),
+        };
+        match addresses {
+            Some(addresses) => fetcher.start(index as u32, request, addresses, self.now, self),
+            None => slot.wait_for(Some(Phase::Resolve)),
+        }
+    }
+
+    /// Ends a scrape, unless its redirect or proxy has shown that an `http` target needs the job's
+    /// TLS settings: then it begins again with them.
+    pub(super) fn fetch_failed(&mut self, index: usize, error: FetchError) {
+        match (error, self.targets.slab.get_mut(index)) {
+            (FetchError::NeedsTls, Some(slot)) => {
+                slot.client = self.targets.clients.of(&slot.target, true);
+                slot.wait_for(Some(Phase::Credentials));
+                self.targets.clients.woken.push(index);
+            }
+            (error, _) => self.finish(index, Err(error)),
+        }
+    }
+
+    /// Goes on with the scrapes that have waited for credentials, and asks for those that are due.
+    pub(super) fn poll_clients(&mut self, fetcher: &mut Fetcher) {
+        for index in self
+            .targets
+            .clients
+            .take_woken(self.now.monotonic_ns / 1_000_000)
+        {
+            let flight = self
+                .targets
+                .slab
+                .get(index)
+                .and_then(|slot| slot.flight.as_ref());
+            if flight.is_some_and(|flight| flight.waits_for == Some(Phase::Credentials)) {
+                self.connect(fetcher, index);
+            }
+        }
+        let questions = &mut self.targets.clients.questions;
+        while let Some(key) = questions.front()
+            && self
+                .reports
+                .try_send((self.shard, FromShard::Access(key.clone())))
+                .is_ok()
+        {
+            questions.pop_front();
+        }
+    }
+
+    /// The addresses of a name have come: scrapes that wait for them go on.
+    pub(super) fn resolved(
+        &mut self,
+        fetcher: &mut Fetcher,
+        name: &HostPort,
+        result: Result<Addresses, String>,
+    ) {
+        for index in self
+            .names
+            .answered(name, &result, self.now.monotonic_ns / 1_000_000)
+        {
+            let Some(Slot {
+                flight: Some(flight),
+                host,
+                ..
+            }) = self.targets.slab.get(index)
+            else {
+                continue;
+            };
+            let is_own = matches!(host, Host::Name(own) if own == name);
+            match (flight.waits_for, &result) {
+                (Some(Phase::Resolve), Err(reason)) if is_own => {
+                    let (host, reason) = (name.host.to_string(), reason.clone());
+                    self.finish(index, Err(FetchError::Resolve { host, reason }));
+                }
+                (Some(_), _) => self.connect(fetcher, index),
+                // After a redirect.
+                (None, _) => {
+                    let addresses = result.clone().map(|addresses| addresses.to_vec());
+                    fetcher.resolved(index as u32, &name.host, addresses, self.now, self);
+                }
+            }
+        }
+    }
+}
+
+impl Slot {
+    fn wait_for(&mut self, phase: Option<Phase>) {
+        if let Some(flight) = &mut self.flight {
+            flight.waits_for = phase;
+        }
+    }
+
+    /// The target's request; with another `access` than before it is made anew, and so is the host.
+    fn request_with(
+        &mut self,
+        access: Option<Arc<Access>>,
+    ) -> Result<Arc<FetchRequest>, FetchError> {
+        let request = self.request.as_mut().map_err(|reason| FetchError::Body {
+            cause: "url",
+            message: reason.clone(),
+        })?;
+        if request.access().map(Arc::as_ptr) != access.as_ref().map(Arc::as_ptr) {
+            let url = &self.target.url;
+            *request = Arc::new(FetchRequest::clone(request).via(Transport {
+                is_https: url.is_https(),
+                unix_socket: url.unix_socket.clone(),
+                access,
+            })?);
+            if !request.is_direct() {
+                let (host, port) = request.peer();
+                self.host = Host::new(host, port);
+            }
+        }
+        Ok(request.clone())
+    }
+}
