@@ -22,6 +22,7 @@ pub(crate) use ringscrape_gossip as gossip;
 pub(crate) use ringscrape_runtime::task;
 
 // The rooms that are packages of their own, in the order in which data flows through them.
+pub use ringscrape_client as client;
 pub use ringscrape_config as config;
 pub use ringscrape_exposition as parse;
 pub use ringscrape_fetch as fetch;

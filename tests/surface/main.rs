@@ -1,6 +1,7 @@
 //! Bad input, faults and operator's actions -> a clear answer each, and a process that lives on.
 
 mod check_metrics;
+mod clients;
 mod commands;
 mod configuration;
 mod conformance;

@@ -5,6 +5,7 @@
 
 use crate::files::{Files, name_of};
 use crate::tls::{Tls, TlsSource};
+use crate::tokens::Tokens;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
@@ -29,21 +30,26 @@ pub struct Credentials {
     config: Arc<HttpClientConfig>,
     files: Files,
     tls: TlsSource,
+    tokens: Option<Box<Tokens>>,
     fields: Mutex<Arc<[Field]>>,
 }
 
 impl Credentials {
     /// Reads nothing yet. `networks`: where token requests may lead; `None`: anywhere.
-    pub fn new(config: Arc<HttpClientConfig>, _networks: Option<Arc<Networks>>) -> Self {
+    pub fn new(config: Arc<HttpClientConfig>, networks: Option<Arc<Networks>>) -> Self {
         Self {
             tls: TlsSource::new(config.tls.clone()),
+            tokens: config
+                .auth
+                .as_ref()
+                .and_then(|auth| Tokens::new(auth, networks)),
             files: Files::default(),
             fields: Mutex::default(),
             config,
         }
     }
 
-    /// `Authorization` and `http_headers`. May wait for a token, 30 s at most.
+    /// `Authorization` and `http_headers`. May wait for a token, 20 s at most.
     ///
     /// # Errors
     /// A file cannot be used, or no token is to be had; the text holds no secret.
@@ -80,9 +86,10 @@ impl Credentials {
     }
 
     async fn authorization(&self) -> Result<Option<Secret>, String> {
+        if let Some(tokens) = &self.tokens {
+            return tokens.authorization().await.map(Some);
+        }
         Ok(Some(match &self.config.auth {
-            // A signature is made for each request.
-            None | Some(Auth::SigV4(_)) => return Ok(None),
             Some(Auth::Basic { username, password }) => {
                 let username = self.files.text(username).await?;
                 basic(username.expose(), self.files.text(password).await?.expose())
@@ -91,7 +98,8 @@ impl Credentials {
                 let credentials = self.line(credentials, "credentials").await?;
                 Secret::new(format!("{kind} {}", credentials.expose()).trim_end())
             }
-            Some(_) => return Err("tokens are not supported by this version".to_owned()),
+            // The signature of `sigv4` is made for each request.
+            _ => return Ok(None),
         }))
     }
 

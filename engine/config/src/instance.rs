@@ -5,6 +5,7 @@
 
 use super::error::Problem;
 use super::global::Global;
+use super::http_client::is_client_key;
 use super::section::{Fields, Problems, Section, key};
 use super::yaml::{self, Entry, Node, Value};
 use super::{Endpoint, ScrapeConfig, remote_write, scrape};
@@ -18,6 +19,27 @@ use std::sync::Arc;
 const RULES_MAX: usize = 500;
 /// Compiled size of each of its expressions: nobody's rules may take a node's memory.
 const REGEX_BYTES_MAX: usize = 512 << 10;
+
+/// Keys in whose values `${secret:NAME}` is replaced. No message quotes these.
+const TAKING_SECRETS: &[&str] = &[
+    "access_key",
+    "bearer_token",
+    "ca",
+    "cert",
+    "client_certificate_key",
+    "client_secret",
+    "credentials",
+    "endpoint_params",
+    "external_id",
+    "headers",
+    "key",
+    "password",
+    "proxy_connect_header",
+    "proxy_url",
+    "secret_key",
+    "secrets",
+    "username",
+];
 
 /// A stored configuration.
 pub(crate) const INSTANCE: Section = Section {
@@ -40,8 +62,9 @@ pub(crate) const INSTANCE: Section = Section {
             "remote_write",
             "list",
             "as in the file",
-            "Endpoints, as in the file. In values of `headers`, `${secret:NAME}` stands for a \
-             secret of `scraping_service.secrets`. A `name` is of this configuration alone.",
+            "Endpoints, as in the file. In `headers` and in credentials, also those of jobs, \
+             `${secret:NAME}` stands for a secret of `scraping_service.secrets`. A `name` \
+             is of this configuration alone.",
         ),
         key(
             "external_labels",
@@ -194,21 +217,62 @@ fn items_of<'a>(node: &'a mut Node, key: &str) -> &'a mut [Node] {
     }
 }
 
-/// Puts secrets into the headers of endpoints.
+/// Puts secrets into the headers of endpoints and the settings of all HTTP clients.
 fn insert_secrets(root: &mut Node, secrets: &BTreeMap<String, String>, problems: &Problems) {
-    for endpoint in items_of(root, "remote_write") {
-        let headers = value_of(endpoint, "headers").map(|node| &mut node.value);
-        let Some(Value::Map(headers)) = headers else {
-            continue;
+    let into_client = |owner: &mut Node| {
+        let Value::Map(entries) = &mut owner.value else {
+            return;
         };
-        for header in headers {
-            let at = header.node.at;
-            let Value::Text(text) = &mut header.node.value else {
-                continue;
-            };
-            match with_secrets(text, secrets) {
-                Ok(full) => *text = full,
-                Err(message) => problems.add(at, message),
+        for Entry { key, node, .. } in entries {
+            if key == "headers" || is_client_key(key) {
+                insert_below(key, node, secrets, problems);
+            }
+        }
+    };
+    items_of(root, "remote_write")
+        .iter_mut()
+        .for_each(into_client);
+    for job in items_of(root, "scrape_configs") {
+        into_client(job);
+        items_of(job, "http_sd_configs")
+            .iter_mut()
+            .for_each(into_client);
+    }
+}
+
+fn insert_below(
+    key: &str,
+    node: &mut Node,
+    secrets: &BTreeMap<String, String>,
+    problems: &Problems,
+) {
+    let takes_secrets = TAKING_SECRETS.contains(&key);
+    match &mut node.value {
+        Value::Text(text) if takes_secrets => match with_secrets(text, secrets) {
+            Ok(full) => *text = full,
+            Err(message) => problems.add(node.at, format!("`{key}`: {message}")),
+        },
+        Value::Text(text) if text.contains("${secret:") => {
+            problems.add(
+                node.at,
+                format!("`{key}` may be shown, and takes no `${{secret:NAME}}`"),
+            );
+        }
+        Value::Text(_) | Value::Null => {}
+        Value::List(items) => {
+            for item in items {
+                insert_below(key, item, secrets, problems);
+            }
+        }
+        Value::Map(entries) => {
+            for entry in entries {
+                let key = match key {
+                    // The keys of these are names that the author chooses.
+                    "headers" | "endpoint_params" | "proxy_connect_header" => key,
+                    "http_headers" => "http_headers.NAME",
+                    _ => &entry.key,
+                };
+                insert_below(key, &mut entry.node, secrets, problems);
             }
         }
     }
@@ -219,11 +283,11 @@ fn with_secrets(text: &str, secrets: &BTreeMap<String, String>) -> Result<String
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${secret:") {
         let Some((name, after)) = after.split_once('}') else {
-            return Err("`headers`: `${secret:` without its `}`".to_owned());
+            return Err("`${secret:` without its `}`".to_owned());
         };
         let Some(secret) = secrets.get(name) else {
             return Err(format!(
-                "`headers`: there is no secret {name:?}: name its file under \
+                "there is no secret {name:?}: name its file under \
                  `scraping_service.secrets`"
             ));
         };

@@ -1,6 +1,6 @@
 //! The tables of keys -> the reference page `docs/configuration.md`.
 
-use super::http_client::keys;
+use super::http_client::{cloud, keys};
 use super::section::Section;
 use super::{
     agent_file, clustering, discovery, features, global, instance, relabel, remote_write, scrape,
@@ -24,6 +24,7 @@ page is made from the tables that the reader checks against.
 - A key without a value has the empty value of its type, as in Prometheus: an empty text, `false`,
   or for the rest the same as no key.
 - Environment variables are replaced in `external_labels` only; a `${VAR}` left in a URL is refused.
+- TLS, credentials and proxies are explained in [http-client.md](http-client.md).
 - A limit of 0 in a job takes the value of `global`.
 ";
 
@@ -59,6 +60,14 @@ const SECTIONS: &[(&Section, &str)] = &[
     (&keys::OAUTH2, "`oauth2`"),
     (&keys::HEADER, "`http_headers.NAME`"),
     (&keys::TLS, "`tls_config`"),
+    (&cloud::SIGV4, "`remote_write[].sigv4`"),
+    (&cloud::AZUREAD, "`remote_write[].azuread`"),
+    (&cloud::MANAGED, "`azuread.managed_identity`"),
+    (&cloud::WORKLOAD, "`azuread.workload_identity`"),
+    (&cloud::OAUTH, "`azuread.oauth`"),
+    (&cloud::CERTIFICATE, "`azuread.certificate`"),
+    (&cloud::SDK, "`azuread.sdk`"),
+    (&cloud::GOOGLE_IAM, "`remote_write[].google_iam`"),
     (
         &service::SERVICE,
         "`scraping_service`: jobs and endpoints from a store",

@@ -69,7 +69,21 @@ pub(crate) const REMOTE_WRITE: Section = Section {
             "false",
             "Whether native histograms are sent. In remote write 2.0 they always are.",
         ),
-        key("round_robin_dns", "`false`", "false", "Only the default."),
+        key(
+            "round_robin_dns",
+            "true or false",
+            "false",
+            "Whether each new connection tries the addresses of the host in a random order.",
+        ),
+        key(
+            "failed_request_logging",
+            "true or false",
+            "false",
+            "Whether each failed request is logged at debug level, with its first 100 series.",
+        ),
+        key("sigv4", "mapping", "none", "Signs requests for AWS."),
+        key("azuread", "mapping", "none", "Tokens for Azure Monitor."),
+        key("google_iam", "mapping", "none", "Tokens for Google Cloud."),
         key(
             "protobuf_message",
             "`prometheus.WriteRequest` or `io.prometheus.write.v2.Request`",
@@ -92,7 +106,7 @@ pub(crate) const REMOTE_WRITE: Section = Section {
             "Whether HELP, TYPE and UNIT are sent.",
         ),
     ],
-    unsupported: &[&["azuread", "google_iam", "sigv4"]],
+    unsupported: &[],
 };
 
 /// `remote_write[].queue_config`.
@@ -246,7 +260,6 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
 fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
     let url = http_url(fields, "url");
     let headers = headers(fields);
-    fields.only("round_robin_dns", &["false"]);
     let metadata = Fields::new(
         fields.node("metadata_config").unwrap_or(&NO_SECTION),
         &METADATA,
@@ -285,6 +298,7 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
         metadata_interval_ms: positive(&metadata, "send_interval").unwrap_or(60_000),
         queue: queue(fields.node("queue_config").unwrap_or(&NO_SECTION), fields),
         http_client: Reader::new(global, folder).endpoint_client(fields),
+        failed_request_logging: fields.flag("failed_request_logging").unwrap_or(false),
         networks: None,
         url,
         headers,

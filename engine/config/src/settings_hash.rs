@@ -97,6 +97,9 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     if endpoint.send_native_histograms {
         form.text("send_native_histograms");
     }
+    if endpoint.failed_request_logging {
+        form.text("failed_request_logging");
+    }
     form.client("http_client", &endpoint.http_client);
     form.0.digest()
 }

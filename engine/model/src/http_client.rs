@@ -87,6 +87,17 @@ impl Default for HttpClientConfig {
     }
 }
 
+impl HttpClientConfig {
+    /// The URLs of its proxies and of its token service; they may hold passwords.
+    pub fn urls(&self) -> Vec<&str> {
+        let mut urls = vec![self.proxy.url.as_ref()];
+        if let Some(Auth::OAuth2(oauth2)) = &self.auth {
+            urls.extend([Some(&oauth2.token_url), oauth2.proxy.url.as_ref()]);
+        }
+        urls.into_iter().flatten().map(Secret::expose).collect()
+    }
+}
+
 /// One way to authenticate.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Auth {

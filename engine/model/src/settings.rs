@@ -159,6 +159,8 @@ pub struct Endpoint {
     pub headers: Vec<(String, String)>,
     /// Credentials, TLS and proxy.
     pub http_client: Arc<HttpClientConfig>,
+    /// `failed_request_logging`, default false.
+    pub failed_request_logging: bool,
     /// `remote_timeout`, default 30s: of one request.
     pub remote_timeout_ms: u64,
     /// `write_relabel_configs`.

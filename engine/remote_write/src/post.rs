@@ -10,26 +10,27 @@
 //! Headers: remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>, and 2.0,
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>; for 1.0 as zstd those of
 //! VictoriaMetrics' remote write protocol, which is the same but for the compression.
-//! Redirects are not followed: they would take credentials elsewhere.
+//! Credentials, TLS, proxies and redirects are the matter of `ringscrape_client`.
 
 mod dealer;
+mod failed;
 
 use super::pace::{Ended, Load, Pace};
 use super::queue::Request;
 use super::request::{Compression, Form, Message};
 use super::retry::{RETRY_AFTER_MS_MAX, SendResult, Written, retry_after_ms};
 use super::window::RequestId;
-use reqwest::header::{
-    CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT,
+use http::header::{
+    CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
-use ringscrape_client::reach;
+use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::settings::Endpoint;
 use std::collections::{HashMap, VecDeque};
-use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 use url::Url;
 
 use dealer::Dealer;
@@ -92,9 +93,6 @@ pub enum PostError {
         /// Its name.
         name: String,
     },
-    /// The HTTP client does not start.
-    #[error("cannot start the HTTP client: {0}")]
-    Client(#[source] reqwest::Error),
 }
 
 /// The network side of one endpoint.
@@ -117,18 +115,19 @@ struct FormTold {
 /// What all requests to one endpoint share.
 #[derive(Debug)]
 struct Call {
-    client: reqwest::Client,
+    client: Client,
     url: Url,
     headers: HeaderMap,
     timeout: Duration,
-    secrets: Vec<String>,
+    /// With `failed_request_logging`: the URL as it may be shown.
+    logged_as: Option<String>,
 }
 
 impl Poster {
     /// Prepares what requests to `endpoint` have in common. `version`: for the User-Agent header.
     ///
     /// # Errors
-    /// A URL that is not `http://host…`, or a header that HTTP does not allow. Neither error text
+    /// A URL that is not http or https, or a header that HTTP does not allow. Neither error text
     /// holds credentials.
     pub fn new(endpoint: &Endpoint, version: &str) -> Result<Self, PostError> {
         let bad_url = |reason: &str| PostError::Url {
@@ -136,13 +135,12 @@ impl Poster {
             reason: reason.to_owned(),
         };
         let url = Url::parse(&endpoint.url).map_err(|error| bad_url(&error.to_string()))?;
-        if url.scheme() != "http" || !url.has_host() {
-            return Err(bad_url("it must begin with http:// and name a host"));
+        if !["http", "https"].contains(&url.scheme()) {
+            return Err(bad_url("it must begin with http:// or https://"));
         }
         if let Some(networks) = &endpoint.networks {
             reach::check(networks, &url).map_err(|reason| bad_url(&reason))?;
         }
-        let secrets = secrets_of(endpoint, &url);
         let mut headers = HeaderMap::new();
         for (name, value) in &endpoint.headers {
             let bad_header = || PostError::Header {
@@ -162,25 +160,16 @@ impl Poster {
         if let Ok(agent) = HeaderValue::from_str(&format!("ringscrape/{version}")) {
             headers.insert(USER_AGENT, agent);
         }
-        let client = reqwest::Client::builder();
-        let client = match &endpoint.networks {
-            Some(networks) => reach::confine(client, networks),
-            None => client,
-        };
-        let client = client
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .tcp_nodelay(true)
-            .pool_idle_timeout(Duration::from_secs(5 * 60))
-            .build()
-            .map_err(PostError::Client)?;
+        let client = Client::new(endpoint.http_client.clone(), endpoint.networks.clone());
         Ok(Self {
             call: Arc::new(Call {
                 client,
                 url,
                 headers,
                 timeout: Duration::from_millis(endpoint.remote_timeout_ms.max(1)),
-                secrets,
+                logged_as: endpoint
+                    .failed_request_logging
+                    .then(|| endpoint.display_url()),
             }),
             pace: Pace::new(
                 endpoint.queue.requests_in_flight_min,
@@ -341,7 +330,17 @@ fn tell(shards: &[mpsc::UnboundedSender<ToShard>], shard: usize, message: ToShar
 }
 
 impl Call {
-    async fn post(&self, to_send: Request) -> SendResult {
+    async fn post(&self, request: Request) -> SendResult {
+        let result = self.exchange(&request).await;
+        if let Some(url) = &self.logged_as
+            && !matches!(load(&result), Load::Fine)
+        {
+            failed::log(url, &request, &result);
+        }
+        result
+    }
+
+    async fn exchange(&self, to_send: &Request) -> SendResult {
         let mut headers = self.headers.clone();
         let form = to_send.form;
         let (version_name, version) = match (form.message, form.compression) {
@@ -356,75 +355,54 @@ impl Call {
         }
         let encoding = HeaderValue::from_static(form.compression.name());
         headers.insert(CONTENT_ENCODING, encoding);
-        let mut request = self
-            .client
-            .post(self.url.clone())
-            .headers(headers)
-            .timeout(self.timeout)
-            .body(to_send.body);
         if to_send.attempt > 0 {
-            request = request.header("Retry-Attempt", to_send.attempt);
+            headers.append("retry-attempt", to_send.attempt.into());
         }
-        let mut response = match request.send().await {
-            Ok(response) => response,
-            Err(error) => return self.failed(error),
+        let request = ringscrape_client::Request {
+            method: http::Method::POST,
+            url: self.url.clone(),
+            headers,
+            body: to_send.body.clone(),
         };
-        let code = response.status().as_u16();
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        let mut response = match timeout_at(deadline, self.client.send(request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(failure)) if failure.may_have_arrived => {
+                return SendResult::Failed(failure.message);
+            }
+            Ok(Err(failure)) => return SendResult::Unreached(failure.message),
+            Err(_) => return SendResult::TimedOut,
+        };
+        let code = response.status.as_u16();
         let retry_after_ms = response
-            .headers()
-            .get(RETRY_AFTER)
-            .and_then(|value| value.to_str().ok())
+            .header("retry-after")
             .and_then(|value| retry_after_ms(value, unix_ms()));
         // A 1.0 receiver may have such headers from elsewhere.
         let written = match form.message {
             Message::V1 => None,
-            Message::V2 => written(response.headers()),
+            Message::V2 => written(&response.headers),
         };
         // Read to the end, if it is near, so that the connection can be used again. The status
         // counts, also if the rest never comes.
         let mut answer = Vec::new();
-        while answer.len() < ANSWER_BYTES_MAX
-            && let Ok(Some(chunk)) = response.chunk().await
-        {
-            let room = ANSWER_BYTES_MAX - answer.len();
-            answer.extend_from_slice(&chunk[..chunk.len().min(room)]);
+        let _ = timeout_at(deadline, response.read(&mut answer, ANSWER_BYTES_MAX)).await;
+        let answer = String::from_utf8_lossy(&answer);
+        // Such a 400 says nothing of the samples, which must not be given up.
+        if let Some(advice) = explain::tls_complaint(code, &answer) {
+            return SendResult::Unreached(advice.to_owned());
         }
+        let said = self.client.redacted(&response, answer.trim());
+        let reason = match self.client.advice(&response) {
+            Some(advice) if said.is_empty() => advice,
+            Some(advice) => format!("{advice}: {said}"),
+            None => said,
+        };
         SendResult::Status {
             code,
             retry_after_ms,
-            reason: self.redacted(&String::from_utf8_lossy(&answer)),
+            reason,
             written,
         }
-    }
-
-    fn failed(&self, error: reqwest::Error) -> SendResult {
-        if error.is_timeout() {
-            return SendResult::TimedOut;
-        }
-        let is_unreached = error.is_connect();
-        // The URL may hold credentials, and the causes say more than the outermost text.
-        let error = error.without_url();
-        let mut text = error.to_string();
-        let mut cause = error.source();
-        while let Some(inner) = cause {
-            text.push_str(": ");
-            text.push_str(&inner.to_string());
-            cause = inner.source();
-        }
-        let text = self.redacted(&text);
-        match is_unreached {
-            true => SendResult::Unreached(text),
-            false => SendResult::Failed(text),
-        }
-    }
-
-    /// Takes out credentials that a receiver, or an error, repeats.
-    fn redacted(&self, text: &str) -> String {
-        self.secrets
-            .iter()
-            .fold(text.trim().to_owned(), |text, secret| {
-                text.replace(secret.as_str(), "<secret>")
-            })
     }
 }
 
@@ -443,23 +421,6 @@ fn written(headers: &HeaderMap) -> Option<Written> {
         histograms: histograms.unwrap_or_default(),
         exemplars: exemplars.unwrap_or_default(),
     })
-}
-
-/// Texts that must not be shown: the URL's password, and values of headers that carry credentials.
-fn secrets_of(endpoint: &Endpoint, url: &Url) -> Vec<String> {
-    let mut secrets: Vec<String> = url.password().map(str::to_owned).into_iter().collect();
-    for (name, value) in &endpoint.headers {
-        let name = name.to_ascii_lowercase();
-        let words = ["auth", "cookie", "key", "secret", "token", "password"];
-        if words.iter().any(|word| name.contains(word)) {
-            secrets.push(value.clone());
-            // `Bearer TOKEN`: the token alone is as bad.
-            secrets.extend(value.split_ascii_whitespace().last().map(str::to_owned));
-        }
-    }
-    secrets.retain(|secret| secret.len() >= 4);
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets
 }
 
 #[allow(clippy::disallowed_methods)] // `Retry-After` may be a date.

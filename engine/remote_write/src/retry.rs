@@ -100,8 +100,8 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
         // Request Timeout and Too Early are as passing as a 5xx.
         408 | 425 => retry,
         413 => Action::TooLarge,
-        // The address, the credentials or the protocol is wrong, not the samples. A redirect is
-        // not followed: it would send credentials to an address that the operator did not name.
+        // The address, the credentials or the protocol is wrong, not the samples. Redirects that
+        // can be followed safely do not come here.
         300..=399 | 401..=405 | 407 | 410 | 411 | 415 | 421 | 426 | 431 => Action::ConfigFault,
         // Thanos: some samples are out of order or there already, the others are stored.
         409 => Action::PartlyStored,

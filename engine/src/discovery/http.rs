@@ -6,7 +6,7 @@
 use super::Counters;
 use super::source::Publisher;
 use crate::config::HttpSdConfig;
-use ringscrape_client::reach;
+use ringscrape_client::{Client, Request, explain};
 use ringscrape_target::groups::{self, Listed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const BODY_BYTES_MAX: usize = 256 << 20;
 /// The same where the number of targets is bounded: bytes for each of them.
 const BODY_BYTES_PER_TARGET: usize = 4 << 10;
+/// What is read of an answer that is not 200.
+const REFUSAL_BYTES: usize = 1 << 10;
 /// An answer of this size is read on the control thread: in less than a millisecond.
 const SMALL_BODY_BYTES: usize = 64 << 10;
 
@@ -25,23 +27,7 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 /// Runs until aborted. Runs on: control.
 pub(super) async fn run(config: HttpSdConfig, publisher: Publisher, counters: Arc<Counters>) {
     let refresh = Duration::from_millis(config.refresh_interval_ms);
-    // No proxy from the environment: Prometheus takes one only if told to.
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .timeout(refresh)
-        .user_agent(concat!("ringscrape/", env!("CARGO_PKG_VERSION")));
-    let client = match &config.networks {
-        Some(networks) => reach::confine(client, networks),
-        None => client,
-    };
-    let client = match client.build() {
-        Ok(client) => client,
-        Err(cause) => {
-            counters.http_failures.fetch_add(1, Relaxed);
-            tracing::error!("cannot make an HTTP client for http_sd: {cause}");
-            return;
-        }
-    };
+    let client = Client::new(config.http_client.clone(), config.networks.clone());
     let shown = without_credentials(&config.url);
     let mut retry = RETRY_MIN;
     let mut known = None::<Arc<Listed>>;
@@ -63,7 +49,9 @@ pub(super) async fn run(config: HttpSdConfig, publisher: Publisher, counters: Ar
                 } else {
                     ""
                 };
-                tracing::warn!(url = %shown, "cannot refresh http_sd: {cause}{kept}");
+                // A query may hold a token.
+                let url = shown.split('?').next().unwrap_or_default();
+                tracing::warn!(%url, "cannot refresh http_sd: {cause}{kept}");
             }
         }
         if known.is_none() && retry < refresh {
@@ -75,30 +63,32 @@ pub(super) async fn run(config: HttpSdConfig, publisher: Publisher, counters: Ar
     }
 }
 
-async fn ask(
-    client: &reqwest::Client,
-    config: &HttpSdConfig,
-    shown: &str,
-    before: Option<Arc<Listed>>,
-) -> Result<Listed, String> {
-    if let (Some(networks), Ok(url)) = (&config.networks, url::Url::parse(&config.url)) {
-        reach::check(networks, &url)?;
-    }
+/// The body of a good answer.
+async fn download(client: &Client, config: &HttpSdConfig) -> Result<Vec<u8>, String> {
     let seconds = config.refresh_interval_ms as f64 / 1000.0;
-    let request = client
-        .get(&config.url)
-        .header("Accept", "application/json")
-        .header("X-Prometheus-Refresh-Interval-Seconds", seconds.to_string());
-    // The error's own text names the URL, which may hold a password.
-    let failed = |error: reqwest::Error| causes(&error.without_url());
-    let mut response = request.send().await.map_err(failed)?;
-    if response.status() != reqwest::StatusCode::OK {
-        return Err(format!("the answer is {}, not 200", response.status()));
+    let mut request = Request::get(&config.url)?;
+    request.add("Accept", "application/json", false)?;
+    request.add(
+        "X-Prometheus-Refresh-Interval-Seconds",
+        &seconds.to_string(),
+        false,
+    )?;
+    let mut response = client
+        .send(request)
+        .await
+        .map_err(|failure| failure.message)?;
+    let (status, mut body) = (response.status, Vec::new());
+    if status != 200 {
+        // The status counts, also if the rest never comes.
+        let _ = tokio::time::timeout(RETRY_MIN, response.read(&mut body, REFUSAL_BYTES)).await;
+        let complaint = explain::tls_complaint(status.as_u16(), &String::from_utf8_lossy(&body));
+        let advice = client.advice(&response).or(complaint.map(str::to_owned));
+        let advice = advice
+            .map(|advice| format!(": {advice}"))
+            .unwrap_or_default();
+        return Err(format!("the answer is {status}, not 200{advice}"));
     }
-    let content_type = response.headers().get("Content-Type");
-    let content_type = content_type
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
+    let content_type = response.header("content-type").unwrap_or_default();
     if !is_json(content_type) {
         return Err(format!(
             "the Content-Type is {content_type:?}, not application/json"
@@ -109,13 +99,21 @@ async fn ask(
         let bytes = targets_max.saturating_mul(BODY_BYTES_PER_TARGET);
         bytes.clamp(BODY_BYTES_PER_TARGET * 16, BODY_BYTES_MAX)
     });
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
-        if body.len() + chunk.len() > bytes_max {
-            return Err(format!("the answer is larger than {bytes_max} bytes"));
-        }
-        body.extend_from_slice(&chunk);
+    match response.read(&mut body, bytes_max).await? {
+        true => Ok(body),
+        false => Err(format!("the answer is larger than {bytes_max} bytes")),
     }
+}
+
+async fn ask(
+    client: &Client,
+    config: &HttpSdConfig,
+    shown: &str,
+    before: Option<Arc<Listed>>,
+) -> Result<Listed, String> {
+    let timeout = Duration::from_millis(config.refresh_interval_ms);
+    let body = tokio::time::timeout(timeout, download(client, config)).await;
+    let mut body = body.map_err(|_| "timed out: no whole answer within `refresh_interval`")??;
     let (origin, targets_max) = (shown.to_owned(), config.targets_max);
     let is_small = body.len() <= SMALL_BODY_BYTES;
     let mut reading = move || {
@@ -135,17 +133,6 @@ async fn ask(
     }
     let read = crate::task::blocking(reading).await;
     read.map_err(|_| "the runtime is shutting down".to_owned())?
-}
-
-/// An error with what caused it.
-pub(crate) fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        text.push_str(&format!(": {next}"));
-        cause = next.source();
-    }
-    text
 }
 
 /// `application/json`, possibly with `charset=utf-8`.

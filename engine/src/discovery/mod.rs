@@ -15,7 +15,6 @@ mod tests;
 mod watch;
 
 use crate::config::ScrapeConfig;
-pub(crate) use http::causes;
 use job::Job;
 pub use once::{check_files, find_once};
 pub use ringscrape_target::TargetGroup;

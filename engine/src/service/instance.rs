@@ -188,14 +188,20 @@ fn too_often(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
 
 /// URLs that hold an address which may not be reached; names are checked when they are resolved.
 fn out_of_reach(config: &InstanceConfig, networks: &Networks) -> Vec<String> {
-    let jobs = config.scrape_configs.iter();
-    let sources = jobs.flat_map(|job| &job.http_sd_configs);
-    let endpoints = config.remote_write.iter().flatten();
-    let urls = sources
-        .map(|source| &source.url)
-        .chain(endpoints.map(|endpoint| &endpoint.url));
-    let check = |url: &String| reach::check(networks, &url::Url::parse(url).ok()?).err();
-    urls.filter_map(check).collect()
+    let mut urls = Vec::new();
+    for job in &config.scrape_configs {
+        urls.extend(job.http_client.urls());
+        for source in &job.http_sd_configs {
+            urls.push(&source.url);
+            urls.extend(source.http_client.urls());
+        }
+    }
+    for endpoint in config.remote_write.iter().flatten() {
+        urls.push(&endpoint.url);
+        urls.extend(endpoint.http_client.urls());
+    }
+    let check = |url: &str| reach::check(networks, &url::Url::parse(url).ok()?).err();
+    urls.into_iter().filter_map(check).collect()
 }
 
 /// A job within the limits of stored configurations.
@@ -415,7 +421,7 @@ remote_write:
         for (problem, part) in problems.iter().zip([
             "line 3, column 3: `file_sd_configs` is not for stored",
             "line 4, column 22: `bearer_token_file`",
-            "line 6, column 3: `authorization`",
+            "line 6, column 37: `credentials_file`",
             "line 9, column 40: `headers`: there is no secret \"other\"",
             "line 10, column 31: `password_file`",
         ]) {

@@ -2,8 +2,10 @@
 //!
 //! Exit codes are those of Prometheus' `promtool`: 1 for an error, 3 for what is only unwise.
 
+mod clients;
 mod families;
 mod metrics;
+mod print;
 mod style;
 mod targets;
 
@@ -31,8 +33,9 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
             lint,
             lint_fatal,
             syntax_only,
+            print,
             agent: _,
-        } => return check_configs(files, lint, *lint_fatal, *syntax_only),
+        } => return check_configs(files, lint, *lint_fatal, *syntax_only, *print),
         CheckCommand::WebConfig { file } => ringscrape_engine::check_web_config(file),
         CheckCommand::Metrics {
             openmetrics,
@@ -77,6 +80,7 @@ fn check_configs(
     lint: &[Lint],
     is_lint_fatal: bool,
     is_syntax_only: bool,
+    is_printed: bool,
 ) -> ExitCode {
     let (mut is_wrong, mut is_unwise) = (false, false);
     for file in files.iter().map(AsRef::as_ref) {
@@ -101,6 +105,17 @@ fn check_configs(
                 // one from the others: the process itself goes on without it, too.
                 is_unwise |= path.is_file();
             }
+        }
+        if !is_syntax_only {
+            // The process starts without these files too, and takes them when they come.
+            let problems = clients::problems(&config);
+            is_unwise |= !problems.is_empty();
+            notes.extend(problems);
+        }
+        if is_printed && let Err(cause) = print::print(file, &config) {
+            eprintln!("ringscrape: {cause}");
+            is_wrong = true;
+            continue;
         }
         let is_long_told = lint
             .iter()

@@ -33,7 +33,7 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
     // The executor warns once per thread about buffers that a low memlock limit keeps it from
     // registering; it works without them.
     let filter = EnvFilter::new(format!(
-        "{level},audit=info,glommio=error,hyper=info,reqwest=info"
+        "{level},audit=info,glommio=error,hyper=info,h2=info"
     ));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -45,8 +45,8 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
-    /// Read configuration files, and the files of targets that they name, and say what is wrong.
-    /// Exits with 1 if a configuration is.
+    /// Read configuration files, and the files of targets, certificates and credentials that they
+    /// name, and say what is wrong. Exits with 1 if a configuration is.
     Config {
         /// The files.
         #[arg(required = true, value_name = "FILE")]
@@ -54,12 +54,16 @@ pub(crate) enum CheckCommand {
         /// What to name that is allowed and unwise.
         #[arg(long, value_enum, value_delimiter = ',', default_value = "none")]
         lint: Vec<Lint>,
-        /// Exit with 3 if there is any of that, or a file of targets that cannot be used.
+        /// Exit with 3 if there is any of that, or one of the named files cannot be used.
         #[arg(long)]
         lint_fatal: bool,
         /// Open no other files.
         #[arg(long)]
         syntax_only: bool,
+        /// Write each good file and its `scrape_config_files` to standard output, with anchors
+        /// resolved and secrets hidden.
+        #[arg(long)]
+        print: bool,
         #[arg(long, hide = true)]
         agent: bool,
     },

@@ -18,6 +18,10 @@ const NEEDED: &[(&str, &str)] = &[
     // Answers for names that nodes look up.
     ("dnsmasq", "dnsmasq-base"),
     ("victoria-metrics", "victoria-metrics"),
+    // Asks for client certificates and passwords.
+    ("nginx", "nginx"),
+    // A forward proxy.
+    ("tinyproxy", "tinyproxy"),
     // Makes certificates.
     ("openssl", "openssl"),
     // Asks web servers.

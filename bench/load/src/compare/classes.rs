@@ -143,7 +143,7 @@ const FUNCTIONS: &[(&str, Class)] = &[
     ("ringscrape_remote_write", Class::Send),
     ("ringscrape_engine::control", Class::Send),
     ("ringscrape_engine::api", Class::Send),
-    ("reqwest::", Class::Send),
+    ("ringscrape_client::", Class::Send),
     ("hyper", Class::Send),
     ("tokio::", Class::Send),
     ("mio::", Class::Send),

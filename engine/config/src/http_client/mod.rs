@@ -1,11 +1,14 @@
 //! Takes a job, an `http_sd_configs[]` or a `remote_write[]`, and gives the settings of its HTTP
 //! client. No file is opened, and no message quotes a secret.
 
+pub(crate) mod cloud;
 mod connection;
 mod digest;
 pub(crate) mod headers;
 pub(crate) mod keys;
 mod oauth2;
+#[cfg(test)]
+mod tests;
 
 use crate::global::Global;
 use crate::section::{Fields, Problems, Section};
@@ -61,7 +64,7 @@ impl<'a> Reader<'a> {
 
     /// The client of an endpoint.
     pub(crate) fn endpoint_client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
-        let mut client = self.common(fields, Vec::new());
+        let mut client = self.common(fields, self.clouds(fields));
         client.enable_http2 = fields.flag("enable_http2").unwrap_or(false);
         client.round_robin_dns = fields.flag("round_robin_dns").unwrap_or(false);
         client.digest = digest::of_endpoint(fields, &client);

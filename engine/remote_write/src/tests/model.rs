@@ -25,6 +25,7 @@ pub(super) fn map(pairs: &[(&str, &str)]) -> LabelMap {
 
 pub(super) fn endpoint() -> Endpoint {
     Endpoint {
+        failed_request_logging: false,
         http_client: Default::default(),
         identity: "test".to_owned(),
         former_identities: Vec::new(),

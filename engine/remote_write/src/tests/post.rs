@@ -240,12 +240,12 @@ fn answers_are_read_within_bounds_and_without_secrets() {
             panic!("no status")
         };
         assert_eq!((code, reason.len()), (400, 8 << 10));
-        // Not followed: the server saw one request.
+        // A redirect in a circle is followed ten times.
         let before = setup.server.seen.lock().unwrap().len();
         let SendResult::Status { code: 307, .. } = setup.result("follow").await else {
             panic!("no redirect")
         };
-        assert_eq!(setup.server.seen.lock().unwrap().len(), before + 1);
+        assert_eq!(setup.server.seen.lock().unwrap().len(), before + 11);
     });
 }
 

@@ -28,6 +28,7 @@ mod yaml_text;
 
 pub use access::Access;
 pub(super) use routes::routes;
+pub use scrub::without_secrets;
 pub use view::*;
 
 use crate::api::router::Context;

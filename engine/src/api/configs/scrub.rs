@@ -9,7 +9,8 @@ const SECRET: &str = "<secret>";
 /// What stands for a secret inside a URL, where brackets are not allowed.
 const SECRET_IN_URL: &str = "xxxxx";
 /// Words that the key of a secret has.
-const SECRET_WORDS: [&str; 9] = [
+const SECRET_WORDS: [&str; 10] = [
+    "external_id",
     "password",
     "passphrase",
     "secret",
@@ -23,7 +24,15 @@ const SECRET_WORDS: [&str; 9] = [
 /// Keys with such a word that hold none.
 const OPEN_KEYS: [&str; 1] = ["token_url"];
 /// Mappings all of whose values are shown to nobody.
-const SECRET_MAPPINGS: [&str; 2] = ["headers", "http_headers"];
+const SECRET_MAPPINGS: [&str; 5] = [
+    "headers",
+    "http_headers",
+    "proxy_connect_header",
+    "endpoint_params",
+    "claims",
+];
+/// Keys of texts in PEM that hold a private key.
+const PEM_KEYS: [&str; 2] = ["key", "client_certificate_key"];
 
 /// Lines around a difference.
 const DIFF_CONTEXT_LINES: u32 = 3;
@@ -34,6 +43,16 @@ const DIFF_CONTEXT_LINES: u32 = 3;
 /// It is not YAML, or no mapping.
 pub(super) fn scrubbed(name: &str, text: &str) -> Result<String, String> {
     let mut tree = tree(name, text)?;
+    hide(&mut tree, false);
+    Ok(yaml_text::text(&tree))
+}
+
+/// The YAML of a configuration file without secrets and comments, its anchors resolved.
+///
+/// # Errors
+/// It is not YAML.
+pub fn without_secrets(text: &str) -> Result<String, String> {
+    let mut tree = yaml::parse(text).map_err(|(_, message)| message)?;
     hide(&mut tree, false);
     Ok(yaml_text::text(&tree))
 }
@@ -95,6 +114,8 @@ fn hide(node: &mut Node, is_secret: bool) {
         Value::Null => {}
         // An empty secret is none.
         Value::Text(text) if is_secret && !text.is_empty() => SECRET.clone_into(text),
+        // A certificate may have its key beside it.
+        Value::Text(text) if text.contains("PRIVATE KEY-----") => SECRET.clone_into(text),
         Value::Text(text) => {
             if let Some(hidden) = without_credentials(text) {
                 *text = hidden;
@@ -107,8 +128,8 @@ fn hide(node: &mut Node, is_secret: bool) {
         }
         Value::Map(entries) => {
             for entry in entries {
-                let is_key_of_tls =
-                    entry.key == "key" && matches!(entry.node.value, Value::Text(_));
+                let is_key_of_tls = PEM_KEYS.contains(&entry.key.as_str())
+                    && matches!(entry.node.value, Value::Text(_));
                 let below = is_secret
                     || is_key_of_tls
                     || is_secret_key(&entry.key)
@@ -121,7 +142,7 @@ fn hide(node: &mut Node, is_secret: bool) {
 
 fn is_secret_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    let names_file = key.ends_with("_file") || key.ends_with("_files");
+    let names_file = key.ends_with("_file") || key.ends_with("_files") || key == "token_file_path";
     !names_file
         && !OPEN_KEYS.contains(&key.as_str())
         && SECRET_WORDS.iter().any(|word| key.contains(word))

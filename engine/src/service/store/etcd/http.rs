@@ -4,7 +4,6 @@
 //! request that fails on one is never repeated behind the caller's back.
 
 use super::tls;
-use crate::discovery::causes;
 use crate::service::settings::EtcdSettings;
 use crate::task;
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use ringscrape_client::explain::causes;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

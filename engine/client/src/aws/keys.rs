@@ -1,0 +1,346 @@
+//! Takes the settings of `sigv4`, and gives keys and region, looked for where AWS's SDKs look.
+
+use super::profile::Profiles;
+use super::signature::{self, Keys};
+use crate::tokens::issuer::{METADATA_SERVICE, Machine, element, form, unix_s};
+use crate::tokens::renewal::Lease;
+use crate::transport::Request;
+use ringscrape_model::cloud::SigV4;
+use ringscrape_model::http_client::Secret;
+use std::time::{Duration, SystemTime};
+
+/// Of keys that do not end: they are looked up again after half of it.
+const STATIC_LIFE: Duration = Duration::from_secs(120);
+/// Where ECS answers.
+const CONTAINER_SERVICE: &str = "http://169.254.170.2";
+/// A container behind a bridge gets no answer to IMDSv2, and has to ask without a session.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Profiles that lead to each other by `source_profile`.
+const PROFILES_MAX: usize = 5;
+/// As variables; in small letters, as keys of profiles.
+const KEY_NAMES: [&str; 3] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+];
+
+struct Search<'a> {
+    machine: &'a Machine,
+    settings: &'a SigV4,
+    profiles: Profiles,
+    region: String,
+}
+
+pub(super) async fn find(
+    machine: &Machine,
+    settings: &SigV4,
+) -> Result<Lease<(Keys, String)>, String> {
+    let profiles = Profiles([
+        shared_file(machine, "AWS_SHARED_CREDENTIALS_FILE", "credentials").await,
+        shared_file(machine, "AWS_CONFIG_FILE", "config").await,
+    ]);
+    let profile = settings
+        .profile
+        .clone()
+        .or_else(|| machine.variable("AWS_PROFILE"));
+    let profile = profile.as_deref().unwrap_or("default");
+    let region = settings
+        .region
+        .clone()
+        .or_else(|| machine.variable("AWS_REGION"))
+        .or_else(|| machine.variable("AWS_DEFAULT_REGION"))
+        .or_else(|| profiles.value(profile, "region").map(str::to_owned))
+        .ok_or("no region: set `region`, or AWS_REGION")?;
+    let search = Search {
+        machine,
+        settings,
+        profiles,
+        region,
+    };
+    let (mut keys, mut life) = search.own(profile).await?;
+    if let Some(role) = &settings.role_arn {
+        (keys, life) = search
+            .assume(
+                &keys,
+                role,
+                settings.external_id.as_ref().map(Secret::expose),
+            )
+            .await?;
+    }
+    Ok(((keys, search.region), life))
+}
+
+/// One that cannot be read is empty.
+async fn shared_file(machine: &Machine, variable: &str, name: &str) -> Secret {
+    match machine
+        .variable(variable)
+        .or_else(|| Some(format!("{}/.aws/{name}", machine.variable("HOME")?)))
+    {
+        Some(path) => machine
+            .files
+            .read(variable, path.as_ref())
+            .await
+            .unwrap_or_default(),
+        None => Secret::default(),
+    }
+}
+
+impl Search<'_> {
+    /// The keys before `role_arn`.
+    async fn own(&self, profile: &str) -> Result<Lease<Keys>, String> {
+        if let Some((id, secret)) = self.settings.keys.clone() {
+            return Ok((
+                Keys {
+                    id,
+                    secret,
+                    session: None,
+                },
+                STATIC_LIFE,
+            ));
+        }
+        if self.settings.profile.is_none() {
+            if let Some(keys) = self.of_variables() {
+                return Ok((keys, STATIC_LIFE));
+            }
+            if let Some(token) = self
+                .machine
+                .named_file("AWS_WEB_IDENTITY_TOKEN_FILE")
+                .await?
+            {
+                let role = self
+                    .machine
+                    .variable("AWS_ROLE_ARN")
+                    .ok_or("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN")?;
+                return self.of_web_identity(&role, &token).await;
+            }
+        }
+        self.of_profile(profile).await
+    }
+
+    fn of_variables(&self) -> Option<Keys> {
+        Keys::of(
+            KEY_NAMES
+                .map(|name| self.machine.variable(name))
+                .each_ref()
+                .map(Option::as_deref),
+        )
+    }
+
+    async fn of_profile<'p>(&'p self, mut profile: &'p str) -> Result<Lease<Keys>, String> {
+        let mut roles = Vec::new();
+        let mut lease = loop {
+            if profile != "default" && self.profiles.entries(profile).is_empty() {
+                return Err(format!(
+                    "no profile {profile:?} can be read in AWS's `credentials` and `config` files"
+                ));
+            }
+            let value = move |key: &str| self.profiles.value(profile, key);
+            if let Some(role) = value("role_arn") {
+                if let Some(path) = value("web_identity_token_file") {
+                    let token = self
+                        .machine
+                        .files
+                        .read("web_identity_token_file", path.as_ref())
+                        .await?;
+                    break self.of_web_identity(role, &token).await?;
+                }
+                roles.push((role, value("external_id")));
+                if roles.len() > PROFILES_MAX {
+                    return Err(format!(
+                        "profile {profile:?}: `source_profile` leads in a circle"
+                    ));
+                }
+                if let Some(source) = value("source_profile").filter(|source| *source != profile) {
+                    profile = source;
+                    continue;
+                }
+            }
+            let of_variables = self
+                .of_variables()
+                .filter(|_| value("credential_source") == Some("Environment"));
+            if let Some(keys) = Keys::of(KEY_NAMES.map(value)).or(of_variables) {
+                break (keys, STATIC_LIFE);
+            }
+            for key in ["credential_process", "sso_session", "sso_start_url"] {
+                if value(key).is_some() {
+                    return Err(format!(
+                        "profile {profile:?}: `{key}` is not supported: give keys or a role"
+                    ));
+                }
+            }
+            let found = self.of_machine().await;
+            break found.map_err(|cause| {
+                format!("no `access_key`, and no keys in environment, profile or machine: {cause}")
+            })?;
+        };
+        while let Some((role, external_id)) = roles.pop() {
+            lease = self.assume(&lease.0, role, external_id).await?;
+        }
+        Ok(lease)
+    }
+
+    /// Of the container (ECS, EKS Pod Identity), else of the EC2 instance.
+    async fn of_machine(&self) -> Result<Lease<Keys>, String> {
+        let machine = self.machine;
+        let relative = machine
+            .variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+            .map(|path| format!("{CONTAINER_SERVICE}{path}"));
+        let request =
+            match relative.or_else(|| machine.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
+                Some(url) => {
+                    let mut request = Request::get(&url)?;
+                    let token = machine
+                        .named_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
+                        .await?;
+                    if let Some(token) = token.or_else(|| {
+                        machine
+                            .variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")
+                            .map(Secret::new)
+                    }) {
+                        request.add("authorization", token.expose(), true)?;
+                    }
+                    request
+                }
+                None => self.instance_request().await?,
+            };
+        let answer: serde_json::Value = machine
+            .ask_metadata(request)
+            .await?
+            .parse()
+            .unwrap_or_default();
+        temporary(
+            ["AccessKeyId", "SecretAccessKey", "Token", "Expiration"]
+                .map(|name| answer[name].as_str()),
+        )
+    }
+
+    /// The request for the keys of the instance's role.
+    async fn instance_request(&self) -> Result<Request, String> {
+        let machine = self.machine;
+        if machine
+            .variable("AWS_EC2_METADATA_DISABLED")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        {
+            return Err("AWS_EC2_METADATA_DISABLED is set".to_owned());
+        }
+        let service = machine.variable("AWS_EC2_METADATA_SERVICE_ENDPOINT");
+        let service = service
+            .as_deref()
+            .unwrap_or(METADATA_SERVICE)
+            .trim_end_matches('/');
+        let mut opening = Request::get(&format!("{service}/latest/api/token"))?;
+        opening.method = http::Method::PUT;
+        opening.add("x-aws-ec2-metadata-token-ttl-seconds", "60", false)?;
+        opening.add("content-length", "0", false)?;
+        let mut request = Request::get(&format!(
+            "{service}/latest/meta-data/iam/security-credentials/"
+        ))?;
+        if let Ok(Ok(session)) =
+            tokio::time::timeout(SESSION_TIMEOUT, machine.ask_metadata(opening)).await
+        {
+            request.add("x-aws-ec2-metadata-token", session.trim(), true)?;
+        }
+        let roles = machine.ask_metadata(request.clone()).await?;
+        let role = roles.lines().next().ok_or("the instance has no role")?;
+        request
+            .url
+            .set_path(&format!("{}{role}", request.url.path()));
+        Ok(request)
+    }
+
+    async fn of_web_identity(&self, role: &str, token: &Secret) -> Result<Lease<Keys>, String> {
+        self.ask_sts(
+            role,
+            &[
+                ("Action", "AssumeRoleWithWebIdentity"),
+                ("WebIdentityToken", token.expose()),
+            ],
+            None,
+        )
+        .await
+    }
+
+    async fn assume(
+        &self,
+        keys: &Keys,
+        role: &str,
+        external_id: Option<&str>,
+    ) -> Result<Lease<Keys>, String> {
+        let mut fields = vec![("Action", "AssumeRole"), ("DurationSeconds", "900")];
+        fields.extend(external_id.map(|id| ("ExternalId", id)));
+        self.ask_sts(role, &fields, Some(keys)).await
+    }
+
+    async fn ask_sts(
+        &self,
+        role: &str,
+        fields: &[(&str, &str)],
+        keys: Option<&Keys>,
+    ) -> Result<Lease<Keys>, String> {
+        let machine = self.machine;
+        let url = machine
+            .variable("AWS_ENDPOINT_URL_STS")
+            .or_else(|| machine.variable("AWS_ENDPOINT_URL"))
+            .unwrap_or_else(|| sts_url(&self.region, self.settings.use_fips_sts_endpoint));
+        let session = machine
+            .variable("AWS_ROLE_SESSION_NAME")
+            .unwrap_or_else(|| format!("ringscrape-{}", unix_s()));
+        let common = [
+            ("Version", "2011-06-15"),
+            ("RoleArn", role),
+            ("RoleSessionName", &session),
+        ];
+        let mut request = form(&url, &[fields, &common].concat())?;
+        if let Some(keys) = keys {
+            signature::sign(&mut request, keys, &self.region, "sts", SystemTime::now())?;
+        }
+        let answer = machine
+            .ask(request)
+            .await
+            .map_err(|refusal| format!("cannot assume {role}: {}", String::from(refusal)))?;
+        temporary(
+            [
+                "AccessKeyId",
+                "SecretAccessKey",
+                "SessionToken",
+                "Expiration",
+            ]
+            .map(|name| element(&answer, name)),
+        )
+    }
+}
+
+fn sts_url(region: &str, is_fips: bool) -> String {
+    // In GovCloud the usual endpoints are those of FIPS.
+    let fips = if is_fips && !region.starts_with("us-gov-") {
+        "-fips"
+    } else {
+        ""
+    };
+    let china = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("https://sts{fips}.{region}.amazonaws.com{china}/")
+}
+
+fn temporary([id, secret, session, end]: [Option<&str>; 4]) -> Result<Lease<Keys>, String> {
+    let keys = Keys::of([id, secret, session]).ok_or("the answer has no keys")?;
+    let end = end
+        .filter(|end| end.is_ascii())
+        .and_then(|end| humantime::parse_rfc3339_weak(end).ok());
+    let life = end.and_then(|end| end.duration_since(SystemTime::now()).ok());
+    Ok((keys, life.unwrap_or(STATIC_LIFE)))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_address_of_sts_follows_the_region() {
+        for (region, is_fips, host) in [
+            ("eu-west-1", false, "sts.eu-west-1.amazonaws.com"),
+            ("us-east-1", true, "sts-fips.us-east-1.amazonaws.com"),
+            ("us-gov-west-1", true, "sts.us-gov-west-1.amazonaws.com"),
+            ("cn-north-1", false, "sts.cn-north-1.amazonaws.com.cn"),
+        ] {
+            assert_eq!(super::sts_url(region, is_fips), format!("https://{host}/"));
+        }
+    }
+}

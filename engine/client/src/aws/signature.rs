@@ -1,0 +1,157 @@
+//! Takes a request, keys and a time, and adds the header fields of AWS Signature Version 4.
+
+use crate::transport::Request;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::{digest, hmac};
+use ringscrape_model::http_client::Secret;
+use std::time::SystemTime;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+/// Signed beside `host` and `x-amz-*`, where a request has them.
+const SIGNED: [&str; 3] = [
+    "content-encoding",
+    "content-type",
+    "x-prometheus-remote-write-version",
+];
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Keys {
+    pub(super) id: Secret,
+    pub(super) secret: Secret,
+    /// Of temporary keys.
+    pub(super) session: Option<Secret>,
+}
+
+impl Keys {
+    /// From the values of id, secret and session; `None` without the first two.
+    pub(super) fn of([id, secret, session]: [Option<&str>; 3]) -> Option<Self> {
+        Some(Self {
+            id: Secret::new(id?),
+            secret: Secret::new(secret?),
+            session: session.map(Secret::new),
+        })
+    }
+}
+
+pub(super) fn sign(
+    request: &mut Request,
+    keys: &Keys,
+    region: &str,
+    service: &str,
+    now: SystemTime,
+) -> Result<(), String> {
+    let time = humantime::format_rfc3339_seconds(now.max(SystemTime::UNIX_EPOCH))
+        .to_string()
+        .replace(['-', ':'], "");
+    for name in ["authorization", "x-amz-date", "x-amz-security-token"] {
+        request.headers.remove(name);
+    }
+    request.add("x-amz-date", &time, false)?;
+    if let Some(session) = &keys.session {
+        request.add("x-amz-security-token", session.expose(), true)?;
+    }
+    // As Prometheus does: `//` and a last `/` go.
+    let segments: Vec<_> = request
+        .url
+        .path()
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .collect();
+    request.url.set_path(&segments.join("/"));
+    let (canonical, names) = canonical(request);
+    let scope = [&time[..8], region, service, "aws4_request"];
+    let credential = scope.join("/");
+    let text = format!(
+        "AWS4-HMAC-SHA256\n{time}\n{credential}\n{}",
+        sha256(canonical.as_bytes())
+    );
+    let mut key = format!("AWS4{}", keys.secret.expose()).into_bytes();
+    for part in scope.into_iter().chain([text.as_str()]) {
+        key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes())
+            .as_ref()
+            .to_vec();
+    }
+    let (id, signature) = (keys.id.expose(), hex(&key));
+    let value = format!(
+        "AWS4-HMAC-SHA256 Credential={id}/{credential}, SignedHeaders={names}, \
+         Signature={signature}"
+    );
+    request.add("authorization", &value, true)
+}
+
+/// The canonical request, and the names of the header fields in it.
+fn canonical(request: &Request) -> (String, String) {
+    let escape = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
+    let path: Vec<_> = request.url.path().split('/').map(escape).collect();
+    let mut query: Vec<_> = request
+        .url
+        .query_pairs()
+        .map(|(name, value)| [escape(&name), escape(&value)])
+        .collect();
+    query.sort_unstable();
+    let query: Vec<_> = query.iter().map(|pair| pair.join("=")).collect();
+    let mut fields = vec![["host".to_owned(), request.authority().to_owned()]];
+    for name in request.headers.keys().map(http::HeaderName::as_str) {
+        if SIGNED.contains(&name) || name.starts_with("x-amz-") {
+            let values = request.headers.get_all(name).iter().map(|value| {
+                String::from_utf8_lossy(value.as_bytes())
+                    .split_ascii_whitespace()
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            });
+            fields.push([name.to_owned(), values.collect::<Vec<_>>().join(",")]);
+        }
+    }
+    fields.sort_unstable();
+    let lines: String = fields.iter().map(|pair| pair.join(":") + "\n").collect();
+    let names = fields
+        .iter()
+        .map(|[name, _]| name.as_str())
+        .collect::<Vec<_>>()
+        .join(";");
+    let parts = [
+        request.method.as_str(),
+        &path.join("/"),
+        &query.join("&"),
+        &lines,
+        &names,
+        &sha256(&request.body),
+    ];
+    (parts.join("\n"), names)
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    hex(digest::digest(&digest::SHA256, bytes).as_ref())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_signature_is_the_one_that_botocore_makes() {
+        let mut request = Request::get("https://aps.test:8443//a%20b/write/?z=1&a=x%2Fy").unwrap();
+        (request.method, request.body) = (http::Method::POST, "body".into());
+        request
+            .add("content-type", "application/x-protobuf", false)
+            .unwrap();
+        request.add("retry-attempt", "1", false).unwrap();
+        let keys = Keys::of(["id", "secret", "session"].map(Some)).unwrap();
+        let now = humantime::parse_rfc3339("2026-01-02T03:04:05Z").unwrap();
+        sign(&mut request, &keys, "eu-west-1", "aps", now).unwrap();
+        assert_eq!(
+            request.headers["authorization"].to_str().unwrap(),
+            "AWS4-HMAC-SHA256 Credential=id/20260102/eu-west-1/aps/aws4_request, \
+             SignedHeaders=content-type;host;x-amz-date;x-amz-security-token, \
+             Signature=5e94154a6a1eb946bd2d4b18b5a72e219295cdd76f288749059070c6c9a00a96"
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! Takes the settings of an HTTP client, and gives what is wrong with the files, certificates and
+//! keys that they name. It connects nowhere.
+
+use crate::credentials::Credentials;
+use crate::files::name_of;
+use crate::tls::TlsSource;
+use crate::tokens::issuer::Machine;
+use crate::tokens::{azure, google, jwt};
+use ringscrape_model::cloud::AzureIdentity;
+use ringscrape_model::http_client::{Auth, Grant, HttpClientConfig, TlsConfig};
+use std::sync::Arc;
+
+/// One message for each problem. Blocks on the disk; not to be called within a runtime.
+pub fn problems(config: &HttpClientConfig) -> Vec<String> {
+    match tokio::runtime::Builder::new_current_thread().build() {
+        Ok(runtime) => runtime.block_on(find(config)),
+        Err(error) => vec![format!("cannot look at its files: {error}")],
+    }
+}
+
+async fn find(config: &HttpClientConfig) -> Vec<String> {
+    let mut found = of_tls(&config.tls).await;
+    if let Some(Auth::OAuth2(settings)) = &config.auth {
+        found.extend(of_tls(&settings.tls).await);
+    }
+    if let Some(auth) = &config.auth {
+        found.extend(of_auth(auth).await.err());
+    }
+    for header in &config.headers {
+        found.extend(
+            of_fields(HttpClientConfig {
+                headers: vec![header.clone()],
+                ..Default::default()
+            })
+            .await
+            .err(),
+        );
+    }
+    found
+}
+
+/// Authorities and the client's certificate, each alone.
+async fn of_tls(config: &TlsConfig) -> Vec<String> {
+    let mut found = Vec::new();
+    for (ca, identity) in [(config.ca.clone(), None), (None, config.identity.clone())] {
+        // The system's authorities are not looked at.
+        let insecure_skip_verify = config.insecure_skip_verify || ca.is_none();
+        let part = TlsSource::new(TlsConfig {
+            ca,
+            identity,
+            insecure_skip_verify,
+            ..Default::default()
+        });
+        found.extend(part.current().await.err());
+    }
+    found
+}
+
+async fn of_fields(config: HttpClientConfig) -> Result<(), String> {
+    Credentials::new(Arc::new(config), None)
+        .fields()
+        .await
+        .map(drop)
+}
+
+async fn of_auth(auth: &Auth) -> Result<(), String> {
+    let machine = Machine::new(None);
+    match auth {
+        Auth::Basic { .. } | Auth::Authorization { .. } => {
+            of_fields(HttpClientConfig {
+                auth: Some(auth.clone()),
+                ..Default::default()
+            })
+            .await
+        }
+        Auth::OAuth2(settings) => match &settings.grant {
+            Grant::ClientCredentials(secret) => machine.files.text(secret).await.map(drop),
+            Grant::JwtBearer { key, .. } => jwt::key(
+                machine.files.text(key).await?.expose(),
+                &name_of(key, "client_certificate_key"),
+            )
+            .map(drop),
+        },
+        Auth::AzureAd(settings) => match &settings.identity {
+            AzureIdentity::Application { proof, .. } => {
+                azure::proof_text(&machine, "", "", proof).await.map(drop)
+            }
+            AzureIdentity::Managed(_) | AzureIdentity::Sdk(_) => Ok(()),
+        },
+        Auth::GoogleIam(Some(file)) => google::request(&machine, file).await.map(drop),
+        Auth::GoogleIam(None) | Auth::SigV4(_) => Ok(()),
+    }
+}

@@ -1,0 +1,139 @@
+//! Takes a request of discovery or remote write, and gives its answer: with the configured
+//! credentials, after redirects. Runs on the control thread; the caller bounds the time.
+
+use crate::aws::Signer;
+use crate::credentials::{Credentials, keeps_secrets};
+use crate::transport::{Failure, Request, Response, Transport};
+use crate::{explain, redact};
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, Method};
+use ringscrape_model::http_client::{Auth, HttpClientConfig, is_secret_header};
+use ringscrape_model::networks::Networks;
+use std::pin::Pin;
+use std::sync::Arc;
+use url::Url;
+
+/// Redirects that are followed for one request.
+const REDIRECTS_MAX: usize = 10;
+
+/// The client of one source of targets or one endpoint.
+#[derive(Debug)]
+pub struct Client {
+    config: Arc<HttpClientConfig>,
+    credentials: Credentials,
+    signer: Option<Box<Signer>>,
+    transport: Transport,
+}
+
+impl Client {
+    /// Reads no file and connects nowhere yet. `networks`: where any of its connections may lead;
+    /// `None`: anywhere.
+    pub fn new(config: Arc<HttpClientConfig>, networks: Option<Arc<Networks>>) -> Self {
+        Self {
+            credentials: Credentials::new(config.clone(), networks.clone()),
+            signer: match &config.auth {
+                Some(Auth::SigV4(settings)) => {
+                    Some(Box::new(Signer::new(settings, networks.clone())))
+                }
+                _ => None,
+            },
+            transport: Transport::new(&config, networks),
+            config,
+        }
+    }
+
+    /// Sends a request. A redirect that is not followed is the answer.
+    ///
+    /// # Errors
+    /// No credentials, no connection or no answer.
+    // Boxed, so that it is compiled here and not in each caller's package.
+    pub fn send(
+        &self,
+        request: Request,
+    ) -> Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send + '_>> {
+        Box::pin(self.follow(request))
+    }
+
+    async fn follow(&self, mut request: Request) -> Result<Response, Failure> {
+        for field in self.credentials.fields().await?.iter() {
+            request.add(&field.name, field.value.expose(), field.is_secret)?;
+        }
+        request.move_user()?;
+        let first = request.url.clone();
+        let mut redirects = 0;
+        loop {
+            let mut hop = request.clone();
+            if let Some(signer) = &self.signer {
+                Box::pin(signer.sign(&mut hop))
+                    .await
+                    .map_err(|cause| format!("sigv4: {cause}"))?;
+            }
+            let response = self.transport.send(hop).await?;
+            let may_follow = self.config.follow_redirects && redirects < REDIRECTS_MAX;
+            let Some(next) = location(&request, &response).filter(|_| may_follow) else {
+                return Ok(response);
+            };
+            let is_downgrade = request.url.scheme() == "https" && next.scheme() == "http";
+            if is_downgrade || !keeps_secrets(&first, &next) {
+                // Samples without their credentials or tenant might be stored as somebody else's.
+                let has_secrets = request.headers.values().any(HeaderValue::is_sensitive);
+                if self.signer.is_some() || (has_secrets && request.method != Method::GET) {
+                    return Ok(response);
+                }
+                let open = request
+                    .headers
+                    .iter()
+                    .filter(|(_, value)| !value.is_sensitive());
+                request.headers = open
+                    .map(|(name, value)| (name.clone(), value.clone()))
+                    .collect();
+            }
+            request.url = next;
+            redirects += 1;
+        }
+    }
+
+    /// A text of an answer without the credentials of its request.
+    pub fn redacted(&self, response: &Response, text: &str) -> String {
+        let is_configured = |name: &str| {
+            self.config
+                .headers
+                .iter()
+                .any(|one| one.name.eq_ignore_ascii_case(name))
+        };
+        let sent = response
+            .sent
+            .iter()
+            .filter(|(name, _)| is_secret_header(name.as_str()) || is_configured(name.as_str()));
+        redact::without(text, sent.map(|(_, value)| value.expose()).collect())
+    }
+
+    /// What to do about an answer whose status is about address or credentials.
+    pub fn advice(&self, response: &Response) -> Option<String> {
+        Some(match response.status.as_u16() {
+            300..=399 => {
+                "this redirect is not followed: give the final address as `url`".to_owned()
+            }
+            401 => {
+                let has_credentials = response.sent.iter().any(|(name, _)| name == AUTHORIZATION);
+                let challenge = response
+                    .header("www-authenticate")
+                    .map(|text| self.redacted(response, text));
+                explain::unauthorized(has_credentials, challenge.as_deref())
+            }
+            407 => explain::proxy_refusal(407),
+            _ => return None,
+        })
+    }
+}
+
+/// Where a redirect leads that keeps the request's method and body.
+fn location(request: &Request, response: &Response) -> Option<Url> {
+    match response.status.as_u16() {
+        307 | 308 => {}
+        301..=303 if request.method == Method::GET => {}
+        _ => return None,
+    }
+    let next = request.url.join(response.header("location")?).ok()?;
+    ["http", "https"].contains(&next.scheme()).then_some(next)
+}

@@ -1,0 +1,307 @@
+//! Takes the origin of a request, and gives a connection to it: direct or through a proxy, plain or
+//! with TLS, within the networks that may be reached.
+
+use crate::explain::{self, causes};
+use crate::proxy::{Proxies, Proxy, ProxyKind};
+use crate::reach;
+use crate::tls::{self, Tls};
+use http::Uri;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::client::legacy::connect::proxy::SocksV5;
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::rt::TokioIo;
+use ringscrape_model::networks::Networks;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio_rustls::TlsConnector;
+use tower_service::Service;
+
+/// The pool goes on with a connection whose request has found another one: not for ever.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a connection is silent before the peer is asked whether it is there.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Of a proxy's answer to CONNECT.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// A result to come; an error is a message.
+pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
+
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Makes the connections of one pool.
+#[derive(Debug, Clone)]
+pub(crate) struct Connector {
+    pub(crate) resolver: Resolver,
+    pub(crate) proxies: Arc<Proxies>,
+    /// `None` in a pool of connections without TLS.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) offers_http2: bool,
+}
+
+impl Connector {
+    async fn connect(self, origin: Uri) -> Result<Stream, String> {
+        let is_https = origin.scheme_str() == Some("https");
+        let host = origin.host().unwrap_or_default();
+        let port = origin.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let (mut is_proxied, mut is_http2) = (false, false);
+        let mut io = match self.proxies.choose(is_https, host, port) {
+            None => self.direct(host, port).await?,
+            Some(proxy) => {
+                is_proxied = !is_https && proxy.kind != ProxyKind::Socks5;
+                let io = self.through(proxy, is_https, host, port).await;
+                io.map_err(|cause| format!("proxy {}:{}: {cause}", proxy.host, proxy.port))?
+            }
+        };
+        if is_https {
+            let tls = self.tls()?;
+            let mut config = tls.config.clone();
+            if self.offers_http2 {
+                Arc::make_mut(&mut config).alpn_protocols =
+                    vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            }
+            let secured = TlsConnector::from(config)
+                .connect(tls.name_for(host)?, io)
+                .await;
+            let secured = secured.map_err(|error| causes(&error))?;
+            is_http2 = secured.get_ref().1.alpn_protocol() == Some(b"h2");
+            io = Box::new(secured);
+        }
+        Ok(Stream {
+            io: TokioIo::new(io),
+            is_proxied,
+            is_http2,
+        })
+    }
+
+    fn tls(&self) -> Result<&Tls, &'static str> {
+        self.tls.as_deref().ok_or("BUG: this pool has no TLS")
+    }
+
+    /// What connects to `host`, if that may be reached.
+    fn tcp(&self, host: &str) -> Result<HttpConnector<Resolver>, String> {
+        // An address does not pass the resolver.
+        if let Some(networks) = &self.resolver.networks {
+            reach::check_host(networks, host)?;
+        }
+        let mut tcp = HttpConnector::new_with_resolver(self.resolver.clone());
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(KEEP_ALIVE));
+        tcp.set_keepalive_interval(Some(KEEP_ALIVE));
+        tcp.set_keepalive_retries(Some(3));
+        Ok(tcp)
+    }
+
+    async fn direct(&self, host: &str, port: u16) -> Result<Box<dyn Io>, String> {
+        let stream = self.tcp(host)?.call(uri(host, port)?).await;
+        Ok(Box::new(
+            stream.map_err(|error| causes(&error))?.into_inner(),
+        ))
+    }
+
+    async fn through(
+        &self,
+        proxy: &Proxy,
+        is_https: bool,
+        host: &str,
+        port: u16,
+    ) -> Result<Box<dyn Io>, String> {
+        if let Some(networks) = &self.resolver.networks {
+            reach::check_proxied(networks, host).await?;
+        }
+        if proxy.kind == ProxyKind::Socks5 {
+            let mut socks = SocksV5::new(uri(&proxy.host, proxy.port)?, self.tcp(&proxy.host)?);
+            if let Some((user, password)) = &proxy.user {
+                if user.len().max(password.expose().len()) > usize::from(u8::MAX) {
+                    return Err("user and password may have 255 bytes each".to_owned());
+                }
+                socks = socks.with_auth(user.clone(), password.expose().to_owned());
+            }
+            let stream = socks.call(uri(host, port)?).await;
+            return Ok(Box::new(
+                stream.map_err(|error| causes(&error))?.into_inner(),
+            ));
+        }
+        let mut io = self.direct(&proxy.host, proxy.port).await?;
+        if proxy.kind == ProxyKind::Https {
+            let name = tls::server_name(proxy.host.trim_matches(['[', ']']))?;
+            let secured = TlsConnector::from(self.tls()?.config.clone())
+                .connect(name, io)
+                .await;
+            io = Box::new(secured.map_err(|error| causes(&error))?);
+        }
+        if is_https {
+            let request = proxy.connect_request(&format!("{host}:{port}"));
+            match tunnel(&mut io, request.expose()).await {
+                Ok(200..=299) => {}
+                Ok(status) => return Err(explain::proxy_refusal(status)),
+                Err(error) => return Err(format!("no answer to CONNECT: {}", causes(&error))),
+            }
+        }
+        Ok(io)
+    }
+}
+
+fn uri(host: &str, port: u16) -> Result<Uri, String> {
+    format!("http://{host}:{port}")
+        .parse()
+        .map_err(|_| format!("{host:?} is not a host"))
+}
+
+/// Sends CONNECT; the status of the answer. Nothing follows a good one before the client speaks.
+async fn tunnel(io: &mut Box<dyn Io>, request: &str) -> io::Result<u16> {
+    io.write_all(request.as_bytes()).await?;
+    io.flush().await?;
+    let mut head = Vec::with_capacity(1024);
+    while head.len() < HEAD_BYTES_MAX && io.read_buf(&mut head).await? > 0 {
+        let mut fields = [httparse::EMPTY_HEADER; 100];
+        let mut answer = httparse::Response::new(&mut fields);
+        if answer.parse(&head).map_err(io::Error::other)?.is_complete() {
+            return Ok(answer.code.unwrap_or_default());
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}
+
+impl Service<Uri> for Connector {
+    type Response = Stream;
+    type Error = String;
+    type Future = Pending<'static, Stream>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, origin: Uri) -> Self::Future {
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, self.clone().connect(origin));
+        Box::pin(async {
+            connecting
+                .await
+                .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?
+        })
+    }
+}
+
+/// The system's resolver, without what may not be reached.
+#[derive(Debug, Clone)]
+pub(crate) struct Resolver {
+    pub(crate) networks: Option<Arc<Networks>>,
+    /// `round_robin_dns`.
+    pub(crate) shuffles: bool,
+}
+
+impl Resolver {
+    /// Addresses in the order in which they are tried.
+    fn ordered(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        if self.shuffles {
+            let random = RandomState::new();
+            addresses.sort_unstable_by_key(|address| random.hash_one(address));
+        }
+        addresses
+    }
+}
+
+impl Service<Name> for Resolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = String;
+    type Future = Pending<'static, Self::Response>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let resolver = self.clone();
+        Box::pin(async move {
+            let found = reach::resolve(resolver.networks.as_deref(), name.as_str()).await?;
+            Ok(resolver.ordered(found).into_iter())
+        })
+    }
+}
+
+/// A connection, with what the pool must know of it.
+pub(crate) struct Stream {
+    io: TokioIo<Box<dyn Io>>,
+    /// Requests name the whole URL.
+    is_proxied: bool,
+    is_http2: bool,
+}
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        let info = Connected::new().proxy(self.is_proxied);
+        if self.is_http2 {
+            info.negotiated_h2()
+        } else {
+            info
+        }
+    }
+}
+
+impl Read for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(context, buffer)
+    }
+}
+
+impl Write for Stream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::HashSet;
+
+    #[test]
+    fn with_round_robin_dns_each_address_comes_first_at_times() {
+        let addresses = [1, 2, 3].map(|last| SocketAddr::from(([127, 0, 0, last], 0)));
+        for (shuffles, count) in [(false, 1), (true, 3)] {
+            let resolver = Resolver {
+                networks: None,
+                shuffles,
+            };
+            let first: HashSet<_> = (0..200)
+                .map(|_| resolver.ordered(addresses.to_vec())[0])
+                .collect();
+            assert_eq!(first.len(), count);
+        }
+    }
+}

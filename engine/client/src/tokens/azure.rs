@@ -1,0 +1,183 @@
+//! Takes the settings of `azuread`, and gives a new token of Microsoft Entra ID.
+//!
+//! Variables have the names that Azure's SDKs give them.
+
+use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
+use super::jwt;
+use super::renewal::Lease;
+use crate::files::name_of;
+use crate::pem;
+use crate::transport::Request;
+use base64::Engine;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use ringscrape_model::cloud::{AzureAd, AzureIdentity, AzureProof};
+use ringscrape_model::http_client::{JwtAlgorithm, Secret, Source};
+use serde_json::json;
+
+const FEDERATED_VARIABLE: &str = "AZURE_FEDERATED_TOKEN_FILE";
+const FEDERATED_PATH: &str = "/var/run/secrets/azure/tokens/azure-identity-token";
+const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+
+pub(super) async fn token(machine: &Machine, settings: &AzureAd) -> Result<Lease<Secret>, String> {
+    let answer = match &settings.identity {
+        AzureIdentity::Managed(client) => managed(machine, settings, client.as_deref()).await,
+        AzureIdentity::Application {
+            client_id,
+            tenant_id,
+            proof,
+        } => application(machine, settings, client_id, tenant_id, proof).await,
+        AzureIdentity::Sdk(tenant) => {
+            let tenant = tenant
+                .clone()
+                .or_else(|| machine.variable("AZURE_TENANT_ID"));
+            match (
+                machine.variable("AZURE_CLIENT_ID"),
+                tenant,
+                proof_of_environment(machine),
+            ) {
+                (Some(client), Some(tenant), Some(proof)) => {
+                    application(machine, settings, &client, &tenant, &proof).await
+                }
+                (client, ..) => managed(machine, settings, client.as_deref()).await,
+            }
+        }
+    };
+    bearer(&answer?)
+}
+
+fn file_of(machine: &Machine, key: &'static str) -> Option<Source> {
+    machine.variable(key).map(|path| Source::File {
+        key,
+        path: path.into(),
+    })
+}
+
+fn proof_of_environment(machine: &Machine) -> Option<AzureProof> {
+    if let Some(secret) = machine.variable("AZURE_CLIENT_SECRET") {
+        return Some(AzureProof::Secret(Secret::new(secret)));
+    }
+    if let Some(key) = file_of(machine, "AZURE_CLIENT_CERTIFICATE_PATH") {
+        let chain = machine.variable("AZURE_CLIENT_SEND_CERTIFICATE_CHAIN");
+        let send_chain = matches!(chain.as_deref(), Some("1" | "true"));
+        return Some(AzureProof::Certificate {
+            certificate: key.clone(),
+            key,
+            send_chain,
+        });
+    }
+    file_of(machine, FEDERATED_VARIABLE).map(|file| AzureProof::Federated(Some(file)))
+}
+
+async fn application(
+    machine: &Machine,
+    settings: &AzureAd,
+    client: &str,
+    tenant: &str,
+    proof: &AzureProof,
+) -> Result<String, String> {
+    let authority = machine.variable("AZURE_AUTHORITY_HOST");
+    let authority = authority
+        .as_deref()
+        .unwrap_or(settings.authority)
+        .trim_end_matches('/');
+    let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
+    let text = proof_text(machine, client, &url, proof).await?;
+    let mut fields = vec![
+        ("grant_type", "client_credentials"),
+        ("client_id", client),
+        ("scope", &settings.scope),
+    ];
+    match proof {
+        AzureProof::Secret(_) => fields.push(("client_secret", text.expose())),
+        _ => fields.extend([
+            ("client_assertion_type", ASSERTION_TYPE),
+            ("client_assertion", text.expose()),
+        ]),
+    }
+    Ok(machine.ask(form(&url, &fields)?).await?)
+}
+
+/// The secret or the assertion of an application. Reads files, and asks no server.
+pub(crate) async fn proof_text(
+    machine: &Machine,
+    client: &str,
+    url: &str,
+    proof: &AzureProof,
+) -> Result<Secret, String> {
+    let files = &machine.files;
+    match proof {
+        AzureProof::Secret(secret) => Ok(secret.clone()),
+        AzureProof::Federated(file) => match file
+            .clone()
+            .or_else(|| file_of(machine, FEDERATED_VARIABLE))
+        {
+            Some(file) => files.text(&file).await,
+            None => files.read("token_file_path", FEDERATED_PATH.as_ref()).await,
+        },
+        AzureProof::Certificate {
+            certificate,
+            key,
+            send_chain,
+        } => {
+            let chain = pem::certificates(files.text(certificate).await?.expose().as_bytes())
+                .map_err(|cause| {
+                    let name = name_of(certificate, "certificate");
+                    format!("{name}: {cause}; convert PFX to PEM with `openssl pkcs12 -nodes`")
+                })?;
+            let key = jwt::key(files.text(key).await?.expose(), &name_of(key, "key"))?;
+            let thumbprint = digest(&SHA1_FOR_LEGACY_USE_ONLY, &chain[0]);
+            let mut head = json!({"x5t": BASE64_URL_SAFE_NO_PAD.encode(thumbprint)});
+            if *send_chain {
+                head["x5c"] = chain
+                    .iter()
+                    .map(|one| BASE64_STANDARD.encode(one))
+                    .collect();
+            }
+            let mut claims = jwt::claims(client, url)?;
+            claims["nbf"] = claims["iat"].clone();
+            jwt::sign(&key, JwtAlgorithm::Rs256, head, &claims).map(Secret::new)
+        }
+    }
+}
+
+async fn managed(
+    machine: &Machine,
+    settings: &AzureAd,
+    client: Option<&str>,
+) -> Result<String, String> {
+    let [endpoint, secret, older] =
+        ["IDENTITY_ENDPOINT", "IDENTITY_HEADER", "MSI_ENDPOINT"].map(|name| machine.variable(name));
+    let (mut request, version) = match (endpoint, secret, older) {
+        // App Service and Container Apps.
+        (Some(endpoint), Some(secret), _) => {
+            let mut request = Request::get(&endpoint)?;
+            request.add("x-identity-header", &secret, true)?;
+            (request, "2019-08-01")
+        }
+        (None, _, None) => {
+            let service = machine.variable("AZURE_POD_IDENTITY_AUTHORITY_HOST");
+            let service = service
+                .as_deref()
+                .unwrap_or(METADATA_SERVICE)
+                .trim_end_matches('/');
+            let mut request = Request::get(&format!("{service}/metadata/identity/oauth2/token"))?;
+            request.add("metadata", "true", false)?;
+            (request, "2018-02-01")
+        }
+        _ => {
+            return Err(
+                "the managed identities of Azure Arc, Azure ML and Cloud Shell are not \
+                         supported: use `oauth` or `certificate`"
+                    .to_owned(),
+            );
+        }
+    };
+    request
+        .url
+        .query_pairs_mut()
+        .append_pair("api-version", version)
+        .append_pair("resource", settings.scope.trim_end_matches("/.default"))
+        .extend_pairs(client.map(|client| ("client_id", client)));
+    machine.ask_metadata(request).await
+}

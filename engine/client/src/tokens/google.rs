@@ -1,0 +1,93 @@
+//! Takes the settings of `google_iam`, and gives a new token for Google Cloud Monitoring.
+//!
+//! Without a file it looks for Application Default Credentials: <https://google.aip.dev/auth/4110>.
+
+use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
+use super::jwt;
+use super::renewal::Lease;
+use crate::files::name_of;
+use crate::transport::Request;
+use ringscrape_model::http_client::{JWT_BEARER, JwtAlgorithm, Secret, Source};
+use serde_json::{Value, json};
+use std::path::Path;
+
+const SCOPE: &str = "https://www.googleapis.com/auth/monitoring.write";
+const TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
+
+pub(super) async fn token(
+    machine: &Machine,
+    file: Option<&Source>,
+) -> Result<Lease<Secret>, String> {
+    if let Some(file) = file.cloned().or_else(|| default_file(machine)) {
+        return bearer(&machine.ask(request(machine, &file).await?).await?);
+    }
+    let service = machine
+        .variable("GCE_METADATA_HOST")
+        .map(|host| format!("http://{host}"));
+    let service = service.as_deref().unwrap_or(METADATA_SERVICE);
+    let mut request = Request::get(&format!(
+        "{service}/computeMetadata/v1/instance/service-accounts/default/token"
+    ))?;
+    request.url.query_pairs_mut().append_pair("scopes", SCOPE);
+    request.add("metadata-flavor", "Google", false)?;
+    let answer = machine.ask_metadata(request).await;
+    bearer(&answer.map_err(|cause| {
+        format!("no `credentials_file`, and no identity of the machine: {cause}")
+    })?)
+}
+
+fn default_file(machine: &Machine) -> Option<Source> {
+    let key = "GOOGLE_APPLICATION_CREDENTIALS";
+    let of_gcloud = || {
+        let path = Path::new(&machine.variable("HOME")?)
+            .join(".config/gcloud/application_default_credentials.json");
+        path.exists().then_some(path)
+    };
+    let path = machine.variable(key).map(Into::into).or_else(of_gcloud)?;
+    Some(Source::File { key, path })
+}
+
+/// The token request for a file of credentials.
+pub(crate) async fn request(machine: &Machine, file: &Source) -> Result<Request, String> {
+    let name = name_of(file, "credentials");
+    let account: Value = machine
+        .files
+        .text(file)
+        .await?
+        .expose()
+        .parse()
+        .map_err(|_| format!("{name} is not JSON"))?;
+    let field = |key: &str| {
+        account[key]
+            .as_str()
+            .ok_or_else(|| format!("{name} has no `{key}`"))
+    };
+    let url = field("token_uri").unwrap_or(TOKEN_URL);
+    match field("type")? {
+        "service_account" => {
+            let mut claims = jwt::claims(field("client_email")?, url)?;
+            claims["scope"] = SCOPE.into();
+            // At Google a subject asks to act for a user.
+            claims
+                .as_object_mut()
+                .and_then(|claims| claims.remove("sub"));
+            let head = field("private_key_id").map_or(json!({}), |id| json!({"kid": id}));
+            let key = jwt::key(field("private_key")?, &name)?;
+            let assertion = jwt::sign(&key, JwtAlgorithm::Rs256, head, &claims)?;
+            form(
+                url,
+                &[("grant_type", JWT_BEARER), ("assertion", &assertion)],
+            )
+        }
+        "authorized_user" => {
+            let mut fields = vec![("grant_type", "refresh_token")];
+            for key in ["client_id", "client_secret", "refresh_token"] {
+                fields.push((key, field(key)?));
+            }
+            form(url, &fields)
+        }
+        other => Err(format!(
+            "{name}: type {other:?} is not supported: give the key of a service account"
+        )),
+    }
+}

@@ -1,0 +1,245 @@
+//! Takes a request to a service that issues credentials, and gives what it has issued, or its
+//! reason without any secret.
+
+use super::renewal::Lease;
+use crate::files::Files;
+use crate::transport::{Request, Transport};
+use crate::{explain, redact};
+use ringscrape_model::http_client::{HttpClientConfig, Secret};
+use ringscrape_model::networks::Networks;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use url::form_urlencoded;
+
+/// The metadata service of a machine at AWS, Azure and Google.
+pub(crate) const METADATA_SERVICE: &str = "http://169.254.169.254";
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// Of a token that does not say when it ends.
+const LIFE_DEFAULT_S: u64 = 3600;
+/// Fields of forms whose values may be shown.
+const OPEN_FIELDS: [&str; 5] = ["grant_type", "client_id", "scope", "Action", "RoleArn"];
+
+/// What credentials are fetched with: files, environment and connections.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) files: Files,
+    /// To token services; as in the clouds' SDKs through the proxy of the environment.
+    pub(crate) remote: Transport,
+    /// To metadata services: through no proxy.
+    local: Transport,
+    /// A stored configuration sees no environment, no metadata service and no text of a refusal.
+    is_stored: bool,
+}
+
+/// Why nothing was issued.
+pub(crate) struct Refusal {
+    message: String,
+    pub(crate) is_answered: bool,
+}
+
+impl From<String> for Refusal {
+    fn from(message: String) -> Self {
+        Self {
+            message,
+            is_answered: false,
+        }
+    }
+}
+
+impl From<Refusal> for String {
+    fn from(refusal: Refusal) -> Self {
+        refusal.message
+    }
+}
+
+impl Machine {
+    pub(crate) fn new(networks: Option<Arc<Networks>>) -> Self {
+        let is_stored = networks.is_some();
+        let mut config = HttpClientConfig::default();
+        let local = Transport::new(&config, networks.clone());
+        config.proxy.from_environment = !is_stored;
+        Self {
+            files: Files::default(),
+            remote: Transport::new(&config, networks),
+            local,
+            is_stored,
+        }
+    }
+
+    /// An environment variable that is not empty.
+    pub(crate) fn variable(&self, name: &str) -> Option<String> {
+        std::env::var(name)
+            .ok()
+            .filter(|value| !value.is_empty() && !self.is_stored)
+    }
+
+    /// The text of the file that an environment variable names.
+    pub(crate) async fn named_file(&self, variable: &str) -> Result<Option<Secret>, String> {
+        match self.variable(variable) {
+            Some(path) => self.files.read(variable, path.as_ref()).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// The body of a token service's answer. No redirect is followed.
+    pub(crate) async fn ask(&self, request: Request) -> Result<String, Refusal> {
+        Box::pin(self.exchange(&self.remote, request)).await
+    }
+
+    /// The same of a metadata service.
+    pub(crate) async fn ask_metadata(&self, request: Request) -> Result<String, String> {
+        if self.is_stored {
+            return Err("the identity of the node is not for stored configurations".to_owned());
+        }
+        Ok(Box::pin(self.exchange(&self.local, request)).await?)
+    }
+
+    async fn exchange(&self, transport: &Transport, request: Request) -> Result<String, Refusal> {
+        let (server, form) = (request.authority().to_owned(), request.body.clone());
+        let failed = |cause: String| format!("{server}: {cause}");
+        let mut response = transport
+            .send(request)
+            .await
+            .map_err(|failure| failed(failure.message))?;
+        let mut body = Vec::new();
+        if !response
+            .read(&mut body, ANSWER_BYTES_MAX)
+            .await
+            .map_err(failed)?
+        {
+            return Err(
+                failed(format!("the answer has more than {ANSWER_BYTES_MAX} bytes")).into(),
+            );
+        }
+        let body = String::from_utf8_lossy(&body).into_owned();
+        if response.status.is_success() {
+            return Ok(body);
+        }
+        let mut message = format!("{server} answers {}", response.status);
+        if let Some(advice) = explain::tls_complaint(response.status.as_u16(), &body) {
+            message = format!("{message}: {advice}");
+        } else if let Some(reason) = reason(&body).filter(|_| !self.is_stored) {
+            let fields = form_urlencoded::parse(&form)
+                .filter(|(name, _)| !OPEN_FIELDS.contains(&name.as_ref()));
+            let values: Vec<_> = fields
+                .flat_map(|(_, value)| [form_encoded(&value), value.into_owned()])
+                .collect();
+            let sent = response.sent.iter().map(|(_, value)| value.expose());
+            let reason = redact::without(
+                &reason,
+                sent.chain(values.iter().map(String::as_str)).collect(),
+            );
+            message = format!("{message}: {:.400}", reason.replace(char::is_control, " "));
+        }
+        Err(Refusal {
+            message,
+            is_answered: true,
+        })
+    }
+}
+
+/// The error of OAuth 2.0 (RFC 6749, section 5.2) or of AWS STS in a body.
+fn reason(body: &str) -> Option<String> {
+    let json: Value = body.parse().unwrap_or_default();
+    let code = json["error"].as_str().or_else(|| element(body, "Code"))?;
+    Some(
+        match json["error_description"]
+            .as_str()
+            .or_else(|| element(body, "Message"))
+        {
+            Some(description) => format!("{code}: {description}"),
+            None => code.to_owned(),
+        },
+    )
+}
+
+/// The text of the first XML element of this name.
+pub(crate) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(
+        xml.split_once(&format!("<{name}>"))?
+            .1
+            .split_once('<')?
+            .0
+            .trim(),
+    )
+}
+
+pub(crate) fn form_encoded(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}
+
+/// A POST of these fields.
+pub(crate) fn form(url: &str, fields: &[(&str, &str)]) -> Result<Request, String> {
+    let mut request = Request::get(url)?;
+    request.method = http::Method::POST;
+    request.add("content-type", "application/x-www-form-urlencoded", false)?;
+    request.body = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish()
+        .into();
+    Ok(request)
+}
+
+/// The value of `Authorization` from an answer with `access_token`, as JSON or as a form.
+pub(crate) fn bearer(body: &str) -> Result<Lease<Secret>, String> {
+    let answer: Value = body
+        .parse()
+        .unwrap_or_else(|_| form_urlencoded::parse(body.trim().as_bytes()).collect());
+    let text = |name: &str| answer[name].as_str().filter(|text| !text.is_empty());
+    let seconds = |name: &str| {
+        let number = answer[name].as_f64().or_else(|| text(name)?.parse().ok());
+        number
+            .filter(|number| *number != 0.0)
+            .map(|number| number as u64)
+    };
+    let token = text("access_token").ok_or("the answer has no `access_token`")?;
+    let kind = text("token_type").filter(|kind| !kind.eq_ignore_ascii_case("bearer"));
+    let value = format!("{} {token}", kind.unwrap_or("Bearer"));
+    http::HeaderValue::from_str(&value).map_err(|_| "the token has control characters")?;
+    let life_s =
+        seconds("expires_in").or_else(|| Some(seconds("expires_on")?.saturating_sub(unix_s())));
+    Ok((
+        Secret::new(value),
+        Duration::from_secs(life_s.unwrap_or(LIFE_DEFAULT_S)),
+    ))
+}
+
+pub(crate) fn unix_s() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |since| since.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_read_as_issuers_write_them() {
+        for (body, value, life_s) in [
+            (
+                r#"{"access_token":"t","token_type":"bearer","expires_in":7}"#,
+                "Bearer t",
+                7,
+            ),
+            (
+                r#"{"access_token":"t","token_type":"MAC","expires_in":"7"}"#,
+                "MAC t",
+                7,
+            ),
+            (r#"{"access_token":"t","expires_on":"1"}"#, "Bearer t", 0),
+            (r#"{"access_token":"t","expires_in":-1}"#, "Bearer t", 0),
+            ("access_token=t%2B&scope=a", "Bearer t+", 3600),
+        ] {
+            assert_eq!(
+                bearer(body),
+                Ok((Secret::new(value), Duration::from_secs(life_s))),
+                "{body}"
+            );
+        }
+        for body in ["", "[1]", "<html>", r#"{"access_token":"t\r\nX: 1"}"#] {
+            assert!(bearer(body).is_err(), "{body}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Takes claims and an RSA key, and gives a signed JSON Web Token (RFC 7519).
+
+use super::issuer::unix_s;
+use crate::pem;
+use crate::rustls::pki_types::PrivateKeyDer;
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use ring::rand::{SecureRandom, SystemRandom};
+use ring::signature::{
+    RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512, RsaEncoding, RsaKeyPair,
+};
+use ringscrape_model::http_client::JwtAlgorithm;
+use serde_json::{Value, json};
+
+/// How long an assertion is valid.
+const LIFE_S: u64 = 600;
+
+/// The RSA key in a text in PEM. `name`: what an error calls the text.
+pub(crate) fn key(text: &str, name: &str) -> Result<RsaKeyPair, String> {
+    let pair = match pem::private_key(text.as_bytes()) {
+        Ok(PrivateKeyDer::Pkcs1(key)) => RsaKeyPair::from_der(key.secret_pkcs1_der()).ok(),
+        Ok(PrivateKeyDer::Pkcs8(key)) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok(),
+        _ => None,
+    };
+    pair.ok_or_else(|| {
+        format!("{name} must hold an unencrypted RSA key of 2048 to 4096 bits in PEM")
+    })
+}
+
+/// The claims of an assertion that `client` makes about itself now.
+pub(super) fn claims(client: &str, audience: &str) -> Result<Value, String> {
+    let mut id = [0; 16];
+    SystemRandom::new()
+        .fill(&mut id)
+        .map_err(|_| "the system gives no random numbers")?;
+    let (now, id) = (unix_s(), BASE64.encode(id));
+    Ok(
+        json!({"iss": client, "sub": client, "aud": audience, "iat": now, "exp": now + LIFE_S, "jti": id}),
+    )
+}
+
+/// `head`: an object with the fields beside `typ` and `alg`.
+pub(super) fn sign(
+    key: &RsaKeyPair,
+    algorithm: JwtAlgorithm,
+    mut head: Value,
+    claims: &Value,
+) -> Result<String, String> {
+    let (name, padding): (_, &dyn RsaEncoding) = match algorithm {
+        JwtAlgorithm::Rs256 => ("RS256", &RSA_PKCS1_SHA256),
+        JwtAlgorithm::Rs384 => ("RS384", &RSA_PKCS1_SHA384),
+        JwtAlgorithm::Rs512 => ("RS512", &RSA_PKCS1_SHA512),
+    };
+    head["typ"] = "JWT".into();
+    head["alg"] = name.into();
+    let text = [&head, claims]
+        .map(|part| BASE64.encode(part.to_string()))
+        .join(".");
+    let mut signature = vec![0; key.public().modulus_len()];
+    key.sign(
+        padding,
+        &SystemRandom::new(),
+        text.as_bytes(),
+        &mut signature,
+    )
+    .map_err(|_| "cannot sign the assertion")?;
+    Ok(format!("{text}.{}", BASE64.encode(signature)))
+}

@@ -1,0 +1,95 @@
+//! Takes the settings of `oauth2`, `azuread` or `google_iam`, and gives the current value of
+//! `Authorization`.
+
+pub(crate) mod azure;
+pub(crate) mod google;
+pub(crate) mod issuer;
+pub(crate) mod jwt;
+mod oauth2;
+pub(crate) mod renewal;
+
+use crate::connect::Pending;
+use crate::transport::Transport;
+use issuer::Machine;
+use renewal::Renewal;
+use ringscrape_model::cloud::AzureAd;
+use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
+use ringscrape_model::networks::Networks;
+use std::sync::Arc;
+
+/// The tokens of one client.
+#[derive(Debug)]
+pub(crate) struct Tokens {
+    kind: Kind,
+    machine: Machine,
+    renewal: Renewal<Secret>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    OAuth2(oauth2::Flow),
+    Azure(Box<AzureAd>),
+    Google(Option<Source>),
+}
+
+impl Tokens {
+    /// `None` for a way to authenticate that needs none.
+    pub(crate) fn new(auth: &Auth, networks: Option<Arc<Networks>>) -> Option<Box<Self>> {
+        let mut machine = Machine::new(networks.clone());
+        let kind = match auth {
+            Auth::OAuth2(settings) => {
+                let own = HttpClientConfig {
+                    tls: settings.tls.clone(),
+                    proxy: settings.proxy.clone(),
+                    ..Default::default()
+                };
+                machine.remote = Transport::new(&own, networks);
+                Kind::OAuth2(oauth2::Flow::new(settings.clone()))
+            }
+            Auth::AzureAd(settings) => Kind::Azure(settings.clone()),
+            Auth::GoogleIam(file) => Kind::Google(file.clone()),
+            Auth::Basic { .. } | Auth::Authorization { .. } | Auth::SigV4(_) => return None,
+        };
+        Some(Box::new(Self {
+            kind,
+            machine,
+            renewal: Renewal::default(),
+        }))
+    }
+
+    /// Boxed, so that it is compiled here and not in each caller's package.
+    pub(crate) fn authorization(&self) -> Pending<'_, Secret> {
+        Box::pin(self.current())
+    }
+
+    async fn current(&self) -> Result<Secret, String> {
+        let Self {
+            machine, renewal, ..
+        } = self;
+        let none = Secret::default();
+        let (key, token) = match &self.kind {
+            Kind::OAuth2(flow) => {
+                let secret = machine.files.text(flow.secret()).await?;
+                (
+                    "oauth2",
+                    renewal
+                        .current(&secret, Box::pin(flow.token(machine, &secret)))
+                        .await,
+                )
+            }
+            Kind::Azure(settings) => (
+                "azuread",
+                renewal
+                    .current(&none, Box::pin(azure::token(machine, settings)))
+                    .await,
+            ),
+            Kind::Google(file) => (
+                "google_iam",
+                renewal
+                    .current(&none, Box::pin(google::token(machine, file.as_ref())))
+                    .await,
+            ),
+        };
+        token.map_err(|cause| format!("{key}: cannot get a token: {cause}"))
+    }
+}

@@ -1,0 +1,118 @@
+//! Takes the settings of `oauth2`, and gives a new token: for client credentials (RFC 6749, section
+//! 4.4) or for a signed assertion (RFC 7523).
+
+use super::issuer::{Machine, Refusal, bearer, form, form_encoded};
+use super::jwt;
+use super::renewal::Lease;
+use crate::credentials::basic;
+use crate::files::name_of;
+use crate::redact;
+use crate::transport::Request;
+use ringscrape_model::http_client::{Grant, JWT_BEARER, OAuth2, Secret, Source};
+use serde_json::json;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+#[derive(Debug)]
+pub(super) struct Flow {
+    settings: Box<OAuth2>,
+    /// Whether the server last took the secret in the form, and not as basic authentication.
+    is_secret_in_form: AtomicBool,
+}
+
+impl Flow {
+    pub(super) fn new(settings: Box<OAuth2>) -> Self {
+        Self {
+            settings,
+            is_secret_in_form: AtomicBool::new(false),
+        }
+    }
+
+    /// The client's secret or key.
+    pub(super) fn secret(&self) -> &Source {
+        let (Grant::ClientCredentials(secret) | Grant::JwtBearer { key: secret, .. }) =
+            &self.settings.grant;
+        secret
+    }
+
+    pub(super) async fn token(
+        &self,
+        machine: &Machine,
+        secret: &Secret,
+    ) -> Result<Lease<Secret>, String> {
+        let (settings, secret) = (&self.settings, secret.expose());
+        let Grant::JwtBearer {
+            key,
+            key_id,
+            algorithm,
+            claims: more,
+        } = &settings.grant
+        else {
+            let answer = self.by_secret(machine, secret).await;
+            return bearer(
+                &answer.map_err(|refusal| redact::without(&String::from(refusal), vec![secret]))?,
+            );
+        };
+        let mut claims = jwt::claims(&settings.client_id, settings.token_url.expose())?;
+        if !settings.scopes.is_empty() {
+            claims["scope"] = settings.scopes.join(" ").into();
+        }
+        for (name, value) in more {
+            claims[name] = value.expose().parse().unwrap_or_default();
+        }
+        let head = key_id.as_ref().map_or(json!({}), |id| json!({"kid": id}));
+        let key = jwt::key(secret, &name_of(key, "client_certificate_key"))?;
+        let assertion = jwt::sign(&key, *algorithm, head, &claims)?;
+        bearer(
+            &machine
+                .ask(self.request(&[("grant_type", JWT_BEARER), ("assertion", &assertion)])?)
+                .await?,
+        )
+    }
+
+    /// Servers take the secret in one of two places, and do not say in which.
+    async fn by_secret(&self, machine: &Machine, secret: &str) -> Result<String, Refusal> {
+        let is_in_form = self.is_secret_in_form.load(Relaxed);
+        match machine.ask(self.with_secret(secret, is_in_form)?).await {
+            Err(refusal) if refusal.is_answered => {
+                let answer = machine.ask(self.with_secret(secret, !is_in_form)?).await?;
+                self.is_secret_in_form.store(!is_in_form, Relaxed);
+                Ok(answer)
+            }
+            result => result,
+        }
+    }
+
+    fn with_secret(&self, secret: &str, is_in_form: bool) -> Result<Request, String> {
+        let (grant, id) = (
+            ("grant_type", "client_credentials"),
+            &self.settings.client_id,
+        );
+        if is_in_form {
+            return self.request(&[grant, ("client_id", id), ("client_secret", secret)]);
+        }
+        let mut request = self.request(&[grant])?;
+        request.add(
+            "authorization",
+            basic(&form_encoded(id), &form_encoded(secret)).expose(),
+            true,
+        )?;
+        Ok(request)
+    }
+
+    /// The form of these fields, `scopes` and `endpoint_params`.
+    fn request(&self, own: &[(&str, &str)]) -> Result<Request, String> {
+        let (scope, more) = (
+            self.settings.scopes.join(" "),
+            &self.settings.endpoint_params,
+        );
+        let mut fields = [own, &[("scope", &scope)]].concat();
+        fields.retain(|(name, value)| {
+            !value.is_empty() && more.iter().all(|(other, _)| other != name)
+        });
+        fields.extend(
+            more.iter()
+                .map(|(name, value)| (name.as_str(), value.expose())),
+        );
+        form(self.settings.token_url.expose(), &fields)
+    }
+}

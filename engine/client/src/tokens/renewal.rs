@@ -1,0 +1,119 @@
+//! Takes a way to fetch a token or temporary keys, and gives a valid one with few requests.
+
+use crate::connect::Pending;
+use ringscrape_model::http_client::Secret;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// For all requests of one fetch.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// A value is renewed so long before its end, but not in the first half of its life.
+const MARGIN: Duration = Duration::from_secs(5 * 60);
+/// No value is used for longer.
+const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Between two fetches; doubled with each failure.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+
+/// A value, and for how long it is valid.
+pub(crate) type Lease<T> = (T, Duration);
+
+/// The latest value. One caller fetches, the others wait for it.
+#[derive(Debug, Default)]
+pub(crate) struct Renewal<T>(Mutex<Option<State<T>>>);
+
+#[derive(Debug)]
+struct State<T> {
+    input: Secret,
+    /// With its end.
+    value: Result<(T, Instant), String>,
+    next_fetch: Instant,
+    pause: Duration,
+}
+
+impl<T: Clone> Renewal<T> {
+    /// Runs `fetch` if it is time, or `input` is another one than before. While it fails, a value
+    /// that has not ended is used on.
+    pub(crate) async fn current(
+        &self,
+        input: &Secret,
+        fetch: Pending<'_, Lease<T>>,
+    ) -> Result<T, String> {
+        let mut known = self.0.lock().await;
+        known.take_if(|state| state.input != *input);
+        let state = known.get_or_insert_with(|| State {
+            input: input.clone(),
+            value: Err(String::new()),
+            next_fetch: Instant::now(),
+            pause: PAUSE_MIN,
+        });
+        if state.next_fetch <= Instant::now() {
+            // If this caller gives up waiting, the next ones use the value that is still valid.
+            if let Ok((_, end)) = state.value {
+                state.next_fetch = end.min(Instant::now() + FETCH_TIMEOUT + PAUSE_MAX);
+            }
+            let fetched = tokio::time::timeout(FETCH_TIMEOUT, fetch).await;
+            let fetched =
+                fetched.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
+            state.take(fetched, Instant::now());
+        }
+        state.value.clone().map(|(value, _)| value)
+    }
+}
+
+impl<T> State<T> {
+    fn take(&mut self, fetched: Result<Lease<T>, String>, now: Instant) {
+        match fetched {
+            Ok((value, life)) => {
+                let life = life.min(LIFE_MAX);
+                self.value = Ok((value, now + life));
+                self.next_fetch = now + (life - MARGIN.min(life / 2)).max(PAUSE_MIN);
+                self.pause = PAUSE_MIN;
+            }
+            Err(cause) => {
+                self.next_fetch = now + self.pause;
+                self.pause = (self.pause * 2).min(PAUSE_MAX);
+                match self.value {
+                    Ok((_, end)) if now < end => self.next_fetch = self.next_fetch.min(end),
+                    _ => self.value = Err(cause),
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_renewed_early_and_outlives_a_failing_issuer() {
+        let start = Instant::now();
+        let mut state = State {
+            input: Secret::default(),
+            value: Err(String::new()),
+            next_fetch: start,
+            pause: PAUSE_MIN,
+        };
+        for (now_s, life_s, is_usable, next_s) in [
+            (0, Some(3600), true, 3300),
+            (3300, None, true, 3301),
+            (3599, None, true, 3600),
+            (3600, None, false, 3604),
+            (3604, Some(10), true, 3609),
+            (3609, Some(0), true, 3610),
+            (4000, Some(u64::MAX), true, 90_100),
+        ] {
+            let fetched = life_s.map(|life_s| ((), Duration::from_secs(life_s)));
+            state.take(
+                fetched.ok_or_else(String::new),
+                start + Duration::from_secs(now_s),
+            );
+            assert_eq!(
+                (state.value.is_ok(), (state.next_fetch - start).as_secs()),
+                (is_usable, next_s)
+            );
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Takes one request, and gives its answer, over pooled connections that are dropped when a
+//! certificate changes. It follows no redirect and has no timeout.
+
+use crate::connect::{Connector, KEEP_ALIVE, Resolver};
+use crate::credentials::{basic, user_of};
+use crate::explain::causes;
+use crate::proxy::{Proxies, ProxyKind};
+use crate::tls::{Tls, TlsSource};
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use ringscrape_model::http_client::{HttpClientConfig, Secret};
+use ringscrape_model::networks::Networks;
+use std::error::Error;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use url::{Position, Url};
+
+/// As in Prometheus.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const AGENT: &str = concat!("ringscrape/", env!("CARGO_PKG_VERSION"));
+
+/// What is to be sent.
+#[derive(Clone)]
+pub struct Request {
+    /// Its method.
+    pub method: Method,
+    /// User and password in it are sent as basic authentication, unless there is another one.
+    pub url: Url,
+    /// Values that are marked as sensitive go to no other host.
+    pub headers: HeaderMap,
+    /// Its body.
+    pub body: Bytes,
+}
+
+impl Request {
+    /// One without header fields and body.
+    ///
+    /// # Errors
+    /// It is no URL; the text does not quote it.
+    pub fn get(url: &str) -> Result<Self, String> {
+        Ok(Self {
+            method: Method::GET,
+            url: Url::parse(url).map_err(|cause| format!("not a URL: {cause}"))?,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+        })
+    }
+
+    /// Adds a header field.
+    ///
+    /// # Errors
+    /// HTTP does not allow it; the text does not quote the value.
+    pub fn add(&mut self, name: &str, value: &str, is_secret: bool) -> Result<(), String> {
+        let refused = || format!("header {name:?} cannot be sent");
+        let mut value = HeaderValue::from_str(value).map_err(|_| refused())?;
+        value.set_sensitive(is_secret);
+        let name = HeaderName::try_from(name).map_err(|_| refused())?;
+        self.headers
+            .try_append(name, value)
+            .map(|_| ())
+            .map_err(|_| refused())
+    }
+
+    /// Moves user and password from the URL into `Authorization`.
+    pub(crate) fn move_user(&mut self) -> Result<(), String> {
+        let Some((user, password)) = user_of(&self.url) else {
+            return Ok(());
+        };
+        // Neither can fail for a URL that has a user.
+        let _ = (self.url.set_username(""), self.url.set_password(None));
+        match self.headers.contains_key(AUTHORIZATION) {
+            true => Ok(()),
+            false => self.add(
+                "authorization",
+                basic(&user, password.expose()).expose(),
+                true,
+            ),
+        }
+    }
+
+    /// Host and port, as `Host` has them.
+    pub(crate) fn authority(&self) -> &str {
+        &self.url[Position::BeforeHost..Position::AfterPort]
+    }
+}
+
+/// The head of an answer; its body is still to be read.
+#[derive(Debug)]
+pub struct Response {
+    /// Its status.
+    pub status: StatusCode,
+    /// Its header fields.
+    pub headers: HeaderMap,
+    body: Incoming,
+    /// The fields of the request that were marked as sensitive.
+    pub(crate) sent: Vec<(HeaderName, Secret)>,
+}
+
+impl Response {
+    /// The first value of a header field, if it is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Appends the body until `into` has `bytes_max`; whether that was all of it.
+    ///
+    /// # Errors
+    /// The connection fails.
+    pub async fn read(&mut self, into: &mut Vec<u8>, bytes_max: usize) -> Result<bool, String> {
+        while let Some(frame) = self.body.frame().await {
+            let chunk = frame
+                .map_err(|error| causes(&error))?
+                .into_data()
+                .unwrap_or_default();
+            let room = bytes_max.saturating_sub(into.len());
+            into.extend_from_slice(&chunk[..chunk.len().min(room)]);
+            if chunk.len() > room {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Why there is no answer.
+#[derive(Debug)]
+pub struct Failure {
+    /// The cause, without secrets.
+    pub message: String,
+    /// Whether the server may have the request.
+    pub may_have_arrived: bool,
+}
+
+/// Nothing was sent.
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Self {
+            message,
+            may_have_arrived: false,
+        }
+    }
+}
+
+/// The connections of one client.
+#[derive(Debug)]
+pub(crate) struct Transport {
+    /// An error if the environment names a proxy that cannot be used.
+    connector: Result<Connector, String>,
+    tls: TlsSource,
+    /// Without TLS, and with it.
+    pools: Mutex<[Option<Arc<Pool>>; 2]>,
+}
+
+#[derive(Debug)]
+struct Pool {
+    client: legacy::Client<Connector, Full<Bytes>>,
+    tls: Option<Arc<Tls>>,
+}
+
+impl Transport {
+    /// Uses all of `config` but its credentials and header fields.
+    pub(crate) fn new(config: &HttpClientConfig, networks: Option<Arc<Networks>>) -> Self {
+        let proxies = Proxies::new(&config.proxy, &|name| std::env::var(name).ok());
+        Self {
+            connector: proxies.map(|proxies| Connector {
+                resolver: Resolver {
+                    networks,
+                    shuffles: config.round_robin_dns,
+                },
+                proxies: Arc::new(proxies),
+                tls: None,
+                offers_http2: config.enable_http2,
+            }),
+            tls: TlsSource::new(config.tls.clone()),
+            pools: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn send(&self, mut request: Request) -> Result<Response, Failure> {
+        let connector = self.connector.as_ref().map_err(String::clone)?;
+        let is_https = match request.url.scheme() {
+            "http" => false,
+            "https" => true,
+            _ => {
+                return Err("the URL must begin with http:// or https://"
+                    .to_owned()
+                    .into());
+            }
+        };
+        let proxy = connector.proxies.for_url(&request.url);
+        let tls = match is_https || proxy.is_some_and(|proxy| proxy.kind == ProxyKind::Https) {
+            true => Some(self.tls.current().await?),
+            false => None,
+        };
+        let forwarder = proxy.filter(|proxy| !is_https && proxy.kind != ProxyKind::Socks5);
+        if let Some(value) = forwarder.and_then(|proxy| proxy.authorization()) {
+            request.add(PROXY_AUTHORIZATION.as_str(), value.expose(), true)?;
+        }
+        if !request.headers.contains_key(USER_AGENT) {
+            request.add(USER_AGENT.as_str(), AGENT, false)?;
+        }
+        request.move_user()?;
+        let sensitive = request
+            .headers
+            .iter()
+            .filter(|(_, value)| value.is_sensitive());
+        let sent = sensitive
+            .map(|(name, value)| {
+                (
+                    name.clone(),
+                    Secret::new(String::from_utf8_lossy(value.as_bytes())),
+                )
+            })
+            .collect();
+        let mut outgoing = http::Request::new(Full::new(request.body));
+        *outgoing.uri_mut() = request.url[..Position::AfterQuery]
+            .parse()
+            .map_err(|cause| format!("not a URL: {cause}"))?;
+        *outgoing.method_mut() = request.method;
+        *outgoing.headers_mut() = request.headers;
+        let answer = self.pool(connector, tls).client.request(outgoing).await;
+        let (head, body) = answer
+            .map_err(|error| failure(&error, is_https))?
+            .into_parts();
+        Ok(Response {
+            status: head.status,
+            headers: head.headers,
+            body,
+            sent,
+        })
+    }
+
+    fn pool(&self, connector: &Connector, tls: Option<Arc<Tls>>) -> Arc<Pool> {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let pool = &mut pools[usize::from(tls.is_some())];
+        pool.take_if(|pool| pool.tls.as_ref().map(Arc::as_ptr) != tls.as_ref().map(Arc::as_ptr));
+        let make = || {
+            let client = legacy::Client::builder(TokioExecutor::new())
+                .timer(TokioTimer::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                // A request that times out does not close a connection of HTTP/2.
+                .http2_keep_alive_interval(KEEP_ALIVE)
+                .build(Connector {
+                    tls: tls.clone(),
+                    ..connector.clone()
+                });
+            Arc::new(Pool { client, tls })
+        };
+        pool.get_or_insert_with(make).clone()
+    }
+}
+
+fn failure(error: &legacy::Error, is_https: bool) -> Failure {
+    // The outermost text names a type of the library.
+    let cause = error.source().unwrap_or(error);
+    let mut message = causes(cause);
+    if !is_https && cause.downcast_ref().is_some_and(hyper::Error::is_parse) {
+        message.push_str(": if the server speaks TLS, use https instead of http");
+    }
+    Failure {
+        message,
+        may_have_arrived: !error.is_connect(),
+    }
+}

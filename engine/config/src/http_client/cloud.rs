@@ -1,0 +1,320 @@
+//! Takes a `remote_write[]`, and gives the settings of its `sigv4`, `azuread` and `google_iam`.
+
+use super::{Reader, at_most_one, block, given, required};
+use crate::section::{Fields, Key, Section, key};
+use ringscrape_model::cloud::{AzureAd, AzureIdentity, AzureProof, SigV4};
+use ringscrape_model::http_client::{Auth, Secret};
+
+pub(crate) const SIGV4: Section = Section {
+    path: "sigv4",
+    keys: &[
+        key(
+            "region",
+            "text",
+            "`AWS_REGION`, or the profile's",
+            "Region of the signature.",
+        ),
+        key("access_key", "secret", "the machine's", "The key's id."),
+        key("secret_key", "secret", "the machine's", "The key."),
+        key("profile", "text", "none", "Profile of AWS's shared files."),
+        key(
+            "role_arn",
+            "text",
+            "none",
+            "A role to assume with these keys.",
+        ),
+        key("external_id", "secret", "none", "Sent when it is assumed."),
+        key("service_name", "text", "`aps`", "Service of the signature."),
+        key(
+            "use_fips_sts_endpoint",
+            "true or false",
+            "false",
+            "Whether roles are assumed at the FIPS endpoint.",
+        ),
+    ],
+    unsupported: &[],
+};
+
+pub(crate) const AZUREAD: Section = Section {
+    path: "azuread",
+    keys: &[
+        key(
+            "cloud",
+            "`AzurePublic`, `AzureChina` or `AzureGovernment`",
+            "`AzurePublic`",
+            "Whose login service is asked.",
+        ),
+        key(
+            "scope",
+            "text",
+            "Azure Monitor of the cloud",
+            "What tokens are for.",
+        ),
+        key(
+            "managed_identity",
+            "mapping",
+            "none",
+            "The machine's identity. Give one of these five.",
+        ),
+        key(
+            "workload_identity",
+            "mapping",
+            "none",
+            "An application with a token of Kubernetes.",
+        ),
+        key("oauth", "mapping", "none", "An application with a secret."),
+        key(
+            "certificate",
+            "mapping",
+            "none",
+            "An application with a certificate.",
+        ),
+        key(
+            "sdk",
+            "mapping",
+            "none",
+            "One of them, as the `AZURE_*` variables say.",
+        ),
+    ],
+    unsupported: &[],
+};
+
+const CLIENT_ID: Key = key("client_id", "UUID", "required", "The application.");
+const TENANT_ID: Key = key("tenant_id", "text", "required", "Its tenant.");
+
+pub(crate) const MANAGED: Section = Section {
+    path: "managed_identity",
+    keys: &[key(
+        "client_id",
+        "UUID",
+        "the system-assigned one",
+        "Which identity.",
+    )],
+    unsupported: &[],
+};
+
+pub(crate) const WORKLOAD: Section = Section {
+    path: "workload_identity",
+    keys: &[
+        CLIENT_ID,
+        TENANT_ID,
+        key(
+            "token_file_path",
+            "path",
+            "`AZURE_FEDERATED_TOKEN_FILE`, else where AKS puts it",
+            "The token.",
+        ),
+    ],
+    unsupported: &[],
+};
+
+pub(crate) const OAUTH: Section = Section {
+    path: "oauth",
+    keys: &[
+        CLIENT_ID,
+        TENANT_ID,
+        key("client_secret", "secret", "required", "Its secret."),
+    ],
+    unsupported: &[],
+};
+
+pub(crate) const CERTIFICATE: Section = Section {
+    path: "certificate",
+    keys: &[
+        CLIENT_ID,
+        TENANT_ID,
+        key(
+            "certificate_path",
+            "path",
+            "required",
+            "The certificate, in PEM.",
+        ),
+        key(
+            "certificate_key_path",
+            "path",
+            "the same file",
+            "Its RSA key, not encrypted.",
+        ),
+        key(
+            "send_certificate_chain",
+            "true or false",
+            "false",
+            "Whether the certificates are sent along (`x5c`).",
+        ),
+    ],
+    unsupported: &[&["certificate_password"]],
+};
+
+pub(crate) const SDK: Section = Section {
+    path: "sdk",
+    keys: &[key("tenant_id", "text", "`AZURE_TENANT_ID`", "The tenant.")],
+    unsupported: &[],
+};
+
+pub(crate) const GOOGLE_IAM: Section = Section {
+    path: "google_iam",
+    keys: &[key(
+        "credentials_file",
+        "path",
+        "Application Default Credentials",
+        "The key of a service account, or what `gcloud` has stored for a user.",
+    )],
+    unsupported: &[],
+};
+
+/// Login service and top-level domain of Azure Monitor.
+const CLOUDS: [((&str, &str), &str); 3] = [
+    (("https://login.microsoftonline.com", "com"), "AzurePublic"),
+    (("https://login.chinacloudapi.cn", "cn"), "AzureChina"),
+    (
+        ("https://login.microsoftonline.us", "us"),
+        "AzureGovernment",
+    ),
+];
+
+const NOT_THE_NODE: &str = "cannot use the node's identity";
+
+impl Reader<'_> {
+    /// Those that are given, each with its key.
+    pub(super) fn clouds(self, endpoint: &Fields<'_>) -> Vec<(&'static str, Auth)> {
+        let mut ways = Vec::new();
+        if let Some(fields) = block(endpoint, &SIGV4) {
+            ways.push(("sigv4", Auth::SigV4(Box::new(self.sigv4(&fields)))));
+        }
+        if let Some(settings) = block(endpoint, &AZUREAD).and_then(|fields| self.azuread(&fields)) {
+            ways.push(("azuread", Auth::AzureAd(Box::new(settings))));
+        }
+        if let Some(fields) = block(endpoint, &GOOGLE_IAM) {
+            self.refuse_stored(endpoint, "google_iam", NOT_THE_NODE);
+            ways.push((
+                "google_iam",
+                Auth::GoogleIam(self.file(&fields, "credentials_file")),
+            ));
+        }
+        ways
+    }
+
+    fn sigv4(self, fields: &Fields<'_>) -> SigV4 {
+        let [id, secret, external_id] = ["access_key", "secret_key", "external_id"]
+            .map(|key| given(fields, key).map(Secret::new));
+        if id.is_some() != secret.is_some() {
+            fields.refuse(
+                "access_key",
+                "give both `access_key` and `secret_key`, or neither",
+            );
+        }
+        let settings = SigV4 {
+            region: word(fields, "region", "-"),
+            keys: id.zip(secret),
+            profile: given(fields, "profile").map(str::to_owned),
+            role_arn: given(fields, "role_arn").map(str::to_owned),
+            external_id,
+            service_name: word(fields, "service_name", "-").unwrap_or_else(|| "aps".to_owned()),
+            use_fips_sts_endpoint: fields.flag("use_fips_sts_endpoint").unwrap_or(false),
+        };
+        if settings.external_id.is_some() && settings.role_arn.is_none() {
+            fields.refuse("external_id", "`external_id` needs `role_arn`");
+        }
+        if settings.profile.is_some() {
+            self.refuse_stored(fields, "profile", NOT_THE_NODE);
+        }
+        if self.is_stored && (settings.keys.is_none() || settings.region.is_none()) {
+            let message = format!(
+                "`sigv4` needs `region`, `access_key` and `secret_key` in stored configurations, \
+                 which {NOT_THE_NODE}"
+            );
+            fields.problems.add(fields.at, message);
+        }
+        settings
+    }
+
+    fn azuread(self, fields: &Fields<'_>) -> Option<AzureAd> {
+        let cloud = given(fields, "cloud").and_then(|_| fields.choice("cloud", &CLOUDS));
+        let (authority, domain) = cloud.unwrap_or(CLOUDS[0].0);
+        let mut found = Vec::new();
+        if let Some(own) = block(fields, &MANAGED) {
+            found.push((
+                MANAGED.path,
+                AzureIdentity::Managed(uuid(&own, "client_id")),
+            ));
+        }
+        if let Some(own) = block(fields, &WORKLOAD) {
+            uuid(&own, "tenant_id");
+            found.push((
+                WORKLOAD.path,
+                application(
+                    &own,
+                    AzureProof::Federated(self.file(&own, "token_file_path")),
+                ),
+            ));
+        }
+        if let Some(own) = block(fields, &CERTIFICATE) {
+            let certificate = self.file_at(
+                &own,
+                "certificate_path",
+                &required(&own, "certificate_path"),
+            );
+            let proof = AzureProof::Certificate {
+                key: self
+                    .file(&own, "certificate_key_path")
+                    .unwrap_or_else(|| certificate.clone()),
+                certificate,
+                send_chain: own.flag("send_certificate_chain").unwrap_or(false),
+            };
+            found.push((CERTIFICATE.path, application(&own, proof)));
+        }
+        if let Some(own) = block(fields, &SDK) {
+            found.push((SDK.path, AzureIdentity::Sdk(word(&own, "tenant_id", "-."))));
+        }
+        for (key, _) in &found {
+            self.refuse_stored(fields, key, &format!("{NOT_THE_NODE}: give `oauth`"));
+        }
+        if let Some(own) = block(fields, &OAUTH) {
+            let secret = Secret::new(required(&own, "client_secret"));
+            found.push((OAUTH.path, application(&own, AzureProof::Secret(secret))));
+        }
+        if found.is_empty() {
+            let message = "`azuread` needs one of `managed_identity`, `workload_identity`, \
+                           `oauth`, `certificate` and `sdk`";
+            fields.problems.add(fields.at, message);
+        }
+        Some(AzureAd {
+            authority,
+            scope: word(fields, "scope", " _:/.-")
+                .unwrap_or_else(|| format!("https://monitor.azure.{domain}//.default")),
+            identity: at_most_one(fields, found)?,
+        })
+    }
+}
+
+fn application(fields: &Fields<'_>, proof: AzureProof) -> AzureIdentity {
+    AzureIdentity::Application {
+        client_id: uuid(fields, "client_id").unwrap_or_else(|| required(fields, "client_id")),
+        tenant_id: word(fields, "tenant_id", "-.").unwrap_or_else(|| required(fields, "tenant_id")),
+        proof,
+    }
+}
+
+/// A text of letters, digits and `signs`: it becomes a part of a URL or a header field.
+fn word(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
+    let text = given(fields, key)?;
+    if !text
+        .chars()
+        .all(|next| next.is_ascii_alphanumeric() || signs.contains(next))
+    {
+        fields.refuse(
+            key,
+            format!("`{key}`: {text:?} may have only letters, digits and {signs:?}"),
+        );
+    }
+    Some(text.to_owned())
+}
+
+fn uuid(fields: &Fields<'_>, key: &str) -> Option<String> {
+    let text = given(fields, key)?;
+    let digits = text.replace('-', "");
+    if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        fields.refuse(key, format!("`{key}` must be a UUID"));
+    }
+    Some(text.to_owned())
+}

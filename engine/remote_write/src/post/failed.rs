@@ -1,0 +1,65 @@
+//! Takes a request that has failed, and logs its series for `failed_request_logging`.
+
+use crate::queue::Request;
+use crate::request::{Compression, Message};
+use crate::retry::SendResult;
+use crate::wire::{TAG_FIELD_1, get_content, get_varint, labels_text, put_bytes, put_label};
+
+/// Series of one request that are logged.
+const SERIES_MAX: usize = 100;
+/// Of the labels of each.
+const SERIES_BYTES_MAX: usize = 500;
+
+/// At debug level; at any other it costs nothing.
+pub(super) fn log(url: &str, request: &Request, result: &SendResult) {
+    tracing::debug!(
+        url,
+        ?result,
+        samples = request.samples,
+        series = series(request),
+        "a remote write request has failed"
+    );
+}
+
+fn series(request: &Request) -> Option<String> {
+    let message = match request.form.compression {
+        Compression::Snappy => snap::raw::Decoder::new()
+            .decompress_vec(&request.body)
+            .ok()?,
+        Compression::Zstd => zstd::decode_all(&request.body[..]).ok()?,
+    };
+    let is_v2 = request.form.message == Message::V2;
+    let symbols = fields(&message, 4);
+    let mut all = Vec::new();
+    for series in fields(&message, if is_v2 { 5 } else { 1 })
+        .into_iter()
+        .take(SERIES_MAX)
+    {
+        let mut labels = Vec::new();
+        for field in fields(series, 1) {
+            if !is_v2 {
+                put_bytes(&mut labels, TAG_FIELD_1, field);
+                continue;
+            }
+            let mut at = 0;
+            let mut symbol =
+                || str::from_utf8(symbols.get(get_varint(field, &mut at).ok()? as usize)?).ok();
+            while let (Some(name), Some(value)) = (symbol(), symbol()) {
+                put_label(&mut labels, name, value);
+            }
+        }
+        all.push(labels_text(&labels, SERIES_BYTES_MAX));
+    }
+    Some(all.join(" "))
+}
+
+/// The contents of the fields with this number, in a message that has only length-delimited ones.
+fn fields(message: &[u8], number: u64) -> Vec<&[u8]> {
+    let (mut found, mut at) = (Vec::new(), 0);
+    while let Ok(tag) = get_varint(message, &mut at)
+        && let Ok(content) = get_content(message, &mut at)
+    {
+        found.extend(message.get(content).filter(|_| tag >> 3 == number));
+    }
+    found
+}

@@ -1,0 +1,192 @@
+//! Runs remote write and discovery with TLS, credentials and proxies, and sees what servers get.
+//!
+//! Every secret here has `hush` in it, and each test ends by looking for that word.
+
+mod check;
+mod clouds;
+mod oauth2;
+mod proxies;
+mod redirects;
+mod servers;
+mod stored;
+mod tls;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+
+use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::process::Process;
+use ringscrape_tests::{engine, http, net, wait};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::LIMIT;
+
+/// A folder for a test, if the program and these of Debian are there.
+fn folder(programs: &[&str]) -> Option<TempDir> {
+    crate::ringscrape()?;
+    for program in programs {
+        ringscrape_tests::debian::program(program, program)?;
+    }
+    Some(TempDir::new().expect("cannot make a temporary directory"))
+}
+
+/// Replaces a file in one step.
+fn write(dir: &Path, name: &str, text: &str) {
+    std::fs::write(dir.join("new"), text).expect("cannot write a file");
+    std::fs::rename(dir.join("new"), dir.join(name)).expect("cannot rename a file");
+}
+
+fn read(dir: &Path, name: &str) -> String {
+    std::fs::read_to_string(dir.join(name)).unwrap_or_default()
+}
+
+/// The program, with nothing of this machine's environment, and with every service of a cloud at
+/// `cloud`, so that no default address is ever asked.
+fn command(dir: &Path, cloud: SocketAddr) -> Command {
+    let mut command = Command::new(engine::ringscrape());
+    command.env_clear().current_dir(dir).env("HOME", dir);
+    for name in [
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+        "AWS_ENDPOINT_URL_STS",
+        "AZURE_AUTHORITY_HOST",
+        "AZURE_POD_IDENTITY_AUTHORITY_HOST",
+        "HTTPS_PROXY",
+    ] {
+        command.env(name, format!("http://{cloud}"));
+    }
+    command.env("GCE_METADATA_HOST", cloud.to_string());
+    command
+}
+
+/// A configuration in the making. Each endpoint and source has its name as the end of its URL.
+#[derive(Default)]
+struct Setup {
+    endpoints: String,
+    jobs: String,
+    more: &'static str,
+    variables: Vec<(&'static str, String)>,
+    cloud: Option<SocketAddr>,
+}
+
+impl Setup {
+    fn endpoint(&mut self, name: &str, base: &str, keys: &str) {
+        let queue = "queue_config: {batch_send_deadline: 100ms, min_backoff: 500ms}";
+        self.endpoints += &format!("- {{name: {name}, url: '{base}/{name}', {queue}, {keys}}}\n");
+    }
+
+    fn source(&mut self, name: &str, base: &str, keys: &str) {
+        let source = format!("{{url: '{base}/{name}', refresh_interval: 3s, {keys}}}");
+        self.jobs += &format!("- {{job_name: {name}, http_sd_configs: [{source}]}}\n");
+    }
+
+    fn start(self, dir: &Path) -> Agent<'_> {
+        let target = Exporter::start(|_| Page::text("x 1\n"));
+        let config = format!(
+            "global: {{scrape_interval: 1s}}\nremote_write:\n{}scrape_configs:\n{}\
+             - {{job_name: one, static_configs: [{{targets: ['{}']}}]}}\n{}",
+            self.endpoints,
+            self.jobs,
+            target.address(),
+            self.more
+        );
+        write(dir, "config.yml", &config);
+        let address = net::free_address();
+        let mut command = command(dir, self.cloud.unwrap_or(target.address()));
+        command
+            .envs(self.variables)
+            .args(["run", "--config.file=config.yml", "--storage.path=data"])
+            .args(["--log.level=debug", "--config.enable-read-api"])
+            .arg(format!("--web.listen-address={address}"));
+        let agent = Agent {
+            process: Process::spawn("ringscrape", &mut command),
+            address,
+            dir,
+            target,
+        };
+        until("it is ready", || {
+            http::get(address, "/-/ready").is_ok_and(|answer| answer.status == 200)
+        });
+        agent
+    }
+}
+
+struct Agent<'a> {
+    process: Process,
+    address: SocketAddr,
+    dir: &'a Path,
+    target: Exporter,
+}
+
+impl Agent<'_> {
+    fn get(&self, path: &str) -> String {
+        http::get(self.address, path)
+            .map(|answer| answer.text())
+            .unwrap_or_default()
+    }
+
+    /// Waits until the overview has `text` about an endpoint.
+    fn shows(&self, name: &str, text: &str) {
+        let shown = || {
+            let overview: Value = self.get("/api/v1/overview").parse().unwrap_or_default();
+            let all = overview["data"]["endpoints"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let own = all.filter(|one| one["name"] == name || name.is_empty());
+            own.map(Value::to_string).collect::<String>()
+        };
+        wait::until(&format!("{name} shows {text:?}"), LIMIT, shown, || {
+            shown().contains(text).then_some(())
+        });
+    }
+
+    /// Waits for a line of the log with all of these.
+    fn logs(&self, parts: &[&str]) {
+        until(&format!("{parts:?} is logged"), || {
+            self.process
+                .log()
+                .lines()
+                .any(|line| parts.iter().all(|part| line.contains(part)))
+        });
+    }
+
+    fn shows_no_secret(&self) {
+        let pages = [
+            "/metrics",
+            "/api/v1/overview",
+            "/api/v1/targets",
+            "/api/v1/cluster/configs",
+        ];
+        for text in pages
+            .map(|page| self.get(page))
+            .into_iter()
+            .chain([self.process.log()])
+        {
+            assert_eq!(text.lines().find(|line| line.contains("hush")), None);
+        }
+    }
+
+    /// No sample was given up, and no secret is shown or stored.
+    fn finish(mut self) {
+        let failed = "prometheus_remote_storage_samples_failed_total";
+        assert_eq!(
+            engine::sum_of_metric(&self.get("/metrics"), failed, &[]),
+            0.0
+        );
+        self.shows_no_secret();
+        assert!(self.process.is_alive());
+        self.process.kill();
+        let found = Command::new("grep")
+            .args(["-rl", "hush"])
+            .arg(self.dir.join("data"))
+            .output();
+        let found = found.expect("grep starts");
+        assert_eq!(found.status.code(), Some(1), "{found:?}");
+    }
+}
+
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait::until(what, LIMIT, String::new, || condition().then_some(()));
+}

@@ -1,0 +1,56 @@
+//! Gives `check config` a file that names certificates and credentials, and reads what it says.
+
+use super::servers::Mock;
+use super::{command, folder, write};
+
+#[test]
+fn check_config_looks_at_named_files_and_prints_no_secret() {
+    let Some(dir) = folder(&[]) else { return };
+    let (dir, mock) = (dir.path(), Mock::start(|_| None));
+    let config = "scrape_config_files: [jobs.yml]
+remote_write:
+- url: http://ann:hush@MOCK/a
+  oauth2: {client_id: a, token_url: 'http://MOCK/token', client_secret: &s hush}
+  tls_config: {ca_file: junk, cert: '-----BEGIN PRIVATE KEY----- hush', key: *s}
+  http_headers: {X-A: {secrets: [hush], files: [gone]}}
+- {url: 'http://MOCK/b', google_iam: {credentials_file: junk}}
+";
+    write(
+        dir,
+        "c.yml",
+        &config.replace("MOCK", &mock.address.to_string()),
+    );
+    write(
+        dir,
+        "jobs.yml",
+        "scrape_configs: [{job_name: j, basic_auth: {username_file: gone, password: hush}}]",
+    );
+    write(dir, "junk", "hush");
+    let check = |flags: &[&str]| {
+        let output = command(dir, mock.address)
+            .args(["check", "config", "c.yml"])
+            .args(flags)
+            .output()
+            .unwrap();
+        (
+            output.status.code(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
+    };
+    let (code, said) = check(&["--print"]);
+    assert!(code == Some(0) && !said.contains("hush"), "{said}");
+    for part in [
+        "job \"j\": cannot read `username_file` gone",
+        "/a: `ca_file` junk: no certificate",
+        "/a: `cert`: its PEM is damaged",
+        "/a: cannot read `files` gone",
+        "/b: `credentials_file` junk is not JSON",
+        "client_secret: <secret>",
+        "password: <secret>",
+    ] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    assert_eq!(check(&["--lint-fatal"]).0, Some(3));
+    assert_eq!(check(&["--lint-fatal", "--syntax-only"]).0, Some(0));
+    assert!(mock.all("token").is_empty());
+}

@@ -1,0 +1,138 @@
+//! Starts the servers that clients are tested against: Debian's, and a mock that keeps requests.
+
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+use ringscrape_tests::certificates::Authority;
+use ringscrape_tests::process::Process;
+use ringscrape_tests::server::{Request, Server, answer};
+use ringscrape_tests::{net, wait};
+
+use super::{until, write};
+use crate::LIMIT;
+
+pub(super) const TRUSTING: &str = "tls_config: {ca_file: ca.pem}";
+pub(super) const ANN: &str = "basic_auth: {username: ann, password: hush-password}";
+
+/// Listens on 127.0.0.1 and 127.0.0.2.
+pub(super) struct Mock {
+    pub(super) address: SocketAddr,
+    pub(super) url: String,
+    seen: Arc<Mutex<Vec<Request>>>,
+    _server: Server,
+}
+
+impl Mock {
+    /// `script` gives status and body, or the location of a redirect; else the answer is good for
+    /// remote write and for discovery.
+    pub(super) fn start(script: fn(&Request) -> Option<(u16, String)>) -> Self {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let (hosts, kept) = (
+            [1, 2].map(|last| IpAddr::from([127, 0, 0, last])),
+            seen.clone(),
+        );
+        let server = Server::start(&hosts, 0, move |request, stream| {
+            kept.lock().expect("no panic").push(request.clone());
+            match script(request).unwrap_or((200, "[]".to_owned())) {
+                (status @ 300..=399, to) => answer(stream, status, &[("Location", &to)], b""),
+                (status, body) => answer(
+                    stream,
+                    status,
+                    &[("Content-Type", "application/json")],
+                    body.as_bytes(),
+                ),
+            }
+        });
+        let address = server.address();
+        Self {
+            address,
+            url: format!("http://{address}"),
+            seen,
+            _server: server,
+        }
+    }
+
+    /// The requests for `/name` so far.
+    pub(super) fn all(&self, name: &str) -> Vec<Request> {
+        let (seen, end) = (self.seen.lock().expect("no panic"), format!("/{name}"));
+        seen.iter()
+            .filter(|one| one.path().ends_with(&end))
+            .cloned()
+            .collect()
+    }
+
+    /// Waits for one with `text` in a header field.
+    pub(super) fn gets(&self, name: &str, field: &str, text: &str) -> Request {
+        let last = || format!("{:?}", self.all(name).pop().map(|one| one.headers));
+        wait::until(&format!("{name} has {field}: {text}"), LIMIT, last, || {
+            self.all(name)
+                .into_iter()
+                .find(|one| one.header(field).is_some_and(|value| value.contains(text)))
+        })
+    }
+
+    pub(super) fn first(&self, name: &str) -> Request {
+        self.gets(name, "host", "")
+    }
+}
+
+/// Makes `ca.pem`, and `server.pem` with `server.key`.
+pub(super) fn authority(dir: &Path) -> Authority {
+    let authority = Authority::new(dir, "ca");
+    authority.issue("server", "/CN=server", "IP:127.0.0.1,DNS:server.test");
+    authority
+}
+
+fn in_folder(dir: &Path, line: &str) -> Command {
+    let mut words = line.split_whitespace();
+    let mut command = Command::new(words.next().expect("a program"));
+    command.args(words).current_dir(dir);
+    command
+}
+
+/// Runs a command line that must succeed; its output.
+pub(super) fn run(dir: &Path, line: &str) -> String {
+    let output = in_folder(dir, line).output().expect("the program starts");
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Starts a command line, and waits until it listens.
+pub(super) fn serve(dir: &Path, line: &str, address: SocketAddr) -> Process {
+    let process = Process::spawn(line, &mut in_folder(dir, line));
+    until("the server listens", || TcpStream::connect(address).is_ok());
+    process
+}
+
+/// nginx before a mock, which it tells about the connection in `x-tls`. Each server has the name of
+/// its certificate and more directives; their URLs are returned.
+pub(super) fn nginx<const N: usize>(
+    dir: &Path,
+    mock: &Mock,
+    servers: [(&str, &str); N],
+) -> (Process, [String; N]) {
+    let mut config = "daemon off; master_process off; pid nginx.pid; events {}
+        http { access_log off; ssl_protocols TLSv1.2 TLSv1.3; ssl_client_certificate ca.pem;
+        proxy_set_header x-tls '$server_protocol $ssl_protocol $ssl_server_name $ssl_client_s_dn';
+        "
+    .to_owned();
+    for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"] {
+        config += &format!("{kind}_temp_path {kind};\n");
+    }
+    let addresses = servers.map(|(name, more)| {
+        let (address, behind) = (net::free_address(), &mock.url);
+        config += &format!(
+            "server {{ listen {address} ssl http2; ssl_certificate {name}.pem;
+             ssl_certificate_key {name}.key; {more} location / {{ proxy_pass {behind}; }} }}\n"
+        );
+        address
+    });
+    write(dir, "nginx.conf", &(config + "}"));
+    let process = serve(dir, "nginx -e stderr -p . -c nginx.conf", addresses[N - 1]);
+    (
+        process,
+        addresses.map(|address| format!("https://{address}")),
+    )
+}
