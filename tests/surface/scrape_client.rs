@@ -130,6 +130,17 @@ fn nginx_sees_certificates_versions_names_and_header_fields() {
         ],
         UP,
     );
+    let oauth2 = |at| format!("oauth2: {{client_id: me, client_secret: hush, token_url: '{at}'}}");
+    site.job(
+        tls,
+        &[TLS, &bearer, &oauth2(format!("http://{plain}/token"))],
+        UP,
+    );
+    site.job(
+        tls,
+        &[TLS, &oauth2(format!("http://{plain}/large/none"))],
+        "token*404",
+    );
     let all = "http_headers: {X-A: {values: ['1']}, X-B: {secrets: [hush]}, X-C: {files: [token]}}";
     site.job(tls, &[TLS, &fields, all], UP);
     site.job(tls, &[&https("server_name: a.test"), &named], UP);

@@ -8,6 +8,11 @@ use super::{File, code_end, is_test_file};
 const PURE: &[&str] = &[
     "cluster/src/",
     "engine/exposition/src/",
+    "engine/fetch/src/channel.rs",
+    "engine/fetch/src/route.rs",
+    "engine/fetch/src/tls.rs",
+    "engine/fetch/src/tls/",
+    "engine/fetch/src/tunnel.rs",
     "engine/model/src/",
     "engine/remote_write/src/answer.rs",
     "engine/remote_write/src/batch.rs",
