@@ -163,7 +163,7 @@ impl Form {
     }
 
     fn labels(&mut self, labels: &Labels) {
-        self.number(labels.as_slice().len() as u64);
+        self.number(labels.len() as u64);
         for (name, value) in labels.iter() {
             self.text(name);
             self.text(value);

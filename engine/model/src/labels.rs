@@ -1,56 +1,8 @@
 //! Label sets: sorted, unique names, no empty values; and the builder that relabelling works on.
 
-use std::sync::Arc;
+mod packed;
 
-/// A final label set: sorted by name in byte order, names unique, no empty values. A clone is the
-/// same memory.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
-pub struct Labels(Arc<[(Box<str>, Box<str>)]>);
-
-impl Labels {
-    /// Sorts, drops empty values; of a repeated name the last value wins.
-    pub fn from_pairs<N: Into<Box<str>>, V: Into<Box<str>>>(
-        pairs: impl IntoIterator<Item = (N, V)>,
-    ) -> Self {
-        let mut map = std::collections::BTreeMap::new();
-        for (name, value) in pairs {
-            map.insert(name.into(), value.into());
-        }
-        Self(
-            map.into_iter()
-                .filter(|(_, value): &(_, Box<str>)| !value.is_empty())
-                .collect(),
-        )
-    }
-
-    /// The value of `name`, or `""` if it is absent: in Prometheus' model the two are the same.
-    pub fn get(&self, name: &str) -> &str {
-        match self.0.binary_search_by(|(have, _)| (**have).cmp(name)) {
-            Ok(index) => &self.0[index].1,
-            Err(_) => "",
-        }
-    }
-
-    /// Name and value pairs, sorted by name.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
-        self.0.iter().map(|(name, value)| (&**name, &**value))
-    }
-
-    /// The pairs, sorted by name.
-    pub fn as_slice(&self) -> &[(Box<str>, Box<str>)] {
-        &self.0
-    }
-
-    /// How many labels there are.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Whether there is no label.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
+pub use packed::Labels;
 
 /// A label value while relabelling: text, or "the value of the target's label number k", unknown
 /// here because the result is shared by all targets of one shape.
@@ -199,13 +151,13 @@ impl LabelsBuilder {
     /// The final set; holes must not be left (they are dropped in release builds).
     pub fn to_labels(&self) -> Labels {
         let pairs = self.entries.iter().filter_map(|(name, value)| match value {
-            Value::Text(text) => Some((name.as_str().into(), text.as_str().into())),
+            Value::Text(text) => Some((name.as_str(), text.as_str())),
             Value::Target(_) => {
                 debug_assert!(false, "BUG: hole {name} in a final label set");
                 None
             }
         });
-        Labels(pairs.collect())
+        Labels::from_sorted(pairs)
     }
 
     fn find(&self, name: &str) -> Result<usize, usize> {

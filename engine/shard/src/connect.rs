@@ -21,11 +21,23 @@ impl Scrapes {
                 Some(Ok(access)) => Some(access),
             },
         };
-        let request = match slot.request_with(access) {
+        let request = self
+            .targets
+            .request(index)
+            .map_err(|message| FetchError::Body {
+                cause: "url",
+                message,
+            });
+        let slot = &mut self.targets.slab[index];
+        let request = match request.and_then(|request| slot.with_access(request, access)) {
             Ok(request) => request,
             Err(error) => return self.fetch_failed(index, error),
         };
-        let addresses = match &slot.host {
+        let url = &slot.target.url;
+        let addresses = match slot
+            .host
+            .get_or_insert_with(|| Host::new(&url.host, url.port))
+        {
             Host::Address(addresses) => Some(addresses.clone()),
             Host::Name(name) => self.names.addresses(name, index, now_ms),
         };
@@ -94,7 +106,7 @@ impl Scrapes {
             else {
                 continue;
             };
-            let is_own = matches!(host, Host::Name(own) if own == name);
+            let is_own = matches!(host, Some(Host::Name(own)) if own == name);
             match (flight.waits_for, &result) {
                 (Some(Phase::Resolve), Err(reason)) if is_own => {
                     let (host, reason) = (name.host.to_string(), reason.clone());
@@ -119,26 +131,24 @@ impl Slot {
     }
 
     /// The target's request; with another `access` than before it is made anew, and so is the host.
-    fn request_with(
+    fn with_access(
         &mut self,
+        mut request: Arc<FetchRequest>,
         access: Option<Arc<Access>>,
     ) -> Result<Arc<FetchRequest>, FetchError> {
-        let request = self.request.as_mut().map_err(|reason| FetchError::Body {
-            cause: "url",
-            message: reason.clone(),
-        })?;
         if request.access().map(Arc::as_ptr) != access.as_ref().map(Arc::as_ptr) {
             let url = &self.target.url;
-            *request = Arc::new(FetchRequest::clone(request).via(Transport {
+            request = Arc::new(FetchRequest::clone(&request).via(Transport {
                 is_https: url.is_https(),
                 unix_socket: url.unix_socket.clone(),
                 access,
             })?);
+            self.request = Some(request.clone());
             if !request.is_direct() {
                 let (host, port) = request.peer();
-                self.host = Host::new(host, port);
+                self.host = Some(Host::new(host, port));
             }
         }
-        Ok(request.clone())
+        Ok(request)
     }
 }

@@ -206,8 +206,10 @@ impl Scrapes {
         {
             self.hand_over(index, &to);
         }
-        let slot = &self.targets.slab[index];
-        self.log.borrow_mut().forget_target(slot.log_target.id);
+        let slot = &mut self.targets.slab[index];
+        self.log
+            .borrow_mut()
+            .forget_target(slot.state().target().id);
         self.targets.remove(index);
     }
 
@@ -249,7 +251,10 @@ impl Scrapes {
             return;
         }
         let known = match slot.last_scrape_ms {
-            Some(at_ms) => slot.state.hand_over(&mut self.tables, at_ms).map(Arc::new),
+            Some(at_ms) => slot
+                .state()
+                .hand_over(&mut self.tables, at_ms)
+                .map(Arc::new),
             None => self.moves.take(slot.target.key.0),
         };
         if let Some(scrape) = known {
@@ -269,7 +274,7 @@ impl Scrapes {
                 .filter(|slot| slot.last_scrape_ms.is_some());
             match slot {
                 // The first scrape may be under way: it is in time for its end.
-                Some(slot) => match slot.state.take_over(&scrape) {
+                Some(slot) => match slot.state().take_over(&scrape) {
                     true => self.figures.handovers_used += 1,
                     false => self.figures.handovers_late += 1,
                 },

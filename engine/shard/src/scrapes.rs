@@ -160,14 +160,14 @@ impl Scrapes {
         let slot = &mut self.targets.slab[index];
         let end_ms = slot.ends_at_ms.unwrap_or_default();
         if slot.last_scrape_ms.is_none() {
-            self.moves.restore(&mut slot.state);
+            self.moves.restore(slot.state());
         }
         if !slot.succeeded
-            && let Some(outcome) = end_of_run(&mut self.tables, &mut slot.state, end_ms)
+            && let Some(outcome) = end_of_run(&mut self.tables, slot.state(), end_ms)
         {
             self.log_outcome(index, outcome, end_ms);
         }
-        let id = self.targets.slab[index].log_target.id;
+        let id = self.targets.slab[index].state().target().id;
         self.log.borrow_mut().forget_target(id);
         self.targets.remove(index);
     }
@@ -197,7 +197,7 @@ impl Scrapes {
             self.figures.takeover.record(after_ms * 1_000);
         }
         if slot.last_scrape_ms.is_none() {
-            self.figures.handovers_used += u64::from(self.moves.restore(&mut slot.state));
+            self.figures.handovers_used += u64::from(self.moves.restore(slot.state()));
         }
         slot.last_scrape_ms = Some(begun.timestamp_ms);
         slot.flight = Some(Box::new(Flight {
@@ -255,7 +255,7 @@ impl Scrapes {
             self.failure_log.add(&slot.target, &slot.last_error, now_ms);
             Health::Down
         };
-        if let Some(zeros) = slot.state.zero_samples(&mut outcome) {
+        if let Some(zeros) = slot.state().zero_samples(&mut outcome) {
             self.log_outcome(index, zeros, now_ms);
         }
         *self.figures.scrapes.entry(cause).or_insert(0) += 1;
@@ -276,7 +276,7 @@ impl Scrapes {
     }
 
     fn log_outcome(&mut self, index: usize, outcome: Outcome, now_ms: i64) {
-        let slot = &self.targets.slab[index];
+        let slot = &mut self.targets.slab[index];
         let figures = &mut self.figures;
         let stats = &outcome.stats;
         figures.matched += u64::from(stats.matched);
@@ -295,7 +295,7 @@ impl Scrapes {
         figures.samples += u64::from(outcome.layout.len);
         figures.highest_timestamp_ms = figures.highest_timestamp_ms.max(outcome.timestamp_ms);
         let scrape = Scrape {
-            target: slot.log_target.clone(),
+            target: slot.state().target().clone(),
             route: slot.route.clone(),
             timestamp_ms: outcome.timestamp_ms,
             layout: outcome.layout,
@@ -312,9 +312,10 @@ impl Scrapes {
 impl BodySink for Scrapes {
     fn head(&mut self, id: u32, dialect: Dialect) -> Result<(), FetchError> {
         if let Some(slot) = self.targets.slab.get_mut(id as usize)
-            && let Some(flight) = &mut slot.flight
+            && let Some(mut flight) = slot.flight.take()
         {
-            flight.walk = Some(Walk::begin(&mut self.tables, &slot.state, dialect));
+            flight.walk = Some(Walk::begin(&mut self.tables, slot.state(), dialect));
+            slot.flight = Some(flight);
         }
         Ok(())
     }
@@ -358,10 +359,10 @@ fn outcome(
 ) -> (Outcome, &'static str) {
     let is_stored = slot.target.scrape_config.rules.is_stored();
     let outcome = match (result, walk) {
-        (Ok(_), Some(walk)) => walk.finish(tables, &mut slot.state, &report),
+        (Ok(_), Some(walk)) => walk.finish(tables, slot.state(), &report),
         (Ok(_), None) => {
             let failure = Failure::Other("BUG: a body without a head".to_owned());
-            fail(tables, &mut slot.state, failure, &report)
+            fail(tables, slot.state(), failure, &report)
         }
         (Err(error), _) => {
             let failure = match &error {
@@ -372,10 +373,7 @@ fn outcome(
             };
             let stored = is_stored.then_some(&slot.target.url);
             slot.last_error = shown::fetch_error(&error, stored);
-            return (
-                fail(tables, &mut slot.state, failure, &report),
-                error.cause(),
-            );
+            return (fail(tables, slot.state(), failure, &report), error.cause());
         }
     };
     let cause = match &outcome.error {

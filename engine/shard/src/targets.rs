@@ -22,8 +22,9 @@ pub(super) struct Slot {
     pub(super) target: Arc<Target>,
     pub(super) route: Arc<Route>,
     pub(super) forced_error: Option<ForcedError>,
-    pub(super) log_target: Arc<wal::Target>,
-    pub(super) state: TargetState,
+    /// Made when it is first needed, as are `request` and `host`: so a long list of new targets
+    /// holds up no scrape, and the work is spread over the interval.
+    state: Option<Box<TargetState>>,
     pub(super) slots: Slots,
     pub(super) turns: Turns,
     /// The first slot time that is scraped here.
@@ -43,8 +44,8 @@ pub(super) struct Slot {
     /// With a flight: when its time is up; else when the next slot, or the end, is due. `None`: it
     /// waits for a flight's resolver, or for the word that scrapes may begin again.
     pub(super) timer: Option<Timer>,
-    pub(super) request: Result<Arc<FetchRequest>, String>,
-    pub(super) host: Host,
+    pub(super) request: Option<Arc<FetchRequest>>,
+    pub(super) host: Option<Host>,
     /// `None`: plain HTTP without settings.
     pub(super) client: Option<Client>,
     pub(super) flight: Option<Box<Flight>>,
@@ -79,6 +80,17 @@ pub(super) struct Flight {
 }
 
 impl Slot {
+    pub(super) fn state(&mut self) -> &mut TargetState {
+        self.state.get_or_insert_with(|| {
+            let log_target = wal::Target {
+                id: wal::next_id(),
+                key: self.target.key.0,
+                labels: self.target.labels.to_pairs(),
+            };
+            Box::new(TargetState::new(Arc::new(log_target), self.target.rules()))
+        })
+    }
+
     /// `None`: it is on its way out.
     fn status(&self) -> Option<TargetStatus> {
         self.ends_at_ms.is_none().then(|| TargetStatus {
@@ -176,7 +188,6 @@ impl Targets {
     /// Goes on with other settings for a target. `now_ms`: if its slot times change, those before
     /// are not its own.
     pub(super) fn replace(&mut self, index: usize, assignment: Assignment, now_ms: i64) {
-        let request = self.request(&assignment.target);
         let Assignment {
             target,
             route,
@@ -196,13 +207,15 @@ impl Targets {
         };
         let is_anew = rescheduled || own.after_crash;
         slot.turns = slot.turns.no_earlier_than(&slot.slots, is_anew, first_ms);
-        slot.state.set_rules(target.rules());
-        slot.host = Host::new(&target.url.host, target.url.port);
+        if let Some(state) = &mut slot.state {
+            state.set_rules(target.rules());
+        }
+        slot.host = None;
         slot.client = self.clients.of(&target, false);
         slot.target = target;
         slot.route = route;
         slot.forced_error = forced_error;
-        slot.request = request;
+        slot.request = None;
         slot.from_ms = own.from_ms;
         slot.until = own.until;
         slot.replacement = None;
@@ -215,7 +228,6 @@ impl Targets {
     }
 
     fn insert(&mut self, assignment: Assignment) -> usize {
-        let request = self.request(&assignment.target);
         let Assignment {
             target,
             route,
@@ -223,14 +235,9 @@ impl Targets {
             slots: own,
         } = assignment;
         let key = target.key.0;
-        let log_target = Arc::new(wal::Target {
-            id: wal::next_id(),
-            key,
-            labels: target.labels.as_slice().into(),
-        });
         let slots = target.slots();
         let index = self.slab.insert(Slot {
-            state: TargetState::new(log_target.clone(), target.rules()),
+            state: None,
             turns: Turns::starting_at(&slots, own.from_ms),
             from_ms: own.from_ms,
             until: own.until,
@@ -241,13 +248,12 @@ impl Targets {
             was_held: false,
             slots,
             timer: None,
-            host: Host::new(&target.url.host, target.url.port),
+            host: None,
             client: self.clients.of(&target, false),
-            request,
+            request: None,
             target,
             route,
             forced_error,
-            log_target,
             flight: None,
             ends_at_ms: None,
             succeeded: false,
@@ -322,12 +328,21 @@ impl Targets {
 
     /// What the slab and its index take, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let of_one = size_of::<Slot>() + size_of::<FetchRequest>() + size_of::<wal::Target>();
+        let of_one = size_of::<Slot>()
+            + size_of::<TargetState>()
+            + size_of::<FetchRequest>()
+            + size_of::<wal::Target>();
         self.slab.capacity() * of_one + self.by_key.capacity() * size_of::<(u64, usize)>()
     }
 
     /// The request of a target. What the requests of a job share is kept once.
-    fn request(&mut self, target: &Target) -> Result<Arc<FetchRequest>, String> {
+    pub(super) fn request(&mut self, index: usize) -> Result<Arc<FetchRequest>, String> {
+        let Slot {
+            target, request, ..
+        } = &mut self.slab[index];
+        if let Some(request) = request {
+            return Ok(request.clone());
+        }
         let fresh = RequestSettings::new(&target.scrape_config.rules, target.timeout_ms);
         let settings = match self.settings.iter().find(|have| ***have == fresh) {
             Some(settings) => settings.clone(),
@@ -341,7 +356,7 @@ impl Targets {
         };
         let url = &target.url;
         FetchRequest::new(&url.authority, &url.path_and_query, settings)
-            .map(Arc::new)
+            .map(|made| request.insert(Arc::new(made)).clone())
             .map_err(|error| error.to_string())
     }
 }

@@ -231,12 +231,12 @@ fn a_replacement_goes_on_with_the_series_at_its_time() {
     // Its slots under the settings before are over.
     assert_eq!(shard.slot().target.interval_ms, 600_000);
     assert_eq!(shard.scraped(), 1);
-    let id = shard.slot().log_target.id;
+    let id = shard.scrapes.targets.slab[0].state().target().id;
     shard.at(until_ms - 1_000);
     assert_eq!(shard.scraped(), 1, "not before its time");
     shard.at(until_ms + 599_000);
     assert_eq!(shard.scraped(), 2);
-    assert_eq!(shard.slot().log_target.id, id);
+    assert_eq!(shard.scrapes.targets.slab[0].state().target().id, id);
     assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
     assert!(shard.handed_over().is_none());
 }

@@ -11,7 +11,7 @@ use crate::target::{Known, Progress, Target};
 use ahash::AHashMap;
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
-use ringscrape_shard::mailbox::{Assignment, Ending, ForcedError, OwnSlots, Removal};
+use ringscrape_shard::mailbox::{Assignment, Ending, ForcedError, OwnSlots, Removal, Until};
 use ringscrape_wal::definition::{Route, next_id};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -51,8 +51,10 @@ pub(super) struct Job {
 /// What a shard knows of a target.
 pub(super) struct Told {
     target: Arc<Target>,
-    slots: OwnSlots,
-    /// What goes on where `slots` end.
+    /// Its [`OwnSlots`], in less memory: as a rule they have no end.
+    from_ms: i64,
+    until: Option<Box<Until>>,
+    /// What goes on where they end.
     next: Option<Box<(Arc<Target>, OwnSlots)>>,
     /// When it was last looked at.
     look: u64,
@@ -207,7 +209,7 @@ impl Job {
                 if earlier.any(|version| version.found.contains_key(key)) {
                     continue;
                 }
-                let from_ms = told.get(key).map(|known| known.slots.from_ms);
+                let from_ms = told.get(key).map(|known| known.from_ms);
                 let (first, second) = ownership.shares(job, *key, from_ms);
                 let wanted = |share| self.wanted(*key, share);
                 if let Some(first) = first.and_then(wanted) {
@@ -279,7 +281,7 @@ impl Job {
         let tell_first = match &known {
             None => true,
             Some(known) => {
-                !unchanged(&first, &known.target, &known.slots)
+                !unchanged(&first, &known.target, &known.slots())
                     || (second.is_none() && known_next.is_some())
             }
         };
@@ -305,10 +307,8 @@ impl Job {
         }
         let kept = Told {
             target: first.target.clone(),
-            slots: OwnSlots {
-                after_crash: false,
-                ..first.slots
-            },
+            from_ms: first.slots.from_ms,
+            until: first.slots.until.map(Box::new),
             next: second.map(|second| Box::new((second.target.clone(), second.slots))),
             look: self.look,
         };
@@ -412,10 +412,17 @@ fn is_loopback(target: &Target) -> bool {
 }
 
 impl Told {
+    fn slots(&self) -> OwnSlots {
+        OwnSlots {
+            from_ms: self.from_ms,
+            after_crash: false,
+            until: self.until.as_deref().cloned(),
+        }
+    }
+
     /// Goes on to what follows, if the first slots are over. False: nothing follows.
     fn settle(&mut self, now_ms: i64) -> bool {
         while self
-            .slots
             .until
             .as_ref()
             .is_some_and(|until| until.at_ms <= now_ms)
@@ -423,7 +430,9 @@ impl Told {
             let Some(next) = self.next.take() else {
                 return false;
             };
-            (self.target, self.slots) = *next;
+            let (target, slots) = *next;
+            (self.target, self.from_ms) = (target, slots.from_ms);
+            self.until = slots.until.map(Box::new);
         }
         true
     }

@@ -116,10 +116,13 @@ impl Known {
                 match &outcome {
                     // The key stands for labels and URL: two that differ in these and share a key
                     // could not both run, and one pair in 2^64 does.
-                    Outcome::Targets(replicas) if keys.insert(replicas[0].common_key) => {
+                    Outcome::Target(target) if keys.insert(target.common_key) => {
+                        result.targets.push(target.clone());
+                    }
+                    Outcome::Replicas(replicas) if keys.insert(replicas[0].common_key) => {
                         result.targets.extend(replicas.iter().cloned());
                     }
-                    Outcome::Targets(_) => result.duplicate_count += 1,
+                    Outcome::Target(_) | Outcome::Replicas(_) => result.duplicate_count += 1,
                     Outcome::Dropped => {
                         result.dropped_count += 1;
                         if result.dropped.len() < keep_dropped {
@@ -132,7 +135,7 @@ impl Known {
                             result.failed.push(FailedTarget {
                                 source: group.source.clone(),
                                 discovered: discovered.labels(config),
-                                reason: reason.clone(),
+                                reason: reason.to_string(),
                             });
                         }
                     }

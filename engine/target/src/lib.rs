@@ -153,15 +153,17 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
     Known::default().targets(config, groups)
 }
 
-/// What becomes of something that was discovered.
+/// What becomes of something that was discovered. There are millions, so it holds thin pointers.
 #[derive(Debug, Clone)]
 enum Outcome {
+    /// A target without replicas.
+    Target(Arc<Target>),
     /// All replicas of a target; at least one.
-    Targets(Box<[Arc<Target>]>),
+    Replicas(Arc<Vec<Arc<Target>>>),
     /// By `relabel_configs`.
     Dropped,
     /// With the reason.
-    Failed(String),
+    Failed(Arc<String>),
 }
 
 fn populate(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
@@ -171,14 +173,14 @@ fn populate(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
     }
     let target = match build(config, labels, discovered) {
         Ok(target) => target,
-        Err(reason) => return Outcome::Failed(reason),
+        Err(reason) => return Outcome::Failed(Arc::new(reason)),
     };
-    Outcome::Targets(match config.replica_label.is_empty() {
-        true => Box::new([Arc::new(target)]),
-        false => Replica::of(config.replication_factor)
-            .map(|replica| Arc::new(target.with_replica(replica)))
-            .collect(),
-    })
+    if config.replica_label.is_empty() {
+        return Outcome::Target(Arc::new(target));
+    }
+    let replicas = Replica::of(config.replication_factor);
+    let replicas = replicas.map(|replica| Arc::new(target.with_replica(replica)));
+    Outcome::Replicas(Arc::new(replicas.collect()))
 }
 
 /// After relabelling: checks, URL, final labels.

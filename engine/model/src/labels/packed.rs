@@ -1,0 +1,160 @@
+//! Takes pairs of name and value, and keeps them as a sorted set in one buffer.
+//!
+//! A million targets have two sets each; an allocation for each name and value would be most of
+//! their memory.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, OnceLock};
+
+/// Follows each name and value. UTF-8 never has this byte.
+const END: u8 = 0xff;
+
+type Pair = (Box<str>, Box<str>);
+
+/// A final label set: sorted by name in byte order, names unique, no empty values. A clone is the
+/// same memory.
+#[derive(Clone, Default)]
+pub struct Labels(Arc<Packed>);
+
+#[derive(Default)]
+struct Packed {
+    bytes: Box<[u8]>,
+    /// Made by the first call of `as_slice`.
+    pairs: OnceLock<Box<[Pair]>>,
+}
+
+impl Labels {
+    /// Sorts, drops empty values; of a repeated name the last value wins.
+    pub fn from_pairs<N: Into<Box<str>>, V: Into<Box<str>>>(
+        pairs: impl IntoIterator<Item = (N, V)>,
+    ) -> Self {
+        Self::from_boxed(
+            &mut pairs
+                .into_iter()
+                .map(|(name, value)| (name.into(), value.into())),
+        )
+    }
+
+    fn from_boxed(pairs: &mut dyn Iterator<Item = Pair>) -> Self {
+        let mut map = BTreeMap::new();
+        map.extend(pairs);
+        let pairs = map.iter().map(|(name, value)| (&**name, &**value));
+        Self::from_sorted(pairs.filter(|(_, value)| !value.is_empty()))
+    }
+
+    pub(super) fn from_sorted<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> Self {
+        let texts = pairs.flat_map(<[&str; 2]>::from);
+        let mut bytes = Vec::with_capacity(texts.clone().map(|text| text.len() + 1).sum());
+        for text in texts {
+            bytes.extend_from_slice(text.as_bytes());
+            bytes.push(END);
+        }
+        Self(Arc::new(Packed {
+            bytes: bytes.into(),
+            pairs: OnceLock::new(),
+        }))
+    }
+
+    /// The value of `name`, or `""` if it is absent: in Prometheus' model the two are the same.
+    pub fn get(&self, name: &str) -> &str {
+        self.iter()
+            .find(|(have, _)| *have == name)
+            .map_or("", |(_, value)| value)
+    }
+
+    /// Name and value pairs, sorted by name.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
+        let mut texts = self.0.bytes.split(|byte| *byte == END);
+        // SAFETY: `from_sorted` has put a whole `str` before each `END`, and nothing else.
+        let mut text = move || unsafe { str::from_utf8_unchecked(texts.next().unwrap_or(&[])) };
+        (0..self.len()).map(move |_| (text(), text()))
+    }
+
+    /// A copy of the pairs, sorted by name.
+    pub fn to_pairs(&self) -> Box<[Pair]> {
+        self.iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect()
+    }
+
+    /// The pairs, sorted by name. The set keeps that copy from then on: prefer [`Labels::iter`].
+    pub fn as_slice(&self) -> &[Pair] {
+        self.0.pairs.get_or_init(|| self.to_pairs())
+    }
+
+    /// How many labels there are.
+    pub fn len(&self) -> usize {
+        self.0.bytes.iter().filter(|byte| **byte == END).count() / 2
+    }
+
+    /// Whether there is no label.
+    pub fn is_empty(&self) -> bool {
+        self.0.bytes.is_empty()
+    }
+}
+
+impl PartialEq for Labels {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0.bytes == other.0.bytes
+    }
+}
+
+impl Eq for Labels {}
+
+impl Hash for Labels {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.bytes.hash(state);
+    }
+}
+
+impl Ord for Labels {
+    /// As the lists of pairs compare: `END` becomes the lowest byte.
+    fn cmp(&self, other: &Self) -> Ordering {
+        let rank = |byte: &u8| byte.wrapping_sub(END);
+        self.0
+            .bytes
+            .iter()
+            .map(rank)
+            .cmp(other.0.bytes.iter().map(rank))
+    }
+}
+
+impl PartialOrd for Labels {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl fmt::Debug for Labels {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_tuple("Labels")
+            .field(&self.to_pairs())
+            .finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn maps() -> impl Strategy<Value = BTreeMap<String, String>> {
+        prop::collection::btree_map("[a\0ÿ]{0,2}", "[a\0ÿ]{1,2}", 0..4)
+    }
+
+    proptest! {
+        #[test]
+        fn a_set_behaves_as_a_sorted_map(a in maps(), b in maps()) {
+            let [x, y] = [a.clone(), b.clone()].map(Labels::from_pairs);
+            prop_assert!(x.iter().eq(a.iter().map(|(name, value)| (&**name, &**value))));
+            prop_assert_eq!((x.cmp(&y), x == y), (a.cmp(&b), a == b));
+            for name in b.keys() {
+                prop_assert_eq!(x.get(name), a.get(name).map_or("", String::as_str));
+            }
+        }
+    }
+}
