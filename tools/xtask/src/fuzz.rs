@@ -65,9 +65,10 @@ fn folder(root: &Path) -> PathBuf {
     root.join("target").join("fuzz")
 }
 
-fn build(root: &Path) -> Vec<String> {
+/// Builds all targets in the time that others leave; returns what went wrong.
+pub(crate) fn build(root: &Path) -> Vec<String> {
     match build_command(root) {
-        Ok(mut command) => run::shown(&mut command),
+        Ok(command) => run::shown(&mut run::in_idle_time(&command)),
         Err(error) => vec![error],
     }
 }

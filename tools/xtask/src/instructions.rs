@@ -86,7 +86,7 @@ pub(crate) fn build_command(root: &Path) -> Command {
 }
 
 fn count_all(root: &Path) -> Result<Counts, String> {
-    let complaints = run::shown(&mut build_command(root));
+    let complaints = run::shown(&mut run::in_idle_time(&build_command(root)));
     if let Some(complaint) = complaints.first() {
         return Err(format!("the workloads do not build: {complaint}"));
     }

@@ -30,7 +30,8 @@ const SEEDS: std::ops::Range<u32> = 31..131;
 pub(crate) fn run(programs: &Path, report: &mut Report) {
     let simulate = |flags: &str| -> Vec<String> {
         let mut command = Command::new(programs.join("ringscrape-simulator"));
-        let (output, is_sound) = run::whole(command.args(flags.split_whitespace()));
+        command.args(flags.split_whitespace());
+        let (output, is_sound) = run::whole(&mut run::in_idle_time(&command));
         if is_sound { vec![] } else { vec![output] }
     };
     for (name, flags) in RUNS {

@@ -19,11 +19,11 @@ use crate::run::{self, say};
 /// The package whose tests drive whole processes, and mostly wait.
 const DRIVING: &str = "ringscrape-tests";
 /// Tests of one such suite that run at once.
-const WAITING_THREADS: &str = "--test-threads=8";
+pub(crate) const WAITING_THREADS: &str = "--test-threads=8";
 /// Such suites that run at once.
 const AT_ONCE: usize = 3;
 /// Those that take longest, which begin first.
-const LONG: [&str; 4] = ["cluster", "crash", "service", "waltools"];
+const LONG: [&str; 5] = ["cluster", "surface", "crash", "service", "waltools"];
 /// How often it is said who still runs.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(60);
 

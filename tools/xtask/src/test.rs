@@ -58,14 +58,7 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     });
     tests(root, extent, report);
     if extent == Extent::Deep {
-        report.timed("over epoll", |report| over_epoll(root, report));
-        report.timed("long simulations", |report| {
-            simulations::run(&programs(root), report);
-        });
         report.timed("fuzzing", |report| fuzz::run(root, fuzz::SECONDS, report));
-        report.timed("instructions", |report| {
-            instructions::run(root, Purpose::CompareIfThere, report);
-        });
     }
 }
 
@@ -75,8 +68,14 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let (driving, driving_queue) = mpsc::channel();
     let (busy, busy_queue) = mpsc::channel();
     thread::scope(|scope| {
-        let lanes = [
-            scope.spawn(|| suites::side_by_side(driving_queue, &variables)),
+        let mut lanes = vec![
+            scope.spawn(|| {
+                let mut report = suites::side_by_side(driving_queue, &variables);
+                if extent == Extent::Deep {
+                    over_epoll(root, &mut report);
+                }
+                report
+            }),
             scope.spawn(|| suites::in_idle_time(busy_queue, &variables)),
         ];
         let mut ways = Ways {
@@ -106,6 +105,18 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             let mut command = run::in_idle_time(&run::cargo(root, &words));
             suites::run("documentation", &mut command, report);
         }
+        if is_built && extent == Extent::Deep {
+            lanes.push(scope.spawn(|| {
+                let mut report = Report::default();
+                simulations::run(&programs(root), &mut report);
+                report
+            }));
+            report.timed("instructions", |report| {
+                instructions::run(root, Purpose::CompareIfThere, report);
+            });
+            // Ahead of fuzzing, which reports what went wrong.
+            report.timed("fuzz build", |_| fuzz::build(root));
+        }
         for lane in lanes {
             match lane.join() {
                 Ok(counted) => report.merge(counted),
@@ -120,7 +131,7 @@ fn over_epoll(root: &Path, report: &mut Report) {
     let words = [
         "test",
         "--quiet",
-        "--package=ringscrape-tests",
+        "--workspace",
         "--test=crash",
         "--test=surface",
         "--profile",
@@ -128,6 +139,7 @@ fn over_epoll(root: &Path, report: &mut Report) {
     ];
     let mut command = run::cargo(root, &words);
     command
+        .args(["--", suites::WAITING_THREADS])
         .env("RINGSCRAPE_BIN", programs(root).join(PROGRAM))
         .env("RINGSCRAPE_TEST_IO", "epoll");
     suites::run("crash and surface over epoll", &mut command, report);
