@@ -321,19 +321,6 @@ impl<'a> Fields<'a> {
         )
     }
 
-    /// Notes a value other than `only`: the key is known, but does nothing in this version.
-    pub(crate) fn only(&self, name: &str, only: &[&str]) {
-        if let Some(node) = self.node(name)
-            && !matches!(node.value, Value::Null)
-            && !matches!(&node.value, Value::Text(text) if only.contains(&text.as_str()))
-        {
-            self.problems.add(
-                node.at,
-                not_supported(&format!("`{name}: {}`", plain(node))),
-            );
-        }
-    }
-
     /// The items of a list; `None` if the key is not given.
     pub(crate) fn list(&self, name: &str) -> Option<&'a [Node]> {
         let node = self.node(name)?;
@@ -438,13 +425,6 @@ pub(crate) fn one_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
 /// The message for what Prometheus has and this version has not.
 pub(crate) fn not_supported(what: &str) -> String {
     format!("{what} is known to Prometheus but not supported by this version of ringscrape")
-}
-
-fn plain(node: &Node) -> String {
-    match &node.value {
-        Value::Text(text) => text.clone(),
-        _ => node.describe(),
-    }
 }
 
 fn unknown_key(name: &str, fields: &Fields<'_>) -> String {
