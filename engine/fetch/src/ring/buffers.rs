@@ -9,8 +9,8 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Buffers of a ring, a power of two.
-pub(super) const BUFFERS: u16 = 128;
+/// Buffers of a ring, a power of two. The kernel fills them in turn, so few stay in the cache.
+pub(super) const BUFFERS: u16 = 32;
 /// Size of each, in bytes.
 pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 /// Their group.

@@ -5,6 +5,7 @@ use super::server::*;
 use crate::*;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
@@ -60,6 +61,13 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
     server.join();
 }
 
+fn unacknowledged_bytes(stream: &TcpStream) -> libc::c_int {
+    let mut bytes = 0;
+    // SAFETY: the request writes one c_int, and the descriptor is open.
+    unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    bytes
+}
+
 /// A shard polls once a tick: what a poll leaves behind limits the scrapes a second.
 #[test]
 fn polling_goes_on_until_all_responses_that_have_arrived_are_read() {
@@ -82,6 +90,15 @@ fn polling_goes_on_until_all_responses_that_have_arrived_are_read() {
     let mut streams = wait_asked.recv().unwrap();
     for stream in &mut streams {
         stream.write_all(&ok("", b"a 1\n")).unwrap();
+    }
+    // Bytes that are acknowledged have arrived.
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while streams
+        .iter()
+        .any(|stream| unacknowledged_bytes(stream) > 0)
+    {
+        assert!(Instant::now() < deadline, "the responses do not arrive");
+        std::thread::yield_now();
     }
     let now = client.now();
     while client.fetcher.poll(now, &mut client.sink).unwrap() {}
