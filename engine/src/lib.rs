@@ -33,6 +33,13 @@ pub use ringscrape_scrape::matcher;
 pub use ringscrape_shard::{log, memory, schedule};
 pub use ringscrape_target as target;
 
+/// Entry points for fuzzers.
+pub mod fuzz {
+    pub use ringscrape_exposition::fuzz::{openmetrics, text};
+    pub use ringscrape_fetch::fuzz::http_response;
+    pub use ringscrape_scrape::fuzz::protobuf;
+}
+
 pub use control::trial::ConfigTrial;
 pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
 pub use ringscrape_shard::executor::Io;

@@ -7,7 +7,7 @@
 //! requests (`batch`, `cut`, `window`), the state machine that joins them (`queue`, `fill`, `held`,
 //! `send`), what an answer means (`retry`, `offer`, `answer`; of a refusal `search`, `refusals` and
 //! `size`), what it counts (`stats`) and has before it (`progress`); then the network side, on the
-//! control thread: how many requests the receiver bears (`pace`) and a shard may have (`permits`),
+//! network thread: how many requests the receiver bears (`pace`) and a shard may have (`permits`),
 //! and HTTP (`post`).
 //!
 //! Everything but `post` and `from_log` is pure: no runtime, socket, file or clock.

@@ -1,6 +1,6 @@
 //! Requests of all shards' queues for one endpoint -> HTTP POSTs -> answers back to the shards.
 //!
-//! **Runs on**: control thread (tokio). One `Poster` per endpoint. Shards hand requests over by a
+//! **Runs on**: network thread (tokio). One `Poster` per endpoint. Shards hand requests over by a
 //! bounded channel (`try_send`; when it is full they keep the request and try again), and take
 //! answers without waiting: what is in that channel is bounded by what they have sent.
 //!
@@ -93,6 +93,9 @@ pub enum PostError {
         /// Its name.
         name: String,
     },
+    /// Never returned: a client starts with its first request. Kept for code that names it.
+    #[error("cannot start the HTTP client: {0}")]
+    Client(#[source] std::io::Error),
 }
 
 /// The network side of one endpoint.
