@@ -1,5 +1,5 @@
 //! Takes a request of discovery or remote write, and gives its answer: with the configured
-//! credentials, after redirects. Runs on the control thread; the caller bounds the time.
+//! credentials, after redirects. Runs on the control plane; the caller bounds the time.
 
 use crate::aws::Signer;
 use crate::credentials::{Credentials, keeps_secrets};
@@ -76,8 +76,10 @@ impl Client {
             let is_downgrade = request.url.scheme() == "https" && next.scheme() == "http";
             if is_downgrade || !keeps_secrets(&first, &next) {
                 // Samples without their credentials or tenant might be stored as somebody else's.
-                let has_secrets = request.headers.values().any(HeaderValue::is_sensitive);
-                if self.signer.is_some() || (has_secrets && request.method != Method::GET) {
+                let has_secrets = request.headers.values().any(HeaderValue::is_sensitive)
+                    || self.config.tls.identity.is_some();
+                let must_stay = has_secrets || is_downgrade;
+                if self.signer.is_some() || (must_stay && request.method != Method::GET) {
                     return Ok(response);
                 }
                 let open = request

@@ -1,6 +1,6 @@
 //! Takes the settings of one HTTP client, and gives its current header fields and TLS settings.
 //!
-//! Runs on the control thread. Both are the same `Arc` as long as nothing has changed, so
+//! Runs on the control plane. Both are the same `Arc` as long as nothing has changed, so
 //! `Arc::ptr_eq` tells whether they have. Files are read at most once a second.
 
 use crate::files::{Files, name_of};

@@ -132,9 +132,10 @@ pub fn proxy_refusal(status: u16) -> String {
 /// What to do about an answer that is a complaint about TLS and not about the request, as Go's
 /// server, nginx and Apache send them.
 pub fn tls_complaint(status: u16, body: &str) -> Option<&'static str> {
-    let says = |texts: &[&str]| {
-        matches!(status, 400 | 495..=497) && texts.iter().any(|text| body.contains(text))
-    };
+    // A receiver may quote such a text from a label of a series that it refuses.
+    let is_it =
+        |text: &&str| body.starts_with(text) || (body.starts_with('<') && body.contains(text));
+    let says = |texts: &[&str]| matches!(status, 400 | 495..=497) && texts.iter().any(is_it);
     if says(&[
         "Client sent an HTTP request to an HTTPS server",
         "<title>400 The plain HTTP request was sent to HTTPS port",
@@ -160,4 +161,17 @@ pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
         texts.push(cause.to_string());
     }
     texts.join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_complaint_that_is_quoted_from_a_label_is_none() {
+        let complaint = "Client sent an HTTP request to an HTTPS server.";
+        assert!(tls_complaint(400, complaint).is_some());
+        let refusal = format!("label value too long: x{{error={complaint:?}}}");
+        assert_eq!(tls_complaint(400, &refusal), None);
+    }
 }

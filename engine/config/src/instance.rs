@@ -20,7 +20,8 @@ const RULES_MAX: usize = 500;
 /// Compiled size of each of its expressions: nobody's rules may take a node's memory.
 const REGEX_BYTES_MAX: usize = 512 << 10;
 
-/// Keys in whose values `${secret:NAME}` is replaced. No message quotes these.
+/// Keys in whose values `${secret:NAME}` is replaced. No message quotes these, but for a
+/// proxy's host.
 const TAKING_SECRETS: &[&str] = &[
     "access_key",
     "bearer_token",

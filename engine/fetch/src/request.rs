@@ -162,12 +162,18 @@ impl FetchRequest {
     pub fn via(mut self, transport: Transport) -> Result<FetchRequest, FetchError> {
         let (host, port) = self.host_and_port(transport.is_https);
         let route = Route::new(&transport, host, port)?.map(Arc::new);
-        if route.as_ref().is_some_and(|route| route.proxy.is_some())
-            && let Ok(ip) = host.parse()
-            && !self.allows(ip)
-        {
-            let address = SocketAddr::new(ip, port);
-            return Err(FetchError::Network { address });
+        let is_proxied = route.as_ref().is_some_and(|route| route.proxy.is_some());
+        if is_proxied && self.settings.networks.is_some() {
+            // Only the proxy knows where a name leads.
+            let ip = host.parse().map_err(|_| {
+                let reason = "behind a proxy the target of a stored configuration must be an IP \
+                              address, so that `allow_networks` can be checked";
+                FetchError::Access(reason.into())
+            })?;
+            if !self.allows(ip) {
+                let address = SocketAddr::new(ip, port);
+                return Err(FetchError::Network { address });
+            }
         }
         let via = Via {
             transport,

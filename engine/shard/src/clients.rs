@@ -6,6 +6,7 @@
 
 use crate::mailbox::{AccessAnswer, ClientKey};
 use ringscrape_fetch::Access;
+use ringscrape_model::http_client::Auth;
 use ringscrape_target::Target;
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -18,6 +19,8 @@ const REFRESH_MS: u64 = 1_000;
 const STALE_MS: u64 = 3_000;
 /// They wait no longer than this, so that a slow disk or token server stops no scrapes.
 const PATIENCE_MS: u64 = 200;
+/// With an OAuth 2.0 token of this age they wait until the next one has come.
+const TOKEN_REUSE_MS: u64 = 30_000;
 
 /// Shared by the targets with equal HTTP client settings.
 pub(super) type Client = Rc<RefCell<State>>;
@@ -95,9 +98,13 @@ impl Clients {
             self.deadlines
                 .push_back((now_ms + PATIENCE_MS, client.clone()));
         }
-        let is_overdue = state
-            .asked_ms
-            .is_some_and(|at_ms| now_ms >= at_ms + PATIENCE_MS);
+        // A token that was fetched for a scrape long ago may have expired.
+        let may_reuse =
+            !matches!(state.key.config.auth, Some(Auth::OAuth2(_))) || age_ms < TOKEN_REUSE_MS;
+        let is_overdue = may_reuse
+            && state
+                .asked_ms
+                .is_some_and(|at_ms| now_ms >= at_ms + PATIENCE_MS);
         match &state.answer {
             Some(answer) if age_ms < STALE_MS || is_overdue => Some(answer.access.clone()),
             _ => {

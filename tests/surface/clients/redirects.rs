@@ -37,6 +37,7 @@ fn no_secret_follows_a_redirect_to_another_host_and_no_sample_is_lost_by_one() {
     setup.endpoint("open", &by("308/2"), "");
     setup.endpoint("other", &by("307/2"), &secrets);
     setup.endpoint("tenant", &by("307/2"), "headers: {X-Scope-OrgID: a}");
+    setup.endpoint("downgrade", &format!("{secure}/307/1"), TRUSTING);
     setup.endpoint("get", &by("302/1"), "");
     setup.endpoint("off", &by("307/1"), "follow_redirects: false");
     let agent = setup.start(dir);
@@ -63,7 +64,7 @@ fn no_secret_follows_a_redirect_to_another_host_and_no_sample_is_lost_by_one() {
         assert_eq!(request.header("x-a"), (name != "open").then_some("open"));
         assert_eq!(request.body.is_empty(), name.starts_with("sd-"));
     }
-    for name in ["other", "tenant", "get", "off"] {
+    for name in ["other", "tenant", "downgrade", "get", "off"] {
         agent.shows(name, "redirect is not followed");
         assert!(arrived(name).is_none(), "{name}");
     }

@@ -156,7 +156,7 @@ impl Site {
 
     pub(super) fn check_with_each_io(&self) {
         self.engine("epoll").expect(&self.expected);
-        self.engine("uring").expect(&self.expected);
+        self.engine("auto").expect(&self.expected);
     }
 }
 

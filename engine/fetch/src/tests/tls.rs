@@ -342,3 +342,22 @@ fn an_idle_connection_with_its_session_takes_less_than_8_kib() {
     let freed = before - HELD_BYTES.get();
     assert!((1..8192).contains(&freed), "{freed} bytes");
 }
+
+#[test]
+fn a_job_that_is_bound_to_networks_leaves_no_name_to_a_proxy() {
+    let mut rules = super::rules();
+    rules.networks = Some(Arc::default());
+    let settings = Arc::new(RequestSettings::new(&rules, 10_000));
+    let transport = Transport {
+        access: Some(Arc::new(Client::usual(Some(ProxyKind::Http)).access)),
+        ..Transport::default()
+    };
+    for (host, is_allowed) in [
+        ("127.0.0.1:1", true),
+        ("localhost:1", false),
+        ("2130706433", false),
+    ] {
+        let request = FetchRequest::new(host, "/", settings.clone()).unwrap();
+        assert_eq!(request.via(transport.clone()).is_ok(), is_allowed, "{host}");
+    }
+}
