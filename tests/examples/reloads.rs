@@ -82,7 +82,7 @@ fn measure(running: &Running, targets: u32) -> String {
         let mut longest = Duration::ZERO;
         while !is_over.load(Relaxed) && began.elapsed() < LIMIT {
             let asked = Instant::now();
-            running.get(path).expect("the process answers");
+            wait::until("it answers", LIMIT, String::new, || running.get(path).ok());
             longest = longest.max(asked.elapsed());
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// The path of an installed program, looked up in `PATH`.
+/// The path of an installed program, looked up in `PATH` and where Debian has servers.
 ///
 /// `None` after printing why: the caller returns, which skips its test.
 ///
@@ -11,6 +11,7 @@ use std::path::PathBuf;
 pub fn program(name: &str, package: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
+        .chain(["/usr/sbin".into()])
         .map(|dir| dir.join(name))
         .find(|p| p.is_file());
     if found.is_none() {

@@ -186,6 +186,14 @@ impl Control {
 
     /// Serves until a signal asks to stop. `Ok`: all shards have stopped as asked.
     pub(crate) async fn run(mut self, listeners: Vec<TcpListener>) -> Result<(), RunError> {
+        // Before the API answers: whoever sees it alive may send a signal.
+        let signal_error = |error: std::io::Error| RunError::Start {
+            what: "signal handling".to_owned(),
+            reason: error.to_string(),
+        };
+        let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
         let (queries, mut asked) = mpsc::channel(QUERIES_MAX);
         let api = api::router(
             queries.clone(),
@@ -223,13 +231,6 @@ impl Control {
             let _on_network = self.network.enter();
             task::spawn(ShardThread::keep_awake(&self.shards));
         }
-        let signal_error = |error: std::io::Error| RunError::Start {
-            what: "signal handling".to_owned(),
-            reason: error.to_string(),
-        };
-        let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
 
         let known = Service::first(&mut self.service).await;
         if let (Some(service), Some(known)) = (&mut self.service, known) {

@@ -1,6 +1,6 @@
 //! Connections of HTTP clients, plain or with TLS -> requests with who asks; `--web.config.file`.
 //!
-//! **Runs on**: control. It knows nothing of what is asked: requests go to the router that it is
+//! **Runs on**: network. It knows nothing of what is asked: requests go to the router that it is
 //! given. The file and what it names are looked at again while the process runs, since certificates
 //! are renewed; what cannot be used leaves the former in force.
 

@@ -62,7 +62,8 @@ pub(crate) fn run(report: &mut Report) {
 
 fn missing() -> Vec<&'static str> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_there = |name: &str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    let folders = || std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+    let is_there = |name: &str| folders().any(|dir| dir.join(name).is_file());
     NEEDED
         .iter()
         .filter(|(name, _)| !is_there(name))

@@ -1,7 +1,7 @@
 //! Configurations by name, with revisions: what is stored, changes of it, and how both are asked
 //! for.
 //!
-//! A store is driven by one task on the control thread; everything else holds a [`StoreHandle`].
+//! A store is driven by one task on the network thread; everything else holds a [`StoreHandle`].
 //!
 //! In reading order: what a batch does (`plan`); how a store is kept on this node's disk (`record`,
 //! `frames`, `files`, `log`, `cache`); the task (`keeper`, `figures`); the kinds of stores.
@@ -254,7 +254,7 @@ pub(crate) fn made(configs: &Configs, changes: &[Change]) -> Result<Configs, Sto
     Ok(configs)
 }
 
-/// Starts a store. To be called on the control thread's runtime. What the store last held is known
+/// Starts a store. To be called on the network thread's runtime. What the store last held is known
 /// at once, whether it answers or not.
 ///
 /// # Errors
@@ -291,7 +291,7 @@ pub(crate) fn start_in_cluster(
     }
 }
 
-/// Starts the store of one node without a server. To be called on the control thread's runtime.
+/// Starts the store of one node without a server. To be called on the network thread's runtime.
 pub fn start_local(place: &StorePlace) -> StoreHandle {
     let publisher = Publisher::new();
     let local = local::Local::open(place.file("local"), publisher.clone());
