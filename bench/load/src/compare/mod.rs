@@ -65,6 +65,9 @@ pub enum Scenario {
     /// As `1000x1000`, scraped over HTTPS.
     #[value(name = "1000x1000-https")]
     WideHttps,
+    /// 100,000 targets x 10 series every 30 s, for agents that may open 16,000 files.
+    #[value(name = "100000x10")]
+    Small,
 }
 
 /// Run agents one after another on the same load and compare what each costs.
@@ -191,6 +194,7 @@ impl Scenario {
             }
             Scenario::Busy => (1000, 1000, 10, Profile::Busy),
             Scenario::Many => (5000, 100, 10, Profile::Node),
+            Scenario::Small => (100_000, 10, 30, Profile::Node),
             Scenario::Ksm => (10, 100_000, 15, Profile::Ksm),
             Scenario::Churn => (200, 1000, 10, Profile::Churn),
         };
@@ -203,6 +207,12 @@ impl Scenario {
             profile,
             unlike,
             https: self == Scenario::WideHttps,
+            connections: (self == Scenario::Small).then_some(16_000),
+            ports: match self {
+                // Closed connections keep their local port for a minute.
+                Scenario::Small => 24,
+                _ => defaults.ports,
+            },
             // Room for a cycle of bodies of every target, or each is rendered anew.
             cache_mib: match self {
                 _ if unlike => CACHE_UNLIKE_MIB,

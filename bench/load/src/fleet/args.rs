@@ -65,6 +65,9 @@ pub struct FleetArgs {
     /// Number of ports that the targets are spread over.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub ports: u16,
+    /// Connections that the scraper keeps open, if not one for each target.
+    #[arg(long)]
+    pub connections: Option<u32>,
     /// Interval that the scraper is configured with: the grid of the slots.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub scrape_interval: Duration,

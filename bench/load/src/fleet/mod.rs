@@ -46,7 +46,7 @@ impl Fleet {
     pub fn start(args: &FleetArgs) -> Result<Fleet, Error> {
         args.check()?;
         sys::need_open_files(
-            u64::from(args.targets) + u64::from(args.ports) + 64,
+            u64::from(args.connections.unwrap_or(args.targets)) + u64::from(args.ports) + 64,
             &format!("a fleet of {} targets (one connection each)", args.targets),
         )?;
         let list = args.file_sd.as_deref().filter(|_| args.https);
