@@ -49,7 +49,9 @@ impl Place {
         };
         let made = temporary.as_ref().map(TempDir::path);
         Ok(Place {
-            dir: dir.or(made).unwrap_or(Path::new(".")).to_owned(),
+            // Agents take a relative path in a configuration from that file's folder.
+            dir: std::path::absolute(dir.or(made).unwrap_or(Path::new(".")))
+                .map_err(Error::io("find the directory of --dir"))?,
             _temporary: temporary,
         })
     }
