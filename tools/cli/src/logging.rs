@@ -2,8 +2,9 @@
 
 use crate::logfmt::Logfmt;
 use crate::options::{LogFormat, LogLevel};
-use std::io::{self, Write};
-use tracing_subscriber::EnvFilter;
+use std::io::{self, IsTerminal, Write};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
 
 /// Standard error, or nowhere: a line that cannot be written, as on a full disk, is lost, and the
 /// process goes on.
@@ -24,30 +25,31 @@ impl Write for Lines {
 /// Installs the process's logger.
 pub(crate) fn start(level: LogLevel, format: LogFormat) {
     let level = match level {
-        LogLevel::Debug => "debug",
-        LogLevel::Info => "info",
-        LogLevel::Warn => "warn",
-        LogLevel::Error => "error",
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Error => LevelFilter::ERROR,
     };
-    // Who changed what is written down at any level.
-    // The executor warns once per thread about buffers that a low memlock limit keeps it from
-    // registering; it works without them.
-    let filter = EnvFilter::new(format!(
-        "{level},audit=info,glommio=error,hyper=info,h2=info"
-    ));
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let filter = Targets::new().with_default(level).with_targets([
+        // Who changed what is written down at any level.
+        ("audit", LevelFilter::INFO),
+        // The executor warns once per thread about buffers that a low limit of locked memory keeps
+        // it from registering; it works without them.
+        ("glommio", LevelFilter::ERROR),
+        ("hyper", LevelFilter::INFO),
+        ("h2", LevelFilter::INFO),
+    ]);
+    let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
+        .with_target(false)
         .with_writer(|| Lines);
-    match format {
-        LogFormat::Human => {
-            use std::io::IsTerminal;
-            builder
-                .with_target(false)
-                .with_ansi(std::io::stderr().is_terminal())
-                .init();
-        }
-        LogFormat::Logfmt => builder.event_format(Logfmt).init(),
-        LogFormat::Json => builder.json().flatten_event(true).with_target(false).init(),
-    }
+    let lines = match format {
+        LogFormat::Human => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Logfmt => lines.event_format(Logfmt).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
+    tracing_subscriber::registry()
+        .with(lines)
+        .with(filter)
+        .init();
 }
