@@ -89,6 +89,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_relative_directory_is_made_absolute() {
+        assert!(
+            Place::new(Some(Path::new("data")))
+                .unwrap()
+                .of("run")
+                .is_absolute()
+        );
+    }
+
+    #[test]
     fn a_program_that_was_asked_for_must_be_there() {
         let flags = ["x=/nowhere/prometheus".to_owned()];
         assert!(agents(&flags, &[], true).is_err());
