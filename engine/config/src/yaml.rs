@@ -112,7 +112,7 @@ fn parse_exactly(text: &str) -> Result<Node, Problem> {
     let mut builder = Builder::default();
     let mut document = None;
     for next in Parser::new_from_str(text) {
-        let (event, span) = next.map_err(|error| not_yaml(&error))?;
+        let (event, span) = next.map_err(|error| not_yaml(&error, text))?;
         let at = At::from(span.start);
         match event {
             Event::DocumentStart(..) => builder = Builder::default(),
@@ -159,8 +159,15 @@ fn problem(at: At, message: impl fmt::Display) -> Problem {
     (at, message.to_string())
 }
 
-fn not_yaml(error: &ScanError) -> Problem {
-    problem(At::from(*error.marker()), error.info())
+fn not_yaml(error: &ScanError, text: &str) -> Problem {
+    let mut message = error.info();
+    // Text copied from a web page has them, and they look like blanks.
+    let mut lines = text.lines().take(error.marker().line());
+    if let Some(index) = lines.position(|line| line.contains('\u{a0}')) {
+        let line = index + 1;
+        message += &format!("; line {line} has a no-break space (U+00A0): replace it by a blank");
+    }
+    problem(At::from(*error.marker()), message)
 }
 
 /// A node that an anchor names.
@@ -535,6 +542,11 @@ mod tests {
         refuses(&format!("{many}k7: 1"), 101, "duplicate mapping key: k7");
         refuses(&format!("{many}k97: 1"), 101, "duplicate mapping key: k97");
         refuses("[a]: b", 1, "a key must be a text, not a list");
+    }
+
+    #[test]
+    fn a_no_break_space_is_named() {
+        refuses("- a:\u{a0}b\n  c: d\n", 2, "line 1 has a no-break space");
     }
 
     #[test]
