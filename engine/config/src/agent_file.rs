@@ -11,15 +11,11 @@ use super::yaml::{Entry, Node, Value};
 pub(crate) const AGENT_FILE: Section = Section {
     path: "configuration file in the agent's layout",
     keys: &[
-        key("server", "mapping", "none", "See below."),
-        key("metrics", "mapping", "none", "See below."),
-        key(
-            "scrape_configs",
-            "list",
-            "none",
-            "As above; the agent allowed none beside the store.",
-        ),
-        key("remote_write", "list", "none", "As above."),
+        key("server", "mapping", "none").doc("See below."),
+        key("metrics", "mapping", "none").doc("See below."),
+        key("scrape_configs", "list", "none")
+            .doc("As above; the agent allowed none beside the store."),
+        key("remote_write", "list", "none").doc("As above."),
     ],
     unsupported: &[],
 };
@@ -41,13 +37,8 @@ const AGENT_FILE_HINTS: &[(&str, &str)] = &[
 pub(crate) const SERVER: Section = Section {
     path: "server",
     keys: &[
-        key("log_level", "text", "none", "No effect: see `--log.level`."),
-        key(
-            "log_format",
-            "text",
-            "none",
-            "No effect: see `--log.format`.",
-        ),
+        key("log_level", "text", "none").doc("No effect: see `--log.level`."),
+        key("log_format", "text", "none").doc("No effect: see `--log.format`."),
     ],
     unsupported: &[],
 };
@@ -55,31 +46,12 @@ pub(crate) const SERVER: Section = Section {
 pub(crate) const METRICS: Section = Section {
     path: "metrics",
     keys: &[
-        key(
-            "global",
-            "mapping",
-            "none",
-            "As `global` above; its `remote_write` is for all configurations without one.",
-        ),
-        key("scraping_service", "mapping", "none", "As above."),
-        key(
-            "wal_directory",
-            "path",
-            "none",
-            "No effect: see `--storage.path`.",
-        ),
-        key(
-            "wal_cleanup_age",
-            "duration",
-            "none",
-            "No effect: nothing is left behind.",
-        ),
-        key(
-            "wal_cleanup_period",
-            "duration",
-            "none",
-            "No effect: nothing is left behind.",
-        ),
+        key("global", "mapping", "none")
+            .doc("As `global` above; its `remote_write` is for all configurations without one."),
+        key("scraping_service", "mapping", "none").doc("As above."),
+        key("wal_directory", "path", "none").doc("No effect: see `--storage.path`."),
+        key("wal_cleanup_age", "duration", "none").doc("No effect: nothing is left behind."),
+        key("wal_cleanup_period", "duration", "none").doc("No effect: nothing is left behind."),
     ],
     unsupported: &[],
 };

@@ -8,38 +8,22 @@ use ringscrape_cluster::placement_key::REPLICAS_MAX;
 pub(crate) const CLUSTERING: Section = Section {
     path: "scrape_configs[].clustering",
     keys: &[
-        key(
-            "enabled",
-            "true or false",
-            "true",
+        key("enabled", "true or false", "true").doc(
             "Whether a target is scraped by one node of the cluster, not by each node that has the \
              job. Without `--cluster.enabled` there is one node.",
         ),
-        key(
-            "key_labels",
-            "list of names",
-            "URL and all labels",
+        key("key_labels", "list of names", "URL and all labels").doc(
             "Only these labels decide which node scrapes a target: it stays where it is when \
              others change. Targets with the same values in all of them move together.",
         ),
-        key(
-            "exclude_labels",
-            "list of names",
-            "none",
-            "Labels that do not decide it, of all others and the URL; not with `key_labels`.",
-        ),
-        key(
-            "replication_factor",
-            "count, 1 to 8",
-            "1",
+        key("exclude_labels", "list of names", "none")
+            .doc("Labels that do not decide it, of all others and the URL; not with `key_labels`."),
+        key("replication_factor", "count, 1 to 8", "1").doc(
             "How many nodes scrape each target, evenly spread over the interval; no node does so \
              twice. As many as there are, if there are fewer: one without `--cluster.enabled`. \
              Above 1 `replica_label` is needed.",
         ),
-        key(
-            "replica_label",
-            "name",
-            "none",
+        key("replica_label", "name", "none").doc(
             "Label that is added to each target after `relabel_configs`, with the number of the \
              replica: `0` for the first. It tells their series apart, whichever nodes scrape them, \
              and wins over a label of the same name that the target has.",

@@ -9,19 +9,9 @@ use std::path::Path;
 pub(crate) const FILE_SD: Section = Section {
     path: "file_sd_configs[]",
     keys: &[
-        key(
-            "files",
-            "list of paths",
-            "required",
-            "JSON or YAML files of target groups. Each part of a path may hold `*`, `?` and `[ab]`. \
-             Relative paths start at the folder of the configuration.",
-        ),
-        key(
-            "refresh_interval",
-            "duration",
-            "5m",
-            "How often all files are read again; changes are noticed at once besides.",
-        ),
+        key("files", "list of paths", "required").doc("JSON or YAML files of target groups. Each part of a path may hold `*`, `?` and `[ab]`. \
+             Relative paths start at the folder of the configuration."),
+        key("refresh_interval", "duration", "5m").doc("How often all files are read again; changes are noticed at once besides."),
     ],
     unsupported: &[],
 };
@@ -29,18 +19,8 @@ pub(crate) const FILE_SD: Section = Section {
 pub(crate) const HTTP_SD: Section = Section {
     path: "http_sd_configs[]",
     keys: &[
-        key(
-            "url",
-            "URL",
-            "required",
-            "Answers with a JSON list of target groups.",
-        ),
-        key(
-            "refresh_interval",
-            "duration",
-            "1m",
-            "How often it is asked.",
-        ),
+        key("url", "URL", "required").doc("Answers with a JSON list of target groups."),
+        key("refresh_interval", "duration", "1m").doc("How often it is asked."),
     ],
     unsupported: &[],
 };

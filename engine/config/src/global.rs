@@ -2,9 +2,9 @@
 
 use super::expand::expand;
 use super::naming::{self, Naming};
-use super::section::{Fields, Section, key, one_of, pick};
+use super::section::{Fields, Key, Section, key, one_of, pick};
 use super::yaml::Value;
-use super::{Features, ScrapeProtocol, ScrapeRules, StartTimestamps, server, storage};
+use super::{Features, ScrapeProtocol, ScrapeRules, StartTimestamps, storage};
 use ringscrape_model::labels::Labels;
 use std::path::{Path, PathBuf};
 
@@ -12,50 +12,20 @@ use std::path::{Path, PathBuf};
 pub(crate) const FILE: Section = Section {
     path: "configuration file",
     keys: &[
-        key(
-            "global",
-            "mapping",
-            "none",
-            "Defaults for all jobs, and labels for all series.",
-        ),
-        key(
-            "scrape_configs",
-            "list",
-            "none",
-            "What to scrape: one entry per job.",
-        ),
-        key(
-            "scrape_config_files",
-            "list of paths",
-            "none",
-            "Files with more of them, each a mapping with `scrape_configs`. The last element of a \
-             path may hold `*`; relative paths in a file start at its own folder.",
-        ),
-        key(
-            "remote_write",
-            "list",
-            "none",
-            "Where to send to; may be empty.",
-        ),
-        key(
-            "scraping_service",
-            "mapping",
-            "none",
-            "Jobs and endpoints from a store that all nodes share, changed through the API.",
-        ),
-        key(
-            "kubernetes_monitors",
-            "mapping",
-            "none",
-            "Jobs from the Prometheus Operator's objects; see [Kubernetes](kubernetes.md).",
-        ),
-        server::RULE_FILES,
-        server::ALERTING,
-        server::REMOTE_READ,
-        server::STORAGE,
-        server::OTLP,
-        server::TRACING,
-        server::RUNTIME,
+        key("global", "mapping", "none").doc("Defaults for all jobs, and labels for all series."),
+        key("scrape_configs", "list", "none").doc("What to scrape: one entry per job."),
+        key("scrape_config_files", "list of paths", "none").doc("Files with more of them, each a mapping with `scrape_configs`. The last element of a \
+             path may hold `*`; relative paths in a file start at its own folder."),
+        key("remote_write", "list", "none").doc("Where to send to; may be empty."),
+        key("scraping_service", "mapping", "none").doc("Jobs and endpoints from a store that all nodes share, changed through the API."),
+        key("kubernetes_monitors", "mapping", "none").doc("Jobs from the Prometheus Operator's objects; see [Kubernetes](kubernetes.md)."),
+        key("rule_files", "list of paths", "none").doc("No effect, with a warning: rules are not evaluated here."),
+        key("alerting", "mapping", "none").doc("No effect, with a warning: alerts are not sent from here."),
+        key("remote_read", "list", "none").doc("No effect, with a warning: queries are not answered here."),
+        key("storage", "mapping", "none").doc("Only `tsdb.out_of_order_time_window` has an effect: samples are kept until they are sent."),
+        key("otlp", "mapping", "none").doc("No effect, with a warning: no metrics are received here."),
+        key("tracing", "mapping", "none").doc("No effect, with a warning: no traces are sent from here."),
+        key("runtime", "mapping", "none").doc("No effect."),
     ],
     unsupported: &[],
 };
@@ -63,109 +33,85 @@ pub(crate) const FILE: Section = Section {
 pub(crate) const GLOBAL: Section = Section {
     path: "global",
     keys: &[
-        key(
-            "scrape_interval",
-            "duration",
-            "1m",
-            "Time between two scrapes of a target.",
-        ),
-        key(
-            "scrape_timeout",
-            "duration",
-            "10s, at most the interval",
-            "Time that a scrape may take, from connecting to the last byte.",
-        ),
-        key(
-            "evaluation_interval",
-            "duration",
-            "1m",
-            "No effect: there are no rules to evaluate.",
-        ),
-        key(
-            "external_labels",
-            "mapping of texts",
-            "none",
+        key("scrape_interval", "duration", "1m").doc("Time between two scrapes of a target."),
+        key("scrape_timeout", "duration", "10s, at most the interval")
+            .doc("Time that a scrape may take, from connecting to the last byte."),
+        key("evaluation_interval", "duration", "1m")
+            .doc("No effect: there are no rules to evaluate."),
+        key("external_labels", "mapping of texts", "none").doc(
             "Added when sending, to series that lack the name; `$VAR` and `${VAR}` are replaced \
              by environment variables, `$$` by `$`.",
         ),
-        key("scrape_protocols", "list", PROTOCOLS_DEFAULT, PROTOCOLS),
-        key("body_size_limit", "size", "0 = none", LIMIT_BODY),
-        key("sample_limit", "count", "0 = none", LIMIT_SAMPLES),
-        key("target_limit", "count", "0 = none", LIMIT_TARGETS),
-        key("label_limit", "count", "0 = none", LIMIT_LABELS),
-        key("label_name_length_limit", "bytes", "0 = none", LIMIT_NAMES),
-        key(
-            "label_value_length_limit",
-            "bytes",
-            "0 = none",
-            LIMIT_VALUES,
-        ),
-        key("keep_dropped_targets", "count", "0 = all", KEEP_DROPPED),
-        key(
-            "extra_scrape_metrics",
-            "true or false",
-            "false",
-            EXTRA_METRICS,
-        ),
+        PROTOCOLS,
+        LIMIT_BODY,
+        LIMIT_SAMPLES,
+        LIMIT_TARGETS,
+        LIMIT_LABELS,
+        LIMIT_NAMES,
+        LIMIT_VALUES,
+        KEEP_DROPPED,
+        EXTRA_METRICS,
         naming::VALIDATION,
         naming::ESCAPING,
-        key("scrape_failure_log_file", "path", "none", FAILURE_LOG),
-        key("scrape_native_histograms", "true or false", "false", NATIVE),
-        key(
-            "always_scrape_classic_histograms",
-            "true or false",
-            "false",
-            ALWAYS_CLASSIC,
-        ),
-        key(
-            "convert_classic_histograms_to_nhcb",
-            "true or false",
-            "false",
-            CONVERT_CLASSIC,
-        ),
-        key(
-            "query_log_file",
-            "path",
-            "none",
-            "No effect: queries are not answered here.",
-        ),
-        key(
-            "rule_query_offset",
-            "duration",
-            "0",
-            "No effect: there are no rules to evaluate.",
-        ),
+        FAILURE_LOG,
+        NATIVE,
+        ALWAYS_CLASSIC,
+        CONVERT_CLASSIC,
+        key("query_log_file", "path", "none").doc("No effect: queries are not answered here."),
+        key("rule_query_offset", "duration", "0").doc("No effect: there are no rules to evaluate."),
     ],
     unsupported: &[],
 };
 
-pub(crate) const PROTOCOLS_DEFAULT: &str = "`OpenMetricsText1.0.0`, `OpenMetricsText0.0.1`, \
+// The keys that a job inherits from `global`.
+const PROTOCOLS_DEFAULT: &str = "`OpenMetricsText1.0.0`, `OpenMetricsText0.0.1`, \
                                             `PrometheusText1.0.0`, `PrometheusText0.0.4`";
-pub(crate) const PROTOCOLS: &str = "Formats offered, best first. If no list is given, \
-                                    `scrape_native_histograms` puts `PrometheusProto` first.";
-pub(crate) const NATIVE: &str = "Whether native histograms are read, from `PrometheusProto`; their \
-    classic buckets are not, then. For one target: label `__scrape_native_histograms__`.";
-pub(crate) const ALWAYS_CLASSIC: &str = "Whether the classic series are kept also of histograms \
-    that are native or converted. For one target: label `__always_scrape_classic_histograms__`.";
-pub(crate) const CONVERT_CLASSIC: &str = "Whether classic histograms become [native ones with \
-    custom buckets](scraping.md#histograms), which only remote write 2.0 can send. For one target: \
-    label `__convert_classic_histograms_to_nhcb__`.";
-pub(crate) const FAILURE_LOG: &str = "Each failed scrape is appended to it as a line of JSON with \
-    `time`, `level`, `msg`, `job_name` and `target`. It can be rotated without a reload. Not for \
-    stored configurations.";
-pub(crate) const LIMIT_BODY: &str = "A scrape whose uncompressed body reaches this size fails.";
-pub(crate) const LIMIT_SAMPLES: &str =
-    "A scrape with more samples after `metric_relabel_configs` fails.";
-pub(crate) const LIMIT_TARGETS: &str =
-    "With more targets after `relabel_configs` every scrape of the job fails.";
-pub(crate) const LIMIT_LABELS: &str =
-    "A scrape with a sample of more labels, the name included, fails.";
-pub(crate) const LIMIT_NAMES: &str = "A scrape with a longer label name fails.";
-pub(crate) const LIMIT_VALUES: &str = "A scrape with a longer label value fails.";
-pub(crate) const KEEP_DROPPED: &str =
-    "How many targets dropped by `relabel_configs` are kept to be shown.";
-pub(crate) const EXTRA_METRICS: &str = "Writes `scrape_timeout_seconds`, `scrape_sample_limit` \
-                                        and `scrape_body_size_bytes` for each target.";
+pub(crate) const PROTOCOLS: Key = key("scrape_protocols", "list", PROTOCOLS_DEFAULT).doc(
+    "Formats offered, best first. If no list is given, `scrape_native_histograms` puts \
+     `PrometheusProto` first.",
+);
+pub(crate) const NATIVE: Key = key("scrape_native_histograms", "true or false", "false").doc(
+    "Whether native histograms are read, from `PrometheusProto`; their classic buckets are \
+     not, then. For one target: label `__scrape_native_histograms__`.",
+);
+pub(crate) const ALWAYS_CLASSIC: Key =
+    key("always_scrape_classic_histograms", "true or false", "false").doc(
+        "Whether the classic series are kept also of histograms that are native or converted. For \
+     one target: label `__always_scrape_classic_histograms__`.",
+    );
+pub(crate) const CONVERT_CLASSIC: Key = key(
+    "convert_classic_histograms_to_nhcb",
+    "true or false",
+    "false",
+)
+.doc(
+    "Whether classic histograms become [native ones with custom \
+     buckets](scraping.md#histograms), which only remote write 2.0 can send. For one target: \
+     label `__convert_classic_histograms_to_nhcb__`.",
+);
+pub(crate) const FAILURE_LOG: Key = key("scrape_failure_log_file", "path", "none").doc(
+    "Each failed scrape is appended to it as a line of JSON with `time`, `level`, `msg`, \
+     `job_name` and `target`. It can be rotated without a reload. Not for stored \
+     configurations.",
+);
+pub(crate) const LIMIT_BODY: Key = key("body_size_limit", "size", "0 = none")
+    .doc("A scrape whose uncompressed body reaches this size fails.");
+pub(crate) const LIMIT_SAMPLES: Key = key("sample_limit", "count", "0 = none")
+    .doc("A scrape with more samples after `metric_relabel_configs` fails.");
+pub(crate) const LIMIT_TARGETS: Key = key("target_limit", "count", "0 = none")
+    .doc("With more targets after `relabel_configs` every scrape of the job fails.");
+pub(crate) const LIMIT_LABELS: Key = key("label_limit", "count", "0 = none")
+    .doc("A scrape with a sample of more labels, the name included, fails.");
+pub(crate) const LIMIT_NAMES: Key = key("label_name_length_limit", "bytes", "0 = none")
+    .doc("A scrape with a longer label name fails.");
+pub(crate) const LIMIT_VALUES: Key = key("label_value_length_limit", "bytes", "0 = none")
+    .doc("A scrape with a longer label value fails.");
+pub(crate) const KEEP_DROPPED: Key = key("keep_dropped_targets", "count", "0 = all")
+    .doc("How many targets dropped by `relabel_configs` are kept to be shown.");
+pub(crate) const EXTRA_METRICS: Key = key("extra_scrape_metrics", "true or false", "false").doc(
+    "Writes `scrape_timeout_seconds`, `scrape_sample_limit` and `scrape_body_size_bytes` for \
+     each target.",
+);
 
 /// `scrape_interval`, default 1m.
 const INTERVAL_MS_DEFAULT: u64 = 60_000;

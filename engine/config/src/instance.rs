@@ -46,65 +46,29 @@ const TAKING_SECRETS: &[&str] = &[
 pub(crate) const INSTANCE: Section = Section {
     path: "stored configuration",
     keys: &[
-        key(
-            "name",
-            "text",
-            "none",
-            "No effect: the name in the URL counts.",
-        ),
-        key(
-            "scrape_configs",
-            "list",
-            "none",
+        key("name", "text", "none").doc("No effect: the name in the URL counts."),
+        key("scrape_configs", "list", "none").doc(
             "Jobs, as in the file, but without `file_sd_configs`. Job names are unique over the \
              file and all stored configurations.",
         ),
-        key(
-            "remote_write",
-            "list",
-            "as in the file",
+        key("remote_write", "list", "as in the file").doc(
             "Endpoints, as in the file. In `headers` and in credentials, also those of jobs, \
              `${secret:NAME}` stands for a secret of `scraping_service.secrets`. A `name` \
              is of this configuration alone.",
         ),
-        key(
-            "external_labels",
-            "mapping of texts",
-            "none",
-            "Beside those of the file, and before them. Variables are not replaced.",
-        ),
-        key(
-            "distribute_by",
-            "`target` or `config`",
-            "`target`",
-            "Whether the nodes of a cluster share its targets, or one node has all of them.",
-        ),
-        key("host_filter", "`false`", "false", "Only the default."),
-        key(
-            "wal_truncate_frequency",
-            "duration",
-            "none",
-            "No effect: the log is cut when its content is sent.",
-        ),
-        key("min_wal_time", "duration", "none", "No effect."),
-        key(
-            "max_wal_time",
-            "duration",
-            "none",
-            "No effect: see `--storage.retention-hours`.",
-        ),
-        key(
-            "remote_flush_deadline",
-            "duration",
-            "none",
-            "No effect: see `--remote.flush-deadline`.",
-        ),
-        key(
-            "write_stale_on_shutdown",
-            "`false`",
-            "false",
-            "Only the default: series end when their target or job does.",
-        ),
+        key("external_labels", "mapping of texts", "none")
+            .doc("Beside those of the file, and before them. Variables are not replaced."),
+        key("distribute_by", "`target` or `config`", "`target`")
+            .doc("Whether the nodes of a cluster share its targets, or one node has all of them."),
+        key("host_filter", "`false`", "false").doc("Only the default."),
+        key("wal_truncate_frequency", "duration", "none")
+            .doc("No effect: the log is cut when its content is sent."),
+        key("min_wal_time", "duration", "none").doc("No effect."),
+        key("max_wal_time", "duration", "none").doc("No effect: see `--storage.retention-hours`."),
+        key("remote_flush_deadline", "duration", "none")
+            .doc("No effect: see `--remote.flush-deadline`."),
+        key("write_stale_on_shutdown", "`false`", "false")
+            .doc("Only the default: series end when their target or job does."),
     ],
     unsupported: &[],
 };

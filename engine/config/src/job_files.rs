@@ -13,12 +13,7 @@ use std::path::{Path, PathBuf};
 /// The keys of a file that `scrape_config_files` names.
 pub(crate) const JOB_FILE: Section = Section {
     path: "scrape_config_files[]",
-    keys: &[key(
-        "scrape_configs",
-        "list",
-        "none",
-        "Jobs, as in the configuration file.",
-    )],
+    keys: &[key("scrape_configs", "list", "none").doc("Jobs, as in the configuration file.")],
     unsupported: &[],
 };
 

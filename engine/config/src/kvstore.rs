@@ -11,21 +11,13 @@ use std::path::Path;
 pub(crate) const KVSTORE: Section = Section {
     path: "scraping_service.kvstore",
     keys: &[
-        key(
-            "store",
-            "`etcd`, `consul`, `local` or `gossip`",
-            "required",
+        key("store", "`etcd`, `consul`, `local` or `gossip`", "required").doc(
             "`etcd`, `consul`: a server. `local`: a file in this node's storage folder, for one \
              node. `gossip`: kept by the nodes of the cluster themselves.",
         ),
-        key(
-            "prefix",
-            "text",
-            "`configurations/`",
-            "What the keys in the store begin with.",
-        ),
-        key("etcd", "mapping", "none", "How etcd is reached."),
-        key("consul", "mapping", "none", "How Consul is reached."),
+        key("prefix", "text", "`configurations/`").doc("What the keys in the store begin with."),
+        key("etcd", "mapping", "none").doc("How etcd is reached."),
+        key("consul", "mapping", "none").doc("How Consul is reached."),
     ],
     unsupported: &[],
 };
@@ -42,26 +34,11 @@ const STORE_HINTS: &[(&str, &str)] = &[
 pub(crate) const ETCD: Section = Section {
     path: "scraping_service.kvstore.etcd",
     keys: &[
-        key(
-            "endpoints",
-            "list of `host:port` or URLs",
-            "required",
-            "Members of etcd.",
-        ),
-        key(
-            "dial_timeout",
-            "duration",
-            "10s",
-            "How long a connection may take.",
-        ),
-        key(
-            "max_retries",
-            "count",
-            "10",
-            "How often a request is tried again.",
-        ),
-        key("username", "text", "none", "User of etcd."),
-        key("password", "text", "none", "Its password."),
+        key("endpoints", "list of `host:port` or URLs", "required").doc("Members of etcd."),
+        key("dial_timeout", "duration", "10s").doc("How long a connection may take."),
+        key("max_retries", "count", "10").doc("How often a request is tried again."),
+        key("username", "text", "none").doc("User of etcd."),
+        key("password", "text", "none").doc("Its password."),
     ],
     unsupported: &[],
 };
@@ -69,30 +46,11 @@ pub(crate) const ETCD: Section = Section {
 pub(crate) const CONSUL: Section = Section {
     path: "scraping_service.kvstore.consul",
     keys: &[
-        key(
-            "host",
-            "`host:port` or URL",
-            "`localhost:8500`",
-            "An agent of Consul.",
-        ),
-        key(
-            "acl_token",
-            "text",
-            "none",
-            "A token that may write below `prefix`.",
-        ),
-        key(
-            "http_client_timeout",
-            "duration",
-            "20s",
-            "How long a request may take.",
-        ),
-        key(
-            "consistent_reads",
-            "true or false",
-            "none",
-            "No effect: reads are always consistent.",
-        ),
+        key("host", "`host:port` or URL", "`localhost:8500`").doc("An agent of Consul."),
+        key("acl_token", "text", "none").doc("A token that may write below `prefix`."),
+        key("http_client_timeout", "duration", "20s").doc("How long a request may take."),
+        key("consistent_reads", "true or false", "none")
+            .doc("No effect: reads are always consistent."),
         unused("watch_rate_limit", "number"),
         unused("watch_burst_size", "count"),
         unused("cas_retry_delay", "duration"),
@@ -104,32 +62,14 @@ pub(crate) const CONSUL: Section = Section {
 pub(crate) const TLS: Section = Section {
     path: "scraping_service.kvstore.*",
     keys: &[
-        key(
-            "tls_enabled",
-            "true or false",
-            "false",
-            "Whether TLS is used.",
-        ),
-        key(
-            "tls_ca_path",
-            "path",
-            "the system's",
-            "Certificates that are trusted.",
-        ),
-        key("tls_cert_path", "path", "none", "This node's certificate."),
-        key("tls_key_path", "path", "none", "Its key."),
-        key(
-            "tls_server_name",
-            "text",
-            "the endpoint's host",
-            "The name in the server's certificate.",
-        ),
-        key(
-            "tls_insecure_skip_verify",
-            "true or false",
-            "false",
-            "Whether any certificate is taken.",
-        ),
+        key("tls_enabled", "true or false", "false").doc("Whether TLS is used."),
+        key("tls_ca_path", "path", "the system's").doc("Certificates that are trusted."),
+        key("tls_cert_path", "path", "none").doc("This node's certificate."),
+        key("tls_key_path", "path", "none").doc("Its key."),
+        key("tls_server_name", "text", "the endpoint's host")
+            .doc("The name in the server's certificate."),
+        key("tls_insecure_skip_verify", "true or false", "false")
+            .doc("Whether any certificate is taken."),
     ],
     unsupported: &[],
 };

@@ -9,6 +9,8 @@ pub(crate) const VALIDATION: Key = key(
     "metric_name_validation_scheme",
     "`utf8` or `legacy`",
     "`utf8`; in a job as `global`",
+)
+.doc(
     "With `legacy`, names consist of ASCII letters, digits and `_`, metric names also of `:`, and \
      begin with no digit. Another name fails the scrape if it is left after \
      `metric_relabel_configs`, and is refused in rules and `external_labels`.",
@@ -17,8 +19,8 @@ pub(crate) const ESCAPING: Key = key(
     "metric_name_escaping_scheme",
     "`allow-utf-8`, `underscores`, `dots` or `values`",
     "`allow-utf-8`, with `legacy` `underscores`; in a job that sets neither key as `global`",
-    "How targets are asked, in `Accept`, to write names that are not legacy ones.",
-);
+)
+.doc("How targets are asked, in `Accept`, to write names that are not legacy ones.");
 
 /// Which metric names are valid, and how targets are asked to escape them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

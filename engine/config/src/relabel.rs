@@ -9,44 +9,23 @@ use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 pub(crate) const RULE: Section = Section {
     path: "relabel_configs[]",
     keys: &[
-        key(
-            "source_labels",
-            "list of label names",
-            "none",
-            "Their values, joined, are the input.",
-        ),
-        key(
-            "separator",
-            "text",
-            "`;`",
-            "Stands between the joined values.",
-        ),
-        key(
-            "regex",
-            "RE2 expression",
-            "`(.*)`",
-            "What the whole input must match; `.` matches a newline too.",
-        ),
-        key("modulus", "count", "0", "Divisor of `hashmod`."),
-        key(
-            "target_label",
-            "label name",
-            "none",
-            "Where the result goes; `replace` expands `$1`, `${1}` and `$name` in it.",
-        ),
-        key(
-            "replacement",
-            "text",
-            "`$1`",
-            "The result of `replace`, and the name of `labelmap`.",
-        ),
+        key("source_labels", "list of label names", "none")
+            .doc("Their values, joined, are the input."),
+        key("separator", "text", "`;`").doc("Stands between the joined values."),
+        key("regex", "RE2 expression", "`(.*)`")
+            .doc("What the whole input must match; `.` matches a newline too."),
+        key("modulus", "count", "0").doc("Divisor of `hashmod`."),
+        key("target_label", "label name", "none")
+            .doc("Where the result goes; `replace` expands `$1`, `${1}` and `$name` in it."),
+        key("replacement", "text", "`$1`")
+            .doc("The result of `replace`, and the name of `labelmap`."),
         key(
             "action",
             "`replace`, `keep`, `drop`, `keepequal`, `dropequal`, `hashmod`, `labelmap`, \
              `labeldrop`, `labelkeep`, `lowercase` or `uppercase`, in any case",
             "`replace`",
-            "What the rule does.",
-        ),
+        )
+        .doc("What the rule does."),
     ],
     unsupported: &[],
 };

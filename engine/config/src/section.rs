@@ -33,21 +33,29 @@ pub(crate) struct Key {
 
 /// A key that only a Prometheus server has a use for.
 pub(crate) const fn unused(name: &'static str, kind: &'static str) -> Key {
-    key(name, kind, "none", "No effect.")
+    key(name, kind, "none").doc("No effect.")
 }
 
-/// Shorthand for tables of keys.
-pub(crate) const fn key(
-    name: &'static str,
-    kind: &'static str,
-    default: &'static str,
-    effect: &'static str,
-) -> Key {
+/// Makes a row of a table of keys.
+pub(crate) const fn key(name: &'static str, kind: &'static str, default: &'static str) -> Key {
     Key {
         name,
         kind,
         default,
-        effect,
+        effect: "",
+    }
+}
+
+impl Key {
+    /// Sets the description on the reference page.
+    pub(crate) const fn doc(self, effect: &'static str) -> Self {
+        Self { effect, ..self }
+    }
+
+    /// A key of `global` as it appears in a job.
+    pub(crate) const fn inherited(mut self) -> Self {
+        self.default = "as `global`";
+        self
     }
 }
 

@@ -5,48 +5,10 @@
 
 use super::http_client::headers::RESERVED_HEADERS;
 use super::relabel;
-use super::section::{Fields, Key, Section, key, unused};
+use super::section::{Fields, Section, unused};
 use super::yaml::Value;
 use ringscrape_model::names::Validation;
 use std::collections::HashSet;
-
-pub(crate) const RULE_FILES: Key = key(
-    "rule_files",
-    "list of paths",
-    "none",
-    "No effect, with a warning: rules are not evaluated here.",
-);
-pub(crate) const ALERTING: Key = key(
-    "alerting",
-    "mapping",
-    "none",
-    "No effect, with a warning: alerts are not sent from here.",
-);
-pub(crate) const REMOTE_READ: Key = key(
-    "remote_read",
-    "list",
-    "none",
-    "No effect, with a warning: queries are not answered here.",
-);
-pub(crate) const STORAGE: Key = key(
-    "storage",
-    "mapping",
-    "none",
-    "Only `tsdb.out_of_order_time_window` has an effect: samples are kept until they are sent.",
-);
-pub(crate) const OTLP: Key = key(
-    "otlp",
-    "mapping",
-    "none",
-    "No effect, with a warning: no metrics are received here.",
-);
-pub(crate) const TRACING: Key = key(
-    "tracing",
-    "mapping",
-    "none",
-    "No effect, with a warning: no traces are sent from here.",
-);
-pub(crate) const RUNTIME: Key = key("runtime", "mapping", "none", "No effect.");
 
 const FLAG: &str = "true or false";
 

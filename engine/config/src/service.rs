@@ -12,36 +12,16 @@ use std::sync::Arc;
 pub(crate) const SERVICE: Section = Section {
     path: "scraping_service",
     keys: &[
-        key(
-            "enabled",
-            "true or false",
-            "false",
-            "Whether jobs and endpoints come from the store too, beside those of this file.",
-        ),
-        key("kvstore", "mapping", "required", "Where they are stored."),
-        key(
-            "reshard_interval",
-            "duration",
-            "1m",
-            "How often the store is listed anew. Changes are noticed at once besides.",
-        ),
-        key(
-            "reshard_timeout",
-            "duration",
-            "30s; 0 = none",
-            "How long such a listing may take.",
-        ),
-        key("lifecycler", "mapping", "none", "The node on the ring."),
-        key(
-            "limits",
-            "mapping",
-            "none",
-            "What one configuration may have.",
-        ),
-        key(
-            "secrets",
-            "mapping of names to files",
-            "none",
+        key("enabled", "true or false", "false")
+            .doc("Whether jobs and endpoints come from the store too, beside those of this file."),
+        key("kvstore", "mapping", "required").doc("Where they are stored."),
+        key("reshard_interval", "duration", "1m")
+            .doc("How often the store is listed anew. Changes are noticed at once besides."),
+        key("reshard_timeout", "duration", "30s; 0 = none")
+            .doc("How long such a listing may take."),
+        key("lifecycler", "mapping", "none").doc("The node on the ring."),
+        key("limits", "mapping", "none").doc("What one configuration may have."),
+        key("secrets", "mapping of names to files", "none").doc(
             "What `${secret:NAME}` stands for in `headers` of `remote_write` of stored \
              configurations: the file's text without white space around it, read at start and \
              reload. Whoever may store a configuration may send it to any receiver.",
@@ -50,27 +30,17 @@ pub(crate) const SERVICE: Section = Section {
             "allow_networks",
             "list of networks",
             "all but link-local ones",
+        )
+        .doc(
             "Where stored configurations may reach to, such as `10.0.0.0/8` or `fd00::/8`: checked \
              on the address of each connection for scraping, discovery and sending.",
         ),
-        key(
-            "enable_read_api",
-            "true or false",
-            "false",
-            "Whether the text of stored configurations can be read.",
-        ),
-        key(
-            "tokens_file",
-            "path",
-            "none",
-            "Bearer tokens with their roles, for changes and reads.",
-        ),
-        key(
-            "dangerous_allow_reading_files",
-            "`false`",
-            "false",
-            "Only the default; name what may be read under `secrets`.",
-        ),
+        key("enable_read_api", "true or false", "false")
+            .doc("Whether the text of stored configurations can be read."),
+        key("tokens_file", "path", "none")
+            .doc("Bearer tokens with their roles, for changes and reads."),
+        key("dangerous_allow_reading_files", "`false`", "false")
+            .doc("Only the default; name what may be read under `secrets`."),
     ],
     unsupported: &[],
 };
@@ -84,17 +54,11 @@ const SERVICE_HINTS: &[(&str, &str)] = &[(
 pub(crate) const LIFECYCLER: Section = Section {
     path: "scraping_service.lifecycler",
     keys: &[
-        key(
-            "ring",
-            "mapping",
-            "none",
+        key("ring", "mapping", "none").doc(
             "Asks for a cluster, which needs `--cluster.enabled`. Without that flag one node runs \
              with a warning, and a second one on the same store refuses to start.",
         ),
-        key(
-            "num_tokens",
-            "`128`",
-            "128",
+        key("num_tokens", "`128`", "128").doc(
             "Tokens on the ring for each unit of a node's weight. Only the default: nodes must \
              have equal rings.",
         ),
@@ -133,13 +97,8 @@ const LIFECYCLER_HINTS: &[(&str, &str)] = &[
 pub(crate) const RING: Section = Section {
     path: "scraping_service.lifecycler.ring",
     keys: &[
-        key(
-            "kvstore",
-            "mapping",
-            "none",
-            "No effect: who is there is known by gossip.",
-        ),
-        key("replication_factor", "`1`", "1", "Only the default."),
+        key("kvstore", "mapping", "none").doc("No effect: who is there is known by gossip."),
+        key("replication_factor", "`1`", "1").doc("Only the default."),
     ],
     unsupported: &[],
 };
@@ -153,32 +112,17 @@ const RING_HINTS: &[(&str, &str)] = &[
 pub(crate) const LIMITS: Section = Section {
     path: "scraping_service.limits",
     keys: &[
-        key("configs", "count", "20000", "Configurations in the store."),
-        key("config_bytes", "size", "1MB", "The text of one."),
-        key("jobs", "count", "1000", "Jobs of one."),
-        key("endpoints", "count", "16", "Endpoints of one."),
-        key(
-            "targets",
-            "count",
-            "100000",
-            "Targets of one, all its jobs together; with more every scrape of it fails.",
-        ),
-        key(
-            "series",
-            "count",
-            "0",
-            "Samples of one scrape: a job's `sample_limit` may be lower, not higher.",
-        ),
-        key(
-            "bytes",
-            "size",
-            "0",
-            "Body of one scrape: a job's `body_size_limit` may be lower, not higher.",
-        ),
-        key(
-            "scrape_interval",
-            "duration",
-            "1s",
+        key("configs", "count", "20000").doc("Configurations in the store."),
+        key("config_bytes", "size", "1MB").doc("The text of one."),
+        key("jobs", "count", "1000").doc("Jobs of one."),
+        key("endpoints", "count", "16").doc("Endpoints of one."),
+        key("targets", "count", "100000")
+            .doc("Targets of one, all its jobs together; with more every scrape of it fails."),
+        key("series", "count", "0")
+            .doc("Samples of one scrape: a job's `sample_limit` may be lower, not higher."),
+        key("bytes", "size", "0")
+            .doc("Body of one scrape: a job's `body_size_limit` may be lower, not higher."),
+        key("scrape_interval", "duration", "1s").doc(
             "The shortest interval of scrapes, and `refresh_interval` of `http_sd_configs`, unless \
              that of `global` in this file is shorter.",
         ),

@@ -11,10 +11,7 @@ const STORAGE: Section = Section {
 pub(crate) const TSDB: Section = Section {
     path: "storage.tsdb",
     keys: &[
-        key(
-            "out_of_order_time_window",
-            "duration",
-            "0",
+        key("out_of_order_time_window", "duration", "0").doc(
             "A sample is dropped, and counted, if it is at least this much older than the newest \
              of its series. Above 0, one whose exposed timestamp stays the same is sent each time. \
              The receiver has to take samples out of order, too.",

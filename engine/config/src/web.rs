@@ -17,24 +17,14 @@ const COST_MAX: u32 = 16;
 pub(crate) const WEB: Section = Section {
     path: "the web configuration",
     keys: &[
-        key(
-            "tls_server_config",
-            "mapping",
-            "none: plain HTTP",
-            "TLS of all connections.",
-        ),
-        key(
-            "http_server_config",
-            "mapping",
-            "none",
-            "What answers have.",
-        ),
+        key("tls_server_config", "mapping", "none: plain HTTP").doc("TLS of all connections."),
+        key("http_server_config", "mapping", "none").doc("What answers have."),
         key(
             "basic_auth_users",
             "mapping of names to bcrypt hashes",
             "none: nobody is asked",
-            "Who may ask anything, by name and password. A cost above 16 is refused.",
-        ),
+        )
+        .doc("Who may ask anything, by name and password. A cost above 16 is refused."),
     ],
     unsupported: &[],
 };
@@ -47,67 +37,22 @@ const WEB_HINTS: &[(&str, &str)] = &[(
 pub(crate) const TLS_SERVER: Section = Section {
     path: "tls_server_config",
     keys: &[
-        key(
-            "cert_file",
-            "path",
-            "none",
-            "The server's certificate and those between it and an authority, in PEM.",
-        ),
-        key("cert", "text", "none", "The same in place, instead."),
-        key("key_file", "path", "none", "Its key, in PEM."),
-        key("key", "text", "none", "The same in place, instead."),
-        key(
-            "client_auth_type",
-            "`NoClientCert`, `VerifyClientCertIfGiven` or `RequireAndVerifyClientCert`",
-            "`NoClientCert`",
-            "Whether clients show a certificate. One that nobody verifies proves nothing: the other \
-             types of Go are refused.",
-        ),
-        key(
-            "client_ca_file",
-            "path",
-            "none",
-            "Authorities that vouch for clients, in PEM.",
-        ),
-        key("client_ca", "text", "none", "The same in place, instead."),
-        key(
-            "client_allowed_sans",
-            "list of texts",
-            "any",
-            "A client's certificate has one of these as DNS name, mail address, URI or IP address. \
-             With `RequireAndVerifyClientCert` only.",
-        ),
-        key(
-            "min_version",
-            "`TLS12` or `TLS13`",
-            "`TLS12`",
-            "Oldest version.",
-        ),
-        key(
-            "max_version",
-            "`TLS12` or `TLS13`",
-            "`TLS13`",
-            "Newest version.",
-        ),
-        key(
-            "cipher_suites",
-            "list of names as in Go",
-            "all",
-            "Suites of TLS 1.2, first the preferred one; those with ECDHE and AES-GCM or ChaCha20 \
-             exist. Those of TLS 1.3 are all on.",
-        ),
-        key(
-            "prefer_server_cipher_suites",
-            "true or false",
-            "true",
-            "Whether this order decides, or the client's.",
-        ),
-        key(
-            "curve_preferences",
-            "list of `CurveP256`, `CurveP384`, `X25519`",
-            "all",
-            "Curves, first the preferred one.",
-        ),
+        key("cert_file", "path", "none").doc("The server's certificate and those between it and an authority, in PEM."),
+        key("cert", "text", "none").doc("The same in place, instead."),
+        key("key_file", "path", "none").doc("Its key, in PEM."),
+        key("key", "text", "none").doc("The same in place, instead."),
+        key("client_auth_type", "`NoClientCert`, `VerifyClientCertIfGiven` or `RequireAndVerifyClientCert`", "`NoClientCert`").doc("Whether clients show a certificate. One that nobody verifies proves nothing: the other \
+             types of Go are refused."),
+        key("client_ca_file", "path", "none").doc("Authorities that vouch for clients, in PEM."),
+        key("client_ca", "text", "none").doc("The same in place, instead."),
+        key("client_allowed_sans", "list of texts", "any").doc("A client's certificate has one of these as DNS name, mail address, URI or IP address. \
+             With `RequireAndVerifyClientCert` only."),
+        key("min_version", "`TLS12` or `TLS13`", "`TLS12`").doc("Oldest version."),
+        key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("Newest version."),
+        key("cipher_suites", "list of names as in Go", "all").doc("Suites of TLS 1.2, first the preferred one; those with ECDHE and AES-GCM or ChaCha20 \
+             exist. Those of TLS 1.3 are all on."),
+        key("prefer_server_cipher_suites", "true or false", "true").doc("Whether this order decides, or the client's."),
+        key("curve_preferences", "list of `CurveP256`, `CurveP384`, `X25519`", "all").doc("Curves, first the preferred one."),
     ],
     unsupported: &[],
 };
@@ -115,16 +60,8 @@ pub(crate) const TLS_SERVER: Section = Section {
 pub(crate) const HTTP_SERVER: Section = Section {
     path: "http_server_config",
     keys: &[
-        key(
-            "http2",
-            "true or false",
-            "false",
-            "No effect: the server speaks HTTP/1.1.",
-        ),
-        key(
-            "headers",
-            "mapping of names to texts",
-            "none",
+        key("http2", "true or false", "false").doc("No effect: the server speaks HTTP/1.1."),
+        key("headers", "mapping of names to texts", "none").doc(
             "Fields of each answer; the ones that Prometheus knows: `Strict-Transport-Security`, \
              `X-Content-Type-Options`, `X-Frame-Options`, `X-XSS-Protection`, \
              `Content-Security-Policy`.",

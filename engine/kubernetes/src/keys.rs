@@ -16,65 +16,32 @@ const ROLE: Type = Type::Choice(&[
 
 /// The keys that `kubernetes_monitors` has as well.
 const COMMON: &[Key] = &[
-    key(
-        "api_server",
-        Type::Text,
-        "",
-        "URL of the API server. Without it and `kubeconfig_file`: the pod's own cluster.",
-    ),
-    key(
-        "kubeconfig_file",
-        Type::File,
-        "",
-        "A kubeconfig whose current context is used.",
-    ),
-    key(
-        "namespaces",
-        Type::Map(NAMESPACES),
-        "",
-        "Where to look; by default everywhere.",
-    ),
-    key(
-        "own_node",
-        Type::Flag,
-        "false",
-        "Only targets on the node that the variable `NODE_NAME` names, for DaemonSets.",
-    )
-    .not_stored(),
+    key("api_server", Type::Text, "")
+        .doc("URL of the API server. Without it and `kubeconfig_file`: the pod's own cluster."),
+    key("kubeconfig_file", Type::File, "").doc("A kubeconfig whose current context is used."),
+    key("namespaces", Type::Map(NAMESPACES), "").doc("Where to look; by default everywhere."),
+    key("own_node", Type::Flag, "false")
+        .doc("Only targets on the node that the variable `NODE_NAME` names, for DaemonSets.")
+        .not_stored(),
 ];
 
 const NAMESPACES: &[Key] = &[
-    key("names", Type::Texts, "", "These namespaces."),
-    key("own_namespace", Type::Flag, "false", "The pod's namespace."),
+    key("names", Type::Texts, "").doc("These namespaces."),
+    key("own_namespace", Type::Flag, "false").doc("The pod's namespace."),
 ];
 
 const SELECTOR: &[Key] = &[
-    key("role", ROLE, REQUIRED, "The objects that it filters."),
-    key("label", Type::Text, "", "A label selector."),
-    key("field", Type::Text, "", "A field selector."),
+    key("role", ROLE, REQUIRED).doc("The objects that it filters."),
+    key("label", Type::Text, "").doc("A label selector."),
+    key("field", Type::Text, "").doc("A field selector."),
 ];
 
 const ATTACH_METADATA: &[Key] = &[
-    key(
-        "node",
-        Type::Flag,
-        "false",
-        "Adds the node's name, labels and annotations.",
-    ),
-    key(
-        "namespace",
-        Type::Flag,
-        "false",
-        "Adds the namespace's labels and annotations.",
-    ),
-    key(
-        "deployment",
-        Type::Flag,
-        "false",
-        "Adds `pod_deployment_name`.",
-    ),
-    key("job", Type::Flag, "false", "Adds `pod_job_name`."),
-    key("cronjob", Type::Flag, "false", "Adds `pod_cronjob_name`."),
+    key("node", Type::Flag, "false").doc("Adds the node's name, labels and annotations."),
+    key("namespace", Type::Flag, "false").doc("Adds the namespace's labels and annotations."),
+    key("deployment", Type::Flag, "false").doc("Adds `pod_deployment_name`."),
+    key("job", Type::Flag, "false").doc("Adds `pod_job_name`."),
+    key("cronjob", Type::Flag, "false").doc("Adds `pod_cronjob_name`."),
 ];
 
 pub(crate) const SCHEMA: Schema = Schema {
@@ -82,19 +49,10 @@ pub(crate) const SCHEMA: Schema = Schema {
     about: "Targets of a Kubernetes cluster; see [Kubernetes](kubernetes.md).",
     keys: &[
         &[
-            key("role", ROLE, REQUIRED, "The objects that become targets."),
-            key(
-                "selectors",
-                Type::List(SELECTOR),
-                "",
-                "Filters that the API server applies.",
-            ),
-            key(
-                "attach_metadata",
-                Type::Map(ATTACH_METADATA),
-                "",
-                "Labels of related objects.",
-            ),
+            key("role", ROLE, REQUIRED).doc("The objects that become targets."),
+            key("selectors", Type::List(SELECTOR), "").doc("Filters that the API server applies."),
+            key("attach_metadata", Type::Map(ATTACH_METADATA), "")
+                .doc("Labels of related objects."),
         ],
         COMMON,
     ],
@@ -108,31 +66,19 @@ pub(crate) const MONITORS_SCHEMA: Schema = Schema {
             [Kubernetes](kubernetes.md).",
     keys: &[
         &[
-            key("enabled", Type::Flag, "true", "Whether objects are read."),
-            key(
-                "kinds",
-                Type::Texts,
-                "",
-                "Only some of `ServiceMonitor`, `PodMonitor`, `Probe` and `ScrapeConfig`.",
-            ),
-            key(
-                "label_selector",
-                Type::Text,
-                "",
-                "Only objects that this label selector matches.",
-            ),
+            key("enabled", Type::Flag, "true").doc("Whether objects are read."),
+            key("kinds", Type::Texts, "")
+                .doc("Only some of `ServiceMonitor`, `PodMonitor`, `Probe` and `ScrapeConfig`."),
+            key("label_selector", Type::Text, "")
+                .doc("Only objects that this label selector matches."),
             key(
                 "service_discovery_role",
                 Type::Choice(&["endpoints", "endpointslice"]),
                 "endpoints",
-                "The role of a ServiceMonitor that names none.",
-            ),
-            key(
-                "refresh_interval",
-                Type::Duration,
-                "1m",
-                "How often Secrets and ConfigMaps are read again.",
-            ),
+            )
+            .doc("The role of a ServiceMonitor that names none."),
+            key("refresh_interval", Type::Duration, "1m")
+                .doc("How often Secrets and ConfigMaps are read again."),
         ],
         COMMON,
     ],

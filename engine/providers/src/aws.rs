@@ -9,7 +9,7 @@ pub(crate) static KIND: Kind = Kind {
         name: "aws",
         about: "Any of the AWS kinds, with the targets and labels of that kind.",
         keys: &[
-            &[key("role", Type::Choice(ROLES), REQUIRED, "Which kind.")],
+            &[key("role", Type::Choice(ROLES), REQUIRED).doc("Which kind.")],
             aws_api::KEYS,
             &[FILTERS, CLUSTERS],
         ],

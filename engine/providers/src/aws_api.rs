@@ -12,47 +12,24 @@ const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/x-amz-json-1.1";
 
 pub(crate) const KEYS: &[Key] = &[
-    key(
-        "region",
-        Type::Text,
-        "",
-        "Else that of the environment, profile or instance.",
-    ),
-    key("endpoint", Type::Text, "", "Replaces the service's URL."),
-    key(
-        "access_key",
-        Type::Secret,
-        "",
-        "With `secret_key`; else the machine's credentials.",
-    ),
-    key("secret_key", Type::Secret, "", "The secret of that key."),
-    key(
-        "profile",
-        Type::Text,
-        "",
-        "A profile of AWS's shared files.",
-    )
-    .not_stored(),
-    key("role_arn", Type::Text, "", "A role to assume."),
-    key(
-        "external_id",
-        Type::Secret,
-        "",
-        "Sent when the role is assumed.",
-    ),
+    key("region", Type::Text, "").doc("Else that of the environment, profile or instance."),
+    key("endpoint", Type::Text, "").doc("Replaces the service's URL."),
+    key("access_key", Type::Secret, "").doc("With `secret_key`; else the machine's credentials."),
+    key("secret_key", Type::Secret, "").doc("The secret of that key."),
+    key("profile", Type::Text, "")
+        .doc("A profile of AWS's shared files.")
+        .not_stored(),
+    key("role_arn", Type::Text, "").doc("A role to assume."),
+    key("external_id", Type::Secret, "").doc("Sent when the role is assumed."),
     refresh_interval("1m"),
     port("80"),
 ];
 
-pub(crate) const CLUSTERS: Key = key("clusters", Type::Texts, "", "Only these clusters, by ARN.");
+pub(crate) const CLUSTERS: Key =
+    key("clusters", Type::Texts, "").doc("Only these clusters, by ARN.");
 
 pub(crate) const fn request_concurrency(default: &'static str) -> Key {
-    key(
-        "request_concurrency",
-        Type::Count,
-        default,
-        "The most requests at once.",
-    )
+    key("request_concurrency", Type::Count, default).doc("The most requests at once.")
 }
 
 pub(crate) fn check(check: &Check<'_>) {

@@ -9,12 +9,8 @@ pub(crate) static KIND: Kind = Kind {
         about: "A target for each droplet (its public IPv4 address) or database cluster (its \
                 private host, else its public one). Labels `__meta_digitalocean_*`.",
         keys: &[&[
-            key(
-                "role",
-                Type::Choice(&["droplets", "databases"]),
-                "droplets",
-                "What is listed.",
-            ),
+            key("role", Type::Choice(&["droplets", "databases"]), "droplets")
+                .doc("What is listed."),
             refresh_interval("1m"),
             port("80"),
         ]],

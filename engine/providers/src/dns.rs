@@ -17,14 +17,14 @@ pub(crate) static KIND: Kind = Kind {
                 fails keeps them. Labels `__meta_dns_`: `name`, `srv_record_target`, \
                 `srv_record_port`, `mx_record_target`, `ns_record_target`.",
         keys: &[&[
-            key("names", Type::Texts, REQUIRED, "The names to look up."),
+            key("names", Type::Texts, REQUIRED).doc("The names to look up."),
             key(
                 "type",
                 Type::ChoiceAnyCase(&["SRV", "A", "AAAA", "MX", "NS"]),
                 "SRV",
-                "The type of the records.",
-            ),
-            key("port", Type::Port, "", "Required unless `type` is `SRV`."),
+            )
+            .doc("The type of the records."),
+            key("port", Type::Port, "").doc("Required unless `type` is `SRV`."),
             refresh_interval("30s"),
         ]],
         http: Http::None,

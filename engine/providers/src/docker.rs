@@ -17,18 +17,10 @@ pub(crate) static KIND: Kind = Kind {
         keys: &[
             ENGINE_KEYS,
             &[
-                key(
-                    "host_networking_host",
-                    Type::Text,
-                    "localhost",
-                    "`__address__` of containers in the host's network.",
-                ),
-                key(
-                    "match_first_network",
-                    Type::Flag,
-                    "true",
-                    "Take only a container's first network by name.",
-                ),
+                key("host_networking_host", Type::Text, "localhost")
+                    .doc("`__address__` of containers in the host's network."),
+                key("match_first_network", Type::Flag, "true")
+                    .doc("Take only a container's first network by name."),
             ],
         ],
         http: Http::All,
@@ -40,13 +32,10 @@ pub(crate) static KIND: Kind = Kind {
 
 /// The keys that Docker and Docker Swarm share.
 pub(crate) const ENGINE_KEYS: &[Key] = &[
-    key(
-        "host",
-        Type::Text,
-        REQUIRED,
+    key("host", Type::Text, REQUIRED).doc(
         "`unix://PATH`, or a URL with `tcp`, `http` or `https`. HTTP settings need the last two.",
     ),
-    key("port", Type::Port, "80", "For targets without a TCP port."),
+    key("port", Type::Port, "80").doc("For targets without a TCP port."),
     FILTERS,
     refresh_interval("1m"),
 ];

@@ -26,8 +26,8 @@ pub(crate) static KIND: Kind = Kind {
                 "role",
                 Type::Choice(&["nodes", "services", "tasks"]),
                 REQUIRED,
-                "What to list.",
-            )],
+            )
+            .doc("What to list.")],
             ENGINE_KEYS,
         ],
         http: Http::All,

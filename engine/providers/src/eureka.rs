@@ -15,12 +15,7 @@ pub(crate) static KIND: Kind = Kind {
                 `secure_port`, `secure_port_enabled`, `country_id`, `datacenterinfo_name`, \
                 `datacenterinfo_metadata_KEY`, `metadata_KEY`.",
         keys: &[&[
-            key(
-                "server",
-                Type::Url,
-                REQUIRED,
-                "The API, such as `http://eureka:8761/eureka`.",
-            ),
+            key("server", Type::Url, REQUIRED).doc("The API, such as `http://eureka:8761/eureka`."),
             refresh_interval("30s"),
         ]],
         http: Http::All,

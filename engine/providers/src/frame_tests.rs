@@ -11,8 +11,8 @@ static PAGED: Kind = Kind {
         name: "paged",
         about: "",
         keys: &[&[
-            key("pin", Type::Secret, "", ""),
-            key("timeout", Type::Duration, "1m", ""),
+            key("pin", Type::Secret, ""),
+            key("timeout", Type::Duration, "1m"),
             refresh_interval("30ms"),
         ]],
         http: Http::All,

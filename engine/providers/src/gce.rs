@@ -10,10 +10,10 @@ pub(crate) static KIND: Kind = Kind {
         about: "A target for each instance, also a stopped one: the address of its first \
                 interface. Labels `__meta_gce_*`.",
         keys: &[&[
-            key("project", Type::Text, REQUIRED, "The project's id."),
-            key("zone", Type::Text, REQUIRED, "One zone."),
-            key("filter", Type::Text, "", "A filter of `instances.list`."),
-            key("tag_separator", Type::Text, ",", "Joins the tags."),
+            key("project", Type::Text, REQUIRED).doc("The project's id."),
+            key("zone", Type::Text, REQUIRED).doc("One zone."),
+            key("filter", Type::Text, "").doc("A filter of `instances.list`."),
+            key("tag_separator", Type::Text, ",").doc("Joins the tags."),
             refresh_interval("1m"),
             port("80"),
         ]],

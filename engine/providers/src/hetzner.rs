@@ -8,13 +8,9 @@ pub(crate) static KIND: Kind = Kind {
         name: "hetzner",
         about: "A target for each server: its public IPv4 address. Labels `__meta_hetzner_*`.",
         keys: &[&[
-            key(
-                "role",
-                Type::Choice(&["hcloud", "robot"]),
-                REQUIRED,
-                "`hcloud` needs `authorization`, `robot` needs `basic_auth`.",
-            ),
-            key("label_selector", Type::Text, "", "Selects cloud servers."),
+            key("role", Type::Choice(&["hcloud", "robot"]), REQUIRED)
+                .doc("`hcloud` needs `authorization`, `robot` needs `basic_auth`."),
+            key("label_selector", Type::Text, "").doc("Selects cloud servers."),
             refresh_interval("1m"),
             port("80"),
         ]],

@@ -10,7 +10,7 @@ pub(crate) static KIND: Kind = Kind {
         about: "A target for each server: the first address of its last interface. Labels \
                 `__meta_ionos_server_*`.",
         keys: &[&[
-            key("datacenter_id", Type::Text, REQUIRED, "The data center."),
+            key("datacenter_id", Type::Text, REQUIRED).doc("The data center."),
             refresh_interval("1m"),
             port("80"),
         ]],

@@ -12,14 +12,10 @@ pub(crate) static KIND: Kind = Kind {
                 `__metrics_path__`. Labels `__meta_kuma_`: `mesh`, `service`, `dataplane`, \
                 `label_KEY`.",
         keys: &[&[
-            key("server", Type::Url, REQUIRED, "The control plane's MADS."),
-            key("client_id", Type::Text, "", "Without it, the host name."),
-            key(
-                "fetch_timeout",
-                Type::Duration,
-                "2m",
-                "How long a request waits for a change; 9m at most are used.",
-            ),
+            key("server", Type::Url, REQUIRED).doc("The control plane's MADS."),
+            key("client_id", Type::Text, "").doc("Without it, the host name."),
+            key("fetch_timeout", Type::Duration, "2m")
+                .doc("How long a request waits for a change; 9m at most are used."),
             refresh_interval("15s"),
         ]],
         http: Http::All,

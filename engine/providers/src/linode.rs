@@ -8,8 +8,8 @@ pub(crate) static KIND: Kind = Kind {
         name: "linode",
         about: "A target for each instance: its public IPv4 address. Labels `__meta_linode_*`.",
         keys: &[&[
-            key("region", Type::Text, "", "Only this region."),
-            key("tag_separator", Type::Text, ",", "Joins lists in labels."),
+            key("region", Type::Text, "").doc("Only this region."),
+            key("tag_separator", Type::Text, ",").doc("Joins lists in labels."),
             refresh_interval("1m"),
             port("80"),
         ]],

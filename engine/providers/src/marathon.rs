@@ -11,14 +11,10 @@ pub(crate) static KIND: Kind = Kind {
                 `app_label_KEY`, `task`, `port_index`, `port_mapping_label_KEY`, \
                 `port_definition_label_KEY`.",
         keys: &[&[
-            key(
-                "servers",
-                Type::Texts,
-                REQUIRED,
-                "URLs of the API. After a failure the next one is asked.",
-            ),
-            key("auth_token", Type::Secret, "", "A token of DC/OS."),
-            key("auth_token_file", Type::File, "", "Holds that token."),
+            key("servers", Type::Texts, REQUIRED)
+                .doc("URLs of the API. After a failure the next one is asked."),
+            key("auth_token", Type::Secret, "").doc("A token of DC/OS."),
+            key("auth_token_file", Type::File, "").doc("Holds that token."),
             refresh_interval("30s"),
         ]],
         http: Http::All,

@@ -11,11 +11,11 @@ pub(crate) static KIND: Kind = Kind {
                 Labels `__meta_nomad_`: `address`, `dc`, `namespace`, `node_id`, `service`, \
                 `service_address`, `service_id`, `service_port`, `tags`.",
         keys: &[&[
-            key("server", Type::Url, "http://localhost:4646", "The API."),
-            key("region", Type::Text, "global", "The region to ask."),
-            key("namespace", Type::Text, "default", "`*` stands for all."),
-            key("tag_separator", Type::Text, ",", "Joins the label `tags`."),
-            key("allow_stale", Type::Flag, "true", "Any server may answer."),
+            key("server", Type::Url, "http://localhost:4646").doc("The API."),
+            key("region", Type::Text, "global").doc("The region to ask."),
+            key("namespace", Type::Text, "default").doc("`*` stands for all."),
+            key("tag_separator", Type::Text, ",").doc("Joins the label `tags`."),
+            key("allow_stale", Type::Flag, "true").doc("Any server may answer."),
             refresh_interval("1m"),
         ]],
         http: Http::All,

@@ -11,11 +11,11 @@ pub(crate) static KIND: Kind = Kind {
         about: "A target for each virtual machine: its private address, else its public one. \
                 Labels `__meta_outscale_vm_*`.",
         keys: &[&[
-            key("region", Type::Text, "eu-west-2", "One region."),
-            key("endpoint", Type::Url, "", "Replaces the region's URL."),
-            key("access_key", Type::Text, REQUIRED, "The id of the key."),
-            key("secret_key", Type::Secret, "", "The secret of that key."),
-            key("secret_key_file", Type::File, "", "A file with the secret."),
+            key("region", Type::Text, "eu-west-2").doc("One region."),
+            key("endpoint", Type::Url, "").doc("Replaces the region's URL."),
+            key("access_key", Type::Text, REQUIRED).doc("The id of the key."),
+            key("secret_key", Type::Secret, "").doc("The secret of that key."),
+            key("secret_key_file", Type::File, "").doc("A file with the secret."),
             refresh_interval("1m"),
             port("80"),
         ]],

@@ -11,14 +11,10 @@ pub(crate) static KIND: Kind = Kind {
                 `certname`, `resource`, `type`, `title`, `exported`, `tags`, `file`, \
                 `environment`, `parameter_KEY`.",
         keys: &[&[
-            key("url", Type::Url, REQUIRED, "The root of the API."),
-            key("query", Type::Text, REQUIRED, "A PQL query for resources."),
-            key(
-                "include_parameters",
-                Type::Flag,
-                "",
-                "Adds `parameter_KEY`. Parameters may hold secrets, and labels are shown.",
-            ),
+            key("url", Type::Url, REQUIRED).doc("The root of the API."),
+            key("query", Type::Text, REQUIRED).doc("A PQL query for resources."),
+            key("include_parameters", Type::Flag, "")
+                .doc("Adds `parameter_KEY`. Parameters may hold secrets, and labels are shown."),
             port("80"),
             refresh_interval("1m"),
         ]],

@@ -10,39 +10,16 @@ pub(crate) static KIND: Kind = Kind {
         about: "A target for each server: its public address, else its private one. Labels \
                 `__meta_stackit_*`.",
         keys: &[&[
-            key("project", Type::Text, REQUIRED, "The project's id."),
-            key("region", Type::Text, "eu01", "One region."),
-            key("endpoint", Type::Url, "", "Replaces the region's URL."),
-            key(
-                "service_account_key",
-                Type::Secret,
-                "",
-                "The key as JSON; else `authorization` or `oauth2` is used.",
-            ),
-            key(
-                "service_account_key_path",
-                Type::File,
-                "",
-                "A file with that key.",
-            ),
-            key(
-                "private_key",
-                Type::Secret,
-                "",
-                "Its RSA key, if the JSON has none.",
-            ),
-            key(
-                "private_key_path",
-                Type::File,
-                "",
-                "A file with the RSA key.",
-            ),
-            key(
-                "credentials_file_path",
-                Type::File,
-                "",
-                "A JSON file with `STACKIT_PRIVATE_KEY` or `STACKIT_PRIVATE_KEY_PATH`.",
-            ),
+            key("project", Type::Text, REQUIRED).doc("The project's id."),
+            key("region", Type::Text, "eu01").doc("One region."),
+            key("endpoint", Type::Url, "").doc("Replaces the region's URL."),
+            key("service_account_key", Type::Secret, "")
+                .doc("The key as JSON; else `authorization` or `oauth2` is used."),
+            key("service_account_key_path", Type::File, "").doc("A file with that key."),
+            key("private_key", Type::Secret, "").doc("Its RSA key, if the JSON has none."),
+            key("private_key_path", Type::File, "").doc("A file with the RSA key."),
+            key("credentials_file_path", Type::File, "")
+                .doc("A JSON file with `STACKIT_PRIVATE_KEY` or `STACKIT_PRIVATE_KEY_PATH`."),
             refresh_interval("1m"),
             port("80"),
         ]],

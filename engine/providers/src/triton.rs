@@ -11,23 +11,14 @@ pub(crate) static KIND: Kind = Kind {
                 `__meta_triton_`: `machine_id`, `machine_alias`; of containers also `groups`, \
                 `machine_brand`, `machine_image`, `server_id`.",
         keys: &[&[
-            key(
-                "account",
-                Type::Text,
-                REQUIRED,
-                "Not sent: the client certificate names the account.",
-            ),
-            key(
-                "role",
-                Type::Choice(&["container", "cn"]),
-                "container",
-                "What to list.",
-            ),
-            key("dns_suffix", Type::Text, REQUIRED, "Follows the UUID."),
-            key("endpoint", Type::Text, REQUIRED, "The host of the API."),
-            key("groups", Type::Texts, "", "Only containers in these."),
-            key("port", Type::Port, "9163", "Of the API and the targets."),
-            key("version", Type::Count, "1", "The version of the API."),
+            key("account", Type::Text, REQUIRED)
+                .doc("Not sent: the client certificate names the account."),
+            key("role", Type::Choice(&["container", "cn"]), "container").doc("What to list."),
+            key("dns_suffix", Type::Text, REQUIRED).doc("Follows the UUID."),
+            key("endpoint", Type::Text, REQUIRED).doc("The host of the API."),
+            key("groups", Type::Texts, "").doc("Only containers in these."),
+            key("port", Type::Port, "9163").doc("Of the API and the targets."),
+            key("version", Type::Count, "1").doc("The version of the API."),
             refresh_interval("1m"),
         ]],
         http: Http::Tls,

@@ -15,16 +15,11 @@ pub(crate) static KIND: Kind = Kind {
                 `primary_fqdn`, `system_id`, `groups`, `endpoint_name`, `exporter`, \
                 `proxy_module`, `metrics_path`, `scheme`.",
         keys: &[&[
-            key("server", Type::Url, REQUIRED, "The Uyuni server."),
-            key("username", Type::Text, REQUIRED, "The user of the API."),
-            key("password", Type::Secret, REQUIRED, "That user's password."),
-            key(
-                "entitlement",
-                Type::Text,
-                "monitoring_entitled",
-                "Systems must have it.",
-            ),
-            key("separator", Type::Text, ",", "Joins the label `groups`."),
+            key("server", Type::Url, REQUIRED).doc("The Uyuni server."),
+            key("username", Type::Text, REQUIRED).doc("The user of the API."),
+            key("password", Type::Secret, REQUIRED).doc("That user's password."),
+            key("entitlement", Type::Text, "monitoring_entitled").doc("Systems must have it."),
+            key("separator", Type::Text, ",").doc("Joins the label `groups`."),
             refresh_interval("1m"),
         ]],
         http: Http::All,

@@ -12,14 +12,10 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 pub(crate) const KEYS: &[Key] = &[
-    key(
-        "servers",
-        Type::Texts,
-        REQUIRED,
-        "`host:port` of each server; the port defaults to 2181.",
-    ),
-    key("paths", Type::Texts, REQUIRED, "The roots of the trees."),
-    key("timeout", Type::Duration, "10s", "The session timeout."),
+    key("servers", Type::Texts, REQUIRED)
+        .doc("`host:port` of each server; the port defaults to 2181."),
+    key("paths", Type::Texts, REQUIRED).doc("The roots of the trees."),
+    key("timeout", Type::Duration, "10s").doc("The session timeout."),
 ];
 
 pub(crate) static FAILURES: Metric = Metric::counter(

@@ -8,29 +8,15 @@ use ringscrape_model::http_client::{Auth, Secret};
 pub(crate) const SIGV4: Section = Section {
     path: "sigv4",
     keys: &[
-        key(
-            "region",
-            "text",
-            "`AWS_REGION`, or the profile's",
-            "Region of the signature.",
-        ),
-        key("access_key", "secret", "the machine's", "The key's id."),
-        key("secret_key", "secret", "the machine's", "The key."),
-        key("profile", "text", "none", "Profile of AWS's shared files."),
-        key(
-            "role_arn",
-            "text",
-            "none",
-            "A role to assume with these keys.",
-        ),
-        key("external_id", "secret", "none", "Sent when it is assumed."),
-        key("service_name", "text", "`aps`", "Service of the signature."),
-        key(
-            "use_fips_sts_endpoint",
-            "true or false",
-            "false",
-            "Whether roles are assumed at the FIPS endpoint.",
-        ),
+        key("region", "text", "`AWS_REGION`, or the profile's").doc("Region of the signature."),
+        key("access_key", "secret", "the machine's").doc("The key's id."),
+        key("secret_key", "secret", "the machine's").doc("The key."),
+        key("profile", "text", "none").doc("Profile of AWS's shared files."),
+        key("role_arn", "text", "none").doc("A role to assume with these keys."),
+        key("external_id", "secret", "none").doc("Sent when it is assumed."),
+        key("service_name", "text", "`aps`").doc("Service of the signature."),
+        key("use_fips_sts_endpoint", "true or false", "false")
+            .doc("Whether roles are assumed at the FIPS endpoint."),
     ],
     unsupported: &[],
 };
@@ -42,54 +28,26 @@ pub(crate) const AZUREAD: Section = Section {
             "cloud",
             "`AzurePublic`, `AzureChina` or `AzureGovernment`",
             "`AzurePublic`",
-            "Whose login service is asked.",
-        ),
-        key(
-            "scope",
-            "text",
-            "Azure Monitor of the cloud",
-            "What tokens are for.",
-        ),
-        key(
-            "managed_identity",
-            "mapping",
-            "none",
-            "The machine's identity. Give one of these five.",
-        ),
-        key(
-            "workload_identity",
-            "mapping",
-            "none",
-            "An application with a token of Kubernetes.",
-        ),
-        key("oauth", "mapping", "none", "An application with a secret."),
-        key(
-            "certificate",
-            "mapping",
-            "none",
-            "An application with a certificate.",
-        ),
-        key(
-            "sdk",
-            "mapping",
-            "none",
-            "One of them, as the `AZURE_*` variables say.",
-        ),
+        )
+        .doc("Whose login service is asked."),
+        key("scope", "text", "Azure Monitor of the cloud").doc("What tokens are for."),
+        key("managed_identity", "mapping", "none")
+            .doc("The machine's identity. Give one of these five."),
+        key("workload_identity", "mapping", "none")
+            .doc("An application with a token of Kubernetes."),
+        key("oauth", "mapping", "none").doc("An application with a secret."),
+        key("certificate", "mapping", "none").doc("An application with a certificate."),
+        key("sdk", "mapping", "none").doc("One of them, as the `AZURE_*` variables say."),
     ],
     unsupported: &[],
 };
 
-const CLIENT_ID: Key = key("client_id", "UUID", "required", "The application.");
-const TENANT_ID: Key = key("tenant_id", "text", "required", "Its tenant.");
+const CLIENT_ID: Key = key("client_id", "UUID", "required").doc("The application.");
+const TENANT_ID: Key = key("tenant_id", "text", "required").doc("Its tenant.");
 
 pub(crate) const MANAGED: Section = Section {
     path: "managed_identity",
-    keys: &[key(
-        "client_id",
-        "UUID",
-        "the system-assigned one",
-        "Which identity.",
-    )],
+    keys: &[key("client_id", "UUID", "the system-assigned one").doc("Which identity.")],
     unsupported: &[],
 };
 
@@ -102,8 +60,8 @@ pub(crate) const WORKLOAD: Section = Section {
             "token_file_path",
             "path",
             "`AZURE_FEDERATED_TOKEN_FILE`, else where AKS puts it",
-            "The token.",
-        ),
+        )
+        .doc("The token."),
     ],
     unsupported: &[],
 };
@@ -113,7 +71,7 @@ pub(crate) const OAUTH: Section = Section {
     keys: &[
         CLIENT_ID,
         TENANT_ID,
-        key("client_secret", "secret", "required", "Its secret."),
+        key("client_secret", "secret", "required").doc("Its secret."),
     ],
     unsupported: &[],
 };
@@ -123,31 +81,17 @@ pub(crate) const CERTIFICATE: Section = Section {
     keys: &[
         CLIENT_ID,
         TENANT_ID,
-        key(
-            "certificate_path",
-            "path",
-            "required",
-            "The certificate, in PEM.",
-        ),
-        key(
-            "certificate_key_path",
-            "path",
-            "the same file",
-            "Its RSA key, not encrypted.",
-        ),
-        key(
-            "send_certificate_chain",
-            "true or false",
-            "false",
-            "Whether the certificates are sent along (`x5c`).",
-        ),
+        key("certificate_path", "path", "required").doc("The certificate, in PEM."),
+        key("certificate_key_path", "path", "the same file").doc("Its RSA key, not encrypted."),
+        key("send_certificate_chain", "true or false", "false")
+            .doc("Whether the certificates are sent along (`x5c`)."),
     ],
     unsupported: &[&["certificate_password"]],
 };
 
 pub(crate) const SDK: Section = Section {
     path: "sdk",
-    keys: &[key("tenant_id", "text", "`AZURE_TENANT_ID`", "The tenant.")],
+    keys: &[key("tenant_id", "text", "`AZURE_TENANT_ID`").doc("The tenant.")],
     unsupported: &[],
 };
 
@@ -157,8 +101,8 @@ pub(crate) const GOOGLE_IAM: Section = Section {
         "credentials_file",
         "path",
         "Application Default Credentials",
-        "The key of a service account, or what `gcloud` has stored for a user.",
-    )],
+    )
+    .doc("The key of a service account, or what `gcloud` has stored for a user.")],
     unsupported: &[],
 };
 

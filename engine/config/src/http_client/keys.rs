@@ -9,37 +9,15 @@ const FROM_FILE: &str = "The same from a file.";
 pub(crate) const CLIENT: Section = Section {
     path: "HTTP client",
     keys: &[
-        key("basic_auth", "mapping", "none", "User and password."),
-        key("authorization", "mapping", "none", "A token."),
-        key(
-            "bearer_token",
-            "secret",
-            "none",
-            "Older form of `authorization`.",
-        ),
-        key("bearer_token_file", "path", "none", FROM_FILE),
-        key(
-            "oauth2",
-            "mapping",
-            "none",
-            "Tokens from an OAuth 2.0 server.",
-        ),
-        key(
-            "http_headers",
-            "mapping of names",
-            "none",
-            "More header fields.",
-        ),
-        key(
-            "follow_redirects",
-            FLAG,
-            "true",
-            "Whether redirects are followed; by `remote_write` only 307 and 308.",
-        ),
-        key(
-            "enable_http2",
-            FLAG,
-            "true; `remote_write`: false",
+        key("basic_auth", "mapping", "none").doc("User and password."),
+        key("authorization", "mapping", "none").doc("A token."),
+        key("bearer_token", "secret", "none").doc("Older form of `authorization`."),
+        key("bearer_token_file", "path", "none").doc(FROM_FILE),
+        key("oauth2", "mapping", "none").doc("Tokens from an OAuth 2.0 server."),
+        key("http_headers", "mapping of names", "none").doc("More header fields."),
+        key("follow_redirects", FLAG, "true")
+            .doc("Whether redirects are followed; by `remote_write` only 307 and 308."),
+        key("enable_http2", FLAG, "true; `remote_write`: false").doc(
             "Whether discovery and `remote_write` offer HTTP/2 over TLS. Scrapes use HTTP/1.1.",
         ),
     ],
@@ -50,31 +28,20 @@ pub(crate) const CLIENT: Section = Section {
 pub(crate) const CONNECTION: Section = Section {
     path: "HTTP client",
     keys: &[
-        key("tls_config", "mapping", "none", "How `https` is spoken."),
-        key(
-            "proxy_url",
-            "URL",
-            "none",
+        key("tls_config", "mapping", "none").doc("How `https` is spoken."),
+        key("proxy_url", "URL", "none").doc(
             "An `http`, `https`, `socks5` or `socks5h` proxy, with `user:password@` if needed.",
         ),
-        key(
-            "no_proxy",
-            "text",
-            "none",
-            "Domains, addresses and networks that are reached directly, between commas.",
-        ),
-        key(
-            "proxy_from_environment",
-            FLAG,
-            "false",
-            "Whether `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` are used instead.",
-        ),
+        key("no_proxy", "text", "none")
+            .doc("Domains, addresses and networks that are reached directly, between commas."),
+        key("proxy_from_environment", FLAG, "false")
+            .doc("Whether `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` are used instead."),
         key(
             "proxy_connect_header",
             "mapping of lists of secrets",
             "none",
-            "Header fields of CONNECT, so for `https` only.",
-        ),
+        )
+        .doc("Header fields of CONNECT, so for `https` only."),
     ],
     unsupported: &[],
 };
@@ -82,10 +49,10 @@ pub(crate) const CONNECTION: Section = Section {
 pub(crate) const BASIC_AUTH: Section = Section {
     path: "basic_auth",
     keys: &[
-        key("username", "text", "empty", "The user."),
-        key("username_file", "path", "none", FROM_FILE),
-        key("password", "secret", "empty", "The password."),
-        key("password_file", "path", "none", FROM_FILE),
+        key("username", "text", "empty").doc("The user."),
+        key("username_file", "path", "none").doc(FROM_FILE),
+        key("password", "secret", "empty").doc("The password."),
+        key("password_file", "path", "none").doc(FROM_FILE),
     ],
     unsupported: &[&["username_ref", "password_ref"]],
 };
@@ -93,14 +60,9 @@ pub(crate) const BASIC_AUTH: Section = Section {
 pub(crate) const AUTHORIZATION: Section = Section {
     path: "authorization",
     keys: &[
-        key(
-            "type",
-            "text",
-            "`Bearer`",
-            "First word of `Authorization`; not `Basic`.",
-        ),
-        key("credentials", "secret", "empty", "What follows it."),
-        key("credentials_file", "path", "none", FROM_FILE),
+        key("type", "text", "`Bearer`").doc("First word of `Authorization`; not `Basic`."),
+        key("credentials", "secret", "empty").doc("What follows it."),
+        key("credentials_file", "path", "none").doc(FROM_FILE),
     ],
     unsupported: &[&["credentials_ref"]],
 };
@@ -108,14 +70,10 @@ pub(crate) const AUTHORIZATION: Section = Section {
 pub(crate) const HEADER: Section = Section {
     path: "http_headers",
     keys: &[
-        key("values", "list of texts", "none", "One line for each."),
-        key(
-            "secrets",
-            "list of secrets",
-            "none",
-            "More lines, not sent to another host after a redirect.",
-        ),
-        key("files", "list of paths", "none", "The same from files."),
+        key("values", "list of texts", "none").doc("One line for each."),
+        key("secrets", "list of secrets", "none")
+            .doc("More lines, not sent to another host after a redirect."),
+        key("files", "list of paths", "none").doc("The same from files."),
     ],
     unsupported: &[],
 };
@@ -123,41 +81,18 @@ pub(crate) const HEADER: Section = Section {
 pub(crate) const TLS: Section = Section {
     path: "tls_config",
     keys: &[
-        key(
-            "ca",
-            "PEM",
-            "the system's",
-            "The only authorities that are trusted.",
-        ),
-        key("ca_file", "path", "none", FROM_FILE),
-        key("cert", "PEM", "none", "The client's certificate."),
-        key("cert_file", "path", "none", FROM_FILE),
-        key("key", "PEM, secret", "none", "Its key."),
-        key("key_file", "path", "none", FROM_FILE),
-        key(
-            "server_name",
-            "text",
-            "the URL's host",
-            "The name that is asked for (SNI) and that the certificate must have.",
-        ),
-        key(
-            "insecure_skip_verify",
-            FLAG,
-            "false",
-            "Whether any certificate is taken.",
-        ),
-        key(
-            "min_version",
-            "`TLS10` to `TLS13`",
-            "`TLS12`",
-            "Oldest version; none before 1.2 is ever spoken.",
-        ),
-        key(
-            "max_version",
-            "`TLS12` or `TLS13`",
-            "`TLS13`",
-            "Newest version.",
-        ),
+        key("ca", "PEM", "the system's").doc("The only authorities that are trusted."),
+        key("ca_file", "path", "none").doc(FROM_FILE),
+        key("cert", "PEM", "none").doc("The client's certificate."),
+        key("cert_file", "path", "none").doc(FROM_FILE),
+        key("key", "PEM, secret", "none").doc("Its key."),
+        key("key_file", "path", "none").doc(FROM_FILE),
+        key("server_name", "text", "the URL's host")
+            .doc("The name that is asked for (SNI) and that the certificate must have."),
+        key("insecure_skip_verify", FLAG, "false").doc("Whether any certificate is taken."),
+        key("min_version", "`TLS10` to `TLS13`", "`TLS12`")
+            .doc("Oldest version; none before 1.2 is ever spoken."),
+        key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("Newest version."),
     ],
     unsupported: &[&["ca_ref", "cert_ref", "key_ref"]],
 };
@@ -165,55 +100,30 @@ pub(crate) const TLS: Section = Section {
 pub(crate) const OAUTH2: Section = Section {
     path: "oauth2",
     keys: &[
-        key("client_id", "text", "required", "Who asks."),
-        key("token_url", "URL", "required", "Where."),
-        key(
-            "grant_type",
-            "text",
-            "`client_credentials`",
+        key("client_id", "text", "required").doc("Who asks."),
+        key("token_url", "URL", "required").doc("Where."),
+        key("grant_type", "text", "`client_credentials`").doc(
             "Or `urn:ietf:params:oauth:grant-type:jwt-bearer`, which sends a signed assertion.",
         ),
-        key(
-            "client_secret",
-            "secret",
-            "empty",
-            "Sent as basic authentication, and in the form if that is refused.",
-        ),
-        key("client_secret_file", "path", "none", FROM_FILE),
-        key("scopes", "list of texts", "none", "What the token is for."),
-        key(
-            "endpoint_params",
-            "mapping of texts",
-            "none",
-            "More fields of the form; may replace `grant_type`, such as by `password`.",
-        ),
-        key(
-            "client_certificate_key",
-            "PEM, secret",
-            "none",
-            "The RSA key that signs the assertion.",
-        ),
-        key("client_certificate_key_file", "path", "none", FROM_FILE),
-        key(
-            "client_certificate_key_id",
-            "text",
-            "none",
-            "The assertion's `kid`.",
-        ),
+        key("client_secret", "secret", "empty")
+            .doc("Sent as basic authentication, and in the form if that is refused."),
+        key("client_secret_file", "path", "none").doc(FROM_FILE),
+        key("scopes", "list of texts", "none").doc("What the token is for."),
+        key("endpoint_params", "mapping of texts", "none")
+            .doc("More fields of the form; may replace `grant_type`, such as by `password`."),
+        key("client_certificate_key", "PEM, secret", "none")
+            .doc("The RSA key that signs the assertion."),
+        key("client_certificate_key_file", "path", "none").doc(FROM_FILE),
+        key("client_certificate_key_id", "text", "none").doc("The assertion's `kid`."),
         key(
             "signature_algorithm",
             "`RS256`, `RS384` or `RS512`",
             "`RS256`",
-            "Its `alg`.",
-        ),
-        key("iss", "text", "`client_id`", "Its issuer."),
-        key("audience", "text", "`token_url`", "Its audience."),
-        key(
-            "claims",
-            "mapping",
-            "none",
-            "More claims; they replace those of the same name.",
-        ),
+        )
+        .doc("Its `alg`."),
+        key("iss", "text", "`client_id`").doc("Its issuer."),
+        key("audience", "text", "`token_url`").doc("Its audience."),
+        key("claims", "mapping", "none").doc("More claims; they replace those of the same name."),
     ],
     unsupported: &[&["client_secret_ref", "client_certificate_key_ref"]],
 };

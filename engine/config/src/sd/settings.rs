@@ -55,23 +55,23 @@ pub struct Key {
 pub const REQUIRED: &str = "required";
 
 /// Makes a row of a table.
-pub const fn key(
-    name: &'static str,
-    holds: Type,
-    default: &'static str,
-    effect: &'static str,
-) -> Key {
+pub const fn key(name: &'static str, holds: Type, default: &'static str) -> Key {
     let may_be_stored = !matches!(holds, Type::File);
     Key {
         name,
         holds,
         default,
-        effect,
+        effect: "",
         may_be_stored,
     }
 }
 
 impl Key {
+    /// Sets the description on the reference page.
+    pub const fn doc(self, effect: &'static str) -> Self {
+        Self { effect, ..self }
+    }
+
     /// Refuses the key in stored configurations.
     pub const fn not_stored(mut self) -> Self {
         self.may_be_stored = false;
@@ -81,29 +81,24 @@ impl Key {
 
 /// The key `refresh_interval` of a kind that polls.
 pub const fn refresh_interval(default: &'static str) -> Key {
-    key(
-        "refresh_interval",
-        Type::Duration,
-        default,
-        "Time between two refreshes.",
-    )
+    key("refresh_interval", Type::Duration, default).doc("Time between two refreshes.")
 }
 
 /// The key `port` of a kind whose API gives only hosts.
 pub const fn port(default: &'static str) -> Key {
-    key("port", Type::Port, default, "The port in `__address__`.")
+    key("port", Type::Port, default).doc("The port in `__address__`.")
 }
 
 /// The key `filters` of Docker and AWS.
 pub const FILTERS: Key = key(
     "filters",
     Type::List(&[
-        key("name", Type::Text, "", "The name of a filter of the API."),
-        key("values", Type::Texts, "", "The values that pass it."),
+        key("name", Type::Text, "").doc("The name of a filter of the API."),
+        key("values", Type::Texts, "").doc("The values that pass it."),
     ]),
     "",
-    "Filters that the API applies.",
-);
+)
+.doc("Filters that the API applies.");
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Setting {
