@@ -8,17 +8,17 @@ use super::section::{Fields, Problems, Section, key};
 use super::yaml::{Entry, Node, Value};
 
 /// The agent's file.
-pub(crate) const AGENT_FILE: Section = Section {
-    path: "configuration file in the agent's layout",
-    keys: &[
+pub(crate) const AGENT_FILE: Section = Section::new(
+    "configuration file in the agent's layout",
+    &[
         key("server", "mapping", "none").doc("See below."),
         key("metrics", "mapping", "none").doc("See below."),
         key("scrape_configs", "list", "none")
             .doc("As above; the agent allowed none beside the store."),
         key("remote_write", "list", "none").doc("As above."),
     ],
-    unsupported: &[],
-};
+)
+.hints(AGENT_FILE_HINTS);
 
 const AGENT_FILE_HINTS: &[(&str, &str)] = &[
     ("global", "in this layout it is `metrics.global`"),
@@ -34,18 +34,17 @@ const AGENT_FILE_HINTS: &[(&str, &str)] = &[
     ("traces", "ringscrape handles metrics only"),
 ];
 
-pub(crate) const SERVER: Section = Section {
-    path: "server",
-    keys: &[
+pub(crate) const SERVER: Section = Section::new(
+    "server",
+    &[
         key("log_level", "text", "none").doc("No effect: see `--log.level`."),
         key("log_format", "text", "none").doc("No effect: see `--log.format`."),
     ],
-    unsupported: &[],
-};
+);
 
-pub(crate) const METRICS: Section = Section {
-    path: "metrics",
-    keys: &[
+pub(crate) const METRICS: Section = Section::new(
+    "metrics",
+    &[
         key("global", "mapping", "none")
             .doc("As `global` above; its `remote_write` is for all configurations without one."),
         key("scraping_service", "mapping", "none").doc("As above."),
@@ -53,8 +52,8 @@ pub(crate) const METRICS: Section = Section {
         key("wal_cleanup_age", "duration", "none").doc("No effect: nothing is left behind."),
         key("wal_cleanup_period", "duration", "none").doc("No effect: nothing is left behind."),
     ],
-    unsupported: &[],
-};
+)
+.hints(METRICS_HINTS);
 
 const METRICS_HINTS: &[(&str, &str)] = &[
     (
@@ -85,32 +84,24 @@ const METRICS_HINTS: &[(&str, &str)] = &[
 
 /// Whether a file is in the agent's layout.
 pub(crate) fn is_agent_file(root: &Node) -> bool {
-    let Value::Map(entries) = &root.value else {
-        return false;
-    };
-    let mut keys = entries.iter().map(|entry| entry.key.as_str());
-    keys.any(|key| key == "metrics" || key == "server")
+    root.child("metrics").is_some() || root.child("server").is_some()
 }
 
 pub(crate) fn translate(root: &Node, problems: &Problems) -> Node {
-    let file = Fields::hinted(root, &AGENT_FILE, AGENT_FILE_HINTS, problems);
+    let file = Fields::new(root, &AGENT_FILE, problems);
     let mut entries = Vec::new();
-    if let Some(server) = file.node("server") {
-        let server = Fields::new(server, &SERVER, problems);
-        server.text("log_level");
-        server.text("log_format");
+    let server = file.subsection("server", &SERVER);
+    server.text("log_level");
+    server.text("log_format");
+    let metrics = file.subsection("metrics", &METRICS);
+    metrics.text("wal_directory");
+    metrics.duration_ms("wal_cleanup_age");
+    metrics.duration_ms("wal_cleanup_period");
+    if let Some(node) = metrics.node("global") {
+        entries.extend(global(node));
     }
-    if let Some(node) = file.node("metrics") {
-        let metrics = Fields::hinted(node, &METRICS, METRICS_HINTS, problems);
-        metrics.text("wal_directory");
-        metrics.duration_ms("wal_cleanup_age");
-        metrics.duration_ms("wal_cleanup_period");
-        if let Some(node) = metrics.node("global") {
-            entries.extend(global(node));
-        }
-        if let Some(node) = metrics.node("scraping_service") {
-            entries.push(entry("scraping_service", node.clone()));
-        }
+    if let Some(node) = metrics.node("scraping_service") {
+        entries.push(entry("scraping_service", node.clone()));
     }
     for name in ["scrape_configs", "remote_write"] {
         let Some(node) = file.node(name) else {

@@ -5,9 +5,9 @@ use super::section::{Fields, Section, key};
 use ringscrape_cluster::placement_key::REPLICAS_MAX;
 
 /// `clustering` of a job.
-pub(crate) const CLUSTERING: Section = Section {
-    path: "scrape_configs[].clustering",
-    keys: &[
+pub(crate) const CLUSTERING: Section = Section::new(
+    "scrape_configs[].clustering",
+    &[
         key("enabled", "true or false", "true").doc(
             "Whether a target is scraped by one node of the cluster, not by each node that has the \
              job. Without `--cluster.enabled` there is one node.",
@@ -29,8 +29,7 @@ pub(crate) const CLUSTERING: Section = Section {
              and wins over a label of the same name that the target has.",
         ),
     ],
-    unsupported: &[],
-};
+);
 
 /// Whether and how the nodes of a cluster share the targets.
 pub(super) struct Clustering {
@@ -44,15 +43,7 @@ pub(super) struct Clustering {
 
 /// Reads `clustering` of a job. `is_local`: no other node discovers its targets.
 pub(super) fn read(fields: &Fields<'_>, is_local: bool) -> Clustering {
-    let Some(node) = fields.node("clustering") else {
-        return Clustering {
-            is_enabled: !is_local,
-            key_labels: KeyLabels::All,
-            factor: 1,
-            replica_label: String::new(),
-        };
-    };
-    let clustering = Fields::new(node, &CLUSTERING, fields.problems);
+    let clustering = fields.subsection("clustering", &CLUSTERING);
     let names = |key| {
         let mut names = clustering.texts(key).unwrap_or_default();
         if let Some(name) = names.iter().find(|name| name.starts_with("__")) {

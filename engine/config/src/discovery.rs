@@ -6,24 +6,20 @@ use super::yaml::Value;
 use super::{FileSdConfig, HttpSdConfig};
 use std::path::Path;
 
-pub(crate) const FILE_SD: Section = Section {
-    path: "file_sd_configs[]",
-    keys: &[
+pub(crate) const FILE_SD: Section = Section::new("file_sd_configs[]", &[
         key("files", "list of paths", "required").doc("JSON or YAML files of target groups. Each part of a path may hold `*`, `?` and `[ab]`. \
              Relative paths start at the folder of the configuration."),
         key("refresh_interval", "duration", "5m").doc("How often all files are read again; changes are noticed at once besides."),
-    ],
-    unsupported: &[],
-};
+    ]);
 
-pub(crate) const HTTP_SD: Section = Section {
-    path: "http_sd_configs[]",
-    keys: &[
+pub(crate) const HTTP_SD: Section = Section::new(
+    "http_sd_configs[]",
+    &[
         key("url", "URL", "required").doc("Answers with a JSON list of target groups."),
         key("refresh_interval", "duration", "1m").doc("How often it is asked."),
     ],
-    unsupported: &[],
-};
+)
+.sharing(http_client::SHARED);
 
 /// Prometheus' other kinds of discovery. Those that are not registered are refused by name.
 pub(crate) const OTHER_KINDS: &[&str] = &[
@@ -62,13 +58,6 @@ pub(crate) const OTHER_KINDS: &[&str] = &[
 const FILE_REFRESH_MS_DEFAULT: u64 = 5 * 60_000;
 const HTTP_REFRESH_MS_DEFAULT: u64 = 60_000;
 
-fn refresh_interval_ms(fields: &Fields<'_>, default: u64) -> u64 {
-    fields
-        .duration_ms("refresh_interval")
-        .filter(|ms| *ms > 0)
-        .unwrap_or(default)
-}
-
 pub(crate) fn file_sd_configs(job: &Fields<'_>, folder: &Path) -> Vec<FileSdConfig> {
     let nodes = job.list("file_sd_configs").unwrap_or_default();
     let configs = nodes.iter().map(|node| {
@@ -82,13 +71,15 @@ pub(crate) fn file_sd_configs(job: &Fields<'_>, folder: &Path) -> Vec<FileSdConf
                 && !is_file_pattern(path)
             {
                 let message = format!("path {path:?}: must end in .json, .yml or .yaml");
-                fields.problems.add(item.at, message);
+                fields.refuse_at(item.at, message);
             }
         }
         let files = fields.texts("files").unwrap_or_default();
         FileSdConfig {
             files: files.iter().map(|file| folder.join(file)).collect(),
-            refresh_interval_ms: refresh_interval_ms(&fields, FILE_REFRESH_MS_DEFAULT),
+            refresh_interval_ms: fields
+                .positive_ms("refresh_interval")
+                .unwrap_or(FILE_REFRESH_MS_DEFAULT),
         }
     });
     configs.collect()
@@ -105,11 +96,13 @@ fn is_file_pattern(path: &str) -> bool {
 pub(crate) fn http_sd_configs(job: &Fields<'_>, clients: Reader<'_>) -> Vec<HttpSdConfig> {
     let nodes = job.list("http_sd_configs").unwrap_or_default();
     let configs = nodes.iter().map(|node| {
-        let fields = http_client::fields(node, &HTTP_SD, job.problems);
+        let fields = Fields::new(node, &HTTP_SD, job.problems);
         HttpSdConfig {
             url: fields.http_url("url"),
             http_client: clients.client(&fields),
-            refresh_interval_ms: refresh_interval_ms(&fields, HTTP_REFRESH_MS_DEFAULT),
+            refresh_interval_ms: fields
+                .positive_ms("refresh_interval")
+                .unwrap_or(HTTP_REFRESH_MS_DEFAULT),
             targets_max: None,
             networks: None,
         }

@@ -9,9 +9,7 @@ use ringscrape_model::labels::Labels;
 use std::path::{Path, PathBuf};
 
 /// The keys at the top level of the file.
-pub(crate) const FILE: Section = Section {
-    path: "configuration file",
-    keys: &[
+pub(crate) const FILE: Section = Section::new("configuration file", &[
         key("global", "mapping", "none").doc("Defaults for all jobs, and labels for all series."),
         key("scrape_configs", "list", "none").doc("What to scrape: one entry per job."),
         key("scrape_config_files", "list of paths", "none").doc("Files with more of them, each a mapping with `scrape_configs`. The last element of a \
@@ -26,13 +24,11 @@ pub(crate) const FILE: Section = Section {
         key("otlp", "mapping", "none").doc("No effect, with a warning: no metrics are received here."),
         key("tracing", "mapping", "none").doc("No effect, with a warning: no traces are sent from here."),
         key("runtime", "mapping", "none").doc("No effect."),
-    ],
-    unsupported: &[],
-};
+    ]);
 
-pub(crate) const GLOBAL: Section = Section {
-    path: "global",
-    keys: &[
+pub(crate) const GLOBAL: Section = Section::new(
+    "global",
+    &[
         key("scrape_interval", "duration", "1m").doc("Time between two scrapes of a target."),
         key("scrape_timeout", "duration", "10s, at most the interval")
             .doc("Time that a scrape may take, from connecting to the last byte."),
@@ -60,8 +56,7 @@ pub(crate) const GLOBAL: Section = Section {
         key("query_log_file", "path", "none").doc("No effect: queries are not answered here."),
         key("rule_query_offset", "duration", "0").doc("No effect: there are no rules to evaluate."),
     ],
-    unsupported: &[],
-};
+);
 
 // The keys that a job inherits from `global`.
 const PROTOCOLS_DEFAULT: &str = "`OpenMetricsText1.0.0`, `OpenMetricsText0.0.1`, \
@@ -150,7 +145,7 @@ pub struct Global {
 }
 
 /// The limits that `global` and jobs have in common; 0 = none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) body_size_bytes: u64,
     pub(crate) samples: u64,
@@ -162,30 +157,18 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn read(fields: &Fields<'_>) -> Self {
-        let count = |name| fields.count(name).unwrap_or(0);
+    /// A limit that is missing or 0 is taken from `defaults`.
+    pub(crate) fn read(fields: &Fields<'_>, defaults: Self) -> Self {
+        let count = |name, default| fields.count(name).filter(|n| *n > 0).unwrap_or(default);
+        let body_size = fields.size_bytes("body_size_limit").filter(|n| *n > 0);
         Self {
-            body_size_bytes: fields.size_bytes("body_size_limit").unwrap_or(0),
-            samples: count("sample_limit"),
-            targets: count("target_limit"),
-            labels: count("label_limit"),
-            label_name_bytes: count("label_name_length_limit"),
-            label_value_bytes: count("label_value_length_limit"),
-            dropped_targets: count("keep_dropped_targets"),
-        }
-    }
-
-    /// A limit of 0 takes the value of `global`.
-    pub(crate) fn or(self, global: Self) -> Self {
-        let or = |own, global| if own == 0 { global } else { own };
-        Self {
-            body_size_bytes: or(self.body_size_bytes, global.body_size_bytes),
-            samples: or(self.samples, global.samples),
-            targets: or(self.targets, global.targets),
-            labels: or(self.labels, global.labels),
-            label_name_bytes: or(self.label_name_bytes, global.label_name_bytes),
-            label_value_bytes: or(self.label_value_bytes, global.label_value_bytes),
-            dropped_targets: or(self.dropped_targets, global.dropped_targets),
+            body_size_bytes: body_size.unwrap_or(defaults.body_size_bytes),
+            samples: count("sample_limit", defaults.samples),
+            targets: count("target_limit", defaults.targets),
+            labels: count("label_limit", defaults.labels),
+            label_name_bytes: count("label_name_length_limit", defaults.label_name_bytes),
+            label_value_bytes: count("label_value_length_limit", defaults.label_value_bytes),
+            dropped_targets: count("keep_dropped_targets", defaults.dropped_targets),
         }
     }
 }
@@ -198,7 +181,7 @@ pub(crate) fn read(
     features: Features,
 ) -> Global {
     let fields = &file.subsection("global", &GLOBAL);
-    let given = |name| fields.duration_ms(name).filter(|ms| *ms > 0);
+    let given = |name| fields.positive_ms(name);
     let scrape_interval_ms = given("scrape_interval").unwrap_or(INTERVAL_MS_DEFAULT);
     let scrape_timeout_ms = timeout(fields, given("scrape_timeout"), scrape_interval_ms);
     fields.duration_ms("evaluation_interval");
@@ -206,8 +189,7 @@ pub(crate) fn read(
     fields.text("query_log_file");
     let naming = Naming::default().overridden_by(fields);
     naming.check_external_labels(fields);
-    let default = ScrapeRules::default();
-    let flag = |name, default| fields.flag(name).unwrap_or(default);
+    let flag = |name| fields.flag(name).unwrap_or(false);
     let extra = fields.flag("extra_scrape_metrics");
     Global {
         is_stored: false,
@@ -215,20 +197,14 @@ pub(crate) fn read(
         scrape_timeout_ms: scrape_timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT.min(scrape_interval_ms)),
         external_labels: fields.labels("external_labels", |value| expand(value, variable)),
         scrape_protocols: protocols(fields),
-        scrape_native_histograms: flag(
-            "scrape_native_histograms",
-            default.scrape_native_histograms,
-        ),
-        always_scrape_classic_histograms: flag(
-            "always_scrape_classic_histograms",
-            default.always_scrape_classic_histograms,
-        ),
-        convert_classic_histograms_to_nhcb: flag("convert_classic_histograms_to_nhcb", false),
+        scrape_native_histograms: flag("scrape_native_histograms"),
+        always_scrape_classic_histograms: flag("always_scrape_classic_histograms"),
+        convert_classic_histograms_to_nhcb: flag("convert_classic_histograms_to_nhcb"),
         naming,
         failure_log_file: failure_log_file(fields, folder),
         out_of_order_window_ms: storage::out_of_order_window_ms(file),
         start_timestamps: features.start_timestamps,
-        limits: Limits::read(fields),
+        limits: Limits::read(fields, Limits::default()),
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
     }
 }
@@ -237,10 +213,7 @@ pub(crate) fn read(
 pub(crate) fn timeout(fields: &Fields<'_>, given: Option<u64>, interval_ms: u64) -> Option<u64> {
     let timeout_ms = given?;
     if timeout_ms > interval_ms {
-        let (timeout, interval) = (
-            super::format_duration(timeout_ms),
-            super::format_duration(interval_ms),
-        );
+        let [timeout, interval] = [timeout_ms, interval_ms].map(super::format_duration);
         let message =
             format!("`scrape_timeout` {timeout} is longer than the scrape interval, {interval}");
         fields.refuse("scrape_timeout", message);
@@ -250,8 +223,7 @@ pub(crate) fn timeout(fields: &Fields<'_>, given: Option<u64>, interval_ms: u64)
 
 /// `scrape_failure_log_file`, if given.
 pub(crate) fn failure_log_file(fields: &Fields<'_>, folder: &Path) -> Option<PathBuf> {
-    let path = fields.text("scrape_failure_log_file")?;
-    (!path.is_empty()).then(|| folder.join(path))
+    Some(folder.join(fields.non_empty("scrape_failure_log_file")?))
 }
 
 /// `scrape_protocols`, if given.
@@ -266,13 +238,11 @@ pub(crate) fn protocols(fields: &Fields<'_>) -> Option<Vec<ScrapeProtocol>> {
         match protocol(text) {
             Ok(protocol) if protocols.contains(&protocol) => {
                 let message = format!("`scrape_protocols`: {text} is there twice");
-                fields.problems.add(item.at, message);
+                fields.refuse_at(item.at, message);
             }
             Ok(protocol) => protocols.push(protocol),
             Err(cause) => {
-                fields
-                    .problems
-                    .add(item.at, format!("`scrape_protocols`: {cause}"));
+                fields.refuse_at(item.at, format!("`scrape_protocols`: {cause}"));
             }
         }
     }

@@ -6,8 +6,8 @@
 use super::error::Problem;
 use super::global::Global;
 use super::http_client::is_client_key;
-use super::section::{Fields, Problems, Section, key};
-use super::yaml::{self, Entry, Node, Value};
+use super::section::{Fields, Problems, Section, key, parse_yaml};
+use super::yaml::{Entry, Node, Value};
 use super::{Endpoint, ScrapeConfig, remote_write, scrape, sd};
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::with_regex_bytes_max;
@@ -43,9 +43,9 @@ const TAKING_SECRETS: &[&str] = &[
 ];
 
 /// A stored configuration.
-pub(crate) const INSTANCE: Section = Section {
-    path: "stored configuration",
-    keys: &[
+pub(crate) const INSTANCE: Section = Section::new(
+    "stored configuration",
+    &[
         key("name", "text", "none").doc("No effect: the name in the URL counts."),
         key("scrape_configs", "list", "none").doc(
             "Jobs, as in the file, but without `file_sd_configs`. Job names are unique over the \
@@ -70,8 +70,8 @@ pub(crate) const INSTANCE: Section = Section {
         key("write_stale_on_shutdown", "`false`", "false")
             .doc("Only the default: series end when their target or job does."),
     ],
-    unsupported: &[],
-};
+)
+.hints(INSTANCE_HINTS);
 
 const INSTANCE_HINTS: &[(&str, &str)] = &[
     (
@@ -93,8 +93,8 @@ pub struct InstanceConfig {
     pub remote_write: Option<Vec<Arc<Endpoint>>>,
     /// Its own external labels, merged with those of the node's file.
     pub external_labels: Labels,
-    /// `distribute_by: config`.
-    pub is_unit: bool,
+    /// Whether one node scrapes all its targets (`distribute_by: config`).
+    pub has_one_owner: bool,
 }
 
 /// Reads a stored configuration with the `defaults` of the node's file and its `secrets` by name.
@@ -106,15 +106,12 @@ pub fn read(
     defaults: &Global,
     secrets: &BTreeMap<String, String>,
 ) -> Result<InstanceConfig, Vec<Problem>> {
-    let mut root = yaml::parse(text).map_err(|(at, message)| {
-        let message = format!("not YAML: {message}");
-        vec![Problem { at, message }]
-    })?;
+    let mut root = parse_yaml(text)?;
     let problems = Problems::default();
     insert_secrets(&mut root, secrets, &problems);
     refuse_files(&mut root, &problems);
     refuse_excess(&mut root, &problems);
-    let fields = Fields::hinted(&root, &INSTANCE, INSTANCE_HINTS, &problems);
+    let fields = Fields::new(&root, &INSTANCE, &problems);
     fields.text("name");
     if fields.flag("host_filter") == Some(true) {
         let message = "`host_filter: true` is not supported: targets are shared by the cluster; \
@@ -153,25 +150,21 @@ pub fn read(
         scrape_configs,
         remote_write: fields.list("remote_write").map(|_| endpoints),
         external_labels,
-        is_unit: by.unwrap_or(false),
+        has_one_owner: by.unwrap_or(false),
     };
-    let mut problems = problems.into_vec();
-    problems.sort();
-    problems.dedup();
-    match problems.is_empty() {
-        true => Ok(config),
-        false => Err(problems),
+    problems.finish().map(|()| config)
+}
+
+fn entries_of(node: &mut Node) -> &mut [Entry] {
+    match &mut node.value {
+        Value::Map(entries) => entries,
+        _ => &mut [],
     }
 }
 
-/// The value of a key.
 fn value_of<'a>(node: &'a mut Node, key: &str) -> Option<&'a mut Node> {
-    let Value::Map(entries) = &mut node.value else {
-        return None;
-    };
-    let mut entries = entries.iter_mut();
-    let found = entries.find(|entry: &&mut Entry| entry.key == key);
-    found.map(|entry| &mut entry.node)
+    let entry = entries_of(node).iter_mut().find(|entry| entry.key == key)?;
+    Some(&mut entry.node)
 }
 
 /// The items of a list under a key.
@@ -185,10 +178,7 @@ fn items_of<'a>(node: &'a mut Node, key: &str) -> &'a mut [Node] {
 /// Puts secrets into the headers of endpoints, all HTTP clients and all sources of targets.
 fn insert_secrets(root: &mut Node, secrets: &BTreeMap<String, String>, problems: &Problems) {
     let into_client = |owner: &mut Node| {
-        let Value::Map(entries) = &mut owner.value else {
-            return;
-        };
-        for Entry { key, node, .. } in entries {
+        for Entry { key, node, .. } in entries_of(owner) {
             if key == "headers" || is_client_key(key) {
                 insert_below(key, node, secrets, problems);
             }
@@ -202,10 +192,7 @@ fn insert_secrets(root: &mut Node, secrets: &BTreeMap<String, String>, problems:
         items_of(job, "http_sd_configs")
             .iter_mut()
             .for_each(into_client);
-        let Value::Map(entries) = &mut job.value else {
-            continue;
-        };
-        for Entry { key, node, .. } in entries {
+        for Entry { key, node, .. } in entries_of(job) {
             if sd::find(key).is_some() {
                 insert_below(key, node, secrets, problems);
             }

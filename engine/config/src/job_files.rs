@@ -3,19 +3,18 @@
 //! Source: Prometheus config/config.go, `GetScrapeConfigs`: a file that is not there has no jobs,
 //! and relative paths in each start at its own folder.
 
-use super::error::{ConfigError, Problem};
-use super::section::{Fields, Problems, Section, key};
-use super::yaml::{self, Value};
+use super::error::ConfigError;
+use super::section::{Fields, Problems, Section, key, parse_yaml};
+use super::yaml::Value;
 use super::{Config, file_checks, scrape, text};
 use ringscrape_model::http_client::Secret;
 use std::path::{Path, PathBuf};
 
 /// The keys of a file that `scrape_config_files` names.
-pub(crate) const JOB_FILE: Section = Section {
-    path: "scrape_config_files[]",
-    keys: &[key("scrape_configs", "list", "none").doc("Jobs, as in the configuration file.")],
-    unsupported: &[],
-};
+pub(crate) const JOB_FILE: Section = Section::new(
+    "scrape_config_files[]",
+    &[key("scrape_configs", "list", "none").doc("Jobs, as in the configuration file.")],
+);
 
 /// The patterns of the files, from the folder of the one that names them.
 pub(crate) fn patterns(file: &Fields<'_>, folder: &Path) -> Vec<PathBuf> {
@@ -25,7 +24,7 @@ pub(crate) fn patterns(file: &Fields<'_>, folder: &Path) -> Vec<PathBuf> {
             && folders.contains('*')
         {
             let message = format!("path {pattern:?}: may have a `*` in its last element only");
-            file.problems.add(item.at, message);
+            file.refuse_at(item.at, message);
         }
     }
     let patterns = file.texts("scrape_config_files").unwrap_or_default();
@@ -54,9 +53,7 @@ impl Config {
     pub(crate) fn add_job_files(&mut self) -> Result<(), ConfigError> {
         let patterns = self.scrape_config_files.clone();
         for path in patterns.iter().flat_map(|pattern| matching(pattern)) {
-            let bytes = std::fs::read(&path).map_err(|cause| cause.to_string());
-            let text = bytes.and_then(|bytes| text::decode(&bytes));
-            let text = text.map_err(|cause| {
+            let text = text::read(&path).map_err(|cause| {
                 let message = format!("cannot read this file of `scrape_config_files`: {cause}");
                 ConfigError::of_file(&path, message)
             })?;
@@ -71,19 +68,15 @@ impl Config {
     }
 
     fn add_jobs(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
-        let root = yaml::parse(text).map_err(|(at, message)| {
-            let message = format!("not YAML: {message}");
-            ConfigError::new(path, vec![Problem { at, message }])
-        })?;
+        let in_file = |problems| ConfigError::new(path, problems);
+        let root = parse_yaml(text).map_err(in_file)?;
         let problems = Problems::default();
         let fields = Fields::new(&root, &JOB_FILE, &problems);
         file_checks::check(&root, &problems);
         let folder = path.parent().unwrap_or(Path::new(""));
         let jobs = scrape::read(&fields, &self.defaults, folder, &self.scrape_configs);
-        match problems.into_vec() {
-            problems if problems.is_empty() => self.scrape_configs.extend(jobs),
-            problems => return Err(ConfigError::new(path, problems)),
-        }
+        problems.finish().map_err(in_file)?;
+        self.scrape_configs.extend(jobs);
         Ok(())
     }
 }

@@ -3,14 +3,13 @@
 //! Source of names: Grafana Agent, static mode, "kvstore_config".
 
 use super::section::{Fields, Section, key, unused};
-use super::yaml::{At, Node, Value};
 use crate::scraping_service::{ConsulSettings, EtcdSettings, EtcdTls, StoreKind, StoreSettings};
 use ringscrape_model::http_client::Secret;
 use std::path::Path;
 
-pub(crate) const KVSTORE: Section = Section {
-    path: "scraping_service.kvstore",
-    keys: &[
+pub(crate) const KVSTORE: Section = Section::new(
+    "scraping_service.kvstore",
+    &[
         key("store", "`etcd`, `consul`, `local` or `gossip`", "required").doc(
             "`etcd`, `consul`: a server. `local`: a file in this node's storage folder, for one \
              node. `gossip`: kept by the nodes of the cluster themselves.",
@@ -19,8 +18,8 @@ pub(crate) const KVSTORE: Section = Section {
         key("etcd", "mapping", "none").doc("How etcd is reached."),
         key("consul", "mapping", "none").doc("How Consul is reached."),
     ],
-    unsupported: &[],
-};
+)
+.hints(STORE_HINTS);
 
 const ANY_STORE: &str = "give etcd, consul, local or gossip";
 
@@ -31,21 +30,22 @@ const STORE_HINTS: &[(&str, &str)] = &[
     ("multi", "give one store"),
 ];
 
-pub(crate) const ETCD: Section = Section {
-    path: "scraping_service.kvstore.etcd",
-    keys: &[
+pub(crate) const ETCD: Section = Section::new(
+    "scraping_service.kvstore.etcd",
+    &[
         key("endpoints", "list of `host:port` or URLs", "required").doc("Members of etcd."),
         key("dial_timeout", "duration", "10s").doc("How long a connection may take."),
         key("max_retries", "count", "10").doc("How often a request is tried again."),
         key("username", "text", "none").doc("User of etcd."),
         key("password", "text", "none").doc("Its password."),
     ],
-    unsupported: &[],
-};
+)
+.sharing(&[&TLS])
+.hints(TLS_HINTS);
 
-pub(crate) const CONSUL: Section = Section {
-    path: "scraping_service.kvstore.consul",
-    keys: &[
+pub(crate) const CONSUL: Section = Section::new(
+    "scraping_service.kvstore.consul",
+    &[
         key("host", "`host:port` or URL", "`localhost:8500`").doc("An agent of Consul."),
         key("acl_token", "text", "none").doc("A token that may write below `prefix`."),
         key("http_client_timeout", "duration", "20s").doc("How long a request may take."),
@@ -55,13 +55,14 @@ pub(crate) const CONSUL: Section = Section {
         unused("watch_burst_size", "count"),
         unused("cas_retry_delay", "duration"),
     ],
-    unsupported: &[],
-};
+)
+.sharing(&[&TLS])
+.hints(TLS_HINTS);
 
 /// The keys that `etcd` and `consul` share.
-pub(crate) const TLS: Section = Section {
-    path: "scraping_service.kvstore.*",
-    keys: &[
+pub(crate) const TLS: Section = Section::new(
+    "scraping_service.kvstore.*",
+    &[
         key("tls_enabled", "true or false", "false").doc("Whether TLS is used."),
         key("tls_ca_path", "path", "the system's").doc("Certificates that are trusted."),
         key("tls_cert_path", "path", "none").doc("This node's certificate."),
@@ -71,52 +72,18 @@ pub(crate) const TLS: Section = Section {
         key("tls_insecure_skip_verify", "true or false", "false")
             .doc("Whether any certificate is taken."),
     ],
-    unsupported: &[],
-};
+);
 
 const TLS_HINTS: &[(&str, &str)] = &[
     ("tls_cipher_suites", "secure ones are chosen; leave it out"),
     ("tls_min_version", "it is TLS 1.2; leave it out"),
 ];
 
-const NOTHING: Node = Node {
-    at: At { line: 0, column: 0 },
-    value: Value::Null,
-};
-
-/// The mapping under `name`, which is empty if it is not given.
-pub(crate) fn below<'a>(
-    fields: &Fields<'a>,
-    name: &str,
-    section: &'static Section,
-    hints: &[(&str, &str)],
-) -> Fields<'a> {
-    Fields::hinted(
-        fields.node(name).unwrap_or(&NOTHING),
-        section,
-        hints,
-        fields.problems,
-    )
-}
-
-/// A duration that is given and not 0.
-pub(crate) fn positive_ms(fields: &Fields<'_>, name: &str) -> Option<u64> {
-    fields.duration_ms(name).filter(|ms| *ms > 0)
-}
-
-fn non_empty<'a>(fields: &Fields<'a>, name: &str) -> Option<&'a str> {
-    fields.text(name).filter(|text| !text.is_empty())
-}
-
 pub(crate) fn read(service: &Fields<'_>, folder: &Path, is_enabled: bool) -> StoreSettings {
-    let fields = below(service, "kvstore", &KVSTORE, STORE_HINTS);
-    let server = |name, section| {
-        let node = fields.node(name).unwrap_or(&NOTHING);
-        Fields::sharing_hinted(node, section, &[&TLS], TLS_HINTS, fields.problems)
-    };
-    let etcd = etcd(&server("etcd", &ETCD), folder);
-    let consul = consul(&server("consul", &CONSUL), folder);
-    let kind = match non_empty(&fields, "store") {
+    let fields = service.subsection("kvstore", &KVSTORE);
+    let etcd = etcd(&fields.subsection("etcd", &ETCD), folder);
+    let consul = consul(&fields.subsection("consul", &CONSUL), folder);
+    let kind = match fields.non_empty("store") {
         Some("etcd") => {
             if etcd.endpoints.is_empty() {
                 fields.refuse("store", "`etcd.endpoints` is missing or empty");
@@ -145,7 +112,8 @@ pub(crate) fn read(service: &Fields<'_>, folder: &Path, is_enabled: bool) -> Sto
             StoreKind::Local
         }
     };
-    let prefix = non_empty(&fields, "prefix")
+    let prefix = fields
+        .non_empty("prefix")
         .unwrap_or("configurations/")
         .to_owned();
     StoreSettings { prefix, kind }
@@ -156,7 +124,7 @@ fn etcd(fields: &Fields<'_>, folder: &Path) -> EtcdSettings {
     let max_retries = fields.count("max_retries").unwrap_or(10);
     EtcdSettings {
         endpoints: fields.texts("endpoints").unwrap_or_default(),
-        dial_timeout_ms: positive_ms(fields, "dial_timeout").unwrap_or(10_000),
+        dial_timeout_ms: fields.positive_ms("dial_timeout").unwrap_or(10_000),
         max_retries: u32::try_from(max_retries).unwrap_or(u32::MAX),
         tls: tls(fields, folder),
         username: text("username"),
@@ -170,17 +138,18 @@ fn consul(fields: &Fields<'_>, folder: &Path) -> ConsulSettings {
     fields.count("watch_burst_size");
     fields.duration_ms("cas_retry_delay");
     ConsulSettings {
-        host: non_empty(fields, "host")
+        host: fields
+            .non_empty("host")
             .unwrap_or("localhost:8500")
             .to_owned(),
-        acl_token: non_empty(fields, "acl_token").map(Secret::new),
-        timeout_ms: positive_ms(fields, "http_client_timeout").unwrap_or(20_000),
+        acl_token: fields.non_empty("acl_token").map(Secret::new),
+        timeout_ms: fields.positive_ms("http_client_timeout").unwrap_or(20_000),
         tls: tls(fields, folder),
     }
 }
 
 fn tls(fields: &Fields<'_>, folder: &Path) -> Option<EtcdTls> {
-    let path = |name| non_empty(fields, name).map(|text| folder.join(text));
+    let path = |name| fields.non_empty(name).map(|text| folder.join(text));
     let tls = EtcdTls {
         ca_path: path("tls_ca_path"),
         cert_path: path("tls_cert_path"),

@@ -50,7 +50,7 @@ pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
 pub use web::{cost, read as read_web};
 
-use section::{Fields, Problems};
+use section::{Fields, Problems, parse_yaml};
 use std::path::Path;
 use yaml::At;
 
@@ -69,9 +69,7 @@ impl Config {
     /// # Errors
     /// As [`Config::load`].
     pub fn load_with(path: &Path, features: Features) -> Result<Self, ConfigError> {
-        let bytes = std::fs::read(path).map_err(|cause| cause.to_string());
-        let text = bytes.and_then(|bytes| text::decode(&bytes));
-        let text = text.map_err(|cause| {
+        let text = text::read(path).map_err(|cause| {
             let message = format!("cannot read the configuration file: {cause}");
             ConfigError::of_file(path, message)
         })?;
@@ -125,15 +123,8 @@ impl Config {
         features: Features,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let root = yaml::parse(text).map_err(|(at, message)| {
-            ConfigError::new(
-                path,
-                vec![Problem {
-                    at,
-                    message: format!("not YAML: {message}"),
-                }],
-            )
-        })?;
+        let in_file = |problems| ConfigError::new(path, problems);
+        let root = parse_yaml(text).map_err(in_file)?;
         let problems = Problems::default();
         let root = match agent_file::is_agent_file(&root) {
             true => agent_file::translate(&root, &problems),
@@ -154,9 +145,7 @@ impl Config {
             defaults: global,
             texts: Vec::new(),
         };
-        match problems.into_vec() {
-            problems if problems.is_empty() => Ok(config),
-            problems => Err(ConfigError::new(path, problems)),
-        }
+        problems.finish().map_err(in_file)?;
+        Ok(config)
     }
 }

@@ -61,7 +61,7 @@ impl Naming {
         for label in fields.map("external_labels") {
             if !label.key.is_empty() && !self.validation.allows_label(&label.key) {
                 let message = format!("`external_labels`: {}", not_legacy(&label.key));
-                fields.problems.add(label.key_at, message);
+                fields.refuse_at(label.key_at, message);
             }
         }
     }

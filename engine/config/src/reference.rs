@@ -109,19 +109,11 @@ pub fn reference() -> String {
             let (name, kind, default, effect) = (key.name, key.kind, key.default, key.effect);
             let _ = writeln!(page, "| `{name}` | {kind} | {default} | {effect} |");
         }
-        let refused: Vec<String> = section
-            .unsupported
-            .iter()
-            .flat_map(|names| names.iter().map(|name| format!("`{name}`")))
-            .collect();
+        let refused = section.unsupported.join("`, `");
         if section.path == scrape::SCRAPE.path {
             page.push_str(OTHER_KINDS);
         } else if !refused.is_empty() {
-            let _ = write!(
-                page,
-                "\nNot supported by this version: {}.\n",
-                refused.join(", ")
-            );
+            let _ = writeln!(page, "\nNot supported by this version: `{refused}`.");
         }
     }
     page + features::REFERENCE

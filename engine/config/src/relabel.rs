@@ -6,9 +6,9 @@ use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 
 /// `relabel_configs[]`, `metric_relabel_configs[]`, `write_relabel_configs[]`.
-pub(crate) const RULE: Section = Section {
-    path: "relabel_configs[]",
-    keys: &[
+pub(crate) const RULE: Section = Section::new(
+    "relabel_configs[]",
+    &[
         key("source_labels", "list of label names", "none")
             .doc("Their values, joined, are the input."),
         key("separator", "text", "`;`").doc("Stands between the joined values."),
@@ -27,8 +27,7 @@ pub(crate) const RULE: Section = Section {
         )
         .doc("What the rule does."),
     ],
-    unsupported: &[],
-};
+);
 
 /// Reads and compiles the rules under `name`.
 pub(crate) fn rules(fields: &Fields<'_>, name: &str, validation: Validation) -> Rules {
@@ -39,7 +38,7 @@ pub(crate) fn rules(fields: &Fields<'_>, name: &str, validation: Validation) -> 
         .collect();
     Rules::with_validation(configs, validation).unwrap_or_else(|error| {
         let at = items.get(error.index).map_or(fields.at, |item| item.at);
-        fields.problems.add(at, format!("`{name}` {error}"));
+        fields.refuse_at(at, format!("`{name}` {error}"));
         Rules::default()
     })
 }

@@ -4,14 +4,13 @@ use super::global::Global;
 use super::http_client::headers::{RESERVED_HEADERS, name_problem};
 use super::http_client::{self, Reader};
 use super::section::{Fields, Section, key};
-use super::yaml::{At, Node, Value};
+use super::yaml::At;
 use super::{CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt, relabel};
+use ringscrape_model::http_client::without_user;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) const REMOTE_WRITE: Section = Section {
-    path: "remote_write[]",
-    keys: &[
+pub(crate) const REMOTE_WRITE: Section = Section::new("remote_write[]", &[
         key("url", "URL", "required").doc("Receives the samples."),
         key("name", "text", "none").doc("Names the endpoint in metrics, and its position in the log: with a name it keeps \
              its position when the URL changes. Unique. Without one, the URL without user and \
@@ -38,13 +37,9 @@ pub(crate) const REMOTE_WRITE: Section = Section {
              are sent whatever is answered."),
         key("queue_config", "mapping", "none").doc("How sending is paced."),
         key("metadata_config", "mapping", "none").doc("Whether HELP, TYPE and UNIT are sent."),
-    ],
-    unsupported: &[],
-};
+    ]).sharing(http_client::SHARED);
 
-pub(crate) const QUEUE: Section = Section {
-    path: "queue_config",
-    keys: &[
+pub(crate) const QUEUE: Section = Section::new("queue_config", &[
         key("capacity", "count", "10000").doc("No effect: the log on disk is the queue."),
         key("min_shards", "count", "1").doc("Requests that may be in flight at once, however slow or overloaded the receiver is; \
              sending begins with so many."),
@@ -61,20 +56,17 @@ pub(crate) const QUEUE: Section = Section {
              and in the whole process; records for other endpoints only are not counted, nor is \
              what a former number of shards has left. Above it the oldest samples are deleted, and \
              counted. A line in the log and `ringscrape_wal_cap_ratio` say so from 80 % on."),
-    ],
-    unsupported: &[],
-};
+    ]);
 
-pub(crate) const METADATA: Section = Section {
-    path: "metadata_config",
-    keys: &[
+pub(crate) const METADATA: Section = Section::new(
+    "metadata_config",
+    &[
         key("send", "true or false", "true").doc("Whether HELP, TYPE and UNIT are sent."),
         key("send_interval", "duration", "1m")
             .doc("How often; in remote write 2.0 they are part of every series."),
         key("max_samples_per_send", "count", "2000").doc("No effect: metadata goes with samples."),
     ],
-    unsupported: &[],
-};
+);
 
 const MESSAGES: [(ProtobufMessage, &str); 2] = [
     (ProtobufMessage::Version1, "prometheus.WriteRequest"),
@@ -92,20 +84,11 @@ const COMPRESSIONS: [(CompressionChoice, &str); 3] = [
 /// The header that tells a receiver's tenants apart (Mimir, Cortex, Loki).
 const TENANT_HEADER: &str = "X-Scope-OrgID";
 
-const NO_SECTION: Node = Node {
-    at: At { line: 0, column: 0 },
-    value: Value::Null,
-};
-
 /// Reads all endpoints; equal ones become one.
 pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc<Endpoint>> {
     let mut endpoints = Vec::<(Arc<Endpoint>, At)>::new();
-    for node in file.list("remote_write").unwrap_or_default() {
-        if matches!(node.value, Value::Null) {
-            file.problems.add(node.at, "empty entry in `remote_write`");
-            continue;
-        }
-        let fields = http_client::fields(node, &REMOTE_WRITE, file.problems);
+    for node in file.items("remote_write") {
+        let fields = Fields::new(node, &REMOTE_WRITE, file.problems);
         let endpoint = endpoint(&fields, global, folder);
         match endpoints
             .iter()
@@ -118,7 +101,7 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
                      set a `name` of its own for each",
                     at.line, endpoint.identity
                 );
-                file.problems.add(node.at, message);
+                file.refuse_at(node.at, message);
             }
             None => endpoints.push((Arc::new(endpoint), node.at)),
         }
@@ -132,13 +115,9 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
 fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
     let url = fields.http_url("url");
     let headers = headers(fields);
-    let metadata = Fields::new(
-        fields.node("metadata_config").unwrap_or(&NO_SECTION),
-        &METADATA,
-        fields.problems,
-    );
+    let metadata = fields.subsection("metadata_config", &METADATA);
     metadata.count("max_samples_per_send");
-    let name = fields.text("name").filter(|name| !name.is_empty());
+    let name = fields.non_empty("name");
     let unnamed = identity(&url, &headers);
     let mut former_identities = fields.texts("former_names").unwrap_or_default();
     former_identities.extend(name.map(|_| unnamed.clone()));
@@ -148,7 +127,7 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
         identity,
         former_identities,
         start_at: fields.choice("start_at", &STARTS).unwrap_or_default(),
-        remote_timeout_ms: positive(fields, "remote_timeout").unwrap_or(30_000),
+        remote_timeout_ms: fields.positive_ms("remote_timeout").unwrap_or(30_000),
         write_relabel_configs: relabel::rules(
             fields,
             "write_relabel_configs",
@@ -167,8 +146,8 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
         send_exemplars: fields.flag("send_exemplars").unwrap_or(false),
         send_native_histograms: fields.flag("send_native_histograms").unwrap_or(false),
         send_metadata: metadata.flag("send").unwrap_or(true),
-        metadata_interval_ms: positive(&metadata, "send_interval").unwrap_or(60_000),
-        queue: queue(fields.node("queue_config").unwrap_or(&NO_SECTION), fields),
+        metadata_interval_ms: metadata.positive_ms("send_interval").unwrap_or(60_000),
+        queue: queue(&fields.subsection("queue_config", &QUEUE)),
         http_client: Reader::new(global.is_stored, folder).endpoint_client(fields),
         failed_request_logging: fields.flag("failed_request_logging").unwrap_or(false),
         networks: None,
@@ -177,22 +156,11 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
     }
 }
 
-/// A duration that is given and not 0.
-fn positive(fields: &Fields<'_>, name: &str) -> Option<u64> {
-    fields.duration_ms(name).filter(|ms| *ms > 0)
-}
-
 /// The URL without user and password, and the tenant if there is one.
 pub fn identity(url: &str, headers: &[(String, String)]) -> String {
-    let mut identity = match url::Url::parse(url) {
-        Ok(mut parsed) => {
-            // Both fail only for URLs that can't have a host.
-            let _ = parsed.set_username("");
-            let _ = parsed.set_password(None);
-            parsed.to_string()
-        }
-        Err(_) => url.to_owned(),
-    };
+    let mut identity = url
+        .parse()
+        .map_or_else(|_| url.to_owned(), |url| without_user(url).into());
     let tenant = headers
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case(TENANT_HEADER));
@@ -218,15 +186,10 @@ pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
         let same = before.iter().find(|one| one.identity == endpoint.identity);
         let place = new.iter().position(|one| one.identity == endpoint.identity);
         let renamed = place.filter(|_| are_renamed).and_then(|at| gone.get(at));
-        let mut former: Vec<String> = renamed
-            .map(|one| one.identity.clone())
-            .into_iter()
-            .collect();
-        former.extend(
-            same.or(renamed)
-                .into_iter()
-                .flat_map(|one| one.former_identities.clone()),
-        );
+        let mut former = Vec::from_iter(renamed.map(|one| one.identity.clone()));
+        if let Some(predecessor) = same.or(renamed) {
+            former.extend_from_slice(&predecessor.former_identities);
+        }
         former.retain(|one| *one != endpoint.identity && !endpoint.former_identities.contains(one));
         if !former.is_empty() {
             Arc::make_mut(endpoint).former_identities.extend(former);
@@ -238,10 +201,10 @@ fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {
     let mut headers = Vec::<(String, String)>::new();
     for (name, value, at) in fields.text_map("headers") {
         if let Some(problem) = name_problem(name, &[&RESERVED_HEADERS]) {
-            fields.problems.add(at, format!("`headers`: {problem}"));
+            fields.refuse_at(at, format!("`headers`: {problem}"));
         } else if http::HeaderValue::from_str(value).is_err() {
             // The value may be a secret: it is not shown.
-            fields.problems.add(
+            fields.refuse_at(
                 at,
                 format!("`headers`: the value of {name:?} can't be sent"),
             );
@@ -249,9 +212,7 @@ fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {
             .iter()
             .any(|(have, _)| have.eq_ignore_ascii_case(name))
         {
-            fields
-                .problems
-                .add(at, format!("`headers`: {name:?} is there twice"));
+            fields.refuse_at(at, format!("`headers`: {name:?} is there twice"));
         }
         headers.push((name.to_owned(), value.to_owned()));
     }
@@ -260,14 +221,15 @@ fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {
 
 pub(crate) const MAX_SHARDS_DEFAULT: u32 = 50;
 
-fn queue(node: &Node, endpoint: &Fields<'_>) -> QueueConfig {
-    let fields = Fields::new(node, &QUEUE, endpoint.problems);
+fn queue(fields: &Fields<'_>) -> QueueConfig {
     fields.count("capacity");
     let requests_in_flight_max = fields
         .count_from_1("max_shards")
         .unwrap_or(MAX_SHARDS_DEFAULT);
-    let backoff_min_ms = positive(&fields, "min_backoff").unwrap_or(30);
-    let backoff_max_ms = positive(&fields, "max_backoff").unwrap_or(5_000.max(backoff_min_ms));
+    let backoff_min_ms = fields.positive_ms("min_backoff").unwrap_or(30);
+    let backoff_max_ms = fields
+        .positive_ms("max_backoff")
+        .unwrap_or(5_000.max(backoff_min_ms));
     if backoff_min_ms > backoff_max_ms {
         fields.refuse("min_backoff", "`min_backoff` is longer than `max_backoff`");
     }
@@ -280,7 +242,7 @@ fn queue(node: &Node, endpoint: &Fields<'_>) -> QueueConfig {
         samples_per_send_max: fields
             .count_from_1("max_samples_per_send")
             .unwrap_or(10_000),
-        batch_send_deadline_ms: positive(&fields, "batch_send_deadline").unwrap_or(5_000),
+        batch_send_deadline_ms: fields.positive_ms("batch_send_deadline").unwrap_or(5_000),
         backoff_min_ms,
         backoff_max_ms,
         retry_on_http_429: fields.flag("retry_on_http_429").unwrap_or(true),
@@ -309,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_with_another_url_goes_on_where_it_stood() {
+    fn an_endpoint_keeps_its_cursor_when_its_url_changes() {
         let first = endpoints("{url: 'http://a/'}, {url: 'http://b/', name: b}");
         let mut second = endpoints("{url: 'http://b2/', name: b}, {url: 'http://a2/'}");
         let known = former(&first, &mut second);

@@ -10,9 +10,7 @@ use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, rela
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) const SCRAPE: Section = Section {
-    path: "scrape_configs[]",
-    keys: &[
+pub(crate) const SCRAPE: Section = Section::new("scrape_configs[]", &[
         key("job_name", "text", "required").doc("Label `job`; unique in the file."),
         key("scrape_interval", "duration", "as `global`").doc("Time between two scrapes of a target."),
         key("scrape_timeout", "duration", "as `global`, at most the interval").doc("Time that a scrape may take, from connecting to the last byte."),
@@ -48,18 +46,15 @@ pub(crate) const SCRAPE: Section = Section {
         key("http_sd_configs", "list", "none").doc("Targets asked for over HTTP."),
         key("relabel_configs", "list of rules", "none").doc("Change or drop targets."),
         key("metric_relabel_configs", "list of rules", "none").doc("Change or drop scraped series."),
-    ],
-    unsupported: &[discovery::OTHER_KINDS],
-};
+    ]).sharing(http_client::SHARED).unsupported(discovery::OTHER_KINDS);
 
-pub(crate) const STATIC: Section = Section {
-    path: "static_configs[]",
-    keys: &[
+pub(crate) const STATIC: Section = Section::new(
+    "static_configs[]",
+    &[
         key("targets", "list of `host:port`", "none").doc("Label `__address__`, one target each."),
         key("labels", "mapping of texts", "none").doc("Labels of all these targets."),
     ],
-    unsupported: &[],
-};
+);
 
 /// Reads all jobs. `folder`: where relative paths start; `others`: the jobs of other files.
 pub(crate) fn read(
@@ -70,19 +65,9 @@ pub(crate) fn read(
 ) -> Vec<Arc<ScrapeConfig>> {
     let mut jobs = Vec::<Arc<ScrapeConfig>>::new();
     let mut names = Vec::<(&str, At)>::new();
-    for node in file.list("scrape_configs").unwrap_or_default() {
-        if matches!(node.value, Value::Null) {
-            file.problems
-                .add(node.at, "empty entry in `scrape_configs`");
-            continue;
-        }
-        let fields = Fields::sharing(
-            node,
-            &SCRAPE,
-            http_client::SHARED,
-            sd::keys_of_job(),
-            file.problems,
-        );
+    for node in file.items("scrape_configs") {
+        let fields =
+            Fields::with_keys(node, &SCRAPE, SCRAPE.path, sd::keys_of_job(), file.problems);
         let name = fields.text("job_name").unwrap_or_default();
         if name.is_empty() {
             fields.refuse("job_name", "`job_name` is missing or empty");
@@ -115,22 +100,11 @@ pub(crate) fn monitors(
         file.refuse(sd::MONITORS, "this program has no Kubernetes discovery");
         return None;
     };
-    let source = sd::entry(
-        schema,
-        node,
-        Reader::new(global.is_stored, folder),
-        file.problems,
-    );
-    let empty = Node {
-        at: node.at,
-        value: Value::Null,
-    };
-    let defaults = job(
-        &http_client::fields(&empty, &SCRAPE, &Problems::default()),
-        "",
-        global,
-        folder,
-    );
+    let reader = Reader::new(global.is_stored, folder);
+    let source = sd::entry(schema, node, reader, file.problems);
+    let ignored = Problems::default();
+    let no_keys = Fields::empty(node.at, &SCRAPE, &ignored);
+    let defaults = job(&no_keys, "", global, folder);
     source.settings.flag("enabled").then(|| {
         Arc::new(ScrapeConfig {
             sd_configs: vec![source],
@@ -154,13 +128,13 @@ fn is_local(job: &Fields<'_>, sources: &[sd::SdConfig]) -> bool {
 }
 
 fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> ScrapeConfig {
-    let given = |name| fields.duration_ms(name).filter(|ms| *ms > 0);
+    let given = |name| fields.positive_ms(name);
     let scrape_interval_ms = given("scrape_interval").unwrap_or(global.scrape_interval_ms);
     let timeout = global::timeout(fields, given("scrape_timeout"), scrape_interval_ms);
     let scheme = fields.choice("scheme", &[("http", "http"), ("https", "https")]);
     let naming = global.naming.overridden_by(fields);
     naming.check_job(fields);
-    let limits = Limits::read(fields).or(global.limits);
+    let limits = Limits::read(fields, global.limits);
     let relabel_configs = relabel::rules(fields, "relabel_configs", naming.validation);
     let clients = Reader::new(global.is_stored, folder);
     let sd_configs = sd::read(fields, clients);
@@ -195,9 +169,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
 fn rules(fields: &Fields<'_>, global: &Global, naming: Naming, limits: Limits) -> ScrapeRules {
     let default = ScrapeRules::default();
     let flag = |name, default| fields.flag(name).unwrap_or(default);
-    let fallback = fields
-        .text("fallback_scrape_protocol")
-        .filter(|name| !name.is_empty());
+    let fallback = fields.non_empty("fallback_scrape_protocol");
     let native = flag("scrape_native_histograms", global.scrape_native_histograms);
     let offered = protocols(fields).or_else(|| global.scrape_protocols.clone());
     ScrapeRules {
@@ -273,7 +245,7 @@ fn params(fields: &Fields<'_>) -> Vec<(String, Vec<String>)> {
             _ => {
                 let found = entry.node.describe();
                 let message = format!("`params`: {:?} must be a list, not {found}", entry.key);
-                fields.problems.add(entry.node.at, message);
+                fields.refuse_at(entry.node.at, message);
             }
         }
     }

@@ -5,24 +5,51 @@
 use super::error::Problem;
 use super::suggest::unknown_key;
 use super::units::{self, DURATION_FORM, SIZE_FORM};
-use super::yaml::{At, Entry, Node, Value};
+use super::yaml::{self, At, Entry, Node, Value};
 use ringscrape_model::labels::Labels;
 use std::cell::RefCell;
 use std::fmt::Display;
 
 /// One kind of mapping: its keys in the order of the documentation.
-#[derive(Debug)]
 pub(crate) struct Section {
     /// Where it stands in the file, such as `scrape_configs[]`.
     pub(crate) path: &'static str,
     /// Keys that are read.
     pub(crate) keys: &'static [Key],
     /// Keys of Prometheus that this version refuses.
-    pub(crate) unsupported: &'static [&'static [&'static str]],
+    pub(crate) unsupported: &'static [&'static str],
+    /// Other keys that are refused, each with what to do instead.
+    hints: &'static [(&'static str, &'static str)],
+    /// Sections whose keys may appear in the same mapping.
+    shared: &'static [&'static Section],
+}
+
+impl Section {
+    pub(crate) const fn new(path: &'static str, keys: &'static [Key]) -> Self {
+        Self {
+            path,
+            keys,
+            unsupported: &[],
+            hints: &[],
+            shared: &[],
+        }
+    }
+
+    pub(crate) const fn unsupported(mut self, names: &'static [&str]) -> Self {
+        self.unsupported = names;
+        self
+    }
+
+    pub(crate) const fn hints(self, hints: &'static [(&str, &str)]) -> Self {
+        Self { hints, ..self }
+    }
+
+    pub(crate) const fn sharing(self, shared: &'static [&Section]) -> Self {
+        Self { shared, ..self }
+    }
 }
 
 /// One key that is read.
-#[derive(Debug, Clone, Copy)]
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     /// Type and unit.
@@ -92,8 +119,15 @@ pub(crate) fn without_value(key: &str) -> &str {
     key.split_inclusive([':', '=']).next().unwrap_or(key)
 }
 
-/// Collects what is wrong.
-#[derive(Debug, Default)]
+pub(crate) fn parse_yaml(text: &str) -> Result<Node, Vec<Problem>> {
+    yaml::parse(text).map_err(|(at, message)| {
+        let message = format!("not YAML: {message}");
+        vec![Problem { at, message }]
+    })
+}
+
+/// Collects the problems of one document.
+#[derive(Default)]
 pub(crate) struct Problems(RefCell<Vec<Problem>>);
 
 impl Problems {
@@ -108,8 +142,12 @@ impl Problems {
         self.0.borrow().len()
     }
 
-    pub(crate) fn into_vec(self) -> Vec<Problem> {
-        self.0.into_inner()
+    /// Fails with all problems, sorted by position.
+    pub(crate) fn finish(self) -> Result<(), Vec<Problem>> {
+        let mut all = self.0.into_inner();
+        all.sort();
+        all.dedup();
+        if all.is_empty() { Ok(()) } else { Err(all) }
     }
 }
 
@@ -119,8 +157,6 @@ pub(crate) struct Fields<'a> {
     /// Where the mapping begins.
     pub(crate) at: At,
     section: &'static Section,
-    /// Sections whose keys stand in the same mapping.
-    shared: &'static [&'static Section],
     /// Keys that are in no section, because kinds of discovery bring them.
     more: Vec<&'static str>,
     entries: Vec<&'a Entry>,
@@ -130,119 +166,51 @@ pub(crate) struct Fields<'a> {
 impl<'a> Fields<'a> {
     /// Notes unknown and unsupported keys, and a node that is no mapping.
     pub(crate) fn new(node: &'a Node, section: &'static Section, problems: &'a Problems) -> Self {
-        Self::hinted(node, section, &[], problems)
+        Self::with_keys(node, section, section.path, Vec::new(), problems)
     }
 
-    /// As `new`. `hints` are keys that are refused, each with what to do instead.
-    pub(crate) fn hinted(
+    /// Like `new`, but also allows the keys `more`. Messages call the mapping `path`.
+    pub(crate) fn with_keys(
         node: &'a Node,
         section: &'static Section,
-        hints: &[(&str, &str)],
-        problems: &'a Problems,
-    ) -> Self {
-        Self::empty(node.at, section, problems).filled(node, section.path, hints)
-    }
-
-    /// As `hinted`, for a mapping that also has the keys of `shared`.
-    pub(crate) fn sharing_hinted(
-        node: &'a Node,
-        section: &'static Section,
-        shared: &'static [&'static Section],
-        hints: &[(&str, &str)],
-        problems: &'a Problems,
-    ) -> Self {
-        let empty = Self::empty(node.at, section, problems);
-        Self { shared, ..empty }.filled(node, section.path, hints)
-    }
-
-    /// As `new`, for a mapping that also has the keys of `shared` and the keys `more`.
-    pub(crate) fn sharing(
-        node: &'a Node,
-        section: &'static Section,
-        shared: &'static [&'static Section],
-        more: Vec<&'static str>,
-        problems: &'a Problems,
-    ) -> Self {
-        let empty = Self::empty(node.at, section, problems);
-        Self {
-            shared,
-            more,
-            ..empty
-        }
-        .filled(node, section.path, &[])
-    }
-
-    /// As `sharing`, for a mapping without a section of its own. Messages call it `path`.
-    pub(crate) fn named(
-        node: &'a Node,
         path: &str,
         more: Vec<&'static str>,
-        shared: &'static [&'static Section],
         problems: &'a Problems,
     ) -> Self {
-        const NONE: Section = Section {
-            path: "",
-            keys: &[],
-            unsupported: &[],
-        };
-        let empty = Self::empty(node.at, &NONE, problems);
-        Self {
-            shared,
-            more,
-            ..empty
+        let mut fields = Self::empty(node.at, section, problems);
+        fields.more = more;
+        for entry in fields.mapping(path, node) {
+            let name = entry.key.as_str();
+            if fields.known().any(|key| key == name) {
+                fields.entries.push(entry);
+                continue;
+            }
+            let message = match section.hints.iter().find(|(key, _)| *key == name) {
+                Some((_, hint)) => format!("`{name}` has no meaning here: {hint}"),
+                None if section.unsupported.contains(&name) => not_supported(&format!("`{name}`")),
+                None => {
+                    let known = Vec::from_iter(fields.known());
+                    unknown_key(without_value(name), path, &known, section.unsupported)
+                }
+            };
+            problems.add(entry.key_at, message);
         }
-        .filled(node, path, &[])
+        fields
     }
 
-    fn empty(at: At, section: &'static Section, problems: &'a Problems) -> Self {
+    pub(crate) fn empty(at: At, section: &'static Section, problems: &'a Problems) -> Self {
         Self {
             at,
             section,
-            shared: &[],
             more: Vec::new(),
             entries: Vec::new(),
             problems,
         }
     }
 
-    fn filled(mut self, node: &'a Node, path: &str, hints: &[(&str, &str)]) -> Self {
-        let (section, problems) = (self.section, self.problems);
-        let entries = match &node.value {
-            Value::Map(entries) => entries.as_slice(),
-            Value::Null => &[],
-            _ => {
-                let message = format!("`{path}` must be a mapping, not {}", misplaced(path, node));
-                problems.add(node.at, message);
-                &[]
-            }
-        };
-        for entry in entries {
-            let name = entry.key.as_str();
-            if self.known().any(|key| key == name) {
-                self.entries.push(entry);
-            } else if let Some((_, hint)) = hints.iter().find(|(key, _)| *key == name) {
-                let message = format!("`{name}` has no meaning here: {hint}");
-                problems.add(entry.key_at, message);
-            } else if section
-                .unsupported
-                .iter()
-                .any(|names| names.contains(&name))
-            {
-                problems.add(entry.key_at, not_supported(&format!("`{name}`")));
-            } else {
-                let (known, refused) = (Vec::from_iter(self.known()), section.unsupported.concat());
-                problems.add(
-                    entry.key_at,
-                    unknown_key(without_value(name), path, &known, &refused),
-                );
-            }
-        }
-        self
-    }
-
     /// The keys that may be given.
     fn known(&self) -> impl Iterator<Item = &'static str> + Clone {
-        let shared = self.shared.iter().flat_map(|section| section.keys);
+        let shared = self.section.shared.iter().flat_map(|other| other.keys);
         let own = self.section.keys.iter().map(|key| key.name);
         own.chain(self.more.iter().copied())
             .chain(shared.map(|key| key.name))
@@ -296,7 +264,11 @@ impl<'a> Fields<'a> {
 
     /// Notes a problem at the value of `name`.
     pub(crate) fn refuse(&self, name: &str, message: impl Display) {
-        self.problems.add(self.at(name), message);
+        self.refuse_at(self.at(name), message);
+    }
+
+    pub(crate) fn refuse_at(&self, at: At, message: impl Display) {
+        self.problems.add(at, message);
     }
 
     fn read<T>(
@@ -304,7 +276,7 @@ impl<'a> Fields<'a> {
         name: &str,
         form: &str,
         empty: Option<T>,
-        parse: impl FnOnce(&'a str) -> Option<T>,
+        parse: &dyn Fn(&'a str) -> Option<T>,
     ) -> Option<T> {
         let node = self.node(name)?;
         let value = match &node.value {
@@ -314,7 +286,7 @@ impl<'a> Fields<'a> {
         };
         if value.is_none() {
             let found = node.describe();
-            self.problems.add(
+            self.refuse_at(
                 node.at,
                 format!("`{name}`: {found} is not allowed here; give {form}"),
             );
@@ -323,42 +295,53 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&'a str> {
-        self.read(name, "a text", Some(""), Some)
+        self.read(name, "a text", Some(""), &Some)
+    }
+
+    /// Like `text`, but an empty text counts as not given.
+    pub(crate) fn non_empty(&self, name: &str) -> Option<&'a str> {
+        self.text(name).filter(|text| !text.is_empty())
     }
 
     pub(crate) fn flag(&self, name: &str) -> Option<bool> {
-        self.read(name, "true or false", Some(false), |text| {
-            match text.to_ascii_lowercase().as_str() {
-                "true" | "yes" | "on" | "y" => Some(true),
-                "false" | "no" | "off" | "n" => Some(false),
-                _ => None,
-            }
+        self.read(name, "true or false", Some(false), &|text| match text
+            .to_ascii_lowercase()
+            .as_str()
+        {
+            "true" | "yes" | "on" | "y" => Some(true),
+            "false" | "no" | "off" | "n" => Some(false),
+            _ => None,
         })
     }
 
     /// A number that is finite.
     pub(crate) fn number(&self, name: &str) -> Option<f64> {
-        self.read(name, "a number", None, |text| {
+        self.read(name, "a number", None, &|text| {
             let number = text.replace('_', "").parse().ok();
             number.filter(|number: &f64| number.is_finite())
         })
     }
 
     pub(crate) fn duration_ms(&self, name: &str) -> Option<u64> {
-        self.read(name, DURATION_FORM, None, units::parse_duration_ms)
+        self.read(name, DURATION_FORM, None, &units::parse_duration_ms)
+    }
+
+    /// Like `duration_ms`, but 0 counts as not given.
+    pub(crate) fn positive_ms(&self, name: &str) -> Option<u64> {
+        self.duration_ms(name).filter(|ms| *ms > 0)
     }
 
     pub(crate) fn size_bytes(&self, name: &str) -> Option<u64> {
-        self.read(name, SIZE_FORM, None, units::parse_size_bytes)
+        self.read(name, SIZE_FORM, None, &units::parse_size_bytes)
     }
 
     pub(crate) fn count(&self, name: &str) -> Option<u64> {
-        self.read(name, "a whole number, 0 or more", None, units::parse_count)
+        self.read(name, "a whole number, 0 or more", None, &units::parse_count)
     }
 
     /// A whole number from 1 to 2^32 - 1.
     pub(crate) fn count_from_1(&self, name: &str) -> Option<u32> {
-        self.read(name, "a whole number, 1 or more", None, |text| {
+        self.read(name, "a whole number, 1 or more", None, &|text| {
             let number = u32::try_from(units::parse_count(text)?).ok();
             number.filter(|number| *number > 0)
         })
@@ -366,18 +349,14 @@ impl<'a> Fields<'a> {
 
     /// As `choice`; an empty text counts as not given.
     pub(crate) fn choice_or_empty<T: Copy>(&self, name: &str, choices: &[(T, &str)]) -> Option<T> {
-        self.text(name).filter(|text| !text.is_empty())?;
+        self.non_empty(name)?;
         self.choice(name, choices)
     }
 
     /// One of `choices` by name.
     pub(crate) fn choice<T: Copy>(&self, name: &str, choices: &[(T, &str)]) -> Option<T> {
-        self.read(
-            name,
-            &one_of(choices.iter().map(|(_, name)| *name)),
-            None,
-            |text| pick(text, choices),
-        )
+        let form = one_of(choices.iter().map(|(_, name)| *name));
+        self.read(name, &form, None, &|text| pick(text, choices))
     }
 
     /// The items of a list; `None` if the key is not given.
@@ -388,11 +367,22 @@ impl<'a> Fields<'a> {
             Value::List(items) => Some(items),
             _ => {
                 let found = misplaced(name, node);
-                self.problems
-                    .add(node.at, format!("`{name}` must be a list, not {found}"));
+                self.refuse_at(node.at, format!("`{name}` must be a list, not {found}"));
                 None
             }
         }
+    }
+
+    /// The items of a list. Null items are refused and left out.
+    pub(crate) fn items(&self, name: &str) -> Vec<&'a Node> {
+        let mut items = Vec::new();
+        for item in self.list(name).unwrap_or_default() {
+            match item.value {
+                Value::Null => self.refuse_at(item.at, format!("empty entry in `{name}`")),
+                _ => items.push(item),
+            }
+        }
+        items
     }
 
     /// The value of `key`, which must be an http or https URL.
@@ -422,13 +412,16 @@ impl<'a> Fields<'a> {
 
     /// The entries of a mapping with free keys.
     pub(crate) fn map(&self, name: &str) -> &'a [Entry] {
-        match self.node(name).map(|node| (&node.value, node)) {
-            None | Some((Value::Null, _)) => &[],
-            Some((Value::Map(entries), _)) => entries,
-            Some((_, node)) => {
+        self.node(name).map_or(&[], |node| self.mapping(name, node))
+    }
+
+    fn mapping(&self, name: &str, node: &'a Node) -> &'a [Entry] {
+        match &node.value {
+            Value::Null => &[],
+            Value::Map(entries) => entries,
+            _ => {
                 let found = misplaced(name, node);
-                self.problems
-                    .add(node.at, format!("`{name}` must be a mapping, not {found}"));
+                self.refuse_at(node.at, format!("`{name}` must be a mapping, not {found}"));
                 &[]
             }
         }
@@ -445,7 +438,7 @@ impl<'a> Fields<'a> {
                 _ => {
                     let found = entry.node.describe();
                     let message = format!("`{name}`: {:?} must be a text, not {found}", entry.key);
-                    self.problems.add(entry.node.at, message);
+                    self.refuse_at(entry.node.at, message);
                     None
                 }
             });
@@ -454,18 +447,14 @@ impl<'a> Fields<'a> {
 
     /// A label set; `change` is applied to the values.
     pub(crate) fn labels(&self, name: &str, change: impl Fn(&str) -> String) -> Labels {
-        let pairs = self.text_map(name);
-        for (label, _, at) in &pairs {
+        let mut pairs = Vec::new();
+        for (label, value, at) in self.text_map(name) {
             if label.is_empty() {
-                self.problems
-                    .add(*at, format!("`{name}`: \"\" is not a valid label name"));
+                self.refuse_at(at, format!("`{name}`: \"\" is not a valid label name"));
             }
+            pairs.push((label, change(value)));
         }
-        Labels::from_pairs(
-            pairs
-                .into_iter()
-                .map(|(label, value, _)| (label, change(value))),
-        )
+        Labels::from_pairs(pairs)
     }
 }
 
@@ -494,10 +483,7 @@ pub(crate) fn pick<T: Copy>(text: &str, choices: &[(T, &str)]) -> Option<T> {
 
 /// "one of a, b, c".
 pub(crate) fn one_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
-    format!(
-        "one of {}",
-        names.into_iter().collect::<Vec<_>>().join(", ")
-    )
+    format!("one of {}", Vec::from_iter(names).join(", "))
 }
 
 /// The message for what Prometheus has and this version has not.

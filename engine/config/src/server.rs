@@ -6,47 +6,43 @@
 use super::http_client::headers::RESERVED_HEADERS;
 use super::relabel;
 use super::section::{Fields, Section, unused};
-use super::yaml::Value;
 use ringscrape_model::names::Validation;
 use std::collections::HashSet;
 
 const FLAG: &str = "true or false";
 
-const ALERTING_KEYS: Section = Section {
-    path: "alerting",
-    keys: &[
+const ALERTING_KEYS: Section = Section::new(
+    "alerting",
+    &[
         unused("alertmanagers", "list"),
         unused("alert_relabel_configs", "list"),
     ],
-    unsupported: &[],
-};
+);
 
 /// Only these keys are checked; discovery and the HTTP client are not.
-const ALERTMANAGER_KEYS: Section = Section {
-    path: "alerting.alertmanagers[]",
-    keys: &[
+const ALERTMANAGER_KEYS: Section = Section::new(
+    "alerting.alertmanagers[]",
+    &[
         unused("timeout", "duration"),
         unused("relabel_configs", "list"),
         unused("alert_relabel_configs", "list"),
     ],
-    unsupported: &[],
-};
+);
 
 /// Only these keys are checked.
-const REMOTE_READ_KEYS: Section = Section {
-    path: "remote_read[]",
-    keys: &[
+const REMOTE_READ_KEYS: Section = Section::new(
+    "remote_read[]",
+    &[
         unused("url", "URL"),
         unused("name", "text"),
         unused("remote_timeout", "duration"),
         unused("headers", "mapping"),
     ],
-    unsupported: &[],
-};
+);
 
-const OTLP_KEYS: Section = Section {
-    path: "otlp",
-    keys: &[
+const OTLP_KEYS: Section = Section::new(
+    "otlp",
+    &[
         unused("promote_all_resource_attributes", FLAG),
         unused("promote_resource_attributes", "list"),
         unused("ignore_resource_attributes", "list"),
@@ -57,12 +53,11 @@ const OTLP_KEYS: Section = Section {
         unused("label_name_underscore_sanitization", FLAG),
         unused("label_name_preserve_multiple_underscores", FLAG),
     ],
-    unsupported: &[],
-};
+);
 
-const TRACING_KEYS: Section = Section {
-    path: "tracing",
-    keys: &[
+const TRACING_KEYS: Section = Section::new(
+    "tracing",
+    &[
         unused("client_type", "text"),
         unused("endpoint", "text"),
         unused("sampling_fraction", "number"),
@@ -72,8 +67,7 @@ const TRACING_KEYS: Section = Section {
         unused("compression", "text"),
         unused("timeout", "duration"),
     ],
-    unsupported: &[],
-};
+);
 
 /// Checks the form of these sections, and says of each that has something in it what is not done.
 pub(super) fn not_done(file: &Fields<'_>, validation: Validation) -> Vec<String> {
@@ -98,7 +92,7 @@ fn rule_files(file: &Fields<'_>) -> Option<String> {
             file.refuse("rule_files", message);
         }
     }
-    let entries = counted(paths.len(), "entry", "entries");
+    let entries = count_entries(paths.len());
     Some(format!(
         "rules are not evaluated (`rule_files` has {entries})"
     ))
@@ -120,11 +114,7 @@ fn alerting(file: &Fields<'_>, validation: Validation) -> Option<String> {
 fn remote_read(file: &Fields<'_>) -> Option<String> {
     let sources = file.list("remote_read").filter(|all| !all.is_empty())?;
     let mut names = HashSet::new();
-    for node in sources {
-        if matches!(node.value, Value::Null) {
-            file.problems.add(node.at, "empty entry in `remote_read`");
-            continue;
-        }
+    for node in file.items("remote_read") {
         let fields = Fields::partial(node, &REMOTE_READ_KEYS, file.problems);
         if fields.text("url").is_none_or(str::is_empty) {
             fields.refuse("url", "`remote_read`: `url` is missing or empty");
@@ -139,7 +129,7 @@ fn remote_read(file: &Fields<'_>) -> Option<String> {
         fields.duration_ms("remote_timeout");
         check_headers(&fields);
     }
-    let entries = counted(sources.len(), "entry", "entries");
+    let entries = count_entries(sources.len());
     Some(format!(
         "queries are not answered (`remote_read` has {entries})"
     ))
@@ -206,16 +196,11 @@ fn check_headers(fields: &Fields<'_>) {
     for (name, _, at) in fields.text_map("headers") {
         let lower = name.to_ascii_lowercase();
         if RESERVED_HEADERS.contains(&lower.as_str()) {
-            fields
-                .problems
-                .add(at, format!("`headers`: {name:?} is reserved; leave it out"));
+            fields.refuse_at(at, format!("`headers`: {name:?} is reserved; leave it out"));
         }
     }
 }
 
-fn counted(count: usize, one: &str, many: &str) -> String {
-    match count {
-        1 => format!("1 {one}"),
-        _ => format!("{count} {many}"),
-    }
+fn count_entries(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "entry" } else { "entries" })
 }

@@ -3,15 +3,15 @@
 //! Source of names: Grafana Agent, static mode, "scraping_service_config".
 
 use super::section::{Fields, Section, key, texts};
-use crate::kvstore::{self, below, positive_ms};
+use crate::kvstore;
 use crate::scraping_service::{InstanceLimits, Network, Networks, ServiceSettings};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) const SERVICE: Section = Section {
-    path: "scraping_service",
-    keys: &[
+pub(crate) const SERVICE: Section = Section::new(
+    "scraping_service",
+    &[
         key("enabled", "true or false", "false")
             .doc("Whether jobs and endpoints come from the store too, beside those of this file."),
         key("kvstore", "mapping", "required").doc("Where they are stored."),
@@ -42,8 +42,8 @@ pub(crate) const SERVICE: Section = Section {
         key("dangerous_allow_reading_files", "`false`", "false")
             .doc("Only the default; name what may be read under `secrets`."),
     ],
-    unsupported: &[],
-};
+)
+.hints(SERVICE_HINTS);
 
 /// Keys of the agent's `scraping_service` that mean nothing here, each with what to do.
 const SERVICE_HINTS: &[(&str, &str)] = &[(
@@ -51,9 +51,9 @@ const SERVICE_HINTS: &[(&str, &str)] = &[(
     "nodes are told by the store and by gossip; leave it out",
 )];
 
-pub(crate) const LIFECYCLER: Section = Section {
-    path: "scraping_service.lifecycler",
-    keys: &[
+pub(crate) const LIFECYCLER: Section = Section::new(
+    "scraping_service.lifecycler",
+    &[
         key("ring", "mapping", "none").doc(
             "Asks for a cluster, which needs `--cluster.enabled`. Without that flag one node runs \
              with a warning, and a second one on the same store refuses to start.",
@@ -63,8 +63,8 @@ pub(crate) const LIFECYCLER: Section = Section {
              have equal rings.",
         ),
     ],
-    unsupported: &[],
-};
+)
+.hints(LIFECYCLER_HINTS);
 
 const BY_GOSSIP: &str = "nodes find each other by gossip: see `--cluster.*`";
 
@@ -94,14 +94,14 @@ const LIFECYCLER_HINTS: &[(&str, &str)] = &[
     ("enable_inet6", BY_GOSSIP),
 ];
 
-pub(crate) const RING: Section = Section {
-    path: "scraping_service.lifecycler.ring",
-    keys: &[
+pub(crate) const RING: Section = Section::new(
+    "scraping_service.lifecycler.ring",
+    &[
         key("kvstore", "mapping", "none").doc("No effect: who is there is known by gossip."),
         key("replication_factor", "`1`", "1").doc("Only the default."),
     ],
-    unsupported: &[],
-};
+)
+.hints(RING_HINTS);
 
 const RING_HINTS: &[(&str, &str)] = &[
     ("heartbeat_timeout", "give `--cluster.detection-time`"),
@@ -109,9 +109,9 @@ const RING_HINTS: &[(&str, &str)] = &[
     ("excluded_zones", BY_GOSSIP),
 ];
 
-pub(crate) const LIMITS: Section = Section {
-    path: "scraping_service.limits",
-    keys: &[
+pub(crate) const LIMITS: Section = Section::new(
+    "scraping_service.limits",
+    &[
         key("configs", "count", "20000").doc("Configurations in the store."),
         key("config_bytes", "size", "1MB").doc("The text of one."),
         key("jobs", "count", "1000").doc("Jobs of one."),
@@ -127,13 +127,12 @@ pub(crate) const LIMITS: Section = Section {
              that of `global` in this file is shorter.",
         ),
     ],
-    unsupported: &[],
-};
+);
 
 /// Reads the block; `None`: it is not there or not enabled. `folder`: where relative paths start.
 pub(crate) fn read(file: &Fields<'_>, folder: &Path) -> Option<Arc<ServiceSettings>> {
     let node = file.node("scraping_service")?;
-    let fields = Fields::hinted(node, &SERVICE, SERVICE_HINTS, file.problems);
+    let fields = Fields::new(node, &SERVICE, file.problems);
     let path = |text: &str| (!text.is_empty()).then(|| folder.join(text));
     if fields.flag("dangerous_allow_reading_files") == Some(true) {
         let message = "`dangerous_allow_reading_files: true` is not supported: name what may be \
@@ -141,10 +140,10 @@ pub(crate) fn read(file: &Fields<'_>, folder: &Path) -> Option<Arc<ServiceSettin
         fields.refuse("dangerous_allow_reading_files", message);
     }
     let is_enabled = fields.flag("enabled").unwrap_or(false);
-    let lifecycler = below(&fields, "lifecycler", &LIFECYCLER, LIFECYCLER_HINTS);
+    let lifecycler = fields.subsection("lifecycler", &LIFECYCLER);
     let settings = ServiceSettings {
         store: kvstore::read(&fields, folder, is_enabled),
-        reshard_interval_ms: positive_ms(&fields, "reshard_interval").unwrap_or(60_000),
+        reshard_interval_ms: fields.positive_ms("reshard_interval").unwrap_or(60_000),
         reshard_timeout_ms: fields.duration_ms("reshard_timeout").unwrap_or(30_000),
         num_tokens: tokens(&lifecycler),
         has_ring: lifecycler.node("ring").is_some(),
@@ -159,7 +158,7 @@ pub(crate) fn read(file: &Fields<'_>, folder: &Path) -> Option<Arc<ServiceSettin
 
 /// Checks the fields of `lifecycler`, and gives `num_tokens`.
 fn tokens(fields: &Fields<'_>) -> u32 {
-    let ring = below(fields, "ring", &RING, RING_HINTS);
+    let ring = fields.subsection("ring", &RING);
     ring.map("kvstore");
     if ring
         .count("replication_factor")
@@ -178,7 +177,7 @@ fn tokens(fields: &Fields<'_>) -> u32 {
 }
 
 fn limits(service: &Fields<'_>) -> InstanceLimits {
-    let fields = below(service, "limits", &LIMITS, &[]);
+    let fields = service.subsection("limits", &LIMITS);
     let default = InstanceLimits::default();
     let count = |name, default| fields.count(name).unwrap_or(default);
     let size = |name, default| fields.size_bytes(name).unwrap_or(default);
@@ -204,10 +203,10 @@ fn secrets(service: &Fields<'_>, folder: &Path) -> BTreeMap<String, std::path::P
             let message = format!(
                 "`secrets`: {name:?} is not a name: give letters, digits, `_`, `-` and `.`"
             );
-            service.problems.add(at, message);
+            service.refuse_at(at, message);
         } else if file.is_empty() {
             let message = format!("`secrets`: {name:?} names no file");
-            service.problems.add(at, message);
+            service.refuse_at(at, message);
         }
         secrets.insert(name.to_owned(), folder.join(file));
     }
@@ -229,7 +228,7 @@ fn networks(service: &Fields<'_>) -> Networks {
                 let message = format!(
                     "`allow_networks`: {text:?} is not a network such as 10.0.0.0/8 or fd00::/8"
                 );
-                service.problems.add(item.at, message);
+                service.refuse_at(item.at, message);
             }
         }
     }

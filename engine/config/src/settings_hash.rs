@@ -14,99 +14,96 @@ use super::{
 use ringscrape_model::http_client::HttpClientConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::{Escaping, Validation};
-use ringscrape_model::relabel::{Action, RuleConfig, Rules};
+use ringscrape_model::relabel::{RuleConfig, Rules};
 use xxhash_rust::xxh3::Xxh3;
 
 /// The hash of all that nodes must have in common to share a job's targets.
 pub fn settings_hash(job: &ScrapeConfig) -> u64 {
-    let mut form = Form(Xxh3::new());
-    form.text(&job.job_name);
-    form.number(job.scrape_interval_ms);
-    form.number(job.scrape_timeout_ms);
-    form.text(&job.metrics_path);
-    form.text(&job.scheme);
-    form.list(&job.params, |form, (name, values)| {
-        form.text(name);
-        form.list(values, |form, value| form.text(value));
+    let mut hash = StableHasher(Xxh3::new());
+    hash.text(&job.job_name);
+    hash.number(job.scrape_interval_ms);
+    hash.number(job.scrape_timeout_ms);
+    hash.text(&job.metrics_path);
+    hash.text(&job.scheme);
+    hash.list(&job.params, |hash, (name, values)| {
+        hash.text(name);
+        hash.texts(values);
     });
-    form.rules(&job.rules);
-    form.number(job.target_limit);
-    form.flag(job.is_clustered);
-    form.relabel(&job.relabel_configs);
-    form.list(&job.static_configs, Form::statics);
-    form.number(job.file_sd_configs.len() as u64);
-    form.list(&job.http_sd_configs, |form, source| form.text(&source.url));
+    hash.rules(&job.rules);
+    hash.number(job.target_limit);
+    hash.flag(job.is_clustered);
+    hash.relabel(&job.relabel_configs);
+    hash.list(&job.static_configs, StableHasher::statics);
+    hash.number(job.file_sd_configs.len() as u64);
+    hash.list(&job.http_sd_configs, |hash, source| hash.text(&source.url));
     // Newer settings are hashed only if they are set, so older configurations keep their hash.
     if let Some(unit) = job.unit {
-        form.number(unit.0);
-        form.number(job.unit_version);
+        hash.number(unit.0);
+        hash.number(job.unit_version);
     }
     match &job.key_labels {
         KeyLabels::All => {}
-        KeyLabels::Only(names) => form.names("key_labels", names),
-        KeyLabels::Without(names) => form.names("exclude_labels", names),
+        KeyLabels::Only(names) => hash.names("key_labels", names),
+        KeyLabels::Without(names) => hash.names("exclude_labels", names),
     }
     if !job.replica_label.is_empty() {
-        form.text("replica_label");
-        form.text(&job.replica_label);
-        form.number(job.replication_factor.into());
+        hash.text("replica_label");
+        hash.text(&job.replica_label);
+        hash.number(job.replication_factor.into());
     }
-    form.client("http_client", &job.http_client);
+    hash.client("http_client", &job.http_client);
     for source in &job.http_sd_configs {
-        form.client(&source.url, &source.http_client);
+        hash.client(&source.url, &source.http_client);
     }
     for source in &job.sd_configs {
-        form.text(source.schema.name);
-        form.settings(&source.settings);
-        form.client("http_client", &source.http_client);
+        hash.text(source.schema.name);
+        hash.settings(&source.settings);
+        hash.client("http_client", &source.http_client);
     }
-    form.0.digest()
+    hash.0.digest()
 }
 
 /// The hash of an endpoint's settings without its identity and allowed networks. Endpoints with
 /// equal hashes are merged. It must never change, since cursors are stored under it.
 pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
-    let mut form = Form(Xxh3::new());
-    form.text(&endpoint.url);
-    form.list(&endpoint.headers, |form, (name, value)| {
-        form.text(name);
-        form.text(value);
-    });
-    form.number(endpoint.remote_timeout_ms);
-    form.relabel(&endpoint.write_relabel_configs);
-    form.labels(&endpoint.external_labels);
-    form.number(match endpoint.protobuf_message {
+    let mut hash = StableHasher(Xxh3::new());
+    hash.text(&endpoint.url);
+    hash.pairs(&endpoint.headers);
+    hash.number(endpoint.remote_timeout_ms);
+    hash.relabel(&endpoint.write_relabel_configs);
+    hash.labels(&endpoint.external_labels);
+    hash.number(match endpoint.protobuf_message {
         ProtobufMessage::Version1 => 1,
         ProtobufMessage::Version2 => 2,
     });
-    form.number(match endpoint.compression {
+    hash.number(match endpoint.compression {
         CompressionChoice::Auto => 1,
         CompressionChoice::Snappy => 2,
         CompressionChoice::Zstd => 3,
     });
-    form.flag(endpoint.send_exemplars);
-    form.flag(endpoint.send_metadata);
-    form.number(endpoint.metadata_interval_ms);
+    hash.flag(endpoint.send_exemplars);
+    hash.flag(endpoint.send_metadata);
+    hash.number(endpoint.metadata_interval_ms);
     let queue = &endpoint.queue;
-    form.number(queue.requests_in_flight_max.into());
-    form.number(queue.samples_per_send_max.into());
-    form.number(queue.batch_send_deadline_ms);
-    form.number(queue.backoff_min_ms);
-    form.number(queue.backoff_max_ms);
-    form.flag(queue.retry_on_http_429);
-    form.number(queue.sample_age_limit_ms);
+    hash.number(queue.requests_in_flight_max.into());
+    hash.number(queue.samples_per_send_max.into());
+    hash.number(queue.batch_send_deadline_ms);
+    hash.number(queue.backoff_min_ms);
+    hash.number(queue.backoff_max_ms);
+    hash.flag(queue.retry_on_http_429);
+    hash.number(queue.sample_age_limit_ms);
     if queue.disk_usage_bytes_max > 0 {
-        form.text("max_disk_usage");
-        form.number(queue.disk_usage_bytes_max);
+        hash.text("max_disk_usage");
+        hash.number(queue.disk_usage_bytes_max);
     }
     if endpoint.send_native_histograms {
-        form.text("send_native_histograms");
+        hash.text("send_native_histograms");
     }
     if endpoint.failed_request_logging {
-        form.text("failed_request_logging");
+        hash.text("failed_request_logging");
     }
-    form.client("http_client", &endpoint.http_client);
-    form.0.digest()
+    hash.client("http_client", &endpoint.http_client);
+    hash.0.digest()
 }
 
 /// The settings of native histograms.
@@ -120,16 +117,16 @@ fn native_of(rules: &ScrapeRules) -> [u64; 4] {
 }
 
 /// Feeds values into the hash in their fixed encoding.
-struct Form(Xxh3);
+struct StableHasher(Xxh3);
 
-impl Form {
+impl StableHasher {
     fn number(&mut self, number: u64) {
         self.0.update(&number.to_le_bytes());
     }
 
     fn names(&mut self, of: &str, names: &[String]) {
         self.text(of);
-        self.list(names, |form, name| form.text(name));
+        self.texts(names);
     }
 
     fn client(&mut self, of: &str, client: &HttpClientConfig) {
@@ -141,20 +138,17 @@ impl Form {
 
     /// Paths and `refresh_interval` are left out, as they are for `file_sd_configs`.
     fn settings(&mut self, settings: &Settings) {
-        self.list(&settings.0, |form, (key, value)| {
-            form.text(key);
+        self.list(&settings.0, |hash, (key, value)| {
+            hash.text(key);
             match value {
                 Setting::File(_) => {}
                 Setting::Number(_) if *key == "refresh_interval" => {}
-                Setting::Number(number) => form.number(*number),
-                Setting::Text(text) => form.text(text),
-                Setting::Secret(text) | Setting::Url(text) => form.text(text.expose()),
-                Setting::Texts(texts) => form.list(texts, |form, text| form.text(text)),
-                Setting::TextMap(pairs) => form.list(pairs, |form, (name, value)| {
-                    form.text(name);
-                    form.text(value);
-                }),
-                Setting::Nested(items) => form.list(items, Self::settings),
+                Setting::Number(number) => hash.number(*number),
+                Setting::Text(text) => hash.text(text),
+                Setting::Secret(text) | Setting::Url(text) => hash.text(text.expose()),
+                Setting::Texts(texts) => hash.texts(texts),
+                Setting::TextMap(pairs) => hash.pairs(pairs),
+                Setting::Nested(items) => hash.list(items, Self::settings),
             }
         });
     }
@@ -166,6 +160,17 @@ impl Form {
     fn text(&mut self, text: &str) {
         self.number(text.len() as u64);
         self.0.update(text.as_bytes());
+    }
+
+    fn texts(&mut self, texts: &[String]) {
+        self.list(texts, |hash, text| hash.text(text));
+    }
+
+    fn pairs(&mut self, pairs: &[(String, String)]) {
+        self.list(pairs, |hash, (name, value)| {
+            hash.text(name);
+            hash.text(value);
+        });
     }
 
     fn list<T>(&mut self, items: &[T], write: impl Fn(&mut Self, &T)) {
@@ -183,7 +188,7 @@ impl Form {
     }
 
     fn statics(&mut self, group: &StaticConfig) {
-        self.list(&group.targets, |form, target| form.text(target));
+        self.texts(&group.targets);
         self.labels(&group.labels);
     }
 
@@ -253,18 +258,15 @@ impl Form {
     }
 
     fn rule(&mut self, rule: &RuleConfig) {
-        self.option(rule.source_labels.as_ref(), |form, labels| {
-            form.list(labels, |form, label| form.text(label));
+        self.option(rule.source_labels.as_ref(), |hash, labels| {
+            hash.texts(labels);
         });
         self.text(&rule.separator);
-        self.option(rule.regex.as_ref(), |form, regex| form.text(regex));
+        self.option(rule.regex.as_ref(), |hash, regex| hash.text(regex));
         self.number(rule.modulus);
         self.text(&rule.target_label);
         self.text(&rule.replacement);
-        let named = Action::ALL
-            .iter()
-            .find(|(action, _)| *action == rule.action);
-        self.text(named.map_or("", |(_, name)| name));
+        self.text(rule.action.name());
     }
 }
 

@@ -2,15 +2,14 @@
 
 use super::section::{Fields, Section, key, unused};
 
-const STORAGE: Section = Section {
-    path: "storage",
-    keys: &[unused("tsdb", "mapping"), unused("exemplars", "mapping")],
-    unsupported: &[],
-};
+const STORAGE: Section = Section::new(
+    "storage",
+    &[unused("tsdb", "mapping"), unused("exemplars", "mapping")],
+);
 
-pub(crate) const TSDB: Section = Section {
-    path: "storage.tsdb",
-    keys: &[
+pub(crate) const TSDB: Section = Section::new(
+    "storage.tsdb",
+    &[
         key("out_of_order_time_window", "duration", "0").doc(
             "A sample is dropped, and counted, if it is at least this much older than the newest \
              of its series. Above 0, one whose exposed timestamp stays the same is sent each time. \
@@ -20,30 +19,21 @@ pub(crate) const TSDB: Section = Section {
         unused("chunk_encoding", "mapping"),
         unused("stale_series_compaction_threshold", "number"),
     ],
-    unsupported: &[],
-};
+);
 
-const RETENTION: Section = Section {
-    path: "storage.tsdb.retention",
-    keys: &[
+const RETENTION: Section = Section::new(
+    "storage.tsdb.retention",
+    &[
         unused("time", "duration"),
         unused("size", "size"),
         unused("percentage", "number"),
     ],
-    unsupported: &[],
-};
+);
 
-const CHUNK_ENCODING: Section = Section {
-    path: "storage.tsdb.chunk_encoding",
-    keys: &[unused("floats", "text")],
-    unsupported: &[],
-};
+const CHUNK_ENCODING: Section =
+    Section::new("storage.tsdb.chunk_encoding", &[unused("floats", "text")]);
 
-const EXEMPLARS: Section = Section {
-    path: "storage.exemplars",
-    keys: &[unused("max_exemplars", "number")],
-    unsupported: &[],
-};
+const EXEMPLARS: Section = Section::new("storage.exemplars", &[unused("max_exemplars", "number")]);
 
 /// `storage.tsdb.out_of_order_time_window`.
 pub(crate) fn out_of_order_window_ms(file: &Fields<'_>) -> u64 {

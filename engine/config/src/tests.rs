@@ -5,8 +5,9 @@
 
 use super::*;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-fn room() -> PathBuf {
+fn crate_folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -19,6 +20,10 @@ fn read(name: &str, text: &str) -> Result<Config, ConfigError> {
 #[track_caller]
 fn good(text: &str) -> Config {
     read("/etc/x/c.yml", text).unwrap_or_else(|error| panic!("{error}"))
+}
+
+fn three_jobs(text: &str) -> [Arc<ScrapeConfig>; 3] {
+    good(text).scrape_configs.try_into().unwrap()
 }
 
 #[track_caller]
@@ -34,7 +39,7 @@ fn expect(path: &Path, text: &str) {
 #[test]
 fn files_are_accepted_or_refused_with_the_expected_message() {
     let (mut good, mut bad) = (0, 0);
-    for entry in std::fs::read_dir(room().join("tests/files")).unwrap() {
+    for entry in std::fs::read_dir(crate_folder().join("tests/files")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap();
         let result = || read(name, &std::fs::read_to_string(&path).unwrap());
@@ -54,7 +59,10 @@ fn files_are_accepted_or_refused_with_the_expected_message() {
 
 #[test]
 fn the_reference_page_is_fresh() {
-    expect(&room().join("../docs/configuration.md"), &reference());
+    expect(
+        &crate_folder().join("../docs/configuration.md"),
+        &reference(),
+    );
 }
 
 #[test]
@@ -90,7 +98,7 @@ fn nothing_is_a_configuration_with_nothing() {
 
 #[test]
 fn what_a_server_would_do_is_named() {
-    let text = std::fs::read_to_string(room().join("tests/files/server.good.yml")).unwrap();
+    let text = std::fs::read_to_string(crate_folder().join("tests/files/server.good.yml")).unwrap();
     let config = good(&text);
     assert_eq!(
         config.not_done,
@@ -154,7 +162,7 @@ fn defaults_are_those_of_prometheus() {
 
 #[test]
 fn jobs_take_from_global_what_they_do_not_set() {
-    let config = good(
+    let [a, b, c] = &three_jobs(
         "global: {scrape_interval: 5s, sample_limit: 7, label_limit: 9, body_size_limit: 1MB,
             extra_scrape_metrics: true, scrape_protocols: [PrometheusText0.0.4]}
 scrape_configs:
@@ -164,9 +172,6 @@ scrape_configs:
     metrics_path: , fallback_scrape_protocol: PrometheusText0.0.4}
 ",
     );
-    let [a, b, c] = &config.scrape_configs[..] else {
-        panic!("three jobs")
-    };
     let times = |job: &ScrapeConfig| (job.scrape_interval_ms, job.scrape_timeout_ms);
     assert_eq!(
         (times(a), times(b), times(c)),
@@ -186,7 +191,7 @@ scrape_configs:
 #[test]
 fn native_histograms_put_protobuf_first_unless_formats_are_listed() {
     use ScrapeProtocol::*;
-    let config = good(
+    let [a, b, c] = &three_jobs(
         "global: {scrape_native_histograms: true, always_scrape_classic_histograms: true}
 scrape_configs:
 - {job_name: a}
@@ -195,9 +200,6 @@ scrape_configs:
     always_scrape_classic_histograms: false, native_histogram_bucket_limit: 160}
 ",
     );
-    let [a, b, c] = &config.scrape_configs[..] else {
-        panic!("three jobs")
-    };
     assert_eq!(
         a.rules.scrape_protocols[..2],
         [PrometheusProto, OpenMetricsText1_0_0]
@@ -252,18 +254,15 @@ fn bucket_factors_are_schemas() {
 
 #[test]
 fn jobs_with_equal_rules_share_them() {
-    let config = good(
+    let [a, b, c] = &three_jobs(
         "scrape_configs:
 - {job_name: a, metric_relabel_configs: [{action: labeldrop, regex: x}]}
 - {job_name: b, honor_labels: true}
 - {job_name: c, metrics_path: /m, metric_relabel_configs: [{action: labeldrop, regex: x}]}
 ",
     );
-    let [a, b, c] = &config.scrape_configs[..] else {
-        panic!("three jobs")
-    };
-    assert!(std::sync::Arc::ptr_eq(&a.rules, &c.rules));
-    assert!(!std::sync::Arc::ptr_eq(&a.rules, &b.rules));
+    assert!(Arc::ptr_eq(&a.rules, &c.rules));
+    assert!(!Arc::ptr_eq(&a.rules, &b.rules));
 }
 
 #[test]
@@ -303,31 +302,12 @@ scrape_configs:
 }
 
 #[test]
-fn an_endpoint_remembers_the_identities_it_had() {
-    let config = good(
-        "remote_write:
-- {url: 'http://u:p@h/w', headers: {X-Scope-OrgID: t}}
-- {url: 'http://h/v', name: b, former_names: [a, b], start_at: oldest}
-",
-    );
-    let [plain, named] = &config.remote_write[..] else {
-        panic!("{} endpoints", config.remote_write.len());
-    };
-    assert_eq!(plain.identity, "http://h/w X-Scope-OrgID=t");
-    assert!(plain.former_identities.is_empty());
-    assert_eq!(plain.start_at, StartAt::Now);
-    assert_eq!(named.identity, "b");
-    assert_eq!(named.former_identities, ["a", "http://h/v"]);
-    assert_eq!(named.start_at, StartAt::Oldest);
-}
-
-#[test]
 fn endpoints_are_told_apart_by_identity() {
     let config = good(
         "remote_write:
 - {url: 'http://u:p@h:9/w?a=b', headers: {x-scope-orgid: t1}}
 - {url: 'http://u:p@h:9/w?a=b', headers: {X-Scope-OrgID: t2}}
-- {url: 'http://h:9/w', name: n}
+- {url: 'http://h:9/w', name: n, former_names: [a, n], start_at: oldest}
 - {url: 'http://h:9/w'}
 - {url: 'http://h:9/w'}
 ",
@@ -346,19 +326,12 @@ fn endpoints_are_told_apart_by_identity() {
             "http://h:9/w"
         ]
     );
-    assert_eq!(config.remote_write[0].url, "http://u:p@h:9/w?a=b");
-}
-
-#[test]
-fn each_key_is_in_one_table_once() {
-    for text in [
-        "scrape_interval",
-        "tls_config",
-        "kubernetes_sd_configs",
-        "max_shards",
-    ] {
-        assert!(reference().contains(&format!("`{text}`")), "{text}");
-    }
+    let (plain, named) = (&config.remote_write[0], &config.remote_write[2]);
+    assert_eq!(plain.url, "http://u:p@h:9/w?a=b");
+    assert!(plain.former_identities.is_empty());
+    assert_eq!(plain.start_at, StartAt::Now);
+    assert_eq!(named.former_identities, ["a", "http://h:9/w"]);
+    assert_eq!(named.start_at, StartAt::Oldest);
 }
 
 /// Pieces of files; put together at random they are rarely a configuration and sometimes YAML.

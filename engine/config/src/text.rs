@@ -1,5 +1,9 @@
 //! Takes the bytes of a file that a person wrote, and gives its text.
 
+pub(crate) fn read(path: &std::path::Path) -> Result<String, String> {
+    decode(&std::fs::read(path).map_err(|cause| cause.to_string())?)
+}
+
 /// Reads UTF-8, and UTF-16 with a byte-order mark, as Windows writes it.
 ///
 /// # Errors

@@ -2,9 +2,9 @@
 //!
 //! Source of names: Prometheus, exporter-toolkit, docs/web-configuration.md.
 
-use super::error::{ConfigError, Problem};
-use super::section::{Fields, Problems, Section, key, one_of, pick};
-use super::yaml::{self, At, Node, Value};
+use super::error::ConfigError;
+use super::section::{Fields, Problems, Section, key, one_of, parse_yaml, pick};
+use super::yaml::Value;
 use crate::web_settings::{ClientAuth, Pem, TlsSettings, TlsVersion, WebSettings};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,9 +14,9 @@ use tokio_rustls::rustls::{CipherSuite, NamedGroup};
 const COST_MAX: u32 = 16;
 
 /// The keys at the top level of the file.
-pub(crate) const WEB: Section = Section {
-    path: "the web configuration",
-    keys: &[
+pub(crate) const WEB: Section = Section::new(
+    "the web configuration",
+    &[
         key("tls_server_config", "mapping", "none: plain HTTP").doc("TLS of all connections."),
         key("http_server_config", "mapping", "none").doc("What answers have."),
         key(
@@ -26,17 +26,15 @@ pub(crate) const WEB: Section = Section {
         )
         .doc("Who may ask anything, by name and password. A cost above 16 is refused."),
     ],
-    unsupported: &[],
-};
+)
+.hints(WEB_HINTS);
 
 const WEB_HINTS: &[(&str, &str)] = &[(
     "rate_limit",
     "requests are not limited in rate, connections are in number; a proxy can do more",
 )];
 
-pub(crate) const TLS_SERVER: Section = Section {
-    path: "tls_server_config",
-    keys: &[
+pub(crate) const TLS_SERVER: Section = Section::new("tls_server_config", &[
         key("cert_file", "path", "none").doc("The server's certificate and those between it and an authority, in PEM."),
         key("cert", "text", "none").doc("The same in place, instead."),
         key("key_file", "path", "none").doc("Its key, in PEM."),
@@ -53,13 +51,11 @@ pub(crate) const TLS_SERVER: Section = Section {
              exist. Those of TLS 1.3 are all on."),
         key("prefer_server_cipher_suites", "true or false", "true").doc("Whether this order decides, or the client's."),
         key("curve_preferences", "list of `CurveP256`, `CurveP384`, `X25519`", "all").doc("Curves, first the preferred one."),
-    ],
-    unsupported: &[],
-};
+    ]);
 
-pub(crate) const HTTP_SERVER: Section = Section {
-    path: "http_server_config",
-    keys: &[
+pub(crate) const HTTP_SERVER: Section = Section::new(
+    "http_server_config",
+    &[
         key("http2", "true or false", "false").doc("No effect: the server speaks HTTP/1.1."),
         key("headers", "mapping of names to texts", "none").doc(
             "Fields of each answer; the ones that Prometheus knows: `Strict-Transport-Security`, \
@@ -67,8 +63,7 @@ pub(crate) const HTTP_SERVER: Section = Section {
              `Content-Security-Policy`.",
         ),
     ],
-    unsupported: &[],
-};
+);
 
 /// The header fields that may be added to answers, with their allowed values (empty: any).
 const HEADERS: &[(&str, &[&str])] = &[
@@ -95,44 +90,16 @@ const UNVERIFIED: &[&str] = &[
 const VERSIONS: &[(TlsVersion, &str)] =
     &[(TlsVersion::Tls12, "TLS12"), (TlsVersion::Tls13, "TLS13")];
 
-/// Names of Go's crypto/tls.
-const SUITES: &[(CipherSuite, &str)] = &[
-    (
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-    ),
-    (
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-    ),
-    (
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-    ),
-    (
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-    ),
-    (
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-    ),
-    (
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-    ),
-    (
-        CipherSuite::TLS13_AES_128_GCM_SHA256,
-        "TLS_AES_128_GCM_SHA256",
-    ),
-    (
-        CipherSuite::TLS13_AES_256_GCM_SHA384,
-        "TLS_AES_256_GCM_SHA384",
-    ),
-    (
-        CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
-        "TLS_CHACHA20_POLY1305_SHA256",
-    ),
+const SUITES: [CipherSuite; 9] = [
+    CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+    CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+    CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+    CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+    CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+    CipherSuite::TLS13_AES_128_GCM_SHA256,
+    CipherSuite::TLS13_AES_256_GCM_SHA384,
+    CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 
 /// Names of Go's crypto/tls.
@@ -141,11 +108,6 @@ const CURVES: &[(NamedGroup, &str)] = &[
     (NamedGroup::secp384r1, "CurveP384"),
     (NamedGroup::X25519, "X25519"),
 ];
-
-const NOTHING: Node = Node {
-    at: At { line: 0, column: 0 },
-    value: Value::Null,
-};
 
 /// The cost of a bcrypt hash.
 ///
@@ -163,42 +125,38 @@ pub fn cost(hash: &str) -> Result<u32, String> {
 /// # Errors
 /// The text is not YAML, or holds what can't be used; all problems at once.
 pub fn read(path: &Path, text: &str) -> Result<WebSettings, ConfigError> {
-    let root = yaml::parse(text).map_err(|(at, message)| {
-        let message = format!("not YAML: {message}");
-        ConfigError::new(path, vec![Problem { at, message }])
-    })?;
+    let in_file = |problems| ConfigError::new(path, problems);
+    let root = parse_yaml(text).map_err(in_file)?;
     let problems = Problems::default();
-    let file = Fields::hinted(&root, &WEB, WEB_HINTS, &problems);
+    let file = Fields::new(&root, &WEB, &problems);
     let folder = path.parent().unwrap_or(Path::new(""));
     let settings = WebSettings {
         tls: tls(&file, folder),
         headers: headers(&file),
         users: users(&file),
     };
-    match problems.into_vec() {
-        problems if problems.is_empty() => Ok(settings),
-        problems => Err(ConfigError::new(path, problems)),
-    }
+    problems.finish().map_err(in_file)?;
+    Ok(settings)
 }
 
 fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
-    let node = file.node("tls_server_config")?;
-    let is_empty = match &node.value {
+    // An empty mapping means plain HTTP.
+    let is_empty = match &file.node("tls_server_config")?.value {
         Value::Null => true,
         Value::Map(entries) => entries.is_empty(),
         _ => false,
     };
-    let fields = Fields::new(node, &TLS_SERVER, file.problems);
     if is_empty {
         return None;
     }
+    let fields = file.subsection("tls_server_config", &TLS_SERVER);
     let client_auth = client_auth(&fields);
     let client_authorities = pem(&fields, "client_ca_file", "client_ca", folder);
     match (client_auth, &client_authorities) {
         (ClientAuth::None, Some(_)) => {
             let message = "`client_ca_file` without a `client_auth_type`: give \
                            RequireAndVerifyClientCert or VerifyClientCertIfGiven";
-            fields.problems.add(fields.at, message);
+            fields.refuse_at(fields.at, message);
         }
         (ClientAuth::IfGiven | ClientAuth::Required, None) => {
             fields.refuse("client_auth_type", "`client_ca_file` is missing");
@@ -218,36 +176,14 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
     if version_min > version_max {
         fields.refuse("min_version", "`min_version` is newer than `max_version`");
     }
-    let cipher_suites = named(
-        &fields,
-        "cipher_suites",
-        SUITES,
-        "only suites with ECDHE and an AEAD exist here",
-    );
-    let only_13 = |suite: &CipherSuite| {
-        suite
-            .as_str()
-            .is_some_and(|name| name.starts_with("TLS13_"))
-    };
-    if version_max == TlsVersion::Tls12
-        && !cipher_suites.is_empty()
-        && cipher_suites.iter().all(only_13)
-    {
-        fields.refuse("cipher_suites", "`cipher_suites` has none for TLS 1.2");
-    }
-    let curves = named(
-        &fields,
-        "curve_preferences",
-        CURVES,
-        "this curve does not exist here",
-    );
+    let cipher_suites = cipher_suites(&fields, version_max);
+    let hint = "this curve does not exist here";
+    let curves = named(&fields, "curve_preferences", CURVES, hint);
     let certificate = pem(&fields, "cert_file", "cert", folder);
     let key = pem(&fields, "key_file", "key", folder);
     for (name, found) in [("cert_file", &certificate), ("key_file", &key)] {
         if found.is_none() {
-            fields
-                .problems
-                .add(fields.at, format!("`{name}` is missing"));
+            fields.refuse_at(fields.at, format!("`{name}` is missing"));
         }
     }
     Some(TlsSettings {
@@ -264,14 +200,22 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
     })
 }
 
-fn pem(
-    fields: &Fields<'_>,
-    file: &'static str,
-    inline: &'static str,
-    folder: &Path,
-) -> Option<Pem> {
-    let given = |name| fields.text(name).filter(|text| !text.is_empty());
-    match (given(file), given(inline)) {
+fn cipher_suites(fields: &Fields<'_>, version_max: TlsVersion) -> Vec<CipherSuite> {
+    let name = |suite: &CipherSuite| suite.as_str().unwrap_or_default();
+    // Go's names differ from those of rustls only in this prefix.
+    let go_names = SUITES.map(|suite| name(&suite).replace("TLS13_", "TLS_"));
+    let known = Vec::from_iter(SUITES.into_iter().zip(go_names.iter().map(String::as_str)));
+    let hint = "only suites with ECDHE and an AEAD exist here";
+    let suites = named(fields, "cipher_suites", &known, hint);
+    let are_all_tls13 = suites.iter().all(|suite| name(suite).starts_with("TLS13_"));
+    if version_max == TlsVersion::Tls12 && !suites.is_empty() && are_all_tls13 {
+        fields.refuse("cipher_suites", "`cipher_suites` has none for TLS 1.2");
+    }
+    suites
+}
+
+fn pem(fields: &Fields<'_>, file: &str, inline: &str, folder: &Path) -> Option<Pem> {
+    match (fields.non_empty(file), fields.non_empty(inline)) {
         (Some(_), Some(_)) => {
             fields.refuse(inline, format!("give `{file}` or `{inline}`, not both"));
             None
@@ -324,8 +268,7 @@ fn named<T: Copy>(fields: &Fields<'_>, name: &str, known: &[(T, &str)], hint: &s
 }
 
 fn headers(file: &Fields<'_>) -> Vec<(String, String)> {
-    let node = file.node("http_server_config").unwrap_or(&NOTHING);
-    let fields = Fields::new(node, &HTTP_SERVER, file.problems);
+    let fields = file.subsection("http_server_config", &HTTP_SERVER);
     fields.flag("http2");
     let mut headers = Vec::new();
     for (name, value, at) in fields.text_map("headers") {
@@ -334,17 +277,15 @@ fn headers(file: &Fields<'_>) -> Vec<(String, String)> {
             None => {
                 let known = one_of(HEADERS.iter().map(|(name, _)| *name));
                 let message = format!("`headers`: {name:?} cannot be set; give {known}");
-                file.problems.add(at, message);
+                file.refuse_at(at, message);
             }
             Some(_) if value.is_empty() => {}
             Some((_, values)) if !values.is_empty() && !values.contains(&value) => {
                 let values = one_of(values.iter().copied());
-                file.problems
-                    .add(at, format!("`headers`: {name}: {value:?}; give {values}"));
+                file.refuse_at(at, format!("`headers`: {name}: {value:?}; give {values}"));
             }
             Some(_) if value.chars().any(char::is_control) => {
-                file.problems
-                    .add(at, format!("`headers`: {name} has control characters"));
+                file.refuse_at(at, format!("`headers`: {name} has control characters"));
             }
             Some(_) => headers.push((name.to_owned(), value.to_owned())),
         }
@@ -356,8 +297,7 @@ fn users(file: &Fields<'_>) -> BTreeMap<String, String> {
     let mut users = BTreeMap::new();
     for (name, hash, at) in file.text_map("basic_auth_users") {
         let wrong = |reason: &str| {
-            file.problems
-                .add(at, format!("`basic_auth_users`: {name:?}: {reason}"));
+            file.refuse_at(at, format!("`basic_auth_users`: {name:?}: {reason}"));
         };
         if name.is_empty() || name.contains(':') || name.chars().any(char::is_control) {
             wrong("a name has no colon, no control character, and at least one character");

@@ -6,8 +6,10 @@
 use crate::cell::{Cell, count_targets};
 use crate::error::Error;
 use crate::schedule::Schedule;
+use ringscrape_client::credentials::user_of;
 use ringscrape_client::{Client, Request, explain};
 use ringscrape_config::HttpSdConfig;
+use ringscrape_model::http_client::without_user;
 use ringscrape_target::groups::{self, Listed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -134,12 +136,7 @@ fn is_json(content_type: &str) -> bool {
 /// The URL without user and password: it becomes a label, and labels are shown.
 fn without_credentials(url: &str) -> String {
     match url::Url::parse(url) {
-        Ok(mut parsed) if !parsed.username().is_empty() || parsed.password().is_some() => {
-            // Both fail only for URLs that can't have a host.
-            let _ = parsed.set_username("");
-            let _ = parsed.set_password(None);
-            parsed.to_string()
-        }
+        Ok(url) if user_of(&url).is_some() => without_user(url).into(),
         _ => url.to_owned(),
     }
 }

@@ -78,6 +78,14 @@ pub enum Auth {
     GoogleIam(Option<Source>),
 }
 
+impl Auth {
+    /// Sends `Authorization: Bearer` with this token.
+    pub fn bearer(credentials: Source) -> Self {
+        let kind = "Bearer".to_owned();
+        Self::Authorization { kind, credentials }
+    }
+}
+
 /// One value of `http_headers`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Header {
@@ -94,6 +102,13 @@ pub fn is_secret_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let words = ["auth", "cookie", "key", "secret", "token", "password"];
     words.iter().any(|word| name.contains(word))
+}
+
+/// Removes the user name and password from a URL.
+pub fn without_user(mut url: url::Url) -> url::Url {
+    // These fail only for URLs without a host, which have no user either.
+    let _ = (url.set_username(""), url.set_password(None));
+    url
 }
 
 /// The `oauth2` section.

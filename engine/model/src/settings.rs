@@ -1,6 +1,6 @@
 //! Defines the validated settings for scraping a target and for sending to a receiver.
 
-use crate::http_client::HttpClientConfig;
+use crate::http_client::{HttpClientConfig, without_user};
 use crate::labels::Labels;
 use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
@@ -244,15 +244,10 @@ pub struct QueueConfig {
 impl Endpoint {
     /// The URL as it may be shown: without user name, password and query.
     pub fn display_url(&self) -> String {
-        match url::Url::parse(&self.url) {
-            Ok(mut url) => {
-                // Neither can fail for a URL that has a host.
-                let _ = url.set_username("");
-                let _ = url.set_password(None);
-                url.set_query(None);
-                url.to_string()
-            }
-            Err(_) => String::new(),
-        }
+        let Ok(mut url) = self.url.parse().map(without_user) else {
+            return String::new();
+        };
+        url.set_query(None);
+        url.into()
     }
 }

@@ -110,7 +110,7 @@ impl Instance {
             return Err(problems);
         }
         let unit = config
-            .is_unit
+            .has_one_owner
             .then(|| (unit_key(name), xxh3_64(text.as_bytes())));
         let mut jobs = Vec::<Arc<ScrapeConfig>>::with_capacity(config.scrape_configs.len());
         for job in &config.scrape_configs {

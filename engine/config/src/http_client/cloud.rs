@@ -1,13 +1,13 @@
 //! Takes a `remote_write[]`, and gives the settings of its `sigv4`, `azuread` and `google_iam`.
 
-use super::{Reader, at_most_one, block, given, required};
+use super::{Reader, at_most_one, block, required};
 use crate::section::{Fields, Key, Section, key};
 use ringscrape_model::cloud::{AzureAd, AzureIdentity, AzureProof, SigV4};
 use ringscrape_model::http_client::{Auth, Secret};
 
-pub(crate) const SIGV4: Section = Section {
-    path: "sigv4",
-    keys: &[
+pub(crate) const SIGV4: Section = Section::new(
+    "sigv4",
+    &[
         key("region", "text", "`AWS_REGION`, or the profile's").doc("Region of the signature."),
         key("access_key", "secret", "the machine's").doc("The key's id."),
         key("secret_key", "secret", "the machine's").doc("The key."),
@@ -18,12 +18,11 @@ pub(crate) const SIGV4: Section = Section {
         key("use_fips_sts_endpoint", "true or false", "false")
             .doc("Whether roles are assumed at the FIPS endpoint."),
     ],
-    unsupported: &[],
-};
+);
 
-pub(crate) const AZUREAD: Section = Section {
-    path: "azuread",
-    keys: &[
+pub(crate) const AZUREAD: Section = Section::new(
+    "azuread",
+    &[
         key(
             "cloud",
             "`AzurePublic`, `AzureChina` or `AzureGovernment`",
@@ -39,21 +38,19 @@ pub(crate) const AZUREAD: Section = Section {
         key("certificate", "mapping", "none").doc("An application with a certificate."),
         key("sdk", "mapping", "none").doc("One of them, as the `AZURE_*` variables say."),
     ],
-    unsupported: &[],
-};
+);
 
 const CLIENT_ID: Key = key("client_id", "UUID", "required").doc("The application.");
 const TENANT_ID: Key = key("tenant_id", "text", "required").doc("Its tenant.");
 
-pub(crate) const MANAGED: Section = Section {
-    path: "managed_identity",
-    keys: &[key("client_id", "UUID", "the system-assigned one").doc("Which identity.")],
-    unsupported: &[],
-};
+pub(crate) const MANAGED: Section = Section::new(
+    "managed_identity",
+    &[key("client_id", "UUID", "the system-assigned one").doc("Which identity.")],
+);
 
-pub(crate) const WORKLOAD: Section = Section {
-    path: "workload_identity",
-    keys: &[
+pub(crate) const WORKLOAD: Section = Section::new(
+    "workload_identity",
+    &[
         CLIENT_ID,
         TENANT_ID,
         key(
@@ -63,22 +60,20 @@ pub(crate) const WORKLOAD: Section = Section {
         )
         .doc("The token."),
     ],
-    unsupported: &[],
-};
+);
 
-pub(crate) const OAUTH: Section = Section {
-    path: "oauth",
-    keys: &[
+pub(crate) const OAUTH: Section = Section::new(
+    "oauth",
+    &[
         CLIENT_ID,
         TENANT_ID,
         key("client_secret", "secret", "required").doc("Its secret."),
     ],
-    unsupported: &[],
-};
+);
 
-pub(crate) const CERTIFICATE: Section = Section {
-    path: "certificate",
-    keys: &[
+pub(crate) const CERTIFICATE: Section = Section::new(
+    "certificate",
+    &[
         CLIENT_ID,
         TENANT_ID,
         key("certificate_path", "path", "required").doc("The certificate, in PEM."),
@@ -86,25 +81,23 @@ pub(crate) const CERTIFICATE: Section = Section {
         key("send_certificate_chain", "true or false", "false")
             .doc("Whether the certificates are sent along (`x5c`)."),
     ],
-    unsupported: &[&["certificate_password"]],
-};
+)
+.unsupported(&["certificate_password"]);
 
-pub(crate) const SDK: Section = Section {
-    path: "sdk",
-    keys: &[key("tenant_id", "text", "`AZURE_TENANT_ID`").doc("The tenant.")],
-    unsupported: &[],
-};
+pub(crate) const SDK: Section = Section::new(
+    "sdk",
+    &[key("tenant_id", "text", "`AZURE_TENANT_ID`").doc("The tenant.")],
+);
 
-pub(crate) const GOOGLE_IAM: Section = Section {
-    path: "google_iam",
-    keys: &[key(
+pub(crate) const GOOGLE_IAM: Section = Section::new(
+    "google_iam",
+    &[key(
         "credentials_file",
         "path",
         "Application Default Credentials",
     )
     .doc("The key of a service account, or what `gcloud` has stored for a user.")],
-    unsupported: &[],
-};
+);
 
 /// Login service and top-level domain of Azure Monitor.
 const CLOUDS: [((&str, &str), &str); 3] = [
@@ -121,26 +114,26 @@ const NOT_THE_NODE: &str = "cannot use the node's identity";
 impl Reader<'_> {
     /// The cloud authentications that an endpoint has, each with its key.
     pub(super) fn clouds(self, endpoint: &Fields<'_>) -> Vec<(&'static str, Auth)> {
-        let mut ways = Vec::new();
+        let mut methods = Vec::new();
         if let Some(fields) = block(endpoint, &SIGV4) {
-            ways.push(("sigv4", Auth::SigV4(Box::new(self.sigv4(&fields)))));
+            methods.push(("sigv4", Auth::SigV4(Box::new(self.sigv4(&fields)))));
         }
         if let Some(settings) = block(endpoint, &AZUREAD).and_then(|fields| self.azuread(&fields)) {
-            ways.push(("azuread", Auth::AzureAd(Box::new(settings))));
+            methods.push(("azuread", Auth::AzureAd(Box::new(settings))));
         }
         if let Some(fields) = block(endpoint, &GOOGLE_IAM) {
             self.refuse_stored(endpoint, "google_iam", NOT_THE_NODE);
-            ways.push((
+            methods.push((
                 "google_iam",
                 Auth::GoogleIam(self.file(&fields, "credentials_file")),
             ));
         }
-        ways
+        methods
     }
 
     fn sigv4(self, fields: &Fields<'_>) -> SigV4 {
         let [id, secret, external_id] = ["access_key", "secret_key", "external_id"]
-            .map(|key| given(fields, key).map(Secret::new));
+            .map(|key| fields.non_empty(key).map(Secret::new));
         if id.is_some() != secret.is_some() {
             fields.refuse(
                 "access_key",
@@ -150,8 +143,8 @@ impl Reader<'_> {
         let settings = SigV4 {
             region: word(fields, "region", "-"),
             keys: id.zip(secret),
-            profile: given(fields, "profile").map(str::to_owned),
-            role_arn: given(fields, "role_arn").map(str::to_owned),
+            profile: fields.non_empty("profile").map(str::to_owned),
+            role_arn: fields.non_empty("role_arn").map(str::to_owned),
             external_id,
             service_name: word(fields, "service_name", "-").unwrap_or_else(|| "aps".to_owned()),
             use_fips_sts_endpoint: fields.flag("use_fips_sts_endpoint").unwrap_or(false),
@@ -167,37 +160,27 @@ impl Reader<'_> {
                 "`sigv4` needs `region`, `access_key` and `secret_key` in stored configurations, \
                  which {NOT_THE_NODE}"
             );
-            fields.problems.add(fields.at, message);
+            fields.refuse_at(fields.at, message);
         }
         settings
     }
 
     fn azuread(self, fields: &Fields<'_>) -> Option<AzureAd> {
-        let cloud = given(fields, "cloud").and_then(|_| fields.choice("cloud", &CLOUDS));
+        let cloud = fields.choice_or_empty("cloud", &CLOUDS);
         let (authority, domain) = cloud.unwrap_or(CLOUDS[0].0);
         let mut found = Vec::new();
         if let Some(own) = block(fields, &MANAGED) {
-            found.push((
-                MANAGED.path,
-                AzureIdentity::Managed(uuid(&own, "client_id")),
-            ));
+            let client_id = uuid(&own, "client_id");
+            found.push((MANAGED.path, AzureIdentity::Managed(client_id)));
         }
         if let Some(own) = block(fields, &WORKLOAD) {
             uuid(&own, "tenant_id");
-            found.push((
-                WORKLOAD.path,
-                application(
-                    &own,
-                    AzureProof::Federated(self.file(&own, "token_file_path")),
-                ),
-            ));
+            let proof = AzureProof::Federated(self.file(&own, "token_file_path"));
+            found.push((WORKLOAD.path, application(&own, proof)));
         }
         if let Some(own) = block(fields, &CERTIFICATE) {
-            let certificate = self.file_at(
-                &own,
-                "certificate_path",
-                &required(&own, "certificate_path"),
-            );
+            let path = required(&own, "certificate_path");
+            let certificate = self.file_at(&own, "certificate_path", &path);
             let proof = AzureProof::Certificate {
                 key: self
                     .file(&own, "certificate_key_path")
@@ -220,7 +203,7 @@ impl Reader<'_> {
         if found.is_empty() {
             let message = "`azuread` needs one of `managed_identity`, `workload_identity`, \
                            `oauth`, `certificate` and `sdk`";
-            fields.problems.add(fields.at, message);
+            fields.refuse_at(fields.at, message);
         }
         Some(AzureAd {
             authority,
@@ -241,7 +224,7 @@ fn application(fields: &Fields<'_>, proof: AzureProof) -> AzureIdentity {
 
 /// A text of letters, digits and `signs`: it becomes a part of a URL or a header field.
 fn word(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
-    let text = given(fields, key)?;
+    let text = fields.non_empty(key)?;
     if !text
         .chars()
         .all(|next| next.is_ascii_alphanumeric() || signs.contains(next))
@@ -255,7 +238,7 @@ fn word(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
 }
 
 fn uuid(fields: &Fields<'_>, key: &str) -> Option<String> {
-    let text = given(fields, key)?;
+    let text = fields.non_empty(key)?;
     let digits = text.replace('-', "");
     if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         fields.refuse(key, format!("`{key}` must be a UUID"));

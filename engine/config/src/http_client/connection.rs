@@ -1,6 +1,6 @@
 //! Takes the keys of an HTTP client or of its `oauth2`, and gives the settings of TLS and proxy.
 
-use super::{Reader, block, given, headers, keys};
+use super::{Reader, block, headers, keys};
 use crate::section::{Fields, not_supported};
 use ringscrape_model::http_client::{ProxyConfig, Secret, TlsConfig, TlsVersions};
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -23,7 +23,7 @@ impl Reader<'_> {
             (None, Some(_)) => fields.refuse("cert", "a client key needs `cert` or `cert_file`"),
             _ => {}
         }
-        let server_name = given(&fields, "server_name");
+        let server_name = fields.non_empty("server_name");
         if let Some(name) = server_name.filter(|name| ServerName::try_from(*name).is_err()) {
             let message = format!(
                 "`server_name`: {name:?} must be a host name or an address, without a port"
@@ -41,7 +41,7 @@ impl Reader<'_> {
 
     pub(super) fn proxy(self, fields: &Fields<'_>) -> ProxyConfig {
         let proxy = ProxyConfig {
-            url: given(fields, "proxy_url").map(Secret::new),
+            url: fields.non_empty("proxy_url").map(Secret::new),
             no_proxy: fields.text("no_proxy").unwrap_or_default().to_owned(),
             from_environment: fields.flag("proxy_from_environment").unwrap_or(false),
             connect_headers: headers::connect_headers(fields),

@@ -51,7 +51,7 @@ impl Reader<'_> {
                     "`http_headers`: {:?} must be a mapping, such as `{{values: [text]}}`",
                     entry.key
                 );
-                client.problems.add(entry.node.at, message);
+                client.refuse_at(entry.node.at, message);
                 continue;
             }
             let fields = Fields::new(&entry.node, &keys::HEADER, client.problems);
@@ -86,7 +86,7 @@ pub(super) fn connect_headers(fields: &Fields<'_>) -> Vec<(String, Secret)> {
                     headers.push((entry.key.clone(), Secret::new(text.trim())));
                 }
             }
-            _ => fields.problems.add(
+            _ => fields.refuse_at(
                 entry.node.at,
                 format!("`{KEY}`: {:?} must be a list", entry.key),
             ),
@@ -97,9 +97,7 @@ pub(super) fn connect_headers(fields: &Fields<'_>) -> Vec<(String, Secret)> {
 
 fn check_name(fields: &Fields<'_>, key: &str, entry: &Entry, reserved: &[&[&str]]) {
     if let Some(problem) = name_problem(&entry.key, reserved) {
-        fields
-            .problems
-            .add(entry.key_at, format!("`{key}`: {problem}"));
+        fields.refuse_at(entry.key_at, format!("`{key}`: {problem}"));
     }
 }
 

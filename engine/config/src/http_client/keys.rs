@@ -6,9 +6,9 @@ const FLAG: &str = "true or false";
 const FROM_FILE: &str = "The same from a file.";
 
 /// The keys that jobs, sources of targets and endpoints have beside their own.
-pub(crate) const CLIENT: Section = Section {
-    path: "HTTP client",
-    keys: &[
+pub(crate) const CLIENT: Section = Section::new(
+    "HTTP client",
+    &[
         key("basic_auth", "mapping", "none").doc("User and password."),
         key("authorization", "mapping", "none").doc("A token."),
         key("bearer_token", "secret", "none").doc("Older form of `authorization`."),
@@ -21,13 +21,12 @@ pub(crate) const CLIENT: Section = Section {
             "Whether discovery and `remote_write` offer HTTP/2 over TLS. Scrapes use HTTP/1.1.",
         ),
     ],
-    unsupported: &[],
-};
+);
 
 /// The TLS and proxy keys of every HTTP client and of `oauth2`.
-pub(crate) const CONNECTION: Section = Section {
-    path: "HTTP client",
-    keys: &[
+pub(crate) const CONNECTION: Section = Section::new(
+    "HTTP client",
+    &[
         key("tls_config", "mapping", "none").doc("How `https` is spoken."),
         key("proxy_url", "URL", "none").doc(
             "An `http`, `https`, `socks5` or `socks5h` proxy, with `user:password@` if needed.",
@@ -43,44 +42,42 @@ pub(crate) const CONNECTION: Section = Section {
         )
         .doc("Header fields of CONNECT, so for `https` only."),
     ],
-    unsupported: &[],
-};
+);
 
-pub(crate) const BASIC_AUTH: Section = Section {
-    path: "basic_auth",
-    keys: &[
+pub(crate) const BASIC_AUTH: Section = Section::new(
+    "basic_auth",
+    &[
         key("username", "text", "empty").doc("The user."),
         key("username_file", "path", "none").doc(FROM_FILE),
         key("password", "secret", "empty").doc("The password."),
         key("password_file", "path", "none").doc(FROM_FILE),
     ],
-    unsupported: &[&["username_ref", "password_ref"]],
-};
+)
+.unsupported(&["username_ref", "password_ref"]);
 
-pub(crate) const AUTHORIZATION: Section = Section {
-    path: "authorization",
-    keys: &[
+pub(crate) const AUTHORIZATION: Section = Section::new(
+    "authorization",
+    &[
         key("type", "text", "`Bearer`").doc("First word of `Authorization`; not `Basic`."),
         key("credentials", "secret", "empty").doc("What follows it."),
         key("credentials_file", "path", "none").doc(FROM_FILE),
     ],
-    unsupported: &[&["credentials_ref"]],
-};
+)
+.unsupported(&["credentials_ref"]);
 
-pub(crate) const HEADER: Section = Section {
-    path: "http_headers",
-    keys: &[
+pub(crate) const HEADER: Section = Section::new(
+    "http_headers",
+    &[
         key("values", "list of texts", "none").doc("One line for each."),
         key("secrets", "list of secrets", "none")
             .doc("More lines, not sent to another host after a redirect."),
         key("files", "list of paths", "none").doc("The same from files."),
     ],
-    unsupported: &[],
-};
+);
 
-pub(crate) const TLS: Section = Section {
-    path: "tls_config",
-    keys: &[
+pub(crate) const TLS: Section = Section::new(
+    "tls_config",
+    &[
         key("ca", "PEM", "the system's").doc("The only authorities that are trusted."),
         key("ca_file", "path", "none").doc(FROM_FILE),
         key("cert", "PEM", "none").doc("The client's certificate."),
@@ -94,12 +91,12 @@ pub(crate) const TLS: Section = Section {
             .doc("Oldest version; none before 1.2 is ever spoken."),
         key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("Newest version."),
     ],
-    unsupported: &[&["ca_ref", "cert_ref", "key_ref"]],
-};
+)
+.unsupported(&["ca_ref", "cert_ref", "key_ref"]);
 
-pub(crate) const OAUTH2: Section = Section {
-    path: "oauth2",
-    keys: &[
+pub(crate) const OAUTH2: Section = Section::new(
+    "oauth2",
+    &[
         key("client_id", "text", "required").doc("Who asks."),
         key("token_url", "URL", "required").doc("Where."),
         key("grant_type", "text", "`client_credentials`").doc(
@@ -125,5 +122,6 @@ pub(crate) const OAUTH2: Section = Section {
         key("audience", "text", "`token_url`").doc("Its audience."),
         key("claims", "mapping", "none").doc("More claims; they replace those of the same name."),
     ],
-    unsupported: &[&["client_secret_ref", "client_certificate_key_ref"]],
-};
+)
+.sharing(&[&CONNECTION])
+.unsupported(&["client_secret_ref", "client_certificate_key_ref"]);

@@ -10,23 +10,14 @@ mod oauth2;
 #[cfg(test)]
 mod tests;
 
-use crate::section::{Fields, Problems, Section};
-use crate::yaml::{Node, Value};
+use crate::section::{Fields, Section};
+use crate::yaml::Value;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
 use std::path::Path;
 use std::sync::Arc;
 
 /// The tables of the keys that stand beside those of a job, a source or an endpoint.
 pub(crate) const SHARED: &[&Section] = &[&keys::CLIENT, &keys::CONNECTION];
-
-/// The keys of a mapping that has those of `section` and those of an HTTP client.
-pub(crate) fn fields<'a>(
-    node: &'a Node,
-    section: &'static Section,
-    problems: &'a Problems,
-) -> Fields<'a> {
-    Fields::sharing(node, section, SHARED, Vec::new(), problems)
-}
 
 /// Whether a key of a job, a source or an endpoint is one of its client.
 pub(crate) fn is_client_key(name: &str) -> bool {
@@ -76,38 +67,32 @@ impl<'a> Reader<'a> {
         Arc::new(client)
     }
 
-    /// `ways` are the authentications that only this kind of client has, already read.
-    fn common(self, fields: &Fields<'_>, mut ways: Vec<(&str, Auth)>) -> HttpClientConfig {
+    /// `methods` are the authentications that only this kind of client has, already read.
+    fn common(self, fields: &Fields<'_>, mut methods: Vec<(&str, Auth)>) -> HttpClientConfig {
         if let Some(basic) = block(fields, &keys::BASIC_AUTH) {
             let username = self.source(&basic, "username_file").unwrap_or_default();
             let password = self.source(&basic, "password_file").unwrap_or_default();
-            ways.push(("basic_auth", Auth::Basic { username, password }));
+            methods.push(("basic_auth", Auth::Basic { username, password }));
         }
         if let Some(own) = block(fields, &keys::AUTHORIZATION) {
-            let kind = given(&own, "type").map_or("Bearer", str::trim).to_owned();
+            let kind = own.non_empty("type").map_or("Bearer", str::trim).to_owned();
             if kind.eq_ignore_ascii_case("basic") {
                 own.refuse("type", "`type` cannot be Basic: use `basic_auth`");
             }
             headers::check_line(&own, "type", &kind);
             let credentials = self.token(&own, "credentials_file").unwrap_or_default();
-            ways.push(("authorization", Auth::Authorization { kind, credentials }));
+            methods.push(("authorization", Auth::Authorization { kind, credentials }));
         }
         if let Some(credentials) = self.token(fields, "bearer_token_file") {
             let name = match credentials {
                 Source::Inline(_) => "bearer_token",
                 Source::File { key, .. } => key,
             };
-            ways.push((
-                name,
-                Auth::Authorization {
-                    kind: "Bearer".to_owned(),
-                    credentials,
-                },
-            ));
+            methods.push((name, Auth::bearer(credentials)));
         }
-        ways.extend(self.oauth2(fields).map(|auth| ("oauth2", auth)));
+        methods.extend(self.oauth2(fields).map(|auth| ("oauth2", auth)));
         HttpClientConfig {
-            auth: at_most_one(fields, ways),
+            auth: at_most_one(fields, methods),
             headers: self.headers(fields),
             tls: self.tls(fields),
             proxy: self.proxy(fields),
@@ -120,7 +105,9 @@ impl<'a> Reader<'a> {
     /// The value of `file_key`, or of the same key without `_file`.
     fn source(self, fields: &Fields<'_>, file_key: &'static str) -> Option<Source> {
         let key = file_key.trim_end_matches("_file");
-        let inline = given(fields, key).map(|text| (key, Source::Inline(Secret::new(text))));
+        let inline = fields
+            .non_empty(key)
+            .map(|text| (key, Source::Inline(Secret::new(text))));
         let file = self.file(fields, file_key).map(|file| (file_key, file));
         at_most_one(fields, inline.into_iter().chain(file).collect())
     }
@@ -136,7 +123,9 @@ impl<'a> Reader<'a> {
     }
 
     fn file(self, fields: &Fields<'_>, key: &'static str) -> Option<Source> {
-        given(fields, key).map(|path| self.file_at(fields, key, path))
+        fields
+            .non_empty(key)
+            .map(|path| self.file_at(fields, key, path))
     }
 
     /// Every file of a client is named through here.
@@ -162,29 +151,18 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A text that is not empty.
-fn given<'a>(fields: &Fields<'a>, key: &str) -> Option<&'a str> {
-    fields.text(key).filter(|text| !text.is_empty())
-}
-
 fn required(fields: &Fields<'_>, key: &str) -> String {
-    let text = given(fields, key);
+    let text = fields.non_empty(key);
     if text.is_none() {
         fields.refuse(key, format!("`{key}` is missing or empty"));
     }
     text.unwrap_or_default().to_owned()
 }
 
-/// A value that is not null.
-fn present<'a>(fields: &Fields<'a>, key: &str) -> Option<&'a Node> {
-    fields
-        .node(key)
-        .filter(|node| !matches!(node.value, Value::Null))
-}
-
 /// The mapping under the key that `section` is named after.
 fn block<'a>(fields: &Fields<'a>, section: &'static Section) -> Option<Fields<'a>> {
-    present(fields, section.path).map(|node| Fields::new(node, section, fields.problems))
+    let is_null = matches!(fields.node(section.path)?.value, Value::Null);
+    (!is_null).then(|| fields.subsection(section.path, section))
 }
 
 /// Takes the given ones of some keys that exclude each other, and notes a second one.

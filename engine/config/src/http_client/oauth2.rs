@@ -1,6 +1,6 @@
 //! Takes the keys of an HTTP client, and gives the settings of its `oauth2`.
 
-use super::{Reader, given, keys, present, required};
+use super::{Reader, block, keys, required};
 use crate::section::Fields;
 use crate::yaml::{Node, Value};
 use ringscrape_model::http_client::{Auth, Grant, JWT_BEARER, JwtAlgorithm, OAuth2, Secret};
@@ -14,21 +14,12 @@ const ALGORITHMS: [(JwtAlgorithm, &str); 3] = [
 
 impl Reader<'_> {
     pub(super) fn oauth2(self, client: &Fields<'_>) -> Option<Auth> {
-        let node = present(client, "oauth2")?;
-        let fields = Fields::sharing(
-            node,
-            &keys::OAUTH2,
-            &[&keys::CONNECTION],
-            Vec::new(),
-            client.problems,
-        );
+        let fields = block(client, &keys::OAUTH2)?;
         let scopes = fields.texts("scopes").unwrap_or_default();
         let mut endpoint_params = Vec::new();
         for (name, value, at) in fields.text_map("endpoint_params") {
             if name == "scope" && !scopes.is_empty() {
-                fields
-                    .problems
-                    .add(at, "`endpoint_params`: `scope` is set by `scopes` already");
+                fields.refuse_at(at, "`endpoint_params`: `scope` is set by `scopes` already");
             }
             endpoint_params.push((name.to_owned(), Secret::new(value)));
         }
@@ -47,7 +38,7 @@ impl Reader<'_> {
         let secret = self.source(fields, "client_secret_file");
         let key = self.source(fields, "client_certificate_key_file");
         // As in Prometheus, any other word counts as the default.
-        if given(fields, "grant_type") != Some(JWT_BEARER) {
+        if fields.non_empty("grant_type") != Some(JWT_BEARER) {
             return Grant::ClientCredentials(secret.unwrap_or_default());
         }
         if key.is_none() {
@@ -57,16 +48,18 @@ impl Reader<'_> {
             );
         }
         let named = [("iss", "iss"), ("aud", "audience")].into_iter();
-        let named = named.filter_map(|(claim, key)| Some((claim, Json::from(given(fields, key)?))));
+        let named =
+            named.filter_map(|(claim, key)| Some((claim, Json::from(fields.non_empty(key)?))));
         let more = fields
             .map("claims")
             .iter()
             .map(|entry| (entry.key.as_str(), json(&entry.node)));
-        let algorithm = given(fields, "signature_algorithm")
-            .and_then(|_| fields.choice("signature_algorithm", &ALGORITHMS));
+        let algorithm = fields.choice_or_empty("signature_algorithm", &ALGORITHMS);
         Grant::JwtBearer {
             key: key.unwrap_or_default(),
-            key_id: given(fields, "client_certificate_key_id").map(str::to_owned),
+            key_id: fields
+                .non_empty("client_certificate_key_id")
+                .map(str::to_owned),
             algorithm: algorithm.unwrap_or(JwtAlgorithm::Rs256),
             claims: named
                 .chain(more)

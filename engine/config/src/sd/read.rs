@@ -9,17 +9,16 @@ use crate::yaml::{Node, Value};
 use ringscrape_model::http_client::Secret;
 use std::sync::Arc;
 
+// What an entry may have besides the keys of its kind.
+const NO_KEYS: Section = Section::new("", &[]);
+const CLIENT_KEYS: Section = NO_KEYS.sharing(http_client::SHARED);
+
 /// The entries are sorted by kind, so the order of a job's keys does not count.
 pub(crate) fn read(job: &Fields<'_>, reader: Reader<'_>) -> Vec<SdConfig> {
     let mut configs = Vec::<SdConfig>::new();
     for name in job.entries().map(|entry| &entry.key) {
         let Some(schema) = find(name) else { continue };
-        for node in job.list(name).unwrap_or_default() {
-            if matches!(node.value, Value::Null) {
-                job.problems
-                    .add(node.at, format!("empty entry in `{name}`"));
-                continue;
-            }
+        for node in job.items(name) {
             let place = configs.partition_point(|other| other.schema.name <= schema.name);
             configs.insert(place, entry(schema, node, reader, job.problems));
         }
@@ -35,14 +34,14 @@ pub(crate) fn entry(
 ) -> SdConfig {
     let keys = schema.keys.concat();
     let mut names = names(&keys);
-    let mut shared: &[&Section] = &[];
-    match schema.http {
-        Http::All => shared = http_client::SHARED,
-        Http::Tls => names.push("tls_config"),
-        Http::None => {}
+    if schema.http == Http::Tls {
+        names.push("tls_config");
     }
-    let path = schema.path();
-    let fields = Fields::named(node, &path, names, shared, problems);
+    let section = match schema.http {
+        Http::All => &CLIENT_KEYS,
+        Http::Tls | Http::None => &NO_KEYS,
+    };
+    let fields = Fields::with_keys(node, section, &schema.path(), names, problems);
     let config = SdConfig {
         schema,
         settings: settings(&fields, &keys, reader),
@@ -99,7 +98,7 @@ fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting
     let text = || Some(fields.text(name).unwrap_or(default)).filter(|text| !text.is_empty());
     let number = |number: u64| (number > 0).then_some(Setting::Number(number));
     let nested = |node: &Node, keys: &[Key]| {
-        let inner = Fields::named(node, name, names(keys), &[], fields.problems);
+        let inner = Fields::with_keys(node, &NO_KEYS, name, names(keys), fields.problems);
         settings(&inner, keys, reader)
     };
     match key.holds {
@@ -124,7 +123,7 @@ fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting
             number(count)
         }
         Type::Duration => {
-            let given = fields.duration_ms(name).filter(|ms| *ms > 0);
+            let given = fields.positive_ms(name);
             number(given.or_else(|| parse_duration_ms(default))?)
         }
         Type::Choice(words) | Type::ChoiceAnyCase(words) => {

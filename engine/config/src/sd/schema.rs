@@ -167,11 +167,6 @@ impl Check<'_> {
         }
     }
 
-    /// Whether the entry is part of a stored configuration.
-    pub fn is_stored(&self) -> bool {
-        self.is_stored
-    }
-
     /// The settings of the entry's HTTP client.
     pub fn http(&self) -> &HttpClientConfig {
         &self.config.http_client

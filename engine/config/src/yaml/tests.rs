@@ -56,17 +56,8 @@ fn scalars_keep_their_text() {
 #[test]
 fn places_are_those_of_the_file() {
     let root = parse("a:\n  - x: &n 1\n  - *n\n").unwrap();
-    let Value::Map(entries) = &root.value else {
-        panic!("{root:?}")
-    };
-    let Value::List(items) = &entries[0].node.value else {
-        panic!("{root:?}")
-    };
-    let places: Vec<_> = items
-        .iter()
-        .map(|item| (item.at.line, item.at.column))
-        .collect();
-    assert_eq!(places, [(2, 5), (3, 5)]);
+    let items = ["0", "1"].map(|index| root.child("a").unwrap().child(index).unwrap().at);
+    assert_eq!(items.map(|at| (at.line, at.column)), [(2, 5), (3, 5)]);
 }
 
 /// Expected values are what Prometheus 2.42 shows of such files.
@@ -133,12 +124,6 @@ fn small_texts_do_not_become_large_trees() {
 #[test]
 fn long_lists_are_read() {
     let text: String = (0..300_000).map(|n| format!("- {n}\n")).collect();
-    let Ok(Node {
-        value: Value::List(items),
-        ..
-    }) = parse(&text)
-    else {
-        panic!("not read")
-    };
-    assert_eq!(items.len(), 300_000);
+    let root = parse(&text).unwrap();
+    assert!(matches!(root.value, Value::List(items) if items.len() == 300_000));
 }

@@ -1,9 +1,9 @@
 //! Takes `api_server`, `kubeconfig_file` or the pod's service account, and gives the current
 //! address and credentials.
 
-use super::{Login, bearer, kubeconfig};
+use super::{Login, kubeconfig};
 use ringscrape_discovery::prelude::{Arc, Duration, HttpClientConfig, Source, host_port};
-use ringscrape_model::http_client;
+use ringscrape_model::http_client::{self, Auth};
 use ringscrape_model::networks::Networks;
 use std::path::Path;
 use tokio::sync::Mutex;
@@ -74,7 +74,7 @@ fn in_cluster() -> Option<Login> {
     };
     let mut http = HttpClientConfig::default();
     http.tls.ca = Some(file("ca.crt"));
-    http.auth = Some(bearer(file("token")));
+    http.auth = Some(Auth::bearer(file("token")));
     Some(Login {
         server: format!("https://{}", host_port(&host, port)),
         http: Arc::new(http),

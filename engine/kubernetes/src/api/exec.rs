@@ -3,8 +3,9 @@
 //!
 //! Source: kubernetes.io/docs/reference/config-api/client-authentication.v1.
 
-use super::{bearer, inline};
+use super::inline;
 use ringscrape_discovery::prelude::{Duration, HttpClientConfig, Json, Value, json};
+use ringscrape_model::http_client::Auth;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -43,7 +44,7 @@ pub(super) async fn run(
     let status = &serde_json::from_slice::<Value>(&output).unwrap_or_default()["status"];
     let [token, certificate, key] =
         ["token", "clientCertificateData", "clientKeyData"].map(|key| inline(status.text(key)));
-    http.auth = token.map(bearer);
+    http.auth = token.map(Auth::bearer);
     http.tls.identity = certificate.zip(key);
     if http.auth.is_none() && http.tls.identity.is_none() {
         return Err("it printed no ExecCredential with a token or a certificate".into());

@@ -2,7 +2,7 @@
 //!
 //! Source: kubernetes.io/docs/reference/config-api/kubeconfig.v1.
 
-use super::{Login, bearer, exec, inline, read_file};
+use super::{Login, exec, inline, read_file};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringscrape_config::yaml;
 use ringscrape_discovery::prelude::{Arc, Duration, Json, Value, json};
@@ -110,7 +110,7 @@ fn http_settings(cluster: &Value, user: &Value, folder: &Path) -> Result<HttpCli
     });
     http.auth = file(user, "tokenFile")
         .or(inline(user.text("token")))
-        .map(bearer)
+        .map(Auth::bearer)
         .or(basic);
     for (key, field) in [("as", "User"), ("as-uid", "Uid"), ("as-groups", "Group")] {
         let values = user.texts(key).into_iter().filter_map(inline);

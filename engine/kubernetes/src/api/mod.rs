@@ -8,7 +8,7 @@ pub(crate) mod reflector;
 pub(crate) mod registry;
 pub(crate) mod store;
 
-use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
+use ringscrape_model::http_client::{HttpClientConfig, Secret, Source};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +19,6 @@ struct Login {
     http: Arc<HttpClientConfig>,
     /// After this time it has to be obtained again.
     lifetime: Duration,
-}
-
-fn bearer(token: Source) -> Auth {
-    Auth::Authorization {
-        kind: "Bearer".to_owned(),
-        credentials: token,
-    }
 }
 
 /// `None` for an empty text.
