@@ -85,8 +85,6 @@ impl Answer {
 pub enum Next {
     /// The value at this path of the answer goes into this query parameter.
     Token(&'static str, &'static str),
-    /// The value of this header field goes into this query parameter.
-    Header(&'static str, &'static str),
     /// This path of the answer holds a URL, which must be on the same server.
     Link(&'static str),
     /// The parameter `page` counts from 1. The function gets the answer, its page number and the
@@ -179,21 +177,19 @@ impl Api {
         Box::pin(async { self.send(request?).await?.list() })
     }
 
-    /// Posts a JSON document, and gives the one that is answered.
+    /// Makes a POST request. The body is JSON unless [`Api::header`] has set a `Content-Type`.
+    pub fn post_request(&self, path: &str, body: String) -> Result<Request> {
+        let mut request = self.request(path, &[])?;
+        (request.method, request.body) = (Method::POST, body.into());
+        let json = HeaderValue::from_static("application/json");
+        request.headers.entry(CONTENT_TYPE).or_insert(json);
+        Ok(request)
+    }
+
+    /// Posts a JSON document and parses the response.
     pub fn post(&self, path: &str, body: &Value) -> BoxFuture<'_, Result<Value>> {
-        let (request, body) = (self.request(path, &[]), body.to_string().into());
-        Box::pin(async {
-            let mut request = Request {
-                method: Method::POST,
-                body,
-                ..request?
-            };
-            request
-                .headers
-                .entry(CONTENT_TYPE)
-                .or_insert(HeaderValue::from_static("application/json"));
-            self.send(request).await?.json()
-        })
+        let request = self.post_request(path, body.to_string());
+        Box::pin(async { self.send(request?).await?.json() })
     }
 
     /// Gets all pages, and joins the lists that they have at the path `items`.
@@ -233,7 +229,6 @@ impl Api {
             page += 1;
             url = match next {
                 Next::Token(path, name) => with(name, &document.text(path)),
-                Next::Header(header, name) => with(name, answer.header(header)),
                 Next::Link(path) => self.link(&current, &document.text(path))?,
                 Next::Page(has_more) => with("page", &(page + 1).to_string())
                     .filter(|_| !found.is_empty() && has_more(&document, page, all.len())),
@@ -336,6 +331,9 @@ impl Api {
         Error {
             message,
             status: Some(status),
+            // Most services of AWS throttle with status 400.
+            is_temporary: matches!(status, 429 | 500..)
+                || (status == 400 && text.contains("Throttling")),
             retry_after: seconds.map(Duration::from_secs),
         }
     }

@@ -10,7 +10,9 @@ pub struct Error {
     pub message: String,
     /// The HTTP status, if the server refused the request.
     pub status: Option<u16>,
-    /// How long the server asks to be left alone.
+    /// Whether the server is throttling or failing, so that a retry may succeed.
+    pub is_temporary: bool,
+    /// The value of `Retry-After`.
     pub retry_after: Option<Duration>,
 }
 

@@ -46,7 +46,6 @@ pub mod prelude {
     pub use crate::source::Source;
     pub use crate::sync::{AbortOnDrop, lock};
     pub use futures_util::future::BoxFuture;
-    pub use http::Method;
     pub use ringscrape_client::{Client, Request, Response};
     pub use ringscrape_config::sd::{
         Check, FILTERS, Http, Key, REQUIRED, Schema, Settings, Type, key, port, refresh_interval,

@@ -16,7 +16,7 @@ pub enum MetricType {
     Histogram,
 }
 
-/// A metric of the frame or of a kind.
+/// A metric of discovery as a whole, or of one kind.
 #[derive(Debug)]
 pub struct Metric {
     /// The name of the family.
@@ -33,15 +33,6 @@ impl Metric {
         Self {
             name,
             kind: MetricType::Counter,
-            help,
-        }
-    }
-
-    /// Describes a gauge.
-    pub const fn gauge(name: &'static str, help: &'static str) -> Self {
-        Self {
-            name,
-            kind: MetricType::Gauge,
             help,
         }
     }

@@ -26,6 +26,9 @@ const STORED_REFRESH_BYTES: i64 = 32 << 20;
 /// Shorter secrets are not hidden in messages, since they occur in any text.
 const SECRET_BYTES_MIN: usize = 4;
 
+/// One refresh of a kind that polls.
+type ListTargets = for<'a> fn(&'a Source, &'a Api) -> BoxFuture<'a, Result<Vec<Target>>>;
+
 /// What the sources of one `Discovery` have in common.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
@@ -134,6 +137,11 @@ impl Source {
         )
     }
 
+    /// A flag as the value of a query parameter, which is left out if the flag is false.
+    pub fn query_flag(&self, key: &str) -> &'static str {
+        if self.flag(key) { "true" } else { "" }
+    }
+
     /// The value of `key`, or else what the file under `KEY_file` holds now.
     pub async fn secret(&self, key: &str) -> Result<String> {
         let path = self.text(&format!("{key}_file"));
@@ -151,6 +159,21 @@ impl Source {
             Ok(Err(cause)) => Err(format!("cannot read `{key}` {path}: {cause}").into()),
             Err(_) => Err("the runtime is shutting down".into()),
         }
+    }
+
+    /// Polls the API at `base` with `list`, until the future is dropped.
+    pub fn poll_api(&self, base: &str, list: ListTargets) -> BoxFuture<'static, ()> {
+        self.poll_with(self.api(base), list)
+    }
+
+    /// Like [`Source::poll_api`], with a client that the kind has set up.
+    pub fn poll_with(&self, api: Api, list: ListTargets) -> BoxFuture<'static, ()> {
+        let source = self.clone();
+        Box::pin(async move {
+            loop {
+                source.poll(list(&source, &api)).await;
+            }
+        })
     }
 
     /// Waits until a refresh is due, runs it, and publishes its targets. After a failure the former

@@ -1,7 +1,7 @@
 //! Takes the keys that all AWS kinds share, and gives signed clients that page through the query
 //! and JSON APIs of AWS.
 
-use crate::cloud::{Pages, optional, post_request, variable};
+use crate::cloud::{Pages, copy_page_token, optional, post_pages, variable};
 use ringscrape_client::{Client, aws_region, xml};
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::cloud::SigV4;
@@ -93,7 +93,7 @@ pub(crate) struct Aws {
     /// The availability zones, which EC2 is asked for only once.
     pub(crate) zones: OnceLock<Value>,
     version: &'static str,
-    second: OnceLock<Box<Aws>>,
+    other_service: OnceLock<Box<Aws>>,
 }
 
 impl Aws {
@@ -118,14 +118,14 @@ impl Aws {
             region,
             version: service.version,
             zones: OnceLock::new(),
-            second: OnceLock::new(),
+            other_service: OnceLock::new(),
         }
     }
 
     /// The client of the one other service that a kind needs. `endpoint` does not apply to it.
-    pub(crate) fn second(&self, service: &Service) -> &Self {
+    pub(crate) fn other_service(&self, service: &Service) -> &Self {
         let make = || Box::new(Self::new(&self.source, service, self.region.clone(), None));
-        self.second.get_or_init(make)
+        self.other_service.get_or_init(make)
     }
 
     /// Runs calls within `request_concurrency`, and gives their answers in order.
@@ -147,16 +147,17 @@ impl Aws {
     ) -> Result<()> {
         form["Action"] = action.into();
         form["Version"] = self.version.into();
+        let api = self.api.clone().header("content-type", FORM);
         let mut pages = Pages::default();
         loop {
             let mut fields = Vec::new();
             for (name, value) in form.entries("") {
                 fields.push(format!("{name}={}", escape(&value.text(""))));
             }
-            let mut request = post_request(&self.api, "/", FORM, fields.join("&"))?;
+            let mut request = api.post_request("/", fields.join("&"))?;
             // Query APIs answer in an undocumented JSON if that is accepted.
             request.headers.remove("accept");
-            let answer = named(action, pages.send(&self.api, request).await)?;
+            let answer = with_action(action, pages.send(&api, request).await)?;
             let root = xml::parse(&answer.body).map_err(|cause| format!("{action}: {cause}"))?;
             // A page of a proxy must not pass for an empty list.
             if !String::from_utf8_lossy(&answer.body).contains(&format!("{action}Response")) {
@@ -170,9 +171,8 @@ impl Aws {
                 ("NextToken", "NextToken"),
                 ("Marker", "Marker"),
             ];
-            match tokens.iter().find(|(name, _)| !page.text(name).is_empty()) {
-                Some((name, field)) => form[field] = page[name].clone(),
-                None => return Ok(()),
+            if !copy_page_token(page, &mut form, &tokens) {
+                return Ok(());
             }
         }
     }
@@ -188,27 +188,12 @@ impl Aws {
     }
 
     /// The items of all pages of a JSON API, as an array.
-    pub(crate) fn json(
-        &self,
-        action: &'static str,
-        mut body: Value,
-        items: &'static str,
-    ) -> Call<'_> {
+    pub(crate) fn json(&self, action: &'static str, body: Value, items: &'static str) -> Call<'_> {
         Box::pin(async move {
             let target = format!("{}.{action}", self.version);
             let api = self.api.clone().header("x-amz-target", &target);
-            let mut all = Vec::new();
-            let mut pages = Pages::default();
-            loop {
-                let request = post_request(&api, "/", JSON, body.to_string())?;
-                let page = named(action, pages.send(&api, request).await)?.json()?;
-                all.extend_from_slice(page.items(items));
-                let tokens = [("nextToken", "nextToken"), ("nextPageToken", "pageToken")];
-                match tokens.iter().find(|(name, _)| !page.text(name).is_empty()) {
-                    Some((name, field)) => body[field] = page[name].clone(),
-                    None => return Ok(all.into()),
-                }
-            }
+            let api = api.header("content-type", JSON);
+            with_action(action, post_pages(&api, "/", body, items).await).map(Value::from)
         })
     }
 }
@@ -217,7 +202,7 @@ type Call<'a> = BoxFuture<'a, Result<Value>>;
 pub(crate) type Calls<'a> = Vec<Call<'a>>;
 
 /// All actions have the same URL, so errors get the name of theirs.
-fn named(action: &str, answer: Result<Answer>) -> Result<Answer> {
+fn with_action<T>(action: &str, answer: Result<T>) -> Result<T> {
     answer.map_err(|error| Error {
         message: format!("{action}: {error}"),
         ..error

@@ -2,12 +2,18 @@
 //! lookups, tags as labels, retries of throttled requests.
 
 use ringscrape_discovery::prelude::*;
-use std::collections::HashMap;
 
 /// The pauses before the second and third try, unless the API names one.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(800)];
 /// If the API asks for a longer pause, the refresh fails.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(20);
+
+/// The page tokens of ECS, Lightsail and Outscale, for [`copy_page_token`].
+const JSON_PAGE_TOKENS: &[(&str, &str)] = &[
+    ("nextToken", "nextToken"),
+    ("nextPageToken", "pageToken"),
+    ("NextPageToken", "NextPageToken"),
+];
 
 /// The value of a key, unless it is empty.
 pub(crate) fn optional(settings: &Settings, key: &str) -> Option<String> {
@@ -46,21 +52,6 @@ pub(crate) fn first_text(value: &Value, paths: &[&str]) -> Option<String> {
     texts.find(|text| !text.is_empty())
 }
 
-/// Objects by the text of one field, to join two long lists.
-pub(crate) struct Index(HashMap<String, Value>);
-
-impl Index {
-    pub(crate) fn new(items: Vec<Value>, path: &str) -> Self {
-        let pairs = items.into_iter().map(|item| (item.text(path), item));
-        Self(pairs.filter(|(key, _)| !key.is_empty()).collect())
-    }
-
-    /// Null if there is no such object.
-    pub(crate) fn get(&self, key: &str) -> &Value {
-        self.0.get(key).unwrap_or(&Value::Null)
-    }
-}
-
 /// Sets a label for each `{key, value}` or `{Key, Value}`. Of keys that are equal after sanitising
 /// the greatest wins, in whatever order the API lists them.
 pub(crate) fn copy_tags(target: &mut Target, prefix: &str, tags: &[Value]) {
@@ -78,22 +69,13 @@ pub(crate) fn copy_tags(target: &mut Target, prefix: &str, tags: &[Value]) {
 pub(crate) async fn send_with_retries(api: &Api, request: Request) -> Result<Answer> {
     for pause in RETRY_PAUSES {
         match api.send(request.clone()).await {
-            Err(error) if is_temporary(&error) && error.retry_after <= Some(RETRY_PAUSE_MAX) => {
+            Err(error) if error.is_temporary && error.retry_after <= Some(RETRY_PAUSE_MAX) => {
                 tokio::time::sleep(error.retry_after.unwrap_or(pause)).await;
             }
             result => return result,
         }
     }
     api.send(request).await
-}
-
-fn is_temporary(error: &Error) -> bool {
-    match error.status {
-        Some(429 | 500..) => true,
-        // Most services of AWS throttle with this status.
-        Some(400) => error.message.contains("Throttling"),
-        _ => false,
-    }
 }
 
 /// Turns status 404 into null, for an object that may be deleted after it was listed.
@@ -125,14 +107,30 @@ impl Pages {
     }
 }
 
-pub(crate) fn post_request(
+/// Posts `body` for each page of a JSON API, and joins the lists at the path `items`.
+pub(crate) async fn post_pages(
     api: &Api,
     path: &str,
-    content_type: &str,
-    body: String,
-) -> Result<Request> {
-    let mut request = api.request(path, &[])?;
-    (request.method, request.body) = (Method::POST, body.into());
-    request.add("content-type", content_type, false)?;
-    Ok(request)
+    mut body: Value,
+    items: &str,
+) -> Result<Vec<Value>> {
+    let (mut all, mut pages) = (Vec::new(), Pages::default());
+    loop {
+        let request = api.post_request(path, body.to_string())?;
+        let page = pages.send(api, request).await?.json()?;
+        all.extend_from_slice(page.items(items));
+        if !copy_page_token(&page, &mut body, JSON_PAGE_TOKENS) {
+            return Ok(all);
+        }
+    }
+}
+
+/// Copies the token of the next page into a request. Returns false on the last page. `names` pairs
+/// the token's name in a response with its name in a request.
+pub(crate) fn copy_page_token(page: &Value, request: &mut Value, names: &[(&str, &str)]) -> bool {
+    let found = names.iter().find(|(name, _)| !page.text(name).is_empty());
+    if let Some((name, field)) = found {
+        request[field] = page[name].clone();
+    }
+    found.is_some()
 }

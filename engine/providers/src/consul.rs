@@ -84,16 +84,8 @@ fn check(entry: &Check<'_>) {
     for other in ["authorization", "oauth2"] {
         entry.at_most_one(&["token", other]);
     }
-    for other in [
-        "basic_auth",
-        "authorization",
-        "oauth2",
-        "bearer_token",
-        "bearer_token_file",
-    ] {
-        entry.at_most_one(&["username", other]);
-        entry.at_most_one(&["password", other]);
-    }
+    entry.at_most_one_credential(&["username"]);
+    entry.at_most_one_credential(&["password"]);
     if entry.text("server").starts_with("unix://") {
         entry.refuse_stored("server", "give `server` as `host:port`");
     }
@@ -139,7 +131,7 @@ impl Default for BlockingPermits {
 }
 
 /// What the watch of one service has given so far.
-enum Found {
+enum ServiceState {
     Pending,
     OnlyErrors,
     Group(Arc<TargetGroup>),
@@ -152,7 +144,7 @@ struct Consul {
     datacenter: String,
     blocking: Arc<BlockingPermits>,
     polling: Semaphore,
-    services: Mutex<BTreeMap<String, Found>>,
+    services: Mutex<BTreeMap<String, ServiceState>>,
     changed: Notify,
     /// Requests that got no usable answer, which may mean that the server has restarted.
     outages: AtomicU64,
@@ -245,7 +237,7 @@ impl Consul {
         }
         for &name in wanted {
             tasks.entry(name.to_owned()).or_insert_with(|| {
-                services.insert(name.to_owned(), Found::Pending);
+                services.insert(name.to_owned(), ServiceState::Pending);
                 AbortOnDrop(task::spawn(self.clone().watch_service(name.to_owned())))
             });
         }
@@ -260,9 +252,9 @@ impl Consul {
             let (mut groups, mut is_pending, mut has_errors) = (Vec::new(), false, false);
             for found in lock(&self.services).values() {
                 match found {
-                    Found::Pending => is_pending = true,
-                    Found::OnlyErrors => has_errors = true,
-                    Found::Group(group) => groups.push(group.clone()),
+                    ServiceState::Pending => is_pending = true,
+                    ServiceState::OnlyErrors => has_errors = true,
+                    ServiceState::Group(group) => groups.push(group.clone()),
                 }
             }
             if has_published || !(is_pending || has_errors && groups.is_empty()) {
@@ -283,9 +275,9 @@ impl Consul {
                         .items("")
                         .iter()
                         .map(|one| self.target(&name, one));
-                    *found = Found::Group(group(&name, targets.collect()));
+                    *found = ServiceState::Group(group(&name, targets.collect()));
                 }
-                (None, Some(found @ Found::Pending)) => *found = Found::OnlyErrors,
+                (None, Some(found @ ServiceState::Pending)) => *found = ServiceState::OnlyErrors,
                 _ => {}
             }
             self.changed.notify_one();
@@ -305,24 +297,14 @@ impl Consul {
         }
         let (source, began) = (&self.source, Instant::now());
         let result = self.ask(service, &mut watch.index).await;
-        let call = if service.is_some() {
-            "service"
-        } else {
-            "services"
-        };
-        source.observe(
-            &DURATION,
-            &[("call", call), ("endpoint", "catalog")],
-            began.elapsed(),
-        );
-        watch.pause = source
-            .duration("refresh_interval")
-            .saturating_sub(began.elapsed());
+        let (call, took) = (service.map_or("services", |_| "service"), began.elapsed());
+        source.observe(&DURATION, &[("call", call), ("endpoint", "catalog")], took);
+        watch.pause = source.duration("refresh_interval").saturating_sub(took);
         match result {
-            Ok(news) => {
+            Ok(changed) => {
                 watch.backoff.reset();
                 source.recovered(service.unwrap_or_default());
-                news
+                changed
             }
             Err(error) => {
                 source.add(&FAILURES);
@@ -341,14 +323,7 @@ impl Consul {
             ("dc", source.text("datacenter")),
             ("ns", source.text("namespace")),
             ("partition", source.text("partition")),
-            (
-                "stale",
-                if source.flag("allow_stale") {
-                    "true"
-                } else {
-                    ""
-                },
-            ),
+            ("stale", source.query_flag("allow_stale")),
         ];
         let pairs = source.text_map("node_meta").iter();
         let pairs: Vec<_> = pairs.map(|(key, value)| format!("{key}:{value}")).collect();

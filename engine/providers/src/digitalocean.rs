@@ -18,7 +18,7 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_api(URL, |source, api| Box::pin(list(source, api))),
 };
 
 const DROPLET: &[(&str, &str)] = &[
@@ -45,16 +45,14 @@ const DATABASE: &[(&str, &str)] = &[
     ("db_private_host", "private_connection.host"),
 ];
 
+const URL: &str = "https://api.digitalocean.com/v2";
 const PREFIX: &str = "__meta_digitalocean_";
 const QUERY: &[(&str, &str)] = &[("per_page", "100")];
 
-async fn run(source: Source) {
-    let api = source.api("https://api.digitalocean.com/v2");
-    loop {
-        match source.text("role") {
-            "databases" => source.poll(Box::pin(databases(&source, &api))).await,
-            _ => source.poll(Box::pin(droplets(&source, &api))).await,
-        };
+async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
+    match source.text("role") {
+        "databases" => databases(source, api).await,
+        _ => droplets(source, api).await,
     }
 }
 

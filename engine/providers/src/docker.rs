@@ -27,7 +27,7 @@ pub(crate) static KIND: Kind = Kind {
         check: check_host,
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 /// The keys that Docker and Docker Swarm share.
@@ -101,13 +101,6 @@ pub(crate) async fn filtered(source: &Source, api: &Api, path: &str) -> Result<V
 pub(crate) fn add_network(target: &mut Target, network: &Value) {
     target.copy(network, NETWORK);
     target.copy_map("network_label_", network.at("Labels"));
-}
-
-async fn run(source: Source) {
-    let api = connect(&source);
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {

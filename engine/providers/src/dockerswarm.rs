@@ -34,7 +34,7 @@ pub(crate) static KIND: Kind = Kind {
         check: check_host,
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 const PREFIX: &str = "__meta_dockerswarm_";
@@ -81,15 +81,11 @@ const TASK: Paths = &[
 ];
 const TASK_PORT: Paths = &[("task_port_publish_mode", "PublishMode")];
 
-async fn run(source: Source) {
-    let api = connect(&source);
-    loop {
-        let refresh: BoxFuture<'_, _> = match source.text("role") {
-            "nodes" => Box::pin(nodes(&source, &api)),
-            "services" => Box::pin(services(&source, &api)),
-            _ => Box::pin(tasks(&source, &api)),
-        };
-        source.poll(refresh).await;
+async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
+    match source.text("role") {
+        "nodes" => nodes(source, api).await,
+        "services" => services(source, api).await,
+        _ => tasks(source, api).await,
     }
 }
 

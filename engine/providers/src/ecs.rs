@@ -2,8 +2,9 @@
 //! an address.
 
 use crate::aws_api::{self, Aws, CLUSTERS, Service, add_list, flatten, request_concurrency};
-use crate::cloud::{Index, column, copy_tags, find};
+use crate::cloud::{column, copy_tags, find};
 use crate::ec2;
+use crate::index::Index;
 use ringscrape_discovery::prelude::*;
 
 pub(crate) static KIND: Kind = Kind {
@@ -132,7 +133,7 @@ async fn describe_at_ec2(
     for batch in ids.chunks(100) {
         let mut form = json!({"Filter.1.Name": filter});
         add_list(&mut form, "Filter.1.Value", batch);
-        calls.push(aws.second(&ec2::SERVICE).query(action, form, items));
+        calls.push(aws.other_service(&ec2::SERVICE).query(action, form, items));
     }
     aws.all(calls).await.map(flatten)
 }

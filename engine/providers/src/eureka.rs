@@ -22,7 +22,7 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |_, api| Box::pin(list(api))),
 };
 
 const PREFIX: &str = "__meta_eureka_app_instance_";
@@ -39,13 +39,10 @@ const LABELS: &[(&str, &str)] = &[
     ("datacenterinfo_name", "dataCenterInfo.name"),
 ];
 
-async fn run(source: Source) {
-    let api = source
+fn connect(source: &Source) -> Api {
+    source
         .api(source.text("server"))
-        .header("Accept", "application/xml");
-    loop {
-        source.poll(Box::pin(list(&api))).await;
-    }
+        .header("Accept", "application/xml")
 }
 
 async fn list(api: &Api) -> Result<Vec<Target>> {

@@ -21,7 +21,7 @@ pub(crate) static KIND: Kind = Kind {
         check: |check| check.refuse_stored("project", "put this job into the node's own file"),
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
@@ -37,12 +37,9 @@ const LABELS: &[(&str, &str)] = &[
     ("zone", "zone"),
 ];
 
-async fn run(source: Source) {
+fn connect(source: &Source) -> Api {
     let client = Client::for_google(SCOPE, source.networks());
-    let api = source.api_on("https://compute.googleapis.com/compute/v1", client);
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
+    source.api_on("https://compute.googleapis.com/compute/v1", client)
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {

@@ -18,7 +18,7 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_api(CLOUD_URL, |source, api| Box::pin(list(source, api))),
 };
 
 const CLOUD: &[(&str, &str)] = &[
@@ -50,17 +50,14 @@ const ROBOT: &[(&str, &str)] = &[
     ("server_status", "status"),
 ];
 
+const CLOUD_URL: &str = "https://api.hetzner.cloud/v1";
 const PREFIX: &str = "__meta_hetzner_";
 const NEXT: Next = Next::Token("meta.pagination.next_page", "page");
 
-async fn run(source: Source) {
-    let cloud_api = source.api("https://api.hetzner.cloud/v1");
-    let robot_api = cloud_api.at("https://robot-ws.your-server.de");
-    loop {
-        match source.text("role") {
-            "robot" => source.poll(Box::pin(robot(&source, &robot_api))).await,
-            _ => source.poll(Box::pin(cloud(&source, &cloud_api))).await,
-        };
+async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
+    match source.text("role") {
+        "robot" => robot(source, &api.at("https://robot-ws.your-server.de")).await,
+        _ => cloud(source, api).await,
     }
 }
 

@@ -11,6 +11,8 @@ impl Index {
         for object in objects {
             index.insert(object.text(id_path), object);
         }
+        // A missing reference must not match an object without an id.
+        index.remove("");
         Self(index)
     }
 

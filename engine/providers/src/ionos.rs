@@ -18,9 +18,10 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_api(URL, |source, api| Box::pin(list(source, api))),
 };
 
+const URL: &str = "https://api.ionos.com/cloudapi/v6";
 const LABELS: &[(&str, &str)] = &[
     ("availability_zone", "properties.availabilityZone"),
     ("boot_cdrom_id", "properties.bootCdrom.id"),
@@ -33,13 +34,6 @@ const LABELS: &[(&str, &str)] = &[
     ("state", "properties.vmState"),
     ("type", "properties.type"),
 ];
-
-async fn run(source: Source) {
-    let api = source.api("https://api.ionos.com/cloudapi/v6");
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
-}
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let datacenter = escape(source.text("datacenter_id"));

@@ -120,7 +120,7 @@ mod tests {
     use crate::testing::*;
 
     #[test]
-    fn assignments_stay_while_the_server_has_no_news() {
+    fn assignments_stay_while_the_server_has_no_change() {
         const ROUTE: &str = "POST /v3/discovery:monitoringassignments";
         let server = Server::start();
         server.on(
@@ -134,13 +134,7 @@ mod tests {
         server.on(&repeated, Reply::text("").status(304));
         let entry = "{server: $URL, client_id: me, fetch_timeout: 9s, refresh_interval: 20ms}";
         let mut run = server.discover("kuma", entry);
-        eventually(|| {
-            server
-                .requests()
-                .get(2)
-                .cloned()
-                .ok_or("no third request".into())
-        });
+        wait_until(|| server.requests().len() >= 3);
         server.assert_asked(&format!(r#"{repeated} fetch-timeout=9000ms "id":"me""#));
         assert!(run.metric("prometheus_sd_kuma_fetch_skipped_updates_total") > 0.0);
         assert_eq!((run.status().targets, run.status().failures), (1, 0));

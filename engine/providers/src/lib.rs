@@ -4,18 +4,11 @@
 //! labels are those of Prometheus.
 
 #[cfg(test)]
-mod frame_tests;
+mod common_tests;
 #[cfg(test)]
 mod real_servers;
 #[cfg(test)]
 pub mod testing;
-
-macro_rules! kinds {
-    ($($name:ident,)*) => {
-        /// The kinds of this package, to be registered.
-        pub static KINDS: &[&ringscrape_discovery::prelude::Kind] = &[$(&$name::KIND),*];
-    };
-}
 
 // Registries and orchestrators.
 mod consul;
@@ -60,41 +53,7 @@ mod scaleway;
 mod stackit;
 mod vultr;
 
-kinds! {
-    // Registries and orchestrators.
-    consul,
-    dns,
-    docker,
-    dockerswarm,
-    eureka,
-    kuma,
-    marathon,
-    nerve,
-    nomad,
-    puppetdb,
-    serverset,
-    triton,
-    uyuni,
+use ringscrape_discovery::prelude::Kind;
 
-    // Clouds.
-    aws,
-    azure,
-    digitalocean,
-    ec2,
-    ecs,
-    elasticache,
-    gce,
-    hetzner,
-    ionos,
-    lightsail,
-    linode,
-    msk,
-    oci,
-    openstack,
-    outscale,
-    ovhcloud,
-    rds,
-    scaleway,
-    stackit,
-    vultr,
-}
+/// The `KIND` of each module above that has one. `build.rs` writes the list.
+pub static KINDS: &[&Kind] = include!(concat!(env!("OUT_DIR"), "/kinds.rs"));

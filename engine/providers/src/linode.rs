@@ -1,6 +1,6 @@
 //! Asks Linode for its instances and addresses, and gives a target for each instance.
 
-use crate::cloud::Index;
+use crate::index::Index;
 use ringscrape_discovery::prelude::*;
 
 pub(crate) static KIND: Kind = Kind {
@@ -17,7 +17,7 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[&FAILURES],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 static FAILURES: Metric = Metric::counter(
@@ -37,15 +37,13 @@ const LABELS: &[(&str, &str)] = &[
     ("type", "type"),
 ];
 
-async fn run(source: Source) {
+fn connect(source: &Source) -> Api {
     let mut api = source.api("https://api.linode.com/v4");
     if source.has("region") {
         let filter = json!({"region": source.text("region")});
         api = api.header("x-filter", &filter.to_string());
     }
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
+    api
 }
 
 async fn pages(api: &Api, path: &str) -> Result<Vec<Value>> {

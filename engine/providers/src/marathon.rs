@@ -18,17 +18,7 @@ pub(crate) static KIND: Kind = Kind {
             refresh_interval("30s"),
         ]],
         http: Http::All,
-        check: |entry| {
-            for other in [
-                "basic_auth",
-                "authorization",
-                "oauth2",
-                "bearer_token",
-                "bearer_token_file",
-            ] {
-                entry.at_most_one(&["auth_token", "auth_token_file", other]);
-            }
-        },
+        check: |entry| entry.at_most_one_credential(&["auth_token", "auth_token_file"]),
     },
     metrics: &[],
     run: |source| Box::pin(run(source)),

@@ -25,7 +25,11 @@ pub(crate) static KIND: Kind = Kind {
         "prometheus_sd_nomad_failures_total",
         "Failed refreshes of nomad_sd_configs.",
     )],
-    run: |source| Box::pin(run(source)),
+    run: |source| {
+        source.poll_api(source.text("server"), |source, api| {
+            Box::pin(list(source, api))
+        })
+    },
 };
 
 const LABELS: &[(&str, &str)] = &[
@@ -39,23 +43,9 @@ const LABELS: &[(&str, &str)] = &[
     ("service_port", "Port"),
 ];
 
-async fn run(source: Source) {
-    let api = source.api(source.text("server"));
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
-}
-
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let region = ("region", source.text("region"));
-    let stale = (
-        "stale",
-        if source.flag("allow_stale") {
-            "true"
-        } else {
-            ""
-        },
-    );
+    let stale = ("stale", source.query_flag("allow_stale"));
     let query = [region, stale, ("namespace", source.text("namespace"))];
     let mut targets = Vec::new();
     for namespace in api.list("/v1/services", &query).await? {

@@ -1,7 +1,8 @@
 //! Asks Oracle Cloud for the instances of its compartments, and gives a target for each whose
 //! primary interface has an address.
 
-use crate::cloud::{Index, Pages, first_text, null_if_gone, send_with_retries};
+use crate::cloud::{Pages, first_text, null_if_gone, send_with_retries};
+use crate::index::Index;
 use ringscrape_client::signatures::OracleKey;
 use ringscrape_discovery::prelude::*;
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ pub(crate) static KIND: Kind = Kind {
         check,
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 const INSTANCE: &[(&str, &str)] = &[
@@ -78,14 +79,11 @@ fn check(check: &Check<'_>) {
     }
 }
 
-async fn run(source: Source) {
+fn connect(source: &Source) -> Api {
     let mut http = HttpClientConfig::clone(source.http());
     // The signature is the only `Authorization`.
     http.auth = None;
-    let api = source.api_with("", http);
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
+    source.api_with("", http)
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {

@@ -1,7 +1,8 @@
 //! Logs in at OpenStack, and gives a target for each address of an instance, for each hypervisor or
 //! for each load balancer.
 
-use crate::cloud::{Index, Pages, column, find, first_text, optional, post_request, variable};
+use crate::cloud::{Pages, column, find, first_text, optional, variable};
+use crate::index::Index;
 use ringscrape_discovery::prelude::*;
 use std::collections::{HashMap, HashSet};
 
@@ -46,7 +47,7 @@ pub(crate) static KIND: Kind = Kind {
         check,
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_api("", |source, api| Box::pin(list(source, api))),
 };
 
 const INSTANCE: &[(&str, &str)] = &[
@@ -86,20 +87,13 @@ fn check(check: &Check<'_>) {
     }
 }
 
-async fn run(source: Source) {
-    let api = source.api("");
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
-}
-
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let url = optional(source, "identity_endpoint")
         .or_else(|| variable(source, "OS_AUTH_URL"))
         .ok_or("set `identity_endpoint`, or OS_AUTH_URL")?;
     let identity = api.at(url.trim_end_matches('/').trim_end_matches("/v3"));
     let body = login(source)?.to_string();
-    let request = post_request(&identity, "/v3/auth/tokens", "application/json", body)?;
+    let request = identity.post_request("/v3/auth/tokens", body)?;
     let answer = identity.send(request).await?;
     let session = Session {
         source,

@@ -1,6 +1,6 @@
 //! Asks Outscale for its virtual machines, and gives a target for each that has an address.
 
-use crate::cloud::{Pages, check_secret_key, copy_tags, first_text, optional, post_request};
+use crate::cloud::{check_secret_key, copy_tags, first_text, optional, post_pages};
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::cloud::SigV4;
 use ringscrape_model::http_client::Auth;
@@ -65,25 +65,17 @@ async fn api(source: &Source) -> Result<Api> {
 
 async fn list(source: &Source) -> Result<Vec<Target>> {
     let api = api(source).await?;
-    let (mut targets, mut body) = (Vec::new(), json!({}));
-    let mut pages = Pages::default();
-    loop {
-        let request = post_request(&api, "/ReadVms", "application/json", body.to_string())?;
-        let page = pages.send(&api, request).await?.json()?;
-        for machine in page.items("Vms") {
-            let Some(host) = first_text(machine, &["PrivateIp", "PublicIp"]) else {
-                continue;
-            };
-            let mut target = Target::new("__meta_outscale_vm_");
-            target.address(&host, source.port());
-            target.copy(machine, LABELS);
-            target.set("region", source.text("region"));
-            copy_tags(&mut target, "tag_", machine.items("Tags"));
-            targets.push(target);
-        }
-        match first_text(&page, &["NextPageToken"]) {
-            Some(token) => body["NextPageToken"] = token.into(),
-            None => return Ok(targets),
-        }
+    let mut targets = Vec::new();
+    for machine in &post_pages(&api, "/ReadVms", json!({}), "Vms").await? {
+        let Some(host) = first_text(machine, &["PrivateIp", "PublicIp"]) else {
+            continue;
+        };
+        let mut target = Target::new("__meta_outscale_vm_");
+        target.address(&host, source.port());
+        target.copy(machine, LABELS);
+        target.set("region", source.text("region"));
+        copy_tags(&mut target, "tag_", machine.items("Tags"));
+        targets.push(target);
     }
+    Ok(targets)
 }

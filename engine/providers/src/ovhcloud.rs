@@ -29,7 +29,7 @@ pub(crate) static KIND: Kind = Kind {
         check,
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 const VPS: &[(&str, &str)] = &[
@@ -91,13 +91,10 @@ fn check(check: &Check<'_>) {
     }
 }
 
-async fn run(source: Source) {
+fn connect(source: &Source) -> Api {
     let mut http = HttpClientConfig::default();
     http.proxy.from_environment = !source.is_stored();
-    let api = source.api_with(url(&source), http);
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
+    source.api_with(url(source), http)
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {

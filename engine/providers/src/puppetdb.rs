@@ -22,15 +22,12 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| {
+        source.poll_api(source.text("url"), |source, api| {
+            Box::pin(list(source, api))
+        })
+    },
 };
-
-async fn run(source: Source) {
-    let api = source.api(source.text("url"));
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
-}
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let query = source.text("query");

@@ -247,14 +247,7 @@ fn zookeeper_with_changes_and_a_restart() {
         nerve.error();
         assert_eq!(nerve.status().targets, 2);
         shell(&start);
-        eventually(|| {
-            nerve
-                .status()
-                .last_error
-                .is_empty()
-                .then_some(())
-                .ok_or("no session".into())
-        });
+        wait_until(|| nerve.status().last_error.is_empty());
         client("delete /n/a");
         nerve.until(&|targets| addresses(targets) == ["h:3"]);
     });

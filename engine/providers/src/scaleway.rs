@@ -1,7 +1,8 @@
 //! Asks Scaleway for the instances or bare-metal servers of a zone, and gives a target for each
 //! that has an address.
 
-use crate::cloud::{Index, check_secret_key, column, find, first_text};
+use crate::cloud::{check_secret_key, column, find, first_text};
+use crate::index::Index;
 use ringscrape_discovery::prelude::*;
 
 pub(crate) static KIND: Kind = Kind {
@@ -28,7 +29,11 @@ pub(crate) static KIND: Kind = Kind {
         check,
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| {
+        source.poll_api(source.text("api_url"), |source, api| {
+            Box::pin(list(source, api))
+        })
+    },
 };
 
 const INSTANCE: &[(&str, &str)] = &[
@@ -78,13 +83,6 @@ fn check(check: &Check<'_>) {
             "access_key",
             "`access_key` must be SCW and 17 more characters",
         );
-    }
-}
-
-async fn run(source: Source) {
-    let api = source.api(source.text("api_url"));
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! Takes scripted answers and an entry of a kind, and gives tests the targets that discovery finds.
 
 use ringscrape_config::{Config, ScrapeConfig, read_instance};
+use ringscrape_discovery::prelude::lock;
 pub use ringscrape_discovery::prelude::{Labels, Value, json};
 use ringscrape_discovery::{Discovery, JobUpdate, SourceStatus, register};
 use ringscrape_runtime::background::Background;
@@ -22,6 +23,12 @@ pub fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
         }
         std::thread::sleep(Duration::from_millis(5) + began.elapsed() / 20);
     }
+}
+
+/// Waits until `condition` holds, for at most a minute.
+#[track_caller]
+pub fn wait_until(mut condition: impl FnMut() -> bool) {
+    eventually(|| condition().then_some(()).ok_or("timed out".into()));
 }
 
 /// A scripted answer.
@@ -60,11 +67,9 @@ impl Reply {
     }
 
     /// Sets the status.
-    pub fn status(self, status: u16) -> Self {
-        Self {
-            status: Some(status),
-            ..self
-        }
+    pub fn status(mut self, status: u16) -> Self {
+        self.status = Some(status);
+        self
     }
 
     /// Adds a header field.
@@ -74,11 +79,9 @@ impl Reply {
     }
 
     /// Closes the connection before the announced length is reached.
-    pub fn cut_short(self) -> Self {
-        Self {
-            missing_bytes: 1,
-            ..self
-        }
+    pub fn cut_short(mut self) -> Self {
+        self.missing_bytes = 1;
+        self
     }
 }
 
@@ -136,14 +139,11 @@ impl Server {
         }
         reader.read_exact(&mut body).ok()?;
         request += &format!("\n{}", String::from_utf8_lossy(&body));
-        let route = self
-            .routes
-            .lock()
-            .unwrap()
+        let route = lock(&self.routes)
             .iter()
             .rfind(|route| fits(&route.0, &request))
             .cloned();
-        self.requests.lock().unwrap().push(request);
+        lock(&self.requests).push(request);
         let reply = route.map_or(Reply::text("no route").status(404), |route| route.1);
         let Some(status) = reply.status else {
             return reader.read_to_end(&mut body).ok().map(drop);
@@ -174,15 +174,12 @@ impl Server {
 
     /// Answers requests that fit a pattern such as `GET /servers page=2`. The last route wins.
     pub fn on(&self, pattern: &str, reply: impl Into<Reply>) {
-        self.routes
-            .lock()
-            .unwrap()
-            .push((pattern.to_owned(), reply.into()));
+        lock(&self.routes).push((pattern.to_owned(), reply.into()));
     }
 
     /// All requests so far, with decoded URLs.
     pub fn requests(&self) -> Vec<String> {
-        self.requests.lock().unwrap().clone()
+        lock(&self.requests).clone()
     }
 
     /// Waits for a request that fits the pattern.

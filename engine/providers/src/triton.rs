@@ -25,7 +25,7 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
 const CONTAINER: &[(&str, &str)] = &[
@@ -40,12 +40,9 @@ const COMPUTE_NODE: &[(&str, &str)] = &[
     ("machine_alias", "server_hostname"),
 ];
 
-async fn run(source: Source) {
+fn connect(source: &Source) -> Api {
     let (host, version) = (source.text("endpoint"), source.count("version"));
-    let api = source.api(&format!("https://{host}:{}/v{version}", source.port()));
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
+    source.api(&format!("https://{host}:{}/v{version}", source.port()))
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {

@@ -61,15 +61,9 @@ async fn refresh(
     let (token, since) = match session.take() {
         Some((token, since)) if since.elapsed().as_secs() < SESSION_SECONDS / 2 => (token, since),
         _ => {
-            let login = json!([
-                source.text("username"),
-                source.text("password"),
-                SESSION_SECONDS
-            ]);
-            (
-                call(api, "auth.login", login).await?.text(""),
-                Instant::now(),
-            )
+            let [user, password] = ["username", "password"].map(|key| source.text(key));
+            let token = call(api, "auth.login", json!([user, password, SESSION_SECONDS])).await?;
+            (token.text(""), Instant::now())
         }
     };
     if token.is_empty() {
@@ -119,11 +113,7 @@ async fn call(api: &Api, method: &str, parameters: Value) -> Result<Value> {
     for parameter in parameters.items("") {
         body += &format!("<param>{}</param>", encode(parameter));
     }
-    let request = Request {
-        method: Method::POST,
-        body: (body + "</params></methodCall>").into(),
-        ..api.request("/rpc/api", &[])?
-    };
+    let request = api.post_request("/rpc/api", body + "</params></methodCall>")?;
     let answer = xml::parse(&api.send(request).await?.body)?;
     match (answer.at("params.param.value"), answer.at("fault.value")) {
         (Value::Null, Value::Null) => Err(format!("{method}: the answer is not XML-RPC").into()),

@@ -12,9 +12,10 @@ pub(crate) static KIND: Kind = Kind {
         check: |_| {},
     },
     metrics: &[],
-    run: |source| Box::pin(run(source)),
+    run: |source| source.poll_api(URL, |source, api| Box::pin(list(source, api))),
 };
 
+const URL: &str = "https://api.vultr.com/v2";
 const LABELS: &[(&str, &str)] = &[
     ("allowed_bandwidth_gb", "allowed_bandwidth"),
     ("disk_gb", "disk"),
@@ -32,13 +33,6 @@ const LABELS: &[(&str, &str)] = &[
     ("server_status", "server_status"),
     ("vcpu_count", "vcpu_count"),
 ];
-
-async fn run(source: Source) {
-    let api = source.api("https://api.vultr.com/v2");
-    loop {
-        source.poll(Box::pin(list(&source, &api))).await;
-    }
-}
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let query = [("per_page", "100")];

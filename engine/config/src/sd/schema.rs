@@ -158,6 +158,19 @@ impl Check<'_> {
         }
     }
 
+    /// Like [`Check::at_most_one`], where the HTTP client's credentials count as another key.
+    pub fn at_most_one_credential(&self, keys: &[&str]) {
+        for other in [
+            "basic_auth",
+            "authorization",
+            "oauth2",
+            "bearer_token",
+            "bearer_token_file",
+        ] {
+            self.at_most_one(&[keys, &[other]].concat());
+        }
+    }
+
     /// Whether the entry itself gives `key`, other than as null or an empty text.
     pub fn is_written(&self, key: &str) -> bool {
         match self.node.child(key).map(|node| &node.value) {

@@ -1,4 +1,4 @@
-//! Runs kinds against faulty servers and faulty entries, and checks what the frame does for all.
+//! Runs kinds against faulty servers and faulty entries, and checks the behaviour they share.
 
 use crate::testing::*;
 use ringscrape_config::{ScrapeConfig, read_instance, settings_hash};
@@ -87,11 +87,7 @@ fn a_failing_page_keeps_the_targets_and_the_state_says_why() {
     assert_eq!(run.metric("prometheus_sd_discovered_targets"), 2.0);
     server.on("GET /1", json!({"hosts": null}));
     run.until(&|targets| targets.is_empty());
-    eventually(|| {
-        (run.status().state == State::Up)
-            .then_some(())
-            .ok_or("not up".into())
-    });
+    wait_until(|| run.status().state == State::Up);
 }
 
 #[test]
@@ -284,10 +280,8 @@ fn a_source_that_never_answered_does_not_delay_reloads() {
     run.until(&|targets| addresses(targets) == ["a"]);
     // Each reload would start the hold anew.
     let mut hosts = ["b", "c"].into_iter().cycle();
-    eventually(|| {
+    wait_until(|| {
         run.reload(&config(hosts.next().unwrap()));
-        (addresses(&run.current()) != ["a"])
-            .then_some(())
-            .ok_or("held".into())
+        addresses(&run.current()) != ["a"]
     });
 }
