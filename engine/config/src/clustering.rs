@@ -9,8 +9,8 @@ pub(crate) const CLUSTERING: Section = Section::new(
     "scrape_configs[].clustering",
     &[
         key("enabled", "true or false", "true").doc(
-            "Whether a target is scraped by one node of the cluster, not by each node that has the \
-             job. Without `--cluster.enabled` there is one node.",
+            "Whether a target is scraped by one node of the cluster, not by each node that has \
+             the job. Without `--cluster.enabled` there is one node.",
         ),
         key("key_labels", "list of names", "URL and all labels").doc(
             "Only these labels decide which node scrapes a target: it stays where it is when \
@@ -25,8 +25,8 @@ pub(crate) const CLUSTERING: Section = Section::new(
         ),
         key("replica_label", "name", "none").doc(
             "Label that is added to each target after `relabel_configs`, with the number of the \
-             replica: `0` for the first. It tells their series apart, whichever nodes scrape them, \
-             and wins over a label of the same name that the target has.",
+             replica: `0` for the first. It tells their series apart, whichever nodes scrape \
+             them, and wins over a label of the same name that the target has.",
         ),
     ],
 );

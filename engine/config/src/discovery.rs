@@ -6,11 +6,17 @@ use super::yaml::Value;
 use super::{FileSdConfig, HttpSdConfig};
 use std::path::Path;
 
-pub(crate) const FILE_SD: Section = Section::new("file_sd_configs[]", &[
-        key("files", "list of paths", "required").doc("JSON or YAML files of target groups. Each part of a path may hold `*`, `?` and `[ab]`. \
-             Relative paths start at the folder of the configuration."),
-        key("refresh_interval", "duration", "5m").doc("How often all files are read again; changes are noticed at once besides."),
-    ]);
+pub(crate) const FILE_SD: Section = Section::new(
+    "file_sd_configs[]",
+    &[
+        key("files", "list of paths", "required").doc(
+            "JSON or YAML files of target groups. Each part of a path may hold `*`, `?` and \
+             `[ab]`. Relative paths start at the folder of the configuration.",
+        ),
+        key("refresh_interval", "duration", "5m")
+            .doc("How often all files are read again; changes are noticed at once besides."),
+    ],
+);
 
 pub(crate) const HTTP_SD: Section = Section::new(
     "http_sd_configs[]",

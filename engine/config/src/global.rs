@@ -9,22 +9,37 @@ use ringscrape_model::labels::Labels;
 use std::path::{Path, PathBuf};
 
 /// The keys at the top level of the file.
-pub(crate) const FILE: Section = Section::new("configuration file", &[
+pub(crate) const FILE: Section = Section::new(
+    "configuration file",
+    &[
         key("global", "mapping", "none").doc("Defaults for all jobs, and labels for all series."),
         key("scrape_configs", "list", "none").doc("What to scrape: one entry per job."),
-        key("scrape_config_files", "list of paths", "none").doc("Files with more of them, each a mapping with `scrape_configs`. The last element of a \
-             path may hold `*`; relative paths in a file start at its own folder."),
+        key("scrape_config_files", "list of paths", "none").doc(
+            "Files with more of them, each a mapping with `scrape_configs`. The last element of a \
+             path may hold `*`; relative paths in a file start at its own folder.",
+        ),
         key("remote_write", "list", "none").doc("Where to send to; may be empty."),
-        key("scraping_service", "mapping", "none").doc("Jobs and endpoints from a store that all nodes share, changed through the API."),
-        key("kubernetes_monitors", "mapping", "none").doc("Jobs from the Prometheus Operator's objects; see [Kubernetes](kubernetes.md)."),
-        key("rule_files", "list of paths", "none").doc("No effect, with a warning: rules are not evaluated here."),
-        key("alerting", "mapping", "none").doc("No effect, with a warning: alerts are not sent from here."),
-        key("remote_read", "list", "none").doc("No effect, with a warning: queries are not answered here."),
-        key("storage", "mapping", "none").doc("Only `tsdb.out_of_order_time_window` has an effect: samples are kept until they are sent."),
-        key("otlp", "mapping", "none").doc("No effect, with a warning: no metrics are received here."),
-        key("tracing", "mapping", "none").doc("No effect, with a warning: no traces are sent from here."),
+        key("scraping_service", "mapping", "none")
+            .doc("Jobs and endpoints from a store that all nodes share, changed through the API."),
+        key("kubernetes_monitors", "mapping", "none")
+            .doc("Jobs from the Prometheus Operator's objects; see [Kubernetes](kubernetes.md)."),
+        key("rule_files", "list of paths", "none")
+            .doc("No effect, with a warning: rules are not evaluated here."),
+        key("alerting", "mapping", "none")
+            .doc("No effect, with a warning: alerts are not sent from here."),
+        key("remote_read", "list", "none")
+            .doc("No effect, with a warning: queries are not answered here."),
+        key("storage", "mapping", "none").doc(
+            "Only `tsdb.out_of_order_time_window` has an effect: samples are kept until they are \
+             sent.",
+        ),
+        key("otlp", "mapping", "none")
+            .doc("No effect, with a warning: no metrics are received here."),
+        key("tracing", "mapping", "none")
+            .doc("No effect, with a warning: no traces are sent from here."),
         key("runtime", "mapping", "none").doc("No effect."),
-    ]);
+    ],
+);
 
 pub(crate) const GLOBAL: Section = Section::new(
     "global",
@@ -66,13 +81,13 @@ pub(crate) const PROTOCOLS: Key = key("scrape_protocols", "list", PROTOCOLS_DEFA
      `PrometheusProto` first.",
 );
 pub(crate) const NATIVE: Key = key("scrape_native_histograms", "true or false", "false").doc(
-    "Whether native histograms are read, from `PrometheusProto`; their classic buckets are \
-     not, then. For one target: label `__scrape_native_histograms__`.",
+    "Whether native histograms are read, from `PrometheusProto`; their classic buckets are not, \
+     then. For one target: label `__scrape_native_histograms__`.",
 );
 pub(crate) const ALWAYS_CLASSIC: Key =
     key("always_scrape_classic_histograms", "true or false", "false").doc(
         "Whether the classic series are kept also of histograms that are native or converted. For \
-     one target: label `__always_scrape_classic_histograms__`.",
+         one target: label `__always_scrape_classic_histograms__`.",
     );
 pub(crate) const CONVERT_CLASSIC: Key = key(
     "convert_classic_histograms_to_nhcb",
@@ -86,8 +101,7 @@ pub(crate) const CONVERT_CLASSIC: Key = key(
 );
 pub(crate) const FAILURE_LOG: Key = key("scrape_failure_log_file", "path", "none").doc(
     "Each failed scrape is appended to it as a line of JSON with `time`, `level`, `msg`, \
-     `job_name` and `target`. It can be rotated without a reload. Not for stored \
-     configurations.",
+     `job_name` and `target`. It can be rotated without a reload. Not for stored configurations.",
 );
 pub(crate) const LIMIT_BODY: Key = key("body_size_limit", "size", "0 = none")
     .doc("A scrape whose uncompressed body reaches this size fails.");
@@ -104,8 +118,8 @@ pub(crate) const LIMIT_VALUES: Key = key("label_value_length_limit", "bytes", "0
 pub(crate) const KEEP_DROPPED: Key = key("keep_dropped_targets", "count", "0 = all")
     .doc("How many targets dropped by `relabel_configs` are kept to be shown.");
 pub(crate) const EXTRA_METRICS: Key = key("extra_scrape_metrics", "true or false", "false").doc(
-    "Writes `scrape_timeout_seconds`, `scrape_sample_limit` and `scrape_body_size_bytes` for \
-     each target.",
+    "Writes `scrape_timeout_seconds`, `scrape_sample_limit` and `scrape_body_size_bytes` for each \
+     target.",
 );
 
 /// `scrape_interval`, default 1m.

@@ -53,8 +53,8 @@ pub(crate) const INSTANCE: Section = Section::new(
         ),
         key("remote_write", "list", "as in the file").doc(
             "Endpoints, as in the file. In `headers` and in credentials, also those of jobs, \
-             `${secret:NAME}` stands for a secret of `scraping_service.secrets`. A `name` \
-             is of this configuration alone.",
+             `${secret:NAME}` stands for a secret of `scraping_service.secrets`. A `name` is of \
+             this configuration alone.",
         ),
         key("external_labels", "mapping of texts", "none")
             .doc("Beside those of the file, and before them. Variables are not replaced."),

@@ -10,53 +10,102 @@ use ringscrape_model::http_client::without_user;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) const REMOTE_WRITE: Section = Section::new("remote_write[]", &[
+pub(crate) const REMOTE_WRITE: Section = Section::new(
+    "remote_write[]",
+    &[
         key("url", "URL", "required").doc("Receives the samples."),
-        key("name", "text", "none").doc("Names the endpoint in metrics, and its position in the log: with a name it keeps \
-             its position when the URL changes. Unique. Without one, the URL without user and \
+        key("name", "text", "none").doc(
+            "Names the endpoint in metrics, and its position in the log: with a name it keeps its \
+             position when the URL changes. Unique. Without one, the URL without user and \
              password and the tenant header `X-Scope-OrgID` count; so other credentials, and a \
              name that is given later, change nothing. Another URL given by a reload keeps the \
-             position as well."),
-        key("former_names", "list of texts", "none (not in Prometheus)").doc("Names, or URLs while there was no name, that the endpoint had before: it goes on \
-             at their position in the log, if no other endpoint has them now."),
-        key("start_at", "`now` or `oldest`", "now (not in Prometheus)").doc("What an endpoint gets that is new: what is scraped from now on, or also what is in \
-             the log, whichever endpoint that was for."),
+             position as well.",
+        ),
+        key("former_names", "list of texts", "none (not in Prometheus)").doc(
+            "Names, or URLs while there was no name, that the endpoint had before: it goes on at \
+             their position in the log, if no other endpoint has them now.",
+        ),
+        key("start_at", "`now` or `oldest`", "now (not in Prometheus)").doc(
+            "What an endpoint gets that is new: what is scraped from now on, or also what is in \
+             the log, whichever endpoint that was for.",
+        ),
         key("remote_timeout", "duration", "30s").doc("Time that a request may take."),
         key("headers", "mapping of texts", "none").doc("Added to each request."),
-        key("write_relabel_configs", "list of rules", "none").doc("Change or drop series when sending."),
+        key("write_relabel_configs", "list of rules", "none")
+            .doc("Change or drop series when sending."),
         key("send_exemplars", "true or false", "false").doc("Whether exemplars are sent."),
-        key("send_native_histograms", "true or false", "false").doc("Whether native histograms are sent. In remote write 2.0 they always are."),
-        key("round_robin_dns", "true or false", "false").doc("Whether each new connection tries the addresses of the host in a random order."),
-        key("failed_request_logging", "true or false", "false").doc("Whether each failed request is logged at debug level, with its first 100 series."),
+        key("send_native_histograms", "true or false", "false")
+            .doc("Whether native histograms are sent. In remote write 2.0 they always are."),
+        key("round_robin_dns", "true or false", "false")
+            .doc("Whether each new connection tries the addresses of the host in a random order."),
+        key("failed_request_logging", "true or false", "false").doc(
+            "Whether each failed request is logged at debug level, with its first 100 series.",
+        ),
         key("sigv4", "mapping", "none").doc("Signs requests for AWS."),
         key("azuread", "mapping", "none").doc("Tokens for Azure Monitor."),
         key("google_iam", "mapping", "none").doc("Tokens for Google Cloud."),
-        key("protobuf_message", "`prometheus.WriteRequest` or `io.prometheus.write.v2.Request`", "`prometheus.WriteRequest`").doc("Remote write 1.0 or 2.0. An endpoint that does not take 2.0 gets 1.0, which is logged."),
-        key("compression", "`auto`, `snappy` or `zstd`", "auto (not in Prometheus: snappy)").doc("`auto` offers zstd as VictoriaMetrics takes it, which is half the size, and sends \
+        key(
+            "protobuf_message",
+            "`prometheus.WriteRequest` or `io.prometheus.write.v2.Request`",
+            "`prometheus.WriteRequest`",
+        )
+        .doc(
+            "Remote write 1.0 or 2.0. An endpoint that does not take 2.0 gets 1.0, which is \
+             logged.",
+        ),
+        key(
+            "compression",
+            "`auto`, `snappy` or `zstd`",
+            "auto (not in Prometheus: snappy)",
+        )
+        .doc(
+            "`auto` offers zstd as VictoriaMetrics takes it, which is half the size, and sends \
              snappy to an endpoint that refuses it; for remote write 2.0 it is snappy. The others \
-             are sent whatever is answered."),
+             are sent whatever is answered.",
+        ),
         key("queue_config", "mapping", "none").doc("How sending is paced."),
         key("metadata_config", "mapping", "none").doc("Whether HELP, TYPE and UNIT are sent."),
-    ]).sharing(http_client::SHARED);
+    ],
+)
+.sharing(http_client::SHARED);
 
-pub(crate) const QUEUE: Section = Section::new("queue_config", &[
+pub(crate) const QUEUE: Section = Section::new(
+    "queue_config",
+    &[
         key("capacity", "count", "10000").doc("No effect: the log on disk is the queue."),
-        key("min_shards", "count", "1").doc("Requests that may be in flight at once, however slow or overloaded the receiver is; \
-             sending begins with so many."),
-        key("max_shards", "count, 1 or more", "50").doc("Requests in flight at once, in the process. How many there are follows the \
-             receiver's answers."),
+        key("min_shards", "count", "1").doc(
+            "Requests that may be in flight at once, however slow or overloaded the receiver is; \
+             sending begins with so many.",
+        ),
+        key("max_shards", "count, 1 or more", "50").doc(
+            "Requests in flight at once, in the process. How many there are follows the \
+             receiver's answers.",
+        ),
         key("max_samples_per_send", "count, 1 or more", "10000").doc("Samples in one request."),
-        key("batch_send_deadline", "duration", "5s").doc("How long samples wait for more before a request goes that is not full."),
-        key("min_backoff", "duration", "30ms").doc("First pause after a failure; doubled each time."),
+        key("batch_send_deadline", "duration", "5s")
+            .doc("How long samples wait for more before a request goes that is not full."),
+        key("min_backoff", "duration", "30ms")
+            .doc("First pause after a failure; doubled each time."),
         key("max_backoff", "duration", "5s").doc("Longest pause."),
-        key("retry_on_http_429", "true or false", "true (Prometheus: false)").doc("Whether a request is tried again that the receiver refused for its rate."),
-        key("sample_age_limit", "duration", "0 = none").doc("Samples older than this are dropped, and counted, instead of sent; so the log keeps none \
-             for an endpoint that is down longer."),
-        key("max_disk_usage", "size", "0 = none (not in Prometheus)").doc("What the log may hold for this endpoint while it does not take it, in closed segments \
-             and in the whole process; records for other endpoints only are not counted, nor is \
-             what a former number of shards has left. Above it the oldest samples are deleted, and \
-             counted. A line in the log and `ringscrape_wal_cap_ratio` say so from 80 % on."),
-    ]);
+        key(
+            "retry_on_http_429",
+            "true or false",
+            "true (Prometheus: false)",
+        )
+        .doc("Whether a request is tried again that the receiver refused for its rate."),
+        key("sample_age_limit", "duration", "0 = none").doc(
+            "Samples older than this are dropped, and counted, instead of sent; so the log keeps \
+             none for an endpoint that is down longer.",
+        ),
+        key("max_disk_usage", "size", "0 = none (not in Prometheus)").doc(
+            "What the log may hold for this endpoint while it does not take it, in closed \
+             segments and in the whole process; records for other endpoints only are not counted, \
+             nor is what a former number of shards has left. Above it the oldest samples are \
+             deleted, and counted. A line in the log and `ringscrape_wal_cap_ratio` say so from \
+             80 % on.",
+        ),
+    ],
+);
 
 pub(crate) const METADATA: Section = Section::new(
     "metadata_config",

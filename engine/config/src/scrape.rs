@@ -10,18 +10,35 @@ use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, rela
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) const SCRAPE: Section = Section::new("scrape_configs[]", &[
+pub(crate) const SCRAPE: Section = Section::new(
+    "scrape_configs[]",
+    &[
         key("job_name", "text", "required").doc("Label `job`; unique in the file."),
-        key("scrape_interval", "duration", "as `global`").doc("Time between two scrapes of a target."),
-        key("scrape_timeout", "duration", "as `global`, at most the interval").doc("Time that a scrape may take, from connecting to the last byte."),
+        key("scrape_interval", "duration", "as `global`")
+            .doc("Time between two scrapes of a target."),
+        key(
+            "scrape_timeout",
+            "duration",
+            "as `global`, at most the interval",
+        )
+        .doc("Time that a scrape may take, from connecting to the last byte."),
         PROTOCOLS.inherited(),
-        key("fallback_scrape_protocol", "one of the formats", "none: such a scrape fails").doc("How to read a response whose Content-Type is missing or unknown."),
+        key(
+            "fallback_scrape_protocol",
+            "one of the formats",
+            "none: such a scrape fails",
+        )
+        .doc("How to read a response whose Content-Type is missing or unknown."),
         key("metrics_path", "path", "`/metrics`").doc("Label `__metrics_path__`: path of the URL."),
         key("scheme", "`http` or `https`", "`http`").doc("Label `__scheme__`."),
         key("params", "mapping of lists", "none").doc("Query parameters of the URL."),
-        key("honor_labels", "true or false", "false").doc("Whether an exposed label wins over a target's; else it is renamed `exported_...`."),
-        key("honor_timestamps", "true or false", "true").doc("Whether exposed timestamps are kept."),
-        key("track_timestamps_staleness", "true or false", "false").doc("Whether series with exposed timestamps get staleness markers."),
+        key("honor_labels", "true or false", "false").doc(
+            "Whether an exposed label wins over a target's; else it is renamed `exported_...`.",
+        ),
+        key("honor_timestamps", "true or false", "true")
+            .doc("Whether exposed timestamps are kept."),
+        key("track_timestamps_staleness", "true or false", "false")
+            .doc("Whether series with exposed timestamps get staleness markers."),
         key("enable_compression", "true or false", "true").doc("Whether gzip is offered."),
         LIMIT_BODY.inherited(),
         LIMIT_SAMPLES.inherited(),
@@ -37,16 +54,24 @@ pub(crate) const SCRAPE: Section = Section::new("scrape_configs[]", &[
         NATIVE.inherited(),
         ALWAYS_CLASSIC.inherited(),
         CONVERT_CLASSIC.inherited(),
-        key("native_histogram_bucket_limit", "count", "0 = none").doc("A native histogram with more buckets is made coarser; the scrape fails if the coarsest \
-             form has more."),
-        key("native_histogram_min_bucket_factor", "number", "0 = none").doc("A native histogram whose buckets grow by a smaller factor is made coarser."),
-        key("clustering", "mapping", "enabled").doc("How the nodes of a cluster share the job's targets."),
+        key("native_histogram_bucket_limit", "count", "0 = none").doc(
+            "A native histogram with more buckets is made coarser; the scrape fails if the \
+             coarsest form has more.",
+        ),
+        key("native_histogram_min_bucket_factor", "number", "0 = none")
+            .doc("A native histogram whose buckets grow by a smaller factor is made coarser."),
+        key("clustering", "mapping", "enabled")
+            .doc("How the nodes of a cluster share the job's targets."),
         key("static_configs", "list", "none").doc("Targets given here."),
         key("file_sd_configs", "list", "none").doc("Targets read from files."),
         key("http_sd_configs", "list", "none").doc("Targets asked for over HTTP."),
         key("relabel_configs", "list of rules", "none").doc("Change or drop targets."),
-        key("metric_relabel_configs", "list of rules", "none").doc("Change or drop scraped series."),
-    ]).sharing(http_client::SHARED).unsupported(discovery::OTHER_KINDS);
+        key("metric_relabel_configs", "list of rules", "none")
+            .doc("Change or drop scraped series."),
+    ],
+)
+.sharing(http_client::SHARED)
+.unsupported(discovery::OTHER_KINDS);
 
 pub(crate) const STATIC: Section = Section::new(
     "static_configs[]",

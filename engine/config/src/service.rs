@@ -123,8 +123,8 @@ pub(crate) const LIMITS: Section = Section::new(
         key("bytes", "size", "0")
             .doc("Body of one scrape: a job's `body_size_limit` may be lower, not higher."),
         key("scrape_interval", "duration", "1s").doc(
-            "The shortest interval of scrapes, and `refresh_interval` of `http_sd_configs`, unless \
-             that of `global` in this file is shorter.",
+            "The shortest interval of scrapes, and `refresh_interval` of `http_sd_configs`, \
+             unless that of `global` in this file is shorter.",
         ),
     ],
 );

@@ -12,8 +12,8 @@ pub(crate) const TSDB: Section = Section::new(
     &[
         key("out_of_order_time_window", "duration", "0").doc(
             "A sample is dropped, and counted, if it is at least this much older than the newest \
-             of its series. Above 0, one whose exposed timestamp stays the same is sent each time. \
-             The receiver has to take samples out of order, too.",
+             of its series. Above 0, one whose exposed timestamp stays the same is sent each \
+             time. The receiver has to take samples out of order, too.",
         ),
         unused("retention", "mapping"),
         unused("chunk_encoding", "mapping"),

@@ -34,24 +34,45 @@ const WEB_HINTS: &[(&str, &str)] = &[(
     "requests are not limited in rate, connections are in number; a proxy can do more",
 )];
 
-pub(crate) const TLS_SERVER: Section = Section::new("tls_server_config", &[
-        key("cert_file", "path", "none").doc("The server's certificate and those between it and an authority, in PEM."),
+pub(crate) const TLS_SERVER: Section = Section::new(
+    "tls_server_config",
+    &[
+        key("cert_file", "path", "none")
+            .doc("The server's certificate and those between it and an authority, in PEM."),
         key("cert", "text", "none").doc("The same in place, instead."),
         key("key_file", "path", "none").doc("Its key, in PEM."),
         key("key", "text", "none").doc("The same in place, instead."),
-        key("client_auth_type", "`NoClientCert`, `VerifyClientCertIfGiven` or `RequireAndVerifyClientCert`", "`NoClientCert`").doc("Whether clients show a certificate. One that nobody verifies proves nothing: the other \
-             types of Go are refused."),
+        key(
+            "client_auth_type",
+            "`NoClientCert`, `VerifyClientCertIfGiven` or `RequireAndVerifyClientCert`",
+            "`NoClientCert`",
+        )
+        .doc(
+            "Whether clients show a certificate. One that nobody verifies proves nothing: the \
+             other types of Go are refused.",
+        ),
         key("client_ca_file", "path", "none").doc("Authorities that vouch for clients, in PEM."),
         key("client_ca", "text", "none").doc("The same in place, instead."),
-        key("client_allowed_sans", "list of texts", "any").doc("A client's certificate has one of these as DNS name, mail address, URI or IP address. \
-             With `RequireAndVerifyClientCert` only."),
+        key("client_allowed_sans", "list of texts", "any").doc(
+            "A client's certificate has one of these as DNS name, mail address, URI or IP \
+             address. With `RequireAndVerifyClientCert` only.",
+        ),
         key("min_version", "`TLS12` or `TLS13`", "`TLS12`").doc("Oldest version."),
         key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("Newest version."),
-        key("cipher_suites", "list of names as in Go", "all").doc("Suites of TLS 1.2, first the preferred one; those with ECDHE and AES-GCM or ChaCha20 \
-             exist. Those of TLS 1.3 are all on."),
-        key("prefer_server_cipher_suites", "true or false", "true").doc("Whether this order decides, or the client's."),
-        key("curve_preferences", "list of `CurveP256`, `CurveP384`, `X25519`", "all").doc("Curves, first the preferred one."),
-    ]);
+        key("cipher_suites", "list of names as in Go", "all").doc(
+            "Suites of TLS 1.2, first the preferred one; those with ECDHE and AES-GCM or ChaCha20 \
+             exist. Those of TLS 1.3 are all on.",
+        ),
+        key("prefer_server_cipher_suites", "true or false", "true")
+            .doc("Whether this order decides, or the client's."),
+        key(
+            "curve_preferences",
+            "list of `CurveP256`, `CurveP384`, `X25519`",
+            "all",
+        )
+        .doc("Curves, first the preferred one."),
+    ],
+);
 
 pub(crate) const HTTP_SERVER: Section = Section::new(
     "http_server_config",
