@@ -1,14 +1,12 @@
 //! Takes the settings of an HTTP client, and gives what is wrong with the files, certificates and
 //! keys that they name. It connects nowhere.
 
-use crate::credentials::Credentials;
-use crate::files::name_of;
+use crate::files::{Files, name_of};
 use crate::tls::TlsSource;
 use crate::tokens::issuer::Machine;
 use crate::tokens::{azure, google, jwt};
 use ringscrape_model::cloud::AzureIdentity;
 use ringscrape_model::http_client::{Auth, Grant, HttpClientConfig, TlsConfig};
-use std::sync::Arc;
 
 /// One message for each problem. Blocks on the disk; not to be called within a runtime.
 pub fn problems(config: &HttpClientConfig) -> Vec<String> {
@@ -19,28 +17,22 @@ pub fn problems(config: &HttpClientConfig) -> Vec<String> {
 }
 
 async fn find(config: &HttpClientConfig) -> Vec<String> {
-    let mut found = of_tls(&config.tls).await;
+    let mut found = tls_problems(&config.tls).await;
     if let Some(Auth::OAuth2(settings)) = &config.auth {
-        found.extend(of_tls(&settings.tls).await);
+        found.extend(tls_problems(&settings.tls).await);
     }
     if let Some(auth) = &config.auth {
-        found.extend(of_auth(auth).await.err());
+        found.extend(check_auth(auth).await.err());
     }
+    let files = Files::default();
     for header in &config.headers {
-        found.extend(
-            of_fields(HttpClientConfig {
-                headers: vec![header.clone()],
-                ..Default::default()
-            })
-            .await
-            .err(),
-        );
+        found.extend(files.line(&header.value, "http_headers").await.err());
     }
     found
 }
 
 /// Authorities and the client's certificate, each alone.
-async fn of_tls(config: &TlsConfig) -> Vec<String> {
+async fn tls_problems(config: &TlsConfig) -> Vec<String> {
     let mut found = Vec::new();
     for (ca, identity) in [(config.ca.clone(), None), (None, config.identity.clone())] {
         // The system's authorities are not looked at.
@@ -56,27 +48,21 @@ async fn of_tls(config: &TlsConfig) -> Vec<String> {
     found
 }
 
-async fn of_fields(config: HttpClientConfig) -> Result<(), String> {
-    Credentials::new(Arc::new(config), None)
-        .fields()
-        .await
-        .map(drop)
-}
-
-async fn of_auth(auth: &Auth) -> Result<(), String> {
+async fn check_auth(auth: &Auth) -> Result<(), String> {
     let machine = Machine::new(None);
+    let files = &machine.files;
     match auth {
-        Auth::Basic { .. } | Auth::Authorization { .. } => {
-            of_fields(HttpClientConfig {
-                auth: Some(auth.clone()),
-                ..Default::default()
-            })
-            .await
+        Auth::Basic { username, password } => {
+            files.text(username).await?;
+            files.text(password).await.map(drop)
+        }
+        Auth::Authorization { credentials, .. } => {
+            files.line(credentials, "credentials").await.map(drop)
         }
         Auth::OAuth2(settings) => match &settings.grant {
-            Grant::ClientCredentials(secret) => machine.files.text(secret).await.map(drop),
+            Grant::ClientCredentials(secret) => files.text(secret).await.map(drop),
             Grant::JwtBearer { key, .. } => jwt::key(
-                machine.files.text(key).await?.expose(),
+                files.text(key).await?.expose(),
                 &name_of(key, "client_certificate_key"),
             )
             .map(drop),

@@ -4,10 +4,10 @@
 //! `Arc::ptr_eq` tells whether they have. Files are read at most once a second.
 
 pub use crate::basic_auth::{basic, user_of};
-use crate::files::{Files, name_of};
+use crate::files::Files;
 use crate::tls::{Tls, TlsSource};
 use crate::tokens::Tokens;
-use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
+use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret};
 use ringscrape_model::networks::Networks;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -64,7 +64,7 @@ impl Credentials {
         for header in &self.config.headers {
             fields.push(Field {
                 name: header.name.clone(),
-                value: self.line(&header.value, "http_headers").await?,
+                value: self.files.line(&header.value, "http_headers").await?,
                 is_secret: header.is_secret,
             });
         }
@@ -94,24 +94,12 @@ impl Credentials {
                 basic(username.expose(), self.files.text(password).await?.expose())
             }
             Some(Auth::Authorization { kind, credentials }) => {
-                let credentials = self.line(credentials, "credentials").await?;
+                let credentials = self.files.line(credentials, "credentials").await?;
                 Secret::new(format!("{kind} {}", credentials.expose()).trim_end())
             }
             // The signature of `sigv4` is made for each request.
             _ => return Ok(None),
         }))
-    }
-
-    /// A value that is sent as it is.
-    async fn line(&self, source: &Source, key: &str) -> Result<Secret, String> {
-        let text = self.files.text(source).await?;
-        match http::HeaderValue::from_str(text.expose()) {
-            Ok(_) => Ok(text),
-            Err(_) => Err(format!(
-                "{} cannot be sent: it must be one line without control characters",
-                name_of(source, key)
-            )),
-        }
     }
 }
 
@@ -131,6 +119,7 @@ pub fn keeps_secrets(first: &url::Url, next: &url::Url) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringscrape_model::http_client::Source;
     use std::time::Duration;
 
     #[tokio::test]
@@ -141,10 +130,7 @@ mod tests {
             key: "credentials_file",
             path: path.clone(),
         };
-        let auth = Some(Auth::Authorization {
-            kind: "Bearer".to_owned(),
-            credentials,
-        });
+        let auth = Some(Auth::bearer(credentials));
         let credentials = Credentials::new(
             Arc::new(HttpClientConfig {
                 auth,

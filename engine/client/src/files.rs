@@ -32,6 +32,18 @@ impl Files {
         }
     }
 
+    /// Like `text`, for the value of a header.
+    pub(crate) async fn line(&self, source: &Source, key: &str) -> Result<Secret, String> {
+        let text = self.text(source).await?;
+        match http::HeaderValue::from_str(text.expose()) {
+            Ok(_) => Ok(text),
+            Err(_) => Err(format!(
+                "{} cannot be sent: it must be one line without control characters",
+                name_of(source, key)
+            )),
+        }
+    }
+
     /// The text of the file that `key` names.
     pub(crate) async fn read(&self, key: &str, path: &Path) -> Result<Secret, String> {
         let mut readings = self.0.lock().await;

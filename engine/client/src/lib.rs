@@ -26,8 +26,20 @@ pub use client::Client;
 pub use tokio_rustls::rustls;
 pub use transport::{Failure, Request, Response};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 /// A boxed future whose error is a message.
 type Pending<'a, T> = std::pin::Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
+
+/// Percent-encodes all but the unreserved characters of RFC 3986.
+pub fn escape(segment: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~');
+    utf8_percent_encode(segment, RESERVED).to_string()
+}
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use ringscrape_model::http_client::{HttpClientConfig, Secret};
+use ringscrape_model::http_client::{HttpClientConfig, Secret, without_user};
 use ringscrape_model::networks::Networks;
 use std::error::Error;
 use std::path::PathBuf;
@@ -72,16 +72,12 @@ impl Request {
         let Some((user, password)) = user_of(&self.url) else {
             return Ok(());
         };
-        // Neither can fail for a URL that has a user.
-        let _ = (self.url.set_username(""), self.url.set_password(None));
-        match self.headers.contains_key(AUTHORIZATION) {
-            true => Ok(()),
-            false => self.add(
-                "authorization",
-                basic(&user, password.expose()).expose(),
-                true,
-            ),
+        self.url = without_user(self.url.clone());
+        if self.headers.contains_key(AUTHORIZATION) {
+            return Ok(());
         }
+        let credentials = basic(&user, password.expose());
+        self.add("authorization", credentials.expose(), true)
     }
 
     /// Host and port, as `Host` has them.
@@ -232,18 +228,13 @@ impl Transport {
             request.add(USER_AGENT.as_str(), AGENT, false)?;
         }
         request.move_user()?;
-        let sensitive = request
-            .headers
-            .iter()
-            .filter(|(_, value)| value.is_sensitive());
-        let sent = sensitive
-            .map(|(name, value)| {
-                (
-                    name.clone(),
-                    Secret::new(String::from_utf8_lossy(value.as_bytes())),
-                )
-            })
-            .collect();
+        let mut sent = Vec::new();
+        for (name, value) in &request.headers {
+            if value.is_sensitive() {
+                let text = String::from_utf8_lossy(value.as_bytes());
+                sent.push((name.clone(), Secret::new(text)));
+            }
+        }
         let mut outgoing = http::Request::new(Full::new(request.body));
         *outgoing.uri_mut() = request.url[..Position::AfterQuery]
             .parse()

@@ -58,15 +58,6 @@ pub fn parse(document: &[u8]) -> Result<Value, String> {
     }
 }
 
-/// The children of one name, however many there are: `list(&parent["item"])`.
-pub fn list(children: &Value) -> &[Value] {
-    match children {
-        Value::Null => &[],
-        Value::Array(all) => all,
-        one => std::slice::from_ref(one),
-    }
-}
-
 /// The text of an element, with or without attributes; empty if there is none.
 pub fn text(element: &Value) -> &str {
     let text = element.get("#text").unwrap_or(element);
@@ -119,10 +110,6 @@ mod tests {
         let root = parse(document).unwrap();
         let port = json!({"@on": "&", "#text": "80"});
         assert_eq!(root, json!({"a": [" 1 < 2", "", "<b>"], "port": port}));
-        assert_eq!(
-            ["a", "port", "b"].map(|name| list(&root[name]).len()),
-            [3, 1, 0]
-        );
         assert_eq!([&port, &root["a"][2], &root].map(text), ["80", "<b>", ""]);
     }
 

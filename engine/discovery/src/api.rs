@@ -7,7 +7,6 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ringscrape_client::{Client, Request, Response};
 use ringscrape_model::http_client::{Secret, is_secret_header};
 use serde_json::Value;
@@ -373,14 +372,4 @@ pub fn concurrently<'a>(
             .buffered(limit.clamp(1, CALLS_MAX))
             .try_collect(),
     )
-}
-
-/// Escapes a text for use as one segment of a URL's path.
-pub fn escape(segment: &str) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'-')
-        .remove(b'_')
-        .remove(b'.')
-        .remove(b'~');
-    utf8_percent_encode(segment, RESERVED).to_string()
 }

@@ -36,7 +36,7 @@ pub use status::Status;
 
 /// All that the file of a kind needs.
 pub mod prelude {
-    pub use crate::api::{Answer, Api, Next, PAGES_MAX, concurrently, escape};
+    pub use crate::api::{Answer, Api, Next, PAGES_MAX, concurrently};
     pub use crate::error::{Error, Result};
     pub use crate::json::Json;
     pub use crate::kind::Kind;
@@ -46,7 +46,7 @@ pub mod prelude {
     pub use crate::source::Source;
     pub use crate::sync::{AbortOnDrop, lock};
     pub use futures_util::future::BoxFuture;
-    pub use ringscrape_client::{Client, Request, Response};
+    pub use ringscrape_client::{Client, Request, Response, escape};
     pub use ringscrape_config::sd::{
         Check, FILTERS, Http, Key, REQUIRED, Schema, Settings, Type, key, port, refresh_interval,
     };

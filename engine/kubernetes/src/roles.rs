@@ -56,20 +56,20 @@ pub(crate) async fn run(source: Source) {
             group: None,
         });
     }
-    let mut has_news = false;
+    let mut has_changed = false;
     loop {
         for part in &mut parts {
-            has_news |= part.update(&source, own_node);
+            has_changed |= part.update(&source, own_node);
         }
         // A namespace that fails does not hold up the others.
-        if has_news
+        if has_changed
             && !parts
                 .iter()
                 .flat_map(|part| &part.subscriptions)
                 .any(|one| one.store.lock().is_pending())
         {
             source.publish(parts.iter().filter_map(|part| part.group.clone()).collect());
-            has_news = false;
+            has_changed = false;
         }
         let objects: usize = parts
             .iter()

@@ -179,10 +179,8 @@ fn stored_entries_take_secrets_but_no_files_or_sockets() {
         );
     }
     assert!(stored_problems("consul", "server: ${secret:s}").contains("may be shown"));
-    let (text, secrets) = (
-        job_text("consul", "token: ${secret:s}"),
-        [("s".into(), "hush".into())],
-    );
+    let text = job_text("consul", "token: ${secret:s}");
+    let secrets = [("s".into(), "hush".into())];
     let read = read_instance(&text, &parse_config("").unwrap().defaults, &secrets.into()).unwrap();
     assert_eq!(
         read.scrape_configs[0].sd_configs[0].settings.text("token"),

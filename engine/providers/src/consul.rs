@@ -98,10 +98,8 @@ fn connect(source: &Source) -> Api {
             ["username", "password"].map(|key| Inline(Secret::new(source.text(key))));
         http.auth = Some(Auth::Basic { username, password });
     }
-    let (server, prefix) = (
-        source.text("server"),
-        source.text("path_prefix").trim_matches('/'),
-    );
+    let server = source.text("server");
+    let prefix = source.text("path_prefix").trim_matches('/');
     let api = match server
         .split_once("://")
         .unwrap_or((source.text("scheme"), server))

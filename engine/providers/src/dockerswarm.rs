@@ -144,10 +144,8 @@ async fn tasks(source: &Source, api: &Api) -> Result<Vec<Target>> {
         common.copy_map("container_label_", task.at("Spec.ContainerSpec.Labels"));
         add_service(&mut common, service);
         add_node(&mut common, nodes.get(&task.text("NodeID")));
-        let (node, ports) = (
-            common.get("node_address"),
-            task.items("Status.PortStatus.Ports"),
-        );
+        let node = common.get("node_address");
+        let ports = task.items("Status.PortStatus.Ports");
         targets.extend(by_port(&common, node, ports, TASK_PORT, None));
         for attachment in task.items("NetworksAttachments") {
             let (mut common, ports) = (common.clone(), service.items("Endpoint.Ports"));

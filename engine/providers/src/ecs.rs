@@ -141,10 +141,8 @@ async fn describe_at_ec2(
 async fn related(aws: &Aws, cluster: &str, tasks: &[Value]) -> Result<Related> {
     let services = arns(aws, "ListServices", "serviceArns", cluster).await?;
     let services = describe(aws, "DescribeServices", "services", cluster, services).await?;
-    let (action, hosts) = (
-        "DescribeContainerInstances",
-        column(tasks, "containerInstanceArn"),
-    );
+    let action = "DescribeContainerInstances";
+    let hosts = column(tasks, "containerInstanceArn");
     let hosts = describe(aws, action, "containerInstances", cluster, hosts).await?;
     let call = ["DescribeInstances", "instance-id", "reservationSet.item"];
     let mut instances = Vec::new();

@@ -25,7 +25,7 @@ const KEY_NAMES: [&str; 3] = [
 ];
 const NO_REGION: &str = "no region: set `region`, or AWS_REGION";
 
-struct Search<'a> {
+struct CredentialChain<'a> {
     machine: &'a Machine,
     settings: &'a SigV4,
     profiles: Profiles,
@@ -38,23 +38,18 @@ pub(super) async fn find(
 ) -> Result<Lease<(Keys, String)>, String> {
     let (profiles, profile, region) = configured(machine, settings).await;
     let region = region.ok_or(NO_REGION)?;
-    let search = Search {
+    let chain = CredentialChain {
         machine,
         settings,
         profiles,
         region,
     };
-    let (mut keys, mut life) = search.own(&profile).await?;
+    let (mut keys, mut life) = chain.base_keys(&profile).await?;
     if let Some(role) = &settings.role_arn {
-        (keys, life) = search
-            .assume(
-                &keys,
-                role,
-                settings.external_id.as_ref().map(Secret::expose),
-            )
-            .await?;
+        let external_id = settings.external_id.as_ref().map(Secret::expose);
+        (keys, life) = chain.assume(&keys, role, external_id).await?;
     }
-    Ok(((keys, search.region), life))
+    Ok(((keys, chain.region), life))
 }
 
 pub(super) async fn region(machine: &Machine, settings: &SigV4) -> Result<String, String> {
@@ -101,11 +96,7 @@ async fn metadata_request(machine: &Machine, path: &str) -> Result<Request, Stri
     {
         return Err("AWS_EC2_METADATA_DISABLED is set".to_owned());
     }
-    let service = machine.variable("AWS_EC2_METADATA_SERVICE_ENDPOINT");
-    let service = service
-        .as_deref()
-        .unwrap_or(METADATA_SERVICE)
-        .trim_end_matches('/');
+    let service = machine.base_url("AWS_EC2_METADATA_SERVICE_ENDPOINT", METADATA_SERVICE);
     let mut opening = Request::get(&format!("{service}/latest/api/token"))?;
     opening.method = http::Method::PUT;
     opening.add("x-aws-ec2-metadata-token-ttl-seconds", "60", false)?;
@@ -121,22 +112,17 @@ async fn metadata_request(machine: &Machine, path: &str) -> Result<Request, Stri
 
 /// A file that cannot be read counts as empty.
 async fn shared_file(machine: &Machine, variable: &str, name: &str) -> Secret {
-    match machine
-        .variable(variable)
-        .or_else(|| Some(format!("{}/.aws/{name}", machine.variable("HOME")?)))
-    {
-        Some(path) => machine
-            .files
-            .read(variable, path.as_ref())
-            .await
-            .unwrap_or_default(),
-        None => Secret::default(),
-    }
+    let in_home = || Some(format!("{}/.aws/{name}", machine.variable("HOME")?));
+    let Some(path) = machine.variable(variable).or_else(in_home) else {
+        return Secret::default();
+    };
+    let text = machine.files.read(variable, path.as_ref()).await;
+    text.unwrap_or_default()
 }
 
-impl Search<'_> {
+impl CredentialChain<'_> {
     /// The keys before `role_arn`.
-    async fn own(&self, profile: &str) -> Result<Lease<Keys>, String> {
+    async fn base_keys(&self, profile: &str) -> Result<Lease<Keys>, String> {
         if let Some((id, secret)) = self.settings.keys.clone() {
             return Ok((
                 Keys {
@@ -148,7 +134,7 @@ impl Search<'_> {
             ));
         }
         if self.settings.profile.is_none() {
-            if let Some(keys) = self.of_variables() {
+            if let Some(keys) = self.environment_keys() {
                 return Ok((keys, STATIC_LIFE));
             }
             if let Some(token) = self
@@ -160,22 +146,18 @@ impl Search<'_> {
                     .machine
                     .variable("AWS_ROLE_ARN")
                     .ok_or("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN")?;
-                return self.of_web_identity(&role, &token).await;
+                return self.web_identity_keys(&role, &token).await;
             }
         }
-        self.of_profile(profile).await
+        self.profile_keys(profile).await
     }
 
-    fn of_variables(&self) -> Option<Keys> {
-        Keys::of(
-            KEY_NAMES
-                .map(|name| self.machine.variable(name))
-                .each_ref()
-                .map(Option::as_deref),
-        )
+    fn environment_keys(&self) -> Option<Keys> {
+        let values = KEY_NAMES.map(|name| self.machine.variable(name));
+        Keys::of(values.each_ref().map(Option::as_deref))
     }
 
-    async fn of_profile<'p>(&'p self, mut profile: &'p str) -> Result<Lease<Keys>, String> {
+    async fn profile_keys<'p>(&'p self, mut profile: &'p str) -> Result<Lease<Keys>, String> {
         let mut roles = Vec::new();
         let mut lease = loop {
             if profile != "default" && self.profiles.entries(profile).is_empty() {
@@ -191,7 +173,7 @@ impl Search<'_> {
                         .files
                         .read("web_identity_token_file", path.as_ref())
                         .await?;
-                    break self.of_web_identity(role, &token).await?;
+                    break self.web_identity_keys(role, &token).await?;
                 }
                 roles.push((role, value("external_id")));
                 if roles.len() > PROFILES_MAX {
@@ -204,10 +186,10 @@ impl Search<'_> {
                     continue;
                 }
             }
-            let of_variables = self
-                .of_variables()
+            let environment_keys = self
+                .environment_keys()
                 .filter(|_| value("credential_source") == Some("Environment"));
-            if let Some(keys) = Keys::of(KEY_NAMES.map(value)).or(of_variables) {
+            if let Some(keys) = Keys::of(KEY_NAMES.map(value)).or(environment_keys) {
                 break (keys, STATIC_LIFE);
             }
             for key in ["credential_process", "sso_session", "sso_start_url"] {
@@ -217,7 +199,7 @@ impl Search<'_> {
                     ));
                 }
             }
-            let found = self.of_machine().await;
+            let found = self.metadata_keys().await;
             break found.map_err(|cause| {
                 format!("no `access_key`, and no keys in environment, profile or machine: {cause}")
             })?;
@@ -229,38 +211,32 @@ impl Search<'_> {
     }
 
     /// The keys of the container (ECS, EKS Pod Identity), else of the EC2 instance.
-    async fn of_machine(&self) -> Result<Lease<Keys>, String> {
+    async fn metadata_keys(&self) -> Result<Lease<Keys>, String> {
         let machine = self.machine;
         let relative = machine
             .variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
             .map(|path| format!("{CONTAINER_SERVICE}{path}"));
-        let request =
-            match relative.or_else(|| machine.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
-                Some(url) => {
-                    let mut request = Request::get(&url)?;
-                    let token = machine
-                        .named_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
-                        .await?;
-                    if let Some(token) = token.or_else(|| {
-                        machine
-                            .variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")
-                            .map(Secret::new)
-                    }) {
-                        request.add("authorization", token.expose(), true)?;
-                    }
-                    request
-                }
-                None => self.instance_request().await?,
-            };
-        let answer: serde_json::Value = machine
-            .ask_metadata(request)
-            .await?
-            .parse()
-            .unwrap_or_default();
-        temporary(
+        let url = relative.or_else(|| machine.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
+        let request = match url {
+            Some(url) => self.container_request(&url).await?,
+            None => self.instance_request().await?,
+        };
+        let body = machine.ask_metadata(request).await?;
+        let answer: serde_json::Value = body.parse().unwrap_or_default();
+        temporary_keys(
             ["AccessKeyId", "SecretAccessKey", "Token", "Expiration"]
                 .map(|name| answer[name].as_str()),
         )
+    }
+
+    async fn container_request(&self, url: &str) -> Result<Request, String> {
+        const TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
+        let mut request = Request::get(url)?;
+        let in_file = self.machine.named_file(&format!("{TOKEN}_FILE")).await?;
+        if let Some(token) = in_file.or_else(|| self.machine.variable(TOKEN).map(Secret::new)) {
+            request.add("authorization", token.expose(), true)?;
+        }
+        Ok(request)
     }
 
     /// The request for the keys of the instance's role.
@@ -275,16 +251,12 @@ impl Search<'_> {
         Ok(request)
     }
 
-    async fn of_web_identity(&self, role: &str, token: &Secret) -> Result<Lease<Keys>, String> {
-        self.ask_sts(
-            role,
-            &[
-                ("Action", "AssumeRoleWithWebIdentity"),
-                ("WebIdentityToken", token.expose()),
-            ],
-            None,
-        )
-        .await
+    async fn web_identity_keys(&self, role: &str, token: &Secret) -> Result<Lease<Keys>, String> {
+        let fields = [
+            ("Action", "AssumeRoleWithWebIdentity"),
+            ("WebIdentityToken", token.expose()),
+        ];
+        self.ask_sts(role, &fields, None).await
     }
 
     async fn assume(
@@ -325,7 +297,7 @@ impl Search<'_> {
             .ask(request)
             .await
             .map_err(|refusal| format!("cannot assume {role}: {}", String::from(refusal)))?;
-        temporary(
+        temporary_keys(
             [
                 "AccessKeyId",
                 "SecretAccessKey",
@@ -348,7 +320,7 @@ fn sts_url(region: &str, is_fips: bool) -> String {
     format!("https://sts{fips}.{region}.amazonaws.com{china}/")
 }
 
-fn temporary([id, secret, session, end]: [Option<&str>; 4]) -> Result<Lease<Keys>, String> {
+fn temporary_keys([id, secret, session, end]: [Option<&str>; 4]) -> Result<Lease<Keys>, String> {
     let keys = Keys::of([id, secret, session]).ok_or("the answer has no keys")?;
     let end = end
         .filter(|end| end.is_ascii())

@@ -1,17 +1,11 @@
 //! Takes a request, keys and a time, and adds the header fields of AWS Signature Version 4.
 
-use crate::hex;
 use crate::transport::Request;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use crate::{escape, hex};
 use ring::{digest, hmac};
 use ringscrape_model::http_client::Secret;
 use std::time::SystemTime;
 
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~');
 /// Signed beside `host` and `x-amz-*`, where a request has them.
 const SIGNED: [&str; 3] = [
     "content-encoding",
@@ -86,7 +80,6 @@ pub(super) fn sign(
 
 /// The canonical request, and the names of the header fields in it.
 fn canonical(request: &Request) -> (String, String) {
-    let escape = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
     let path: Vec<_> = request.url.path().split('/').map(escape).collect();
     let mut query: Vec<_> = request
         .url

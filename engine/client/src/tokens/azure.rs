@@ -76,11 +76,7 @@ async fn application(
     tenant: &str,
     proof: &AzureProof,
 ) -> Result<String, String> {
-    let authority = machine.variable("AZURE_AUTHORITY_HOST");
-    let authority = authority
-        .as_deref()
-        .unwrap_or(settings.authority)
-        .trim_end_matches('/');
+    let authority = machine.base_url("AZURE_AUTHORITY_HOST", settings.authority);
     let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
     let text = proof_text(machine, client, &url, proof).await?;
     let mut fields = vec![
@@ -156,11 +152,7 @@ async fn managed(
             (request, "2019-08-01")
         }
         (None, _, None) => {
-            let service = machine.variable("AZURE_POD_IDENTITY_AUTHORITY_HOST");
-            let service = service
-                .as_deref()
-                .unwrap_or(METADATA_SERVICE)
-                .trim_end_matches('/');
+            let service = machine.base_url("AZURE_POD_IDENTITY_AUTHORITY_HOST", METADATA_SERVICE);
             let mut request = Request::get(&format!("{service}/metadata/identity/oauth2/token"))?;
             request.add("metadata", "true", false)?;
             (request, "2018-02-01")

@@ -32,24 +32,24 @@ pub(crate) struct Machine {
     is_stored: bool,
 }
 
-/// Why nothing was issued.
-pub(crate) struct Refusal {
-    message: String,
-    pub(crate) is_answered: bool,
+/// Why no credentials were issued.
+pub(crate) enum IssueError {
+    /// The server responded with an error status.
+    Refused(String),
+    /// There was no complete response.
+    Failed(String),
 }
 
-impl From<String> for Refusal {
+impl From<String> for IssueError {
     fn from(message: String) -> Self {
-        Self {
-            message,
-            is_answered: false,
-        }
+        Self::Failed(message)
     }
 }
 
-impl From<Refusal> for String {
-    fn from(refusal: Refusal) -> Self {
-        refusal.message
+impl From<IssueError> for String {
+    fn from(error: IssueError) -> Self {
+        let (IssueError::Refused(message) | IssueError::Failed(message)) = error;
+        message
     }
 }
 
@@ -74,6 +74,12 @@ impl Machine {
             .filter(|value| !value.is_empty() && !self.is_stored)
     }
 
+    /// The base URL in an environment variable, or else `default`, without a trailing slash.
+    pub(crate) fn base_url(&self, variable: &str, default: &str) -> String {
+        let url = self.variable(variable).unwrap_or(default.to_owned());
+        url.trim_end_matches('/').to_owned()
+    }
+
     /// The text of the file that an environment variable names.
     pub(crate) async fn named_file(&self, variable: &str) -> Result<Option<Secret>, String> {
         match self.variable(variable) {
@@ -83,7 +89,7 @@ impl Machine {
     }
 
     /// The body of a token service's answer. No redirect is followed.
-    pub(crate) async fn ask(&self, request: Request) -> Result<String, Refusal> {
+    pub(crate) async fn ask(&self, request: Request) -> Result<String, IssueError> {
         Box::pin(self.exchange(&self.remote, request)).await
     }
 
@@ -95,7 +101,11 @@ impl Machine {
         Ok(Box::pin(self.exchange(&self.local, request)).await?)
     }
 
-    async fn exchange(&self, transport: &Transport, request: Request) -> Result<String, Refusal> {
+    async fn exchange(
+        &self,
+        transport: &Transport,
+        request: Request,
+    ) -> Result<String, IssueError> {
         let (server, form) = (request.authority().to_owned(), request.body.clone());
         let failed = |cause: String| format!("{server}: {cause}");
         let mut response = transport
@@ -132,10 +142,7 @@ impl Machine {
             );
             message = format!("{message}: {:.400}", reason.replace(char::is_control, " "));
         }
-        Err(Refusal {
-            message,
-            is_answered: true,
-        })
+        Err(IssueError::Refused(message))
     }
 }
 
@@ -143,26 +150,15 @@ impl Machine {
 fn reason(body: &str) -> Option<String> {
     let json: Value = body.parse().unwrap_or_default();
     let code = json["error"].as_str().or_else(|| element(body, "Code"))?;
-    Some(
-        match json["error_description"]
-            .as_str()
-            .or_else(|| element(body, "Message"))
-        {
-            Some(description) => format!("{code}: {description}"),
-            None => code.to_owned(),
-        },
-    )
+    let description = json["error_description"].as_str();
+    let description = description.or_else(|| element(body, "Message"));
+    Some(description.map_or(code.to_owned(), |text| format!("{code}: {text}")))
 }
 
 /// The text of the first XML element of this name.
 pub(crate) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    Some(
-        xml.split_once(&format!("<{name}>"))?
-            .1
-            .split_once('<')?
-            .0
-            .trim(),
-    )
+    let (_, content) = xml.split_once(&format!("<{name}>"))?;
+    Some(content.split_once('<')?.0.trim())
 }
 
 pub(crate) fn form_encoded(text: &str) -> String {

@@ -72,36 +72,21 @@ impl Tokens {
     }
 
     async fn current(&self) -> Result<Secret, String> {
-        let Self {
-            machine, renewal, ..
-        } = self;
-        let none = Secret::default();
-        let (key, token) = match &self.kind {
-            Kind::OAuth2(flow) => {
-                let secret = machine.files.text(flow.secret()).await?;
-                (
-                    "oauth2",
-                    renewal
-                        .current(&secret, Box::pin(flow.token(machine, &secret)))
-                        .await,
-                )
-            }
-            Kind::Azure(settings) => (
-                "azuread",
-                renewal
-                    .current(&none, Box::pin(azure::token(machine, settings)))
-                    .await,
-            ),
+        let machine = &self.machine;
+        // A token is fetched again when this secret changes.
+        let secret = match &self.kind {
+            Kind::OAuth2(flow) => machine.files.text(flow.secret()).await?,
+            _ => Secret::default(),
+        };
+        let (key, fetch): (_, Pending<'_, _>) = match &self.kind {
+            Kind::OAuth2(flow) => ("oauth2", Box::pin(flow.token(machine, &secret))),
+            Kind::Azure(settings) => ("azuread", Box::pin(azure::token(machine, settings))),
             Kind::Google(file, scope) => (
                 "google_iam",
-                renewal
-                    .current(
-                        &none,
-                        Box::pin(google::token(machine, file.as_ref(), scope)),
-                    )
-                    .await,
+                Box::pin(google::token(machine, file.as_ref(), scope)),
             ),
         };
+        let token = self.renewal.current(&secret, fetch).await;
         token.map_err(|cause| format!("{key}: cannot get a token: {cause}"))
     }
 }

@@ -1,7 +1,7 @@
 //! Takes the settings of `oauth2`, and gives a new token: for client credentials (RFC 6749, section
 //! 4.4) or for a signed assertion (RFC 7523).
 
-use super::issuer::{Machine, Refusal, bearer, form, form_encoded};
+use super::issuer::{IssueError, Machine, bearer, form, form_encoded};
 use super::jwt;
 use super::renewal::Lease;
 use crate::basic_auth::basic;
@@ -62,18 +62,15 @@ impl Flow {
         let head = key_id.as_ref().map_or(json!({}), |id| json!({"kid": id}));
         let key = jwt::key(secret, &name_of(key, "client_certificate_key"))?;
         let assertion = jwt::sign(&key, *algorithm, head, &claims)?;
-        bearer(
-            &machine
-                .ask(self.request(&[("grant_type", JWT_BEARER), ("assertion", &assertion)])?)
-                .await?,
-        )
+        let request = self.request(&[("grant_type", JWT_BEARER), ("assertion", &assertion)])?;
+        bearer(&machine.ask(request).await?)
     }
 
     /// Servers take the secret in one of two places, and do not say in which.
-    async fn by_secret(&self, machine: &Machine, secret: &str) -> Result<String, Refusal> {
+    async fn by_secret(&self, machine: &Machine, secret: &str) -> Result<String, IssueError> {
         let is_in_form = self.is_secret_in_form.load(Relaxed);
         match machine.ask(self.with_secret(secret, is_in_form)?).await {
-            Err(refusal) if refusal.is_answered => {
+            Err(IssueError::Refused(_)) => {
                 let answer = machine.ask(self.with_secret(secret, !is_in_form)?).await?;
                 self.is_secret_in_form.store(!is_in_form, Relaxed);
                 Ok(answer)
@@ -83,28 +80,21 @@ impl Flow {
     }
 
     fn with_secret(&self, secret: &str, is_in_form: bool) -> Result<Request, String> {
-        let (grant, id) = (
-            ("grant_type", "client_credentials"),
-            &self.settings.client_id,
-        );
+        let grant = ("grant_type", "client_credentials");
+        let id = &self.settings.client_id;
         if is_in_form {
             return self.request(&[grant, ("client_id", id), ("client_secret", secret)]);
         }
         let mut request = self.request(&[grant])?;
-        request.add(
-            "authorization",
-            basic(&form_encoded(id), &form_encoded(secret)).expose(),
-            true,
-        )?;
+        let credentials = basic(&form_encoded(id), &form_encoded(secret));
+        request.add("authorization", credentials.expose(), true)?;
         Ok(request)
     }
 
     /// The form of these fields, `scopes` and `endpoint_params`.
     fn request(&self, own: &[(&str, &str)]) -> Result<Request, String> {
-        let (scope, more) = (
-            self.settings.scopes.join(" "),
-            &self.settings.endpoint_params,
-        );
+        let scope = self.settings.scopes.join(" ");
+        let more = &self.settings.endpoint_params;
         let mut fields = [own, &[("scope", &scope)]].concat();
         fields.retain(|(name, value)| {
             !value.is_empty() && more.iter().all(|(other, _)| other != name)

@@ -56,14 +56,14 @@ impl<T: Clone> Renewal<T> {
             let fetched = tokio::time::timeout(FETCH_TIMEOUT, fetch).await;
             let fetched =
                 fetched.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
-            state.take(fetched, Instant::now());
+            state.record(fetched, Instant::now());
         }
         state.value.clone().map(|(value, _)| value)
     }
 }
 
 impl<T> State<T> {
-    fn take(&mut self, fetched: Result<Lease<T>, String>, now: Instant) {
+    fn record(&mut self, fetched: Result<Lease<T>, String>, now: Instant) {
         match fetched {
             Ok((value, life)) => {
                 let life = life.min(LIFE_MAX);
@@ -106,7 +106,7 @@ mod tests {
             (4000, Some(u64::MAX), true, 90_100),
         ] {
             let fetched = life_s.map(|life_s| ((), Duration::from_secs(life_s)));
-            state.take(
+            state.record(
                 fetched.ok_or_else(String::new),
                 start + Duration::from_secs(now_s),
             );

@@ -12,10 +12,8 @@ impl Reader<'_> {
         let Some(fields) = block(client, &keys::TLS) else {
             return TlsConfig::default();
         };
-        let (cert, key) = (
-            self.source(&fields, "cert_file"),
-            self.source(&fields, "key_file"),
-        );
+        let cert = self.source(&fields, "cert_file");
+        let key = self.source(&fields, "key_file");
         match (&cert, &key) {
             (Some(_), None) => {
                 fields.refuse("key", "a client certificate needs `key` or `key_file`")

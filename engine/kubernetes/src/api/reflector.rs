@@ -93,18 +93,19 @@ impl Reflector {
                         .sum(),
                 };
             }
-            let (verb, result) = match self.must_list {
+            let is_list = self.must_list;
+            let (verb, result) = match is_list {
                 true => ("list", self.list().await),
                 false => ("watch", self.watch().await),
             };
-            if verb == "watch" && began.elapsed() >= STABLE {
+            if !is_list && began.elapsed() >= STABLE {
                 self.backoff.reset();
             }
             let Err(error) = result else {
                 continue;
             };
             if refuses_version(&error) {
-                if verb == "list" {
+                if is_list {
                     self.version.clear();
                 }
                 self.must_list = true;

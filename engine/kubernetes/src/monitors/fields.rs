@@ -7,8 +7,24 @@
 use ringscrape_discovery::prelude::{Json, Value};
 use serde_json::Map;
 
+/// Why a `spec` cannot be converted.
+#[derive(Clone, PartialEq)]
+pub(super) enum SpecError {
+    /// The API server failed to give a Secret or ConfigMap. The object keeps its jobs.
+    Unavailable,
+    /// The object is refused for this reason.
+    Invalid(String),
+}
+
+impl From<String> for SpecError {
+    fn from(reason: String) -> Self {
+        Self::Invalid(reason)
+    }
+}
+
 /// Gives the value for a resource (`secrets` or `configmaps`), an object's name and a key in it.
-pub(super) type Lookup<'a> = &'a mut dyn FnMut(&'static str, &str, &str) -> Result<String, String>;
+pub(super) type Lookup<'a> =
+    &'a mut dyn FnMut(&'static str, &str, &str) -> Result<String, SpecError>;
 
 const RENAMED: &[(&str, &str)] = &[
     ("interval", "scrape_interval"),
@@ -58,7 +74,7 @@ const TAKING_REFERENCES: &[&str] = &[
 ];
 
 /// Null stands for a value that is not set.
-pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<Value, String> {
+pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<Value, SpecError> {
     if VERBATIM.contains(&field) {
         return Ok(value.clone());
     }
@@ -69,10 +85,15 @@ pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<
         return Err(format!(
             "`{field}`: objects may not read the agent's files: refer to a Secret, or write the \
              job into the configuration file"
-        ));
+        )
+        .into());
     }
     if field == "scrapeClass" {
-        return Err("`scrapeClass` is not supported: give its settings in the object".into());
+        return Err(
+            "`scrapeClass` is not supported: give its settings in the object"
+                .to_owned()
+                .into(),
+        );
     }
     Ok(match value {
         Value::String(text) => convert_text(field, text).into(),

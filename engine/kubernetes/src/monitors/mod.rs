@@ -12,6 +12,7 @@ use crate::keys::monitor_kinds;
 use crate::objects::field::Field;
 use crate::objects::record::Record;
 use crate::scope::Scope;
+use fields::SpecError;
 use ringscrape_config::{Config, Global, ScrapeConfig};
 use ringscrape_discovery::prelude::*;
 use secrets::Secrets;
@@ -72,7 +73,7 @@ impl MonitorJobs {
 /// What was made of one object.
 struct Translated {
     /// Its `spec` with all secrets. The jobs are made again only if this changes.
-    spec: Result<Value, String>,
+    spec: Result<Value, SpecError>,
     jobs: Vec<Arc<ScrapeConfig>>,
 }
 
@@ -157,13 +158,14 @@ impl Translator {
                 .remove(&name)
                 .filter(|known| has_same_defaults && known.spec == spec);
             let translated = known.unwrap_or_else(|| {
-                if spec.as_ref().is_err_and(|cause| cause == secrets::UNREAD) {
-                    let jobs = self.source.shared::<MonitorJobs>().jobs_of(&name);
-                    return Translated { spec, jobs };
-                }
-                let jobs = spec
-                    .clone()
-                    .and_then(|spec| self.jobs(&object, &spec, &defaults));
+                let jobs = match &spec {
+                    Ok(spec) => self.jobs(&object, spec, &defaults),
+                    Err(SpecError::Invalid(cause)) => Err(cause.clone()),
+                    Err(SpecError::Unavailable) => {
+                        let jobs = self.source.shared::<MonitorJobs>().jobs_of(&name);
+                        return Translated { spec, jobs };
+                    }
+                };
                 match &jobs {
                     Ok(_) => self.source.recovered(&name),
                     Err(cause) => {

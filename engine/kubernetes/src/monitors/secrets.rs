@@ -3,7 +3,7 @@
 //!
 //! They are read by name and not watched, so the agent needs no right to list Secrets.
 
-use super::fields;
+use super::fields::{self, SpecError};
 use crate::api::client::ApiClient;
 use crate::api::registry;
 use crate::selector::is_name;
@@ -11,9 +11,6 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use ringscrape_discovery::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Instant;
-
-/// The error while the server fails to give a value. It is no fault of the object, whose jobs stay.
-pub(super) const UNREAD: &str = "a Secret or ConfigMap could not be read yet";
 
 pub(super) struct Secrets {
     client: ApiClient,
@@ -26,7 +23,7 @@ pub(super) struct Secrets {
 
 struct Reading {
     at: Option<Instant>,
-    values: Result<BTreeMap<String, String>, String>,
+    values: Result<BTreeMap<String, String>, SpecError>,
     is_used: bool,
 }
 
@@ -45,13 +42,17 @@ impl Secrets {
     }
 
     /// Reads what `spec` refers to, and then does [`fields::convert`].
-    pub(super) async fn convert(&mut self, namespace: &str, spec: &Value) -> Result<Value, String> {
+    pub(super) async fn convert(
+        &mut self,
+        namespace: &str,
+        spec: &Value,
+    ) -> Result<Value, SpecError> {
         let mut references = Vec::new();
         fields::convert("", spec, &mut |resource, name, _| {
             references.push((path(namespace, resource, name), resource == "secrets"));
             is_name(name)
                 .then(String::new)
-                .ok_or_else(|| format!("{name:?} is not the name of an object"))
+                .ok_or_else(|| format!("{name:?} is not the name of an object").into())
         })?;
         for (path, is_base64) in references {
             self.refresh(path, is_base64).await;
@@ -59,11 +60,12 @@ impl Secrets {
         fields::convert("", spec, &mut |resource, name, key| {
             let values = self.known[&path(namespace, resource, name)]
                 .values
-                .as_ref()?;
+                .as_ref()
+                .map_err(SpecError::clone)?;
             values
                 .get(key)
                 .cloned()
-                .ok_or_else(|| format!("{resource}/{name} has no key {key:?}"))
+                .ok_or_else(|| format!("{resource}/{name} has no key {key:?}").into())
         })
     }
 
@@ -71,7 +73,7 @@ impl Secrets {
     async fn refresh(&mut self, path: String, is_base64: bool) {
         let unread = || Reading {
             at: None,
-            values: Err(UNREAD.to_owned()),
+            values: Err(SpecError::Unavailable),
             is_used: true,
         };
         let reading = self.known.entry(path.clone()).or_insert_with(unread);
@@ -97,7 +99,7 @@ impl Secrets {
                 .filter_map(decode)
                 .collect()),
             Err(error) if matches!(error.status, Some(400 | 403 | 404 | 414 | 431)) => {
-                Err(error.message)
+                Err(error.message.into())
             }
             Err(error) => {
                 self.outage = Some(error);
