@@ -60,7 +60,7 @@ pub struct SourceStatus {
 
 /// The latest state of one source.
 #[derive(Debug, Default)]
-pub(crate) struct Cell {
+pub(crate) struct SourceCell {
     pub(crate) kind: &'static str,
     description: String,
     pub(crate) counters: Arc<Counters>,
@@ -78,7 +78,7 @@ pub(crate) fn count_targets(groups: &[Arc<TargetGroup>]) -> usize {
     groups.iter().map(|group| group.target_count()).sum()
 }
 
-impl Cell {
+impl SourceCell {
     pub(crate) fn new(kind: &'static str, description: String, counters: Arc<Counters>) -> Self {
         Self {
             kind,

@@ -3,13 +3,13 @@
 //! Source: Prometheus discovery/file/file.go. A file that can't be read or parsed keeps the groups
 //! it last gave; a file that is gone loses them.
 
-use crate::cell::Cell;
+use crate::cell::SourceCell;
 use crate::metrics::{Counters, FILE_SCAN, FILE_WATCHER_ERRORS};
 use crate::sync::lock;
 use crate::watch::Watcher;
 use ringscrape_config::{FileSdConfig, files_matching, text};
 use ringscrape_target::TargetGroup;
-use ringscrape_target::groups::{self, Listed};
+use ringscrape_target::groups::{self, ParsedGroups};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -35,12 +35,12 @@ const READING_THREADS: usize = 64;
 
 /// What all sources that read files share.
 #[derive(Debug, Clone)]
-pub(crate) struct Shared {
+pub(crate) struct FileContext {
     watcher: Watcher,
     reads: Arc<Semaphore>,
 }
 
-impl Shared {
+impl FileContext {
     pub(crate) fn new(counters: &Counters) -> Self {
         Self {
             watcher: Watcher::new(counters.series.counter(&FILE_WATCHER_ERRORS, &[])),
@@ -50,10 +50,10 @@ impl Shared {
 }
 
 /// Groups of each file.
-type Files = BTreeMap<PathBuf, Listed>;
+type Files = BTreeMap<PathBuf, ParsedGroups>;
 
 /// Runs until aborted. Runs on: control; reads files on the runtime's blocking threads.
-pub(super) async fn run(config: FileSdConfig, cell: Arc<Cell>, shared: Shared) {
+pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: FileContext) {
     let changed = Arc::new(Notify::new());
     let mut watched = shared.watcher.subscribe(&config.files, changed.clone());
     let mut known = Files::new();
@@ -66,16 +66,16 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<Cell>, shared: Shared) {
             (watched, files)
         };
         // The next two steps fail only when the runtime shuts down.
-        let Ok(turn) = shared.reads.acquire().await else {
+        let Ok(permit) = shared.reads.acquire().await else {
             return;
         };
         let began = Instant::now();
         let Ok(read) = ringscrape_runtime::task::blocking(reading).await else {
             return;
         };
-        drop(turn);
+        drop(permit);
         (watched, known) = read;
-        let groups = known.values().flat_map(|listed| &listed.groups);
+        let groups = known.values().flat_map(|parsed| &parsed.groups);
         cell.counters
             .series
             .observe(&FILE_SCAN, &[], began.elapsed());
@@ -93,7 +93,7 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<Cell>, shared: Shared) {
 
 /// The groups of all files that there are now; those from before for a file with an error. Only
 /// what has changed is parsed.
-fn read_all(patterns: &[PathBuf], mut known: Files, cell: &Cell) -> Files {
+fn read_all(patterns: &[PathBuf], mut known: Files, cell: &SourceCell) -> Files {
     let paths: BTreeSet<PathBuf> = patterns
         .iter()
         .flat_map(|pattern| files_matching(pattern))
@@ -105,11 +105,11 @@ fn read_all(patterns: &[PathBuf], mut known: Files, cell: &Cell) -> Files {
             times.push((path.display().to_string(), time));
         }
         let before = known.remove(&path);
-        let listed = read(&path, before.as_ref()).map_err(|cause| {
+        let parsed = read(&path, before.as_ref()).map_err(|cause| {
             cell.counters.file_read_errors.fetch_add(1, Relaxed);
             errors.push(format!("{}: {cause}", path.display()));
         });
-        files.extend(listed.ok().or(before).map(|listed| (path, listed)));
+        files.extend(parsed.ok().or(before).map(|parsed| (path, parsed)));
     }
     *lock(&cell.files) = times;
     match errors.is_empty() {
@@ -119,7 +119,7 @@ fn read_all(patterns: &[PathBuf], mut known: Files, cell: &Cell) -> Files {
     files
 }
 
-pub(super) fn read(path: &Path, before: Option<&Listed>) -> Result<Listed, String> {
+pub(super) fn read(path: &Path, before: Option<&ParsedGroups>) -> Result<ParsedGroups, String> {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(|cause| cause.to_string())?;
     let mut bounded = file.take(FILE_BYTES_MAX + 1);
@@ -129,7 +129,7 @@ pub(super) fn read(path: &Path, before: Option<&Listed>) -> Result<Listed, Strin
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("larger than {FILE_BYTES_MAX} bytes"));
     }
-    Listed::read(&mut bytes, before, |bytes| parse(path, bytes))
+    ParsedGroups::read(&mut bytes, before, |bytes| parse(path, bytes))
 }
 
 fn parse(path: &Path, bytes: &mut [u8]) -> Result<Vec<Arc<TargetGroup>>, String> {

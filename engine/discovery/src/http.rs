@@ -3,14 +3,14 @@
 //! Source: Prometheus discovery/http/http.go. An answer that can't be used keeps the groups of the
 //! last one that could.
 
-use crate::cell::{Cell, count_targets};
+use crate::cell::{SourceCell, count_targets};
 use crate::error::Error;
 use crate::schedule::Schedule;
 use ringscrape_client::credentials::user_of;
 use ringscrape_client::{Client, Request, explain};
 use ringscrape_config::HttpSdConfig;
 use ringscrape_model::http_client::without_user;
-use ringscrape_target::groups::{self, Listed};
+use ringscrape_target::groups::{self, ParsedGroups};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -27,18 +27,18 @@ const SMALL_BODY_BYTES: usize = 64 << 10;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until aborted.
-pub(crate) async fn run(config: HttpSdConfig, cell: Arc<Cell>) {
+pub(crate) async fn run(config: HttpSdConfig, cell: Arc<SourceCell>) {
     let refresh = Duration::from_millis(config.refresh_interval_ms);
     let client = Client::new(config.http_client.clone(), config.networks.clone());
     let shown = without_credentials(&config.url);
-    let mut known = None::<Arc<Listed>>;
+    let mut known = None::<Arc<ParsedGroups>>;
     let mut schedule = Schedule::default();
     loop {
         let began = Instant::now();
         let error = match ask(&client, &config, &shown, known.clone()).await {
-            Ok(listed) => {
-                cell.publish(listed.groups.clone());
-                known = Some(Arc::new(listed));
+            Ok(parsed) => {
+                cell.publish(parsed.groups.clone());
+                known = Some(Arc::new(parsed));
                 None
             }
             Err(cause) => {
@@ -99,15 +99,15 @@ async fn ask(
     client: &Client,
     config: &HttpSdConfig,
     shown: &str,
-    before: Option<Arc<Listed>>,
-) -> Result<Listed, String> {
+    before: Option<Arc<ParsedGroups>>,
+) -> Result<ParsedGroups, String> {
     let timeout = Duration::from_millis(config.refresh_interval_ms);
     let body = tokio::time::timeout(timeout, download(client, config)).await;
     let mut body = body.map_err(|_| "timed out: no whole answer within `refresh_interval`")??;
     let (origin, targets_max) = (shown.to_owned(), config.targets_max);
     let is_small = body.len() <= SMALL_BODY_BYTES;
     let mut reading = move || {
-        Listed::read(&mut body, before.as_deref(), |body| {
+        ParsedGroups::read(&mut body, before.as_deref(), |body| {
             let groups = groups::from_json(body, &origin, ("__meta_url", &origin))?;
             let targets = count_targets(&groups);
             match targets_max {

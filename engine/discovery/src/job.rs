@@ -1,6 +1,6 @@
 //! Takes the sources of one job, and gives updates with all their groups, at a limited rate.
 
-use crate::cell::{Cell, Subscriber, count_targets};
+use crate::cell::{SourceCell, Subscriber, count_targets};
 use crate::metrics::Counters;
 use crate::sync::{AbortOnDrop, lock};
 use ringscrape_config::ScrapeConfig;
@@ -53,13 +53,13 @@ struct Inputs {
     generation: u64,
     hold: Duration,
     statics: Vec<Arc<TargetGroup>>,
-    cells: Vec<Arc<Cell>>,
+    cells: Vec<Arc<SourceCell>>,
 }
 
 impl Job {
     pub(crate) fn start(
         config: &Arc<ScrapeConfig>,
-        cells: Vec<Arc<Cell>>,
+        cells: Vec<Arc<SourceCell>>,
         updates: mpsc::Sender<JobUpdate>,
         counters: Arc<Counters>,
     ) -> Self {
@@ -85,7 +85,7 @@ impl Job {
     }
 
     /// Takes new settings and the sources that they name.
-    pub(crate) fn configure(&mut self, config: &Arc<ScrapeConfig>, cells: Vec<Arc<Cell>>) {
+    pub(crate) fn configure(&mut self, config: &Arc<ScrapeConfig>, cells: Vec<Arc<SourceCell>>) {
         self.config = config.clone();
         for cell in &cells {
             cell.subscribe(&self.subscriber);
@@ -118,7 +118,7 @@ impl Job {
         self.subscriber.wake.notify_one();
     }
 
-    pub(crate) fn cells(&self) -> Vec<Arc<Cell>> {
+    pub(crate) fn cells(&self) -> Vec<Arc<SourceCell>> {
         self.inputs.borrow().cells.clone()
     }
 }

@@ -1,6 +1,6 @@
 //! Takes the jobs in force, and keeps one source running for each distinct entry that they have.
 
-use crate::cell::Cell;
+use crate::cell::SourceCell;
 use crate::job::{Job, JobUpdate};
 use crate::metrics::Counters;
 use crate::source::{Environment, Source};
@@ -48,7 +48,7 @@ impl Entry {
         files.chain(services).chain(others).collect()
     }
 
-    fn new_cell(&self, counters: Arc<Counters>) -> Arc<Cell> {
+    fn new_cell(&self, counters: Arc<Counters>) -> Arc<SourceCell> {
         let mut words = Vec::new();
         let kind = match self {
             Self::File(config) => {
@@ -70,7 +70,7 @@ impl Entry {
             }
         };
         words.retain(|word| !word.is_empty());
-        Arc::new(Cell::new(kind, words.join(" "), counters))
+        Arc::new(SourceCell::new(kind, words.join(" "), counters))
     }
 }
 
@@ -85,10 +85,10 @@ fn without_secrets(address: &str) -> String {
 pub struct Discovery {
     jobs: BTreeMap<String, Job>,
     /// A source has no task only while a change is being applied.
-    sources: HashMap<Entry, (Arc<Cell>, Option<AbortOnDrop>)>,
+    sources: HashMap<Entry, (Arc<SourceCell>, Option<AbortOnDrop>)>,
     updates: mpsc::Sender<JobUpdate>,
     counters: Arc<Counters>,
-    files: file::Shared,
+    files: file::FileContext,
     environment: Environment,
     /// Runs the registered kinds; started with the first of them.
     thread: Option<Background>,
@@ -104,7 +104,7 @@ impl Discovery {
             jobs: BTreeMap::new(),
             sources: HashMap::new(),
             updates,
-            files: file::Shared::new(&counters),
+            files: file::FileContext::new(&counters),
             counters,
             environment: Environment::default(),
             thread: None,
@@ -183,7 +183,7 @@ impl Discovery {
         }
     }
 
-    fn start(&mut self, entry: Entry, cell: Arc<Cell>) -> Option<AbortOnDrop> {
+    fn start(&mut self, entry: Entry, cell: Arc<SourceCell>) -> Option<AbortOnDrop> {
         Some(AbortOnDrop(match entry {
             Entry::File(config) => task::spawn(file::run(config, cell, self.files.clone())),
             Entry::Http(config) => task::spawn(http::run(config, cell)),

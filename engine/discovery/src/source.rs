@@ -1,7 +1,7 @@
 //! Gives a running kind its settings and clients, and takes the targets and errors that it finds.
 
 use crate::api::Api;
-use crate::cell::{Cell, count_targets};
+use crate::cell::{SourceCell, count_targets};
 use crate::error::{Error, Result};
 use crate::labels::{Target, group};
 use crate::metrics::Metric;
@@ -57,7 +57,7 @@ pub struct Source(Arc<Inner>);
 
 struct Inner {
     config: SdConfig,
-    cell: Arc<Cell>,
+    cell: Arc<SourceCell>,
     environment: Environment,
     schedule: Mutex<Schedule>,
     byte_budget: Arc<AtomicI64>,
@@ -77,7 +77,7 @@ impl Source {
     pub(crate) fn new(
         config: SdConfig,
         metrics: &[&'static Metric],
-        cell: Arc<Cell>,
+        cell: Arc<SourceCell>,
         environment: Environment,
     ) -> Self {
         let mut failures = Arc::default();

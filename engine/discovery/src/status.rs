@@ -1,6 +1,6 @@
 //! Takes the running sources and jobs, and gives their state for the API and for `/metrics`.
 
-use crate::cell::{Cell, SourceStatus, State, Subscriber};
+use crate::cell::{SourceCell, SourceStatus, State, Subscriber};
 use crate::metrics::{self, Counters, Sample};
 use crate::sync::lock;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The sources and jobs of one moment. Any thread can read their current state through it.
 #[derive(Debug, Default)]
 pub struct Status {
-    pub(crate) cells: Vec<Arc<Cell>>,
+    pub(crate) cells: Vec<Arc<SourceCell>>,
     pub(crate) jobs: Vec<Arc<Subscriber>>,
     pub(crate) counters: Arc<Counters>,
 }

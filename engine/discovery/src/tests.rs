@@ -19,17 +19,9 @@ fn config(text: &str) -> Config {
     Config::parse(Path::new("c.yml"), text, &|_| None).unwrap_or_else(|error| panic!("{error}"))
 }
 
-fn run<F: Future>(test: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(test)
-}
+struct Updates(mpsc::Receiver<JobUpdate>);
 
-struct Seen(mpsc::Receiver<JobUpdate>);
-
-impl Seen {
+impl Updates {
     async fn next(&mut self) -> JobUpdate {
         tokio::time::timeout(LONG, self.0.recv())
             .await
@@ -58,198 +50,182 @@ fn shown(update: &JobUpdate) -> Vec<&str> {
     targets.map(|target| target.get("__address__")).collect()
 }
 
-fn start(text: &str) -> (Discovery, Seen) {
+fn start(config: &Config) -> (Discovery, Updates) {
     let (sender, receiver) = mpsc::channel(1);
     let mut discovery = Discovery::new(sender);
-    discovery.apply(&config(text).scrape_configs);
-    (discovery, Seen(receiver))
+    discovery.apply(&config.scrape_configs);
+    (discovery, Updates(receiver))
 }
 
-#[test]
-fn static_targets_come_at_once_and_change_on_reload() {
-    run(async {
-        let job = |targets: &str| {
-            format!(
-                "scrape_configs:\n- job_name: a\n  static_configs:\n  - {{targets: [{targets}], \
-                 labels: {{x: y}}}}\n  - {{targets: ['z:1']}}\n"
-            )
-        };
-        let (mut discovery, mut seen) = start(&job("'h:1', 'h:2'"));
-        let update = seen.next().await;
-        assert_eq!(
-            (shown(&update), update.complete),
-            (vec!["h:1", "h:2", "z:1"], true)
-        );
-        assert_eq!(update.groups[0].labels.get("x"), "y");
-        assert_eq!(
-            (
-                update.groups[0].source.as_str(),
-                update.groups[1].source.as_str()
-            ),
-            ("0", "1")
-        );
-        discovery.apply(&config(&job("'h:1', 'h:2'")).scrape_configs);
-        seen.none().await;
-        discovery.apply(&config(&job("'h:3'")).scrape_configs);
-        seen.until(&["h:3", "z:1"]).await;
-        // The job goes and comes back: its targets are told again.
-        discovery.apply(&config("").scrape_configs);
-        discovery.apply(&config(&job("'h:3'")).scrape_configs);
-        seen.until(&["h:3", "z:1"]).await;
-    });
+#[tokio::test]
+async fn static_targets_come_at_once_and_change_on_reload() {
+    let job = |targets: &str| {
+        format!(
+            "scrape_configs:\n- job_name: a\n  static_configs:\n  - {{targets: [{targets}], \
+             labels: {{x: y}}}}\n  - {{targets: ['z:1']}}\n"
+        )
+    };
+    let (mut discovery, mut updates) = start(&config(&job("'h:1', 'h:2'")));
+    let update = updates.next().await;
+    assert_eq!(
+        (shown(&update), update.complete),
+        (vec!["h:1", "h:2", "z:1"], true)
+    );
+    assert_eq!(update.groups[0].labels.get("x"), "y");
+    assert_eq!(
+        (
+            update.groups[0].source.as_str(),
+            update.groups[1].source.as_str()
+        ),
+        ("0", "1")
+    );
+    discovery.apply(&config(&job("'h:1', 'h:2'")).scrape_configs);
+    updates.none().await;
+    discovery.apply(&config(&job("'h:3'")).scrape_configs);
+    updates.until(&["h:3", "z:1"]).await;
+    // The job goes and comes back: its targets are sent again.
+    discovery.apply(&config("").scrape_configs);
+    discovery.apply(&config(&job("'h:3'")).scrape_configs);
+    updates.until(&["h:3", "z:1"]).await;
 }
 
-#[test]
-fn new_settings_do_not_wait_until_a_large_job_is_told_of_again() {
-    run(async {
-        let job = |first: &str| {
-            let others = ", 'h:1'".repeat(100_000);
-            config(&format!(
-                "scrape_configs:\n- job_name: a\n  static_configs:\n  \
-                 - {{targets: [{first}{others}]}}\n"
-            ))
-        };
-        let (sender, receiver) = mpsc::channel(1);
-        let (mut discovery, mut seen) = (Discovery::new(sender), Seen(receiver));
-        discovery.apply(&job("'a:1'").scrape_configs);
-        assert_eq!(shown(&seen.next().await)[0], "a:1");
-        let changed = job("'b:1'");
-        discovery.apply(&changed.scrape_configs);
-        // Half of the pause.
-        let update = tokio::time::timeout(Duration::from_millis(2_500), seen.next()).await;
-        assert_eq!(shown(&update.expect("an update at once"))[0], "b:1");
-    });
+#[tokio::test]
+async fn a_reload_ends_the_pause_between_updates_of_a_large_job() {
+    let job = |first: &str| {
+        let others = ", 'h:1'".repeat(100_000);
+        config(&format!(
+            "scrape_configs:\n- job_name: a\n  static_configs:\n  \
+             - {{targets: [{first}{others}]}}\n"
+        ))
+    };
+    let (mut discovery, mut updates) = start(&job("'a:1'"));
+    assert_eq!(shown(&updates.next().await)[0], "a:1");
+    let changed = job("'b:1'");
+    discovery.apply(&changed.scrape_configs);
+    // Half of the pause.
+    let update = tokio::time::timeout(Duration::from_millis(2_500), updates.next()).await;
+    assert_eq!(shown(&update.expect("an update at once"))[0], "b:1");
 }
 
-#[test]
-fn a_job_without_targets_says_so() {
-    run(async {
-        let (_discovery, mut seen) = start("scrape_configs: [{job_name: a}]");
-        let update = seen.next().await;
-        assert_eq!((update.groups.len(), update.complete), (0, true));
-    });
+#[tokio::test]
+async fn a_job_without_targets_says_so() {
+    let (_discovery, mut updates) = start(&config("scrape_configs: [{job_name: a}]"));
+    let update = updates.next().await;
+    assert_eq!((update.groups.len(), update.complete), (0, true));
 }
 
-#[test]
-fn files_are_followed_and_bad_ones_keep_their_targets() {
-    run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| {
-            // As tools do: a new file moved over the old one.
-            std::fs::write(folder.path().join("tmp"), text).unwrap();
-            std::fs::rename(folder.path().join("tmp"), folder.path().join(name)).unwrap();
-        };
-        write("a.json", r#"[{"targets": ["a:1"], "labels": {"l": "1"}}]"#);
-        write("b.yml", "- targets: ['b:1']\n");
-        write("ignored.txt", "x");
-        let path = folder.path().display();
-        let (discovery, mut seen) = start(&format!(
-            "scrape_configs:\n- job_name: a\n  file_sd_configs:\n  - files: ['{path}/*.json', \
-             '{path}/b.yml', '{path}/none/*.yml']\n    refresh_interval: 1h\n"
-        ));
-        let update = seen.next().await;
-        assert_eq!(
-            (shown(&update), update.complete),
-            (vec!["a:1", "b:1"], true)
-        );
-        let group = &update.groups[0];
-        assert_eq!(
-            group.labels.get("__meta_filepath"),
-            format!("{path}/a.json")
-        );
-        assert_eq!(group.labels.get("l"), "1");
-        assert_eq!(group.source, format!("{path}/a.json:0"));
+#[tokio::test]
+async fn files_are_followed_and_bad_ones_keep_their_targets() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        // As tools do: a new file moved over the old one.
+        std::fs::write(folder.path().join("tmp"), text).unwrap();
+        std::fs::rename(folder.path().join("tmp"), folder.path().join(name)).unwrap();
+    };
+    write("a.json", r#"[{"targets": ["a:1"], "labels": {"l": "1"}}]"#);
+    write("b.yml", "- targets: ['b:1']\n");
+    write("ignored.txt", "x");
+    let path = folder.path().display();
+    let (discovery, mut updates) = start(&config(&format!(
+        "scrape_configs:\n- job_name: a\n  file_sd_configs:\n  - files: ['{path}/*.json', \
+         '{path}/b.yml', '{path}/none/*.yml']\n    refresh_interval: 1h\n"
+    )));
+    let update = updates.next().await;
+    assert_eq!(
+        (shown(&update), update.complete),
+        (vec!["a:1", "b:1"], true)
+    );
+    let group = &update.groups[0];
+    assert_eq!(
+        group.labels.get("__meta_filepath"),
+        format!("{path}/a.json")
+    );
+    assert_eq!(group.labels.get("l"), "1");
+    assert_eq!(group.source, format!("{path}/a.json:0"));
 
-        write("a.json", r#"[{"targets": ["a:2"]}]"#);
-        write("c.json", r#"[{"targets": ["c:1"]}]"#);
-        seen.until(&["a:2", "b:1", "c:1"]).await;
+    write("a.json", r#"[{"targets": ["a:2"]}]"#);
+    write("c.json", r#"[{"targets": ["c:1"]}]"#);
+    updates.until(&["a:2", "b:1", "c:1"]).await;
 
-        let errors = || discovery.counters().file_read_errors.load(Relaxed);
-        assert_eq!(errors(), 0);
-        write("a.json", "[{");
-        std::fs::write(folder.path().join("b.yml"), "- targets: ['b:2']\n").unwrap();
-        seen.until(&["a:2", "b:2", "c:1"]).await;
-        assert!(errors() > 0);
+    let errors = || discovery.counters().file_read_errors.load(Relaxed);
+    assert_eq!(errors(), 0);
+    write("a.json", "[{");
+    std::fs::write(folder.path().join("b.yml"), "- targets: ['b:2']\n").unwrap();
+    updates.until(&["a:2", "b:2", "c:1"]).await;
+    assert!(errors() > 0);
 
-        std::fs::remove_file(folder.path().join("c.json")).unwrap();
-        seen.until(&["a:2", "b:2"]).await;
-        // Reading the files is no change: it would go on for ever.
-        let before = errors();
-        seen.none().await;
-        assert!(errors() <= before + 1);
-    });
+    std::fs::remove_file(folder.path().join("c.json")).unwrap();
+    updates.until(&["a:2", "b:2"]).await;
+    // Reading the files is no change: it would go on for ever.
+    let before = errors();
+    updates.none().await;
+    assert!(errors() <= before + 1);
 }
 
-#[test]
-fn files_behind_links_and_in_folders_that_come_and_go_are_followed() {
-    run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
-        let write = |name: &str, targets: &str| {
-            let path = root.join(name);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, format!("- targets: [{targets}]\n")).unwrap();
-        };
-        // As the kubelet changes a ConfigMap: files are links into a link that is swapped.
-        let put = |revision: &str, targets: &str| {
-            write(&format!("map/..{revision}/t.yml"), targets);
-            let link = root.join("map/..data_tmp");
-            std::os::unix::fs::symlink(format!("..{revision}"), &link).unwrap();
-            std::fs::rename(link, root.join("map/..data")).unwrap();
-        };
-        put("1", "'map:1'");
-        std::os::unix::fs::symlink("..data/t.yml", root.join("map/t.yml")).unwrap();
-        write("dc1/a.yml", "'a:1'");
-        let path = root.display();
-        let (_discovery, mut seen) = start(&format!(
-            "scrape_configs:\n- job_name: a\n  file_sd_configs:\n  - files: ['{path}/map/t.yml', \
-             '{path}/dc?/[ab].yml', '{path}/later/on/t.yml']\n    refresh_interval: 1h\n"
-        ));
-        seen.until(&["a:1", "map:1"]).await;
-        put("2", "'map:2'");
-        seen.until(&["a:1", "map:2"]).await;
-        write("dc2/b.yml", "'b:1'");
-        seen.until(&["a:1", "b:1", "map:2"]).await;
-        std::fs::remove_dir_all(root.join("dc1")).unwrap();
-        seen.until(&["b:1", "map:2"]).await;
-        write("dc1/a.yml", "'a:2'");
-        seen.until(&["a:2", "b:1", "map:2"]).await;
-        write("later/on/t.yml", "'l:1'");
-        seen.until(&["a:2", "b:1", "l:1", "map:2"]).await;
-    });
+#[tokio::test]
+async fn files_behind_links_and_in_folders_that_come_and_go_are_followed() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path();
+    let write = |name: &str, targets: &str| {
+        let path = root.join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, format!("- targets: [{targets}]\n")).unwrap();
+    };
+    // As the kubelet changes a ConfigMap: files are links into a link that is swapped.
+    let put = |revision: &str, targets: &str| {
+        write(&format!("map/..{revision}/t.yml"), targets);
+        let link = root.join("map/..data_tmp");
+        std::os::unix::fs::symlink(format!("..{revision}"), &link).unwrap();
+        std::fs::rename(link, root.join("map/..data")).unwrap();
+    };
+    put("1", "'map:1'");
+    std::os::unix::fs::symlink("..data/t.yml", root.join("map/t.yml")).unwrap();
+    write("dc1/a.yml", "'a:1'");
+    let path = root.display();
+    let (_discovery, mut updates) = start(&config(&format!(
+        "scrape_configs:\n- job_name: a\n  file_sd_configs:\n  - files: ['{path}/map/t.yml', \
+         '{path}/dc?/[ab].yml', '{path}/later/on/t.yml']\n    refresh_interval: 1h\n"
+    )));
+    updates.until(&["a:1", "map:1"]).await;
+    put("2", "'map:2'");
+    updates.until(&["a:1", "map:2"]).await;
+    write("dc2/b.yml", "'b:1'");
+    updates.until(&["a:1", "b:1", "map:2"]).await;
+    std::fs::remove_dir_all(root.join("dc1")).unwrap();
+    updates.until(&["b:1", "map:2"]).await;
+    write("dc1/a.yml", "'a:2'");
+    updates.until(&["a:2", "b:1", "map:2"]).await;
+    write("later/on/t.yml", "'l:1'");
+    updates.until(&["a:2", "b:1", "l:1", "map:2"]).await;
 }
 
-#[test]
-fn a_source_goes_on_through_a_reload() {
-    run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().display();
-        std::fs::write(folder.path().join("a.yml"), "- targets: ['a:1']\n").unwrap();
-        let job = |more: &str| {
-            config(&format!(
-                "scrape_configs:\n- job_name: a\n  file_sd_configs:\n  - files: ['{path}/a.yml']\n\
-                 {more}"
-            ))
-        };
-        let (sender, receiver) = mpsc::channel(1);
-        let (mut discovery, mut seen) = (Discovery::new(sender), Seen(receiver));
-        discovery.apply(&job("").scrape_configs);
-        seen.until(&["a:1"]).await;
-        discovery.apply(&job("  sample_limit: 5\n").scrape_configs);
-        seen.none().await;
-        // A new source that doesn't answer: the known targets stay, and static ones wait for it.
-        let (silent, _port) = listener().await;
-        let with_http = format!(
-            "  static_configs: [{{targets: ['s:1']}}]\n  http_sd_configs: [{{url: '{silent}'}}]\n"
-        );
-        discovery.apply(&job(&with_http).scrape_configs);
-        seen.none().await;
-        let update = seen.next().await;
-        assert_eq!(
-            (shown(&update), update.complete),
-            (vec!["s:1", "a:1"], false)
-        );
-    });
+#[tokio::test]
+async fn a_source_goes_on_through_a_reload() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().display();
+    std::fs::write(folder.path().join("a.yml"), "- targets: ['a:1']\n").unwrap();
+    let job = |more: &str| {
+        config(&format!(
+            "scrape_configs:\n- job_name: a\n  file_sd_configs:\n  - files: ['{path}/a.yml']\n\
+             {more}"
+        ))
+    };
+    let (mut discovery, mut updates) = start(&job(""));
+    updates.until(&["a:1"]).await;
+    discovery.apply(&job("  sample_limit: 5\n").scrape_configs);
+    updates.none().await;
+    // A new source that doesn't answer: the known targets stay, and static ones wait for it.
+    let (silent, _port) = listener().await;
+    let with_http = format!(
+        "  static_configs: [{{targets: ['s:1']}}]\n  http_sd_configs: [{{url: '{silent}'}}]\n"
+    );
+    discovery.apply(&job(&with_http).scrape_configs);
+    updates.none().await;
+    let update = updates.next().await;
+    assert_eq!(
+        (shown(&update), update.complete),
+        (vec!["s:1", "a:1"], false)
+    );
 }
 
 async fn listener() -> (String, TcpListener) {
@@ -287,53 +263,51 @@ fn response(status: &str, content_type: &str, body: &str) -> String {
     )
 }
 
-#[test]
-fn services_are_asked_and_bad_answers_keep_the_targets() {
-    run(async {
-        let (url, listener) = listener().await;
-        let first = response("200 OK", "application/json", r#"[{"targets": ["a:1"]}]"#);
-        let answer = Arc::new(Mutex::new(first));
-        let request = Arc::new(Mutex::new(String::new()));
-        serve(listener, answer.clone(), request.clone());
-        let with_password = url.replace("http://", "http://user:secret@");
-        let (discovery, mut seen) = start(&format!(
-            "scrape_configs:\n- job_name: a\n  http_sd_configs:\n  - url: {with_password}\n    \
-             refresh_interval: 100ms\n"
-        ));
-        let update = seen.next().await;
-        assert_eq!((shown(&update), update.complete), (vec!["a:1"], true));
-        assert_eq!(update.groups[0].labels.get("__meta_url"), url);
-        assert_eq!(update.groups[0].source, format!("{url}:0"));
-        let asked = request.lock().unwrap().clone();
-        assert!(asked.starts_with("get /targets http/1.1\r\n"), "{asked}");
-        assert!(
-            asked.contains("x-prometheus-refresh-interval-seconds: 0.1\r\n"),
-            "{asked}"
-        );
-        assert!(asked.contains("accept: application/json\r\n"), "{asked}");
-        assert!(asked.contains("authorization: basic "), "{asked}");
+#[tokio::test]
+async fn services_are_asked_and_bad_answers_keep_the_targets() {
+    let (url, listener) = listener().await;
+    let first = response("200 OK", "application/json", r#"[{"targets": ["a:1"]}]"#);
+    let answer = Arc::new(Mutex::new(first));
+    let request = Arc::new(Mutex::new(String::new()));
+    serve(listener, answer.clone(), request.clone());
+    let with_password = url.replace("http://", "http://user:secret@");
+    let (discovery, mut updates) = start(&config(&format!(
+        "scrape_configs:\n- job_name: a\n  http_sd_configs:\n  - url: {with_password}\n    \
+         refresh_interval: 100ms\n"
+    )));
+    let update = updates.next().await;
+    assert_eq!((shown(&update), update.complete), (vec!["a:1"], true));
+    assert_eq!(update.groups[0].labels.get("__meta_url"), url);
+    assert_eq!(update.groups[0].source, format!("{url}:0"));
+    let asked = request.lock().unwrap().clone();
+    assert!(asked.starts_with("get /targets http/1.1\r\n"), "{asked}");
+    assert!(
+        asked.contains("x-prometheus-refresh-interval-seconds: 0.1\r\n"),
+        "{asked}"
+    );
+    assert!(asked.contains("accept: application/json\r\n"), "{asked}");
+    assert!(asked.contains("authorization: basic "), "{asked}");
 
-        let failures = || discovery.counters().http_failures.load(Relaxed);
-        for bad in [
-            response("500 Oops", "application/json", "[]"),
-            response("200 OK", "text/plain", "[]"),
-            response("200 OK", "application/json", "[{"),
-            "nonsense\r\n\r\n".to_owned(),
-        ] {
-            let before = failures();
-            *answer.lock().unwrap() = bad;
-            // The second failure from here saw the bad answer from its start.
-            let failing = async {
-                while failures() < before + 2 {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            };
-            tokio::time::timeout(LONG, failing)
-                .await
-                .expect("failures are counted");
-            assert!(seen.0.try_recv().is_err());
-        }
-        *answer.lock().unwrap() = response("200 OK", "application/json; charset=utf-8", "[]");
-        seen.until(&[]).await;
-    });
+    let failures = || discovery.counters().http_failures.load(Relaxed);
+    for bad in [
+        response("500 Oops", "application/json", "[]"),
+        response("200 OK", "text/plain", "[]"),
+        response("200 OK", "application/json", "[{"),
+        "nonsense\r\n\r\n".to_owned(),
+    ] {
+        let before = failures();
+        *answer.lock().unwrap() = bad;
+        // The second failure from here saw the bad answer from its start.
+        let failing = async {
+            while failures() < before + 2 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(LONG, failing)
+            .await
+            .expect("failures are counted");
+        assert!(updates.0.try_recv().is_err());
+    }
+    *answer.lock().unwrap() = response("200 OK", "application/json; charset=utf-8", "[]");
+    updates.until(&[]).await;
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 /// Folders may change while their watches are set up. The setup is repeated at most so often.
-const LOOKS_MAX: usize = 5;
+const SETUP_ROUNDS_MAX: usize = 5;
 
 /// Tells sources when something changes in their folders.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ pub(super) struct Watcher(Arc<Shared>);
 struct Shared {
     /// `None`: the system gives none; then files are read again at intervals only.
     system: Mutex<Option<RecommendedWatcher>>,
-    seen: Arc<Mutex<Seen>>,
+    watches: Arc<Mutex<Watches>>,
     next_id: AtomicU64,
     errors: Arc<AtomicU64>,
 }
@@ -33,7 +33,7 @@ struct Shared {
 /// What the watcher's thread needs. It must not be locked while a folder is added or taken away:
 /// that waits for the thread.
 #[derive(Debug, Default)]
-struct Seen {
+struct Watches {
     /// By folder, without links in its path.
     folders: HashMap<PathBuf, Vec<Interest>>,
     /// Folders that were removed or moved: they have to be watched anew.
@@ -50,11 +50,11 @@ struct Interest {
 
 impl Watcher {
     pub(super) fn new(errors: Arc<AtomicU64>) -> Self {
-        let seen = Arc::new(Mutex::new(Seen::default()));
-        let (in_thread, event_errors) = (seen.clone(), errors.clone());
+        let watches = Arc::new(Mutex::new(Watches::default()));
+        let (in_thread, event_errors) = (watches.clone(), errors.clone());
         let system = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
             event_errors.fetch_add(event.is_err().into(), Ordering::Relaxed);
-            lock(&in_thread).take(event);
+            lock(&in_thread).handle(event);
         });
         let system = system.map_err(|cause| {
             errors.fetch_add(1, Ordering::Relaxed);
@@ -62,7 +62,7 @@ impl Watcher {
         });
         Self(Arc::new(Shared {
             system: Mutex::new(system.ok()),
-            seen,
+            watches,
             next_id: AtomicU64::new(0),
             errors,
         }))
@@ -80,13 +80,13 @@ impl Watcher {
     }
 }
 
-impl Seen {
-    fn take(&mut self, event: notify::Result<notify::Event>) {
+impl Watches {
+    fn handle(&mut self, event: notify::Result<notify::Event>) {
         let Ok(event) = event else {
             return self.wake_all();
         };
         // Reading the files makes events too, which must not cause another reading.
-        let is_by_reading = match event.kind {
+        let is_read = match event.kind {
             EventKind::Access(AccessKind::Close(AccessMode::Write)) => false,
             EventKind::Access(_) => true,
             _ => false,
@@ -94,7 +94,7 @@ impl Seen {
         if event.need_rescan() {
             return self.wake_all();
         }
-        if is_by_reading {
+        if is_read {
             return;
         }
         for path in &event.paths {
@@ -139,27 +139,27 @@ impl Subscription {
     /// Watches the folders that there are now: to be called before the files are read, so that no
     /// change falls between the two. Blocks on the disk.
     pub(super) fn renew(&mut self) {
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..SETUP_ROUNDS_MAX {
             let places = self.patterns.iter().flat_map(|pattern| places(pattern));
             let places: BTreeSet<_> = places.collect();
-            if places == self.places && lock(&self.shared.seen).lost.is_empty() {
+            if places == self.places && lock(&self.shared.watches).lost.is_empty() {
                 return;
             }
-            self.put(places);
+            self.set_watches(places);
         }
     }
 
-    fn put(&mut self, places: BTreeSet<(PathBuf, String)>) {
+    fn set_watches(&mut self, places: BTreeSet<(PathBuf, String)>) {
         let before = std::mem::replace(&mut self.places, places);
-        let mut seen = lock(&self.shared.seen);
+        let mut watches = lock(&self.shared.watches);
         for (folder, _) in &before {
-            if let Some(interests) = seen.folders.get_mut(folder) {
+            if let Some(interests) = watches.folders.get_mut(folder) {
                 interests.retain(|one| one.subscription != self.id);
             }
         }
         let mut new = Vec::new();
         for (folder, name) in &self.places {
-            let interests = seen.folders.entry(folder.clone()).or_insert_with(|| {
+            let interests = watches.folders.entry(folder.clone()).or_insert_with(|| {
                 new.push(folder.clone());
                 Vec::new()
             });
@@ -169,9 +169,9 @@ impl Subscription {
                 wake: self.wake.clone(),
             });
         }
-        let lost: Vec<PathBuf> = seen.lost.drain().collect();
+        let lost: Vec<PathBuf> = watches.lost.drain().collect();
         let mut unused = Vec::new();
-        seen.folders.retain(|folder, interests| {
+        watches.folders.retain(|folder, interests| {
             let is_used = !interests.is_empty();
             if !is_used {
                 unused.push(folder.clone());
@@ -180,10 +180,10 @@ impl Subscription {
         });
         new.extend(
             lost.iter()
-                .filter(|one| seen.folders.contains_key(*one))
+                .filter(|one| watches.folders.contains_key(*one))
                 .cloned(),
         );
-        drop(seen);
+        drop(watches);
         let mut system = lock(&self.shared.system);
         let Some(system) = system.as_mut() else {
             return;
@@ -203,7 +203,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.put(BTreeSet::new());
+        self.set_watches(BTreeSet::new());
     }
 }
 
@@ -220,13 +220,13 @@ fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
     for (index, part) in parts.iter().enumerate() {
         let name = part.as_os_str().to_string_lossy();
         let is_last = index + 1 == parts.len();
-        let has_several = name.contains(['*', '?', '[']);
+        let is_glob = name.contains(['*', '?', '[']);
         let mut next = Vec::new();
         for folder in folders {
             let path = folder.join(part);
             let is_link = path.is_symlink();
             let is_folder = path.is_dir();
-            if (is_last || has_several || is_link || !is_folder)
+            if (is_last || is_glob || is_link || !is_folder)
                 && let Ok(real) = folder.canonicalize()
             {
                 places.push((real, name.to_string()));
@@ -236,8 +236,8 @@ fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
             }
             if is_folder {
                 next.push(path);
-            } else if has_several {
-                next.extend(folders_like(&folder, &name));
+            } else if is_glob {
+                next.extend(matching_folders(&folder, &name));
             }
         }
         folders = next;
@@ -245,7 +245,7 @@ fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
     places
 }
 
-fn folders_like(folder: &Path, name: &str) -> Vec<PathBuf> {
+fn matching_folders(folder: &Path, name: &str) -> Vec<PathBuf> {
     let Ok(pattern) = glob::Pattern::new(name) else {
         return Vec::new();
     };

@@ -210,8 +210,8 @@ fn faulty_entries_are_refused_with_their_line() {
         nerve | paths: [/a, b] | c.yml:4:17: path \"b\" must begin with /";
     for case in cases.lines() {
         let parts: Vec<_> = case.trim().split(" | ").collect();
-        let said = problems(parts[0], parts[1]);
-        assert!(said.contains(parts[2]), "{case}: {said}");
+        let message = problems(parts[0], parts[1]);
+        assert!(message.contains(parts[2]), "{case}: {message}");
     }
 }
 

@@ -40,10 +40,10 @@ pub(crate) fn isolated(test: fn()) {
         .current_dir(&folder)
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(
-        output.status.success() && said.contains(" 1 passed"),
-        "{said}"
+        output.status.success() && printed.contains(" 1 passed"),
+        "{printed}"
     );
 }
 
@@ -52,16 +52,16 @@ fn try_shell(script: &str) -> Result<String, String> {
         .args(["-ec", &format!("PATH=$PATH:/usr/sbin\n{script}")])
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     match output.status.success() {
-        true => Ok(said),
-        false => Err(said + &String::from_utf8_lossy(&output.stderr)),
+        true => Ok(printed),
+        false => Err(printed + &String::from_utf8_lossy(&output.stderr)),
     }
 }
 
 #[track_caller]
 pub(crate) fn shell(script: &str) {
-    try_shell(script).unwrap_or_else(|said| panic!("{script}\n{said}"));
+    try_shell(script).unwrap_or_else(|printed| panic!("{script}\n{printed}"));
 }
 
 /// Asserts that an entry gives `count` targets, with the addresses and labels of `promtool`.

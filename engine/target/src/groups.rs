@@ -6,7 +6,7 @@
 use crate::objects::ObjectList;
 use ahash::AHashSet;
 use ringscrape_config::text;
-use ringscrape_config::yaml::{self, Entry, Node, Value};
+use ringscrape_config::yaml::{self, At, Entry, Node, Value};
 use ringscrape_model::labels::Labels;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use std::collections::BTreeMap;
@@ -35,13 +35,13 @@ impl TargetGroup {
 
 /// The groups of a text, with a hash by which an unchanged text is recognised.
 #[derive(Debug, Clone)]
-pub struct Listed {
+pub struct ParsedGroups {
     text_hash: u128,
     /// The groups in the order of the text.
     pub groups: Vec<Arc<TargetGroup>>,
 }
 
-impl Listed {
+impl ParsedGroups {
     /// Reads a text by `read`, unless it is that of `before`. Labels that were there before are the
     /// same memory, which targets made of them have, too.
     ///
@@ -49,9 +49,9 @@ impl Listed {
     /// Those of `read`.
     pub fn read(
         text: &mut [u8],
-        before: Option<&Listed>,
+        before: Option<&ParsedGroups>,
         read: impl FnOnce(&mut [u8]) -> Result<Vec<Arc<TargetGroup>>, String>,
-    ) -> Result<Listed, String> {
+    ) -> Result<ParsedGroups, String> {
         let text_hash = xxhash_rust::xxh3::xxh3_128(text);
         if let Some(same) = before.filter(|before| before.text_hash == text_hash) {
             return Ok(same.clone());
@@ -67,7 +67,7 @@ impl Listed {
                 }
             }
         }
-        Ok(Listed { text_hash, groups })
+        Ok(ParsedGroups { text_hash, groups })
     }
 }
 
@@ -128,12 +128,12 @@ pub fn from_json(
     let groups: Option<Vec<Option<Group>>> = match simd_json::serde::from_slice(&mut copy) {
         Ok(groups) => groups,
         // The fast reader overwrites its input and knows no places.
-        Err(_) => serde_json::from_str(&text::decode(body)?).map_err(|error| in_words(&error))?,
+        Err(_) => serde_json::from_str(&text::decode(body)?).map_err(|error| json_error(&error))?,
     };
     finish(groups.unwrap_or_default(), origin, extra)
 }
 
-fn in_words(error: &serde_json::Error) -> String {
+fn json_error(error: &serde_json::Error) -> String {
     let whole = error.to_string();
     let (cause, _) = whole.rsplit_once(" at line ").unwrap_or((&whole, ""));
     let cause = cause
@@ -151,97 +151,63 @@ pub fn from_yaml(
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
-    let at = |node: &Node, message: String| {
-        Err(format!(
-            "line {}, column {}: {message}",
-            node.at.line, node.at.column
-        ))
-    };
-    let root = yaml::parse(text)
+    let groups = yaml_groups(text)
         .map_err(|(at, cause)| format!("line {}, column {}: {cause}", at.line, at.column))?;
-    let items = match &root.value {
-        Value::Null => &[][..],
-        Value::List(items) => items,
-        _ => {
-            return at(
-                &root,
-                format!("a list of target groups is needed, not {}", root.describe()),
-            );
-        }
-    };
-    let mut groups = Vec::with_capacity(items.len());
-    for item in items {
-        let entries = match &item.value {
-            Value::Null => {
-                groups.push(None);
-                continue;
-            }
-            Value::Map(entries) => entries,
-            _ => {
-                return at(
-                    item,
-                    format!("a target group is needed, not {}", item.describe()),
-                );
-            }
-        };
-        let mut group = Group::default();
-        for entry in entries {
-            let node = &entry.node;
-            match (entry.key.as_str(), &node.value) {
-                ("targets" | "labels", Value::Null) => {}
-                ("targets", Value::List(items)) => {
-                    let mut targets = Vec::with_capacity(items.len());
-                    for item in items {
-                        match &item.value {
-                            Value::Null => targets.push(None),
-                            Value::Text(address) => targets.push(Some(address.clone())),
-                            _ => {
-                                return at(
-                                    item,
-                                    format!("an address is needed, not {}", item.describe()),
-                                );
-                            }
-                        }
-                    }
-                    group.targets = Some(targets);
-                }
-                ("labels", Value::Map(entries)) => {
-                    let mut labels = BTreeMap::new();
-                    for Entry { key, node, .. } in entries {
-                        let value = match &node.value {
-                            Value::Null => None,
-                            Value::Text(value) => Some(value.clone()),
-                            _ => {
-                                return at(
-                                    node,
-                                    format!("a text is needed, not {}", node.describe()),
-                                );
-                            }
-                        };
-                        labels.insert(key.clone(), value);
-                    }
-                    group.labels = Some(labels);
-                }
-                ("targets", _) => {
-                    return at(
-                        node,
-                        format!("`targets` must be a list, not {}", node.describe()),
-                    );
-                }
-                ("labels", _) => {
-                    return at(
-                        node,
-                        format!("`labels` must be a mapping, not {}", node.describe()),
-                    );
-                }
-                (key, _) => {
-                    return at(node, unknown_key(key));
-                }
-            }
-        }
-        groups.push(Some(group));
-    }
     finish(groups, origin, extra)
+}
+
+type YamlError = (At, String);
+
+fn yaml_groups(text: &str) -> Result<Vec<Option<Group>>, YamlError> {
+    let root = yaml::parse(text)?;
+    match &root.value {
+        Value::Null => Ok(Vec::new()),
+        Value::List(items) => items.iter().map(yaml_group).collect(),
+        _ => Err(wrong_type(&root, "a list of target groups is needed")),
+    }
+}
+
+fn yaml_group(item: &Node) -> Result<Option<Group>, YamlError> {
+    let entries = match &item.value {
+        Value::Null => return Ok(None),
+        Value::Map(entries) => entries,
+        _ => return Err(wrong_type(item, "a target group is needed")),
+    };
+    let (mut targets, mut labels) = (Vec::new(), BTreeMap::new());
+    for Entry { key, node, .. } in entries {
+        match (key.as_str(), &node.value) {
+            ("targets" | "labels", Value::Null) => {}
+            ("targets", Value::List(items)) => {
+                for item in items {
+                    targets.push(yaml_text(item, "an address is needed")?);
+                }
+            }
+            ("labels", Value::Map(entries)) => {
+                for Entry { key, node, .. } in entries {
+                    labels.insert(key.clone(), yaml_text(node, "a text is needed")?);
+                }
+            }
+            ("targets", _) => return Err(wrong_type(node, "`targets` must be a list")),
+            ("labels", _) => return Err(wrong_type(node, "`labels` must be a mapping")),
+            _ => return Err((node.at, unknown_key(key))),
+        }
+    }
+    Ok(Some(Group {
+        targets: Some(targets),
+        labels: Some(labels),
+    }))
+}
+
+fn yaml_text(node: &Node, expected: &str) -> Result<Option<String>, YamlError> {
+    match &node.value {
+        Value::Null => Ok(None),
+        Value::Text(text) => Ok(Some(text.clone())),
+        _ => Err(wrong_type(node, expected)),
+    }
+}
+
+fn wrong_type(node: &Node, expected: &str) -> YamlError {
+    (node.at, format!("{expected}, not {}", node.describe()))
 }
 
 fn finish(
@@ -293,17 +259,8 @@ mod tests {
             let text = groups.iter().map(|group| {
                 let targets: Vec<&str> =
                     group.targets.iter().map(|t| t.get("__address__")).collect();
-                let labels: Vec<String> = group
-                    .labels
-                    .iter()
-                    .map(|(name, value)| format!("{name}={value}"))
-                    .collect();
-                format!(
-                    "{} [{}] {{{}}}",
-                    group.source,
-                    targets.join(" "),
-                    labels.join(" ")
-                )
+                let labels = crate::tests::show(&group.labels);
+                format!("{} [{}] {{{labels}}}", group.source, targets.join(" "))
             });
             Ok(text.collect::<Vec<_>>().join("; "))
         };

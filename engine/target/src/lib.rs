@@ -91,12 +91,11 @@ impl Target {
 
     /// Another replica of the same target.
     fn with_replica(&self, replica: Replica) -> Self {
-        let label = (
-            &*self.scrape_config.replica_label,
-            replica.index.to_string(),
-        );
         let mut labels = LabelsBuilder::from(&self.labels);
-        labels.set_text(label.0, &label.1);
+        labels.set_text(
+            &self.scrape_config.replica_label,
+            &replica.index.to_string(),
+        );
         let labels = labels.to_labels();
         let job = &self.scrape_config.job_name;
         Self {

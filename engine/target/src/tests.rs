@@ -32,7 +32,7 @@ fn one(yaml: &str, labels: &[(&str, &str)], address: &str) -> Arc<Target> {
     result.targets[0].clone()
 }
 
-fn show(labels: &Labels) -> String {
+pub(super) fn show(labels: &Labels) -> String {
     let pairs: Vec<String> = labels
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
@@ -91,10 +91,7 @@ fn rules_see_meta_labels_and_results_do_not() {
 
 #[test]
 fn intervals_may_come_from_labels() {
-    let labels = [
-        ("__scrape_interval__", "5s"),
-        ("__scrape_timeout__", "500ms"),
-    ];
+    let labels = [(INTERVAL, "5s"), (TIMEOUT, "500ms")];
     let target = one("", &labels, "h:1");
     assert_eq!((target.interval_ms, target.timeout_ms), (5_000, 500));
 }
@@ -105,10 +102,7 @@ fn a_label_cannot_make_an_interval_shorter_than_the_least() {
     config.interval_min_ms = 1_000;
     let config = Arc::new(config);
     let found = |interval| {
-        let labels = [
-            ("__scrape_interval__", interval),
-            ("__scrape_timeout__", "1ms"),
-        ];
+        let labels = [(INTERVAL, interval), (TIMEOUT, "1ms")];
         targets(&config, &[group(&labels, &["h:1"])])
     };
     assert_eq!(found("1s").targets.len(), 1);
@@ -124,22 +118,22 @@ fn what_is_no_target_fails_with_a_reason() {
         (&[][..], "", "no address"),
         (&[], "http://h:1", "holds a \"/\""),
         (
-            &[("__scrape_interval__", "5")],
+            &[(INTERVAL, "5")],
             "h:1",
             "label `__scrape_interval__`: \"5\" is not",
         ),
         (
-            &[("__scrape_interval__", "0s")],
+            &[(INTERVAL, "0s")],
             "h:1",
             "label `__scrape_interval__` must not be 0",
         ),
         (
-            &[("__scrape_timeout__", "0")],
+            &[(TIMEOUT, "0")],
             "h:1",
             "label `__scrape_timeout__` must not be 0",
         ),
         (
-            &[("__scrape_timeout__", "2m")],
+            &[(TIMEOUT, "2m")],
             "h:1",
             "scrape timeout 2m is longer than",
         ),
@@ -188,7 +182,7 @@ fn equal_targets_are_one_and_the_limit_counts_what_is_left() {
     assert!(result.target_limit_exceeded);
     // One address under two paths is two targets.
     let groups = [
-        group(&[("__metrics_path__", "/b")], &["h:1"]),
+        group(&[(METRICS_PATH, "/b")], &["h:1"]),
         group(&[], &["h:1"]),
     ];
     let result = targets(&job(""), &groups);
@@ -286,7 +280,7 @@ fn paths_and_queries_are_encoded_as_in_go() {
         ),
         ("/\r\nX", "/%0D%0AX"),
     ] {
-        let target = one("", &[("__metrics_path__", path)], "h:1");
+        let target = one("", &[(METRICS_PATH, path)], "h:1");
         assert_eq!(target.url.path_and_query, encoded);
         assert_eq!(target.scrape_url, format!("http://h:1{encoded}"));
     }

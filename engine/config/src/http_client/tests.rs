@@ -18,8 +18,8 @@ fn messages_quote_no_secret() {
         include_str!("../../tests/files/http_client.bad.yml"),
         include_str!("../../tests/files/http_client_more.bad.yml"),
     ] {
-        let said = file(text).unwrap_err();
-        assert!(!said.contains("hush"), "{said}");
+        let message = file(text).unwrap_err();
+        assert!(!message.contains("hush"), "{message}");
     }
 }
 

@@ -273,29 +273,15 @@ impl<'a> Translator<'a> {
             }
             Some('Q') => {
                 self.at += 1;
-                let text = match self.rest().split_once(r"\E") {
-                    Some((text, _)) => {
-                        self.at += text.len() + 2;
-                        text
-                    }
-                    None => {
-                        let text = self.rest();
-                        self.at = self.source.len();
-                        text
-                    }
-                };
+                let (text, rest) = self.rest().split_once(r"\E").unwrap_or((self.rest(), ""));
+                self.at = self.source.len() - rest.len();
                 text.chars().for_each(|next| self.literal(next));
             }
             Some('p' | 'P') => {
                 let class = self.unicode_class()?;
                 self.atom(&class);
             }
-            Some(class) if perl_class(class).is_some() => {
-                self.at += 1;
-                let (negated, items) = perl_class(class).unwrap_or_default();
-                let text = format!("[{}{items}]", if negated { "^" } else { "" });
-                self.atom(&text);
-            }
+            Some(name) if let Some(class) = perl_class(name) => self.fixed_escape(&class),
             _ => {
                 let value = self.character_escape()?;
                 self.literal(value);
@@ -393,7 +379,6 @@ impl<'a> Translator<'a> {
 
     /// Translates a character class after its `[`.
     fn class(&mut self) -> Result<(), String> {
-        const MISSING: &str = "missing closing ]";
         let mut text = String::from("[");
         if self.eat("^") {
             text.push('^');
@@ -401,9 +386,6 @@ impl<'a> Translator<'a> {
         let mut first = true;
         loop {
             let rest = self.rest();
-            if rest.is_empty() {
-                return Err(MISSING.into());
-            }
             if !first && self.eat("]") {
                 break;
             }
@@ -425,10 +407,10 @@ impl<'a> Translator<'a> {
             }
             if rest.starts_with('\\')
                 && let Some(class) = rest[1..].chars().next()
-                && let Some((negated, items)) = perl_class(class)
+                && let Some(class) = perl_class(class)
             {
                 self.at += 2;
-                let _ = write!(text, "[{}{items}]", if negated { "^" } else { "" });
+                text.push_str(&class);
                 continue;
             }
             let low = self.class_character()?;
@@ -461,15 +443,16 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// `\d`, `\s`, `\w` and their opposites: whether negated, and the characters as class items.
-fn perl_class(name: char) -> Option<(bool, &'static str)> {
+/// `\d`, `\s`, `\w` and their opposites as ASCII classes.
+fn perl_class(name: char) -> Option<String> {
     let items = match name.to_ascii_lowercase() {
         'd' => "0-9",
         's' => r"\t\n\x0c\r ",
         'w' => "0-9A-Za-z_",
         _ => return None,
     };
-    Some((name.is_ascii_uppercase(), items))
+    let negation = if name.is_ascii_uppercase() { "^" } else { "" };
+    Some(format!("[{negation}{items}]"))
 }
 
 fn flags_text(state: &[Option<bool>; 4]) -> String {

@@ -2,6 +2,7 @@
 
 mod properties;
 
+use super::Action::*;
 use super::*;
 use crate::labels::{Labels, Value};
 
@@ -139,20 +140,20 @@ fn keep_drop_and_equality() {
         regex: Some(regex.into()),
         ..rule(action)
     };
-    check(config(Action::Keep, "fo"), "a=foo", "dropped");
-    check(config(Action::Keep, "fo+"), "a=foo", "a=foo");
-    check(config(Action::Drop, "fo"), "a=foo", "a=foo");
-    check(config(Action::Drop, ".*o.*"), "a=foo", "dropped");
-    check(config(Action::Keep, "a|foo"), "a=foo", "a=foo");
+    check(config(Keep, "fo"), "a=foo", "dropped");
+    check(config(Keep, "fo+"), "a=foo", "a=foo");
+    check(config(Drop, "fo"), "a=foo", "a=foo");
+    check(config(Drop, ".*o.*"), "a=foo", "dropped");
+    check(config(Keep, "a|foo"), "a=foo", "a=foo");
     let equal = |action| RuleConfig {
         source_labels: sources(&["a", "b"]),
         target_label: "t".into(),
         ..rule(action)
     };
-    check(equal(Action::KeepEqual), "a=1 b=2 t=1;2", "a=1 b=2 t=1;2");
-    check(equal(Action::KeepEqual), "a=1 b=2 t=1", "dropped");
-    check(equal(Action::DropEqual), "a=1 b=2 t=1;2", "dropped");
-    check(equal(Action::DropEqual), "a=1 b=2", "a=1 b=2");
+    check(equal(KeepEqual), "a=1 b=2 t=1;2", "a=1 b=2 t=1;2");
+    check(equal(KeepEqual), "a=1 b=2 t=1", "dropped");
+    check(equal(DropEqual), "a=1 b=2 t=1;2", "dropped");
+    check(equal(DropEqual), "a=1 b=2", "a=1 b=2");
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn hashmod_is_bit_exact() {
         source_labels: sources(&["a"]),
         target_label: "h".into(),
         modulus,
-        ..rule(Action::HashMod)
+        ..rule(HashMod)
     };
     // md5("foo") = acbd18db4cc2f85c edef654fccc4a4d8
     check(config(1000), "a=foo", "a=foo h=696");
@@ -178,7 +179,7 @@ fn names_are_mapped_dropped_and_kept() {
         replacement: replacement.into(),
         ..rule(action)
     };
-    let map = |regex: &str, replacement: &str| config(Action::LabelMap, regex, replacement);
+    let map = |regex: &str, replacement: &str| config(LabelMap, regex, replacement);
     check(
         map("__meta_(.+)", "$1"),
         "__meta_a=1 __meta_b=2 a=0",
@@ -192,13 +193,9 @@ fn names_are_mapped_dropped_and_kept() {
     // All values are read before the first is written; of two for one name the later wins.
     check(map("(a|b)", "b"), "a=1 b=2", "a=1 b=2");
     check(map("a", "b"), "a=1 b=2", "a=1 b=1");
-    let drop = config(Action::LabelDrop, "a.*|__name__", "$1");
+    let drop = config(LabelDrop, "a.*|__name__", "$1");
     check(drop, "__name__=m a=1 ab=2 ba=3", "ba=3");
-    check(
-        config(Action::LabelKeep, "a.*", "$1"),
-        "a=1 ab=2 ba=3",
-        "a=1 ab=2",
-    );
+    check(config(LabelKeep, "a.*", "$1"), "a=1 ab=2 ba=3", "a=1 ab=2");
 }
 
 #[test]
@@ -219,64 +216,38 @@ fn case_is_mapped_character_by_character() {
         ("ŉ", "ŉ", "ŉ"),
     ] {
         let input = format!("a={text}");
-        check(
-            config(Action::Uppercase),
-            &input,
-            &format!("a={text} t={upper}"),
-        );
-        check(
-            config(Action::Lowercase),
-            &input,
-            &format!("a={text} t={lower}"),
-        );
+        check(config(Uppercase), &input, &format!("a={text} t={upper}"));
+        check(config(Lowercase), &input, &format!("a={text} t={lower}"));
     }
 }
 
 #[test]
 fn unusable_rules_are_refused() {
-    refused(rule(Action::Replace), "replace requires `target_label`");
-    refused(rule(Action::Lowercase), "lowercase requires `target_label`");
+    refused(rule(Replace), "replace requires `target_label`");
+    refused(rule(Lowercase), "lowercase requires `target_label`");
     let target = |action| RuleConfig {
         target_label: "t".into(),
         ..rule(action)
     };
-    refused(target(Action::HashMod), "hashmod requires a `modulus`");
-    refused(
-        RuleConfig {
-            replacement: "x".into(),
-            ..target(Action::Uppercase)
-        },
+    refused(target(HashMod), "hashmod requires a `modulus`");
+    let refused_with = |mut config, change: fn(&mut RuleConfig), part| {
+        change(&mut config);
+        refused(config, part);
+    };
+    refused_with(
+        target(Uppercase),
+        |c| c.replacement = "x".into(),
         "`replacement`",
     );
-    refused(
-        RuleConfig {
-            replacement: "".into(),
-            ..rule(Action::LabelMap)
-        },
-        "`replacement`",
-    );
-    refused(
-        RuleConfig {
-            separator: ",".into(),
-            ..target(Action::KeepEqual)
-        },
+    refused_with(rule(LabelMap), |c| c.replacement.clear(), "`replacement`");
+    refused_with(target(KeepEqual), |c| c.separator = ",".into(), "only");
+    refused_with(target(DropEqual), |c| c.regex = Some("(.*)".into()), "only");
+    refused_with(
+        rule(LabelDrop),
+        |c| c.source_labels = sources(&["a"]),
         "only",
     );
-    refused(
-        RuleConfig {
-            regex: Some("(.*)".into()),
-            ..target(Action::DropEqual)
-        },
-        "only",
-    );
-    refused(
-        RuleConfig {
-            source_labels: sources(&["a"]),
-            ..rule(Action::LabelDrop)
-        },
-        "only",
-    );
-    refused(target(Action::LabelKeep), "only");
+    refused(target(LabelKeep), "only");
     refused(replace("", "x", "t", "y"), "label name");
     refused(
         replace("a", "x{1001}", "t", "y"),
@@ -295,7 +266,7 @@ fn expressions_mean_what_they_mean_in_re2() {
         let config = RuleConfig {
             source_labels: sources(&["a"]),
             regex: Some(regex.into()),
-            ..rule(Action::Keep)
+            ..rule(Keep)
         };
         let rules = Rules::new(vec![config]).unwrap_or_else(|error| panic!("{error}"));
         let verdict = |text: &str| {
@@ -303,19 +274,10 @@ fn expressions_mean_what_they_mean_in_re2() {
             labels.set_text("a", text);
             rules.apply(&mut labels)
         };
-        for text in yes {
-            assert_eq!(
-                verdict(text),
-                Verdict::Keep,
-                "{regex:?} should match {text:?}"
-            );
-        }
-        for text in no {
-            assert_eq!(
-                verdict(text),
-                Verdict::Drop,
-                "{regex:?} should not match {text:?}"
-            );
+        for (texts, expected) in [(yes, Verdict::Keep), (no, Verdict::Drop)] {
+            for text in texts {
+                assert_eq!(verdict(text), expected, "{regex:?} on {text:?}");
+            }
         }
     }
     matches(".", &["a", "\n", "ä"], &["", "ab"]);
