@@ -31,7 +31,7 @@ async fn find(config: &HttpClientConfig) -> Vec<String> {
     found
 }
 
-/// Authorities and the client's certificate, each alone.
+/// Checks the CA and the client certificate separately, to report problems of both.
 async fn tls_problems(config: &TlsConfig) -> Vec<String> {
     let mut found = Vec::new();
     for (ca, identity) in [(config.ca.clone(), None), (None, config.identity.clone())] {

@@ -24,9 +24,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-/// The pool goes on with a connection whose request has found another one: not for ever.
+/// Also ends connection attempts that the pool continues after their request has been served.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a connection is silent before the peer is asked whether it is there.
+/// The idle time before a keep-alive probe.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The size limit of a proxy's answer to CONNECT.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -86,7 +86,7 @@ impl Connector {
         self.tls.as_deref().ok_or("BUG: this pool has no TLS")
     }
 
-    /// What connects to `host`, if that may be reached.
+    /// A TCP connector, if `host` is allowed.
     fn tcp(&self, host: &str) -> Result<HttpConnector<Resolver>, String> {
         // An address does not pass the resolver.
         if let Some(networks) = &self.resolver.networks {
@@ -162,7 +162,8 @@ fn uri(host: &str, port: u16) -> Result<Uri, String> {
         .map_err(|_| format!("{host:?} is not a host"))
 }
 
-/// Sends CONNECT; the status of the answer. Nothing follows a good one before the client speaks.
+/// Sends CONNECT and returns the status. It cannot read too far, since in TLS the client sends
+/// first.
 async fn tunnel(io: &mut Box<dyn Io>, request: &str) -> io::Result<u16> {
     io.write_all(request.as_bytes()).await?;
     io.flush().await?;
@@ -197,7 +198,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// The system's resolver, without what may not be reached.
+/// The system's resolver, restricted to the allowed networks.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
     pub(crate) networks: Option<Arc<Networks>>,

@@ -103,8 +103,8 @@ impl Credentials {
     }
 }
 
-/// Whether secrets meant for `first` go along to `next` after a redirect: to the same host or a
-/// subdomain, at any port, and never from https to http. Once held back they stay away.
+/// Whether credentials for `first` may follow a redirect to `next`. That must be the same host or a
+/// subdomain, on any port, and no downgrade from https to http.
 pub fn keeps_secrets(first: &url::Url, next: &url::Url) -> bool {
     let is_below = match (first.domain(), next.domain()) {
         (Some(first), Some(next)) => next

@@ -1,5 +1,5 @@
-//! Takes the settings of an HTTP client, and gives credentials, TLS settings and the choice of a
-//! proxy to all who speak HTTP, and a whole client to discovery and remote write.
+//! Takes the settings of an HTTP client. Gives credentials, TLS settings and proxies for scrapes,
+//! and a complete client for everything else.
 
 mod aws;
 mod basic_auth;

@@ -35,7 +35,7 @@ pub fn system_authorities() -> Result<PathBuf, String> {
         .ok_or_else(|| missing.to_owned())
 }
 
-/// All certificates in a text; the first is one's own.
+/// All certificates in a text, in order.
 ///
 /// # Errors
 /// There is none.
@@ -44,7 +44,7 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> 
     match all {
         Ok(all) if all.is_empty() => Err("no certificate in it".to_owned()),
         Ok(all) => Ok(all),
-        // What the library says may quote the text, and a key in it.
+        // The parser's message might quote a private key.
         Err(_) => Err("its PEM is damaged: are its line breaks kept?".to_owned()),
     }
 }
@@ -58,7 +58,7 @@ pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|_| "no usable private key in it".to_owned())
 }
 
-/// The authorities in a text; what is none is passed over, as long as one is left.
+/// The CA certificates in a text. Unusable ones are skipped.
 ///
 /// # Errors
 /// There is none.

@@ -53,7 +53,7 @@ pub(crate) async fn resolve(
     }
 }
 
-/// Why something is not reached.
+/// The message for a host outside the allowed networks.
 pub fn refusal(host: &str) -> String {
     format!(
         "{host} is in none of the networks that stored configurations may reach \

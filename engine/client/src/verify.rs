@@ -93,8 +93,8 @@ impl ServerCertVerifier for Authorities {
     }
 }
 
-/// Takes any certificate, as `insecure_skip_verify` asks for. A signature by a key that anybody may
-/// have proves nothing, and is not checked: so old devices' certificates of version 1 pass too.
+/// Accepts any certificate, for `insecure_skip_verify`. Handshake signatures prove nothing then and
+/// are not checked, so X.509 version 1 certificates work too.
 #[derive(Debug)]
 pub struct AnyCertificate;
 

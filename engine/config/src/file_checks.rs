@@ -1,6 +1,6 @@
-//! Takes the YAML of a file and notes mistakes that the readers of its sections put up with.
+//! Takes the YAML of a file, and reports mistakes that the readers of its sections accept.
 //!
-//! Stored configurations are not held to these checks: what a store has taken must go on running.
+//! Stored configurations skip these checks, so that those already in a store keep running.
 
 use super::remote_write::MAX_SHARDS_DEFAULT;
 use super::section::Problems;

@@ -69,7 +69,7 @@ const TRACING_KEYS: Section = Section::new(
     ],
 );
 
-/// Checks the form of these sections, and says of each that has something in it what is not done.
+/// Validates these sections, and returns a warning for each that is not empty.
 pub(super) fn not_done(file: &Fields<'_>, validation: Validation) -> Vec<String> {
     file.map("runtime");
     let notes = [

@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 500;
 const BLANKS_MAX: usize = 1_000;
 /// Each added blank costs a pass over the text; all passes together read at most so much.
 const MENDING_BYTES_MAX: usize = 16 << 20;
-/// Mappings with fewer keys are searched from their beginning.
+/// Mappings with fewer keys are searched linearly.
 const KEYS_SEARCHED: usize = 16;
 
 /// Line and column, both from 1; 0 if unknown.
@@ -96,9 +96,8 @@ pub fn parse(text: &str) -> Result<Node, (At, String)> {
     })
 }
 
-/// Prometheus takes two things that YAML does not: a comment right behind a bracket or quotation
-/// mark, and a quoted text that goes on in a line which is not indented. Gives the text with the
-/// blanks that are missing there; `None` if none is.
+/// Inserts the spaces that YAML requires and Prometheus does not: before a comment that follows a
+/// bracket or quote, and before the next line of a quoted text. Returns `None` if none is missing.
 fn with_missing_blanks(text: &str) -> Option<String> {
     let mut mended = text.to_owned();
     for _ in 0..(MENDING_BYTES_MAX / text.len().max(1)).min(BLANKS_MAX) {
@@ -195,7 +194,7 @@ struct Size {
 /// A list or mapping that has begun and not ended.
 struct Open {
     at: At,
-    /// 0: none.
+    /// The id of its anchor, or 0.
     anchor: usize,
     size: Size,
     content: Content,
@@ -211,7 +210,7 @@ enum Content {
 #[derive(Default)]
 struct Mapping {
     entries: Vec<Entry>,
-    /// By entry: it came by `<<`, so that a key of the mapping's own may replace it.
+    /// Whether each entry came from `<<`. An explicit key may replace such an entry.
     is_merged: Vec<bool>,
     /// Place of each key, once there are many.
     places: AHashMap<String, usize>,
@@ -294,7 +293,7 @@ impl Builder {
         self.add(Node { at: open.at, value }, size, open.anchor, false)
     }
 
-    /// Puts a node that is whole where it belongs.
+    /// Adds a complete node to its parent.
     fn add(
         &mut self,
         node: Node,
@@ -326,7 +325,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Whoever drops or copies a tree goes as deep as it is.
+    /// Limits the depth, because dropping and cloning a tree are recursive.
     fn check_depth(&self, at: At, depth: usize) -> Result<(), Problem> {
         if self.open.len() + depth > DEPTH_MAX {
             let message = format!("more than {DEPTH_MAX} lists and mappings inside each other");
@@ -335,7 +334,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Few lines can stand for any number of nodes, by aliases of aliases.
+    /// Limits the expansion of aliases, which can be exponential.
     fn check_copies(&mut self, at: At, size: Size) -> Result<(), Problem> {
         self.copied_nodes += size.nodes;
         let nodes = self.nodes + self.copied_nodes;
@@ -417,8 +416,7 @@ impl Mapping {
         }
     }
 
-    /// Adds what `<<` names: a mapping, or a list of some, of which earlier ones count for more.
-    /// Whatever the mapping had before is replaced.
+    /// Merges the value of `<<`, replacing existing keys. In a list of mappings the first wins.
     fn merge(&mut self, node: Node) -> Result<(), Problem> {
         let at = node.at;
         let wrong = || problem(at, "`<<` takes a mapping or a list of mappings");

@@ -147,7 +147,7 @@ fn static_groups(config: &ScrapeConfig) -> Vec<Arc<TargetGroup>> {
     groups.collect()
 }
 
-/// How long the receiver is left alone after an update.
+/// The least time until the next update.
 fn pause_after(update: &JobUpdate) -> Duration {
     let targets = count_targets(&update.groups);
     let counted = match update.complete {
@@ -169,7 +169,7 @@ impl Collector {
     async fn run(mut self) {
         let mut sent = None::<JobUpdate>;
         let mut generation = 1;
-        // The sources from before a reload. One that has never answered holds nothing back.
+        // The sources from before a reload. Updates wait only for new sources.
         let mut former = Vec::new();
         let mut hold_until = None::<Instant>;
         loop {

@@ -1,9 +1,8 @@
 //! Takes patterns of paths, and wakes their source whenever the files they name may have changed.
 //!
-//! One watcher for all sources. Watched are the folders of the files, and on the way to them each
-//! folder whose next part is not there, is a link or stands for several: so a folder that is made
-//! again and a link that is pointed elsewhere are noticed, too. **Runs on**: control, and a thread
-//! of the watcher's own.
+//! All sources share one watcher, which has its own thread. It watches the folders of the files. It
+//! also watches each parent whose child on the path is missing, a symlink or a glob, to notice
+//! recreated folders and changed links.
 
 use crate::sync::lock;
 use notify::event::{AccessKind, AccessMode, EventKind, ModifyKind};
@@ -23,7 +22,7 @@ pub(super) struct Watcher(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// `None`: the system gives none; then files are read again at intervals only.
+    /// `None` if inotify is unavailable. Files are then only read at intervals.
     system: Mutex<Option<RecommendedWatcher>>,
     watches: Arc<Mutex<Watches>>,
     next_id: AtomicU64,
@@ -207,8 +206,7 @@ impl Drop for Subscription {
     }
 }
 
-/// The folders in which a change may change what a pattern names, each with what a name in it has
-/// to fit.
+/// The folders to watch for a pattern, each with the glob of the names that matter in it.
 fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
     let mut places = Vec::new();
     let start = if pattern.is_absolute() { "/" } else { "." };

@@ -1,4 +1,4 @@
-//! What threads ask of the system: what time it is, and that a task is run.
+//! Gives the control plane its clocks, tasks and background runtimes.
 
 pub mod background;
 pub mod clock;

@@ -7,8 +7,7 @@ use tokio::task::JoinHandle;
 
 /// As `tokio::spawn`, for a task whose result nobody takes.
 ///
-/// The runtime's code for a task is compiled anew for each type of future, which was a tenth of
-/// this package. Behind a pointer all tasks have one type.
+/// Boxing gives all tasks one type, so that tokio's task code is compiled only once.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task);
     tokio::spawn(task)
@@ -20,14 +19,13 @@ pub fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     tokio::task::spawn_local(task)
 }
 
-/// As `tokio::task::spawn_blocking`; no answer comes if the work panics. Behind a pointer for the
-/// same reason.
+/// Like `tokio::task::spawn_blocking`, boxed as in [`spawn`]. The receiver fails if `work` panics.
 pub fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> oneshot::Receiver<T> {
     let (answer, result) = oneshot::channel();
     let work: Box<dyn FnOnce() + Send> = Box::new(move || {
-        // Who asked may have gone away.
+        // The caller may have dropped the receiver.
         let _ = answer.send(work());
     });
     tokio::task::spawn_blocking(work);

@@ -78,7 +78,7 @@ impl Progress {
     }
 }
 
-/// Where targets are found does not decide what becomes of each.
+/// Removes the sources, which have no effect on relabelling.
 fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
     ScrapeConfig {
         static_configs: Vec::new(),
@@ -90,14 +90,14 @@ fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
 }
 
 impl TargetCache {
-    /// Whether these settings make the same of each target as those last given.
+    /// Whether the cached results are valid for these settings.
     pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
         self.configs.as_ref().is_some_and(|(given, of_targets)| {
             Arc::ptr_eq(given, config) || **of_targets == without_sources(config)
         })
     }
 
-    /// Forgets what other settings made; returns the settings for targets.
+    /// Clears the cache if the settings have changed. Returns them without their sources.
     fn configure(&mut self, config: &Arc<ScrapeConfig>) -> Arc<ScrapeConfig> {
         let of_targets = match &self.configs {
             Some((_, of_targets)) if self.holds_for(config) => of_targets.clone(),

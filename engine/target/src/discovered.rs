@@ -6,8 +6,8 @@ use ringscrape_config::{ScrapeConfig, format_duration};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use std::sync::{Arc, LazyLock};
 
-/// A target as its source gives it. Its labels are put together when somebody asks for them: most
-/// are the same for all targets of a job, and nobody looks at those of thousands.
+/// A target before relabelling. Its full label set is built on demand, since it is rarely needed
+/// and mostly the same for all targets of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Discovered {
     /// The target's own labels.

@@ -42,8 +42,8 @@ pub struct ParsedGroups {
 }
 
 impl ParsedGroups {
-    /// Reads a text by `read`, unless it is that of `before`. Labels that were there before are the
-    /// same memory, which targets made of them have, too.
+    /// Parses a text with `read`, unless it is unchanged. Label sets that `before` has too share
+    /// their memory with it.
     ///
     /// # Errors
     /// Those of `read`.
@@ -127,7 +127,7 @@ pub fn from_json(
     }
     let groups: Option<Vec<Option<Group>>> = match simd_json::serde::from_slice(&mut copy) {
         Ok(groups) => groups,
-        // The fast reader overwrites its input and knows no places.
+        // simd-json overwrites its input and reports no line numbers.
         Err(_) => serde_json::from_str(&text::decode(body)?).map_err(|error| json_error(&error))?,
     };
     finish(groups.unwrap_or_default(), origin, extra)
@@ -296,7 +296,7 @@ mod tests {
             r#"[{"targets": [null, "a:1"]}]"#,
             Ok("o:0 [ a:1] {__meta_x=o}"),
         );
-        // What the source says of itself doesn't count.
+        // A group cannot override the extra label.
         both(
             r#"[{"labels": {"__meta_x": "mine"}}]"#,
             Ok("o:0 [] {__meta_x=o}"),

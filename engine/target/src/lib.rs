@@ -35,27 +35,24 @@ use std::sync::Arc;
 pub struct Target {
     /// Stable hash of job, final labels and URL; unique among the targets of a job.
     pub key: TargetKey,
-    /// The same without the label that tells replicas apart: they have it in common, and their
-    /// slots follow from it.
+    /// The key without the replica label. All replicas share it, and it determines their slots.
     pub common_key: TargetKey,
     /// Its job's number in a cluster.
     pub job: JobId,
-    /// What decides in a cluster which node scrapes it. Its place is the same as the common key, or
-    /// a hash of the labels that the job names, or one that all targets of a configuration have in
-    /// common.
+    /// The placement key, which decides the owner in a cluster. It is based on `common_key`, on the
+    /// labels that the job selects, or on [`ScrapeConfig::unit`].
     pub spot: PlacementKey,
     /// The name of the zone that it is in; empty = none.
     pub zone_name: Box<str>,
     /// The job's settings, without the sources of its targets.
     pub scrape_config: Arc<ScrapeConfig>,
-    /// Final labels: what samples get. No name begins with `__`, but for that of replicas if the
-    /// job says so.
+    /// The labels that samples get. Only the replica label may begin with `__`.
     pub labels: Labels,
     /// The target as discovery gave it.
     pub discovered: Discovered,
     /// The URL to scrape, in parts.
     pub url: TargetUrl,
-    /// The same as one text, as Prometheus shows it.
+    /// The URL as Prometheus shows it.
     pub scrape_url: String,
     /// How its histograms are scraped.
     pub histograms: Histograms,
@@ -69,7 +66,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Whether it stays with all other targets of its configuration.
+    /// Whether one node scrapes all targets of its configuration (`distribute_by: config`).
     pub fn is_of_unit(&self) -> bool {
         self.scrape_config.unit.is_some()
     }
@@ -107,7 +104,7 @@ impl Target {
     }
 }
 
-/// What a job's groups amount to.
+/// The result of relabelling all groups of a job.
 #[derive(Debug, Default)]
 pub struct JobTargets {
     /// In the order of the groups, all replicas of a target together; keys are unique.
@@ -116,7 +113,7 @@ pub struct JobTargets {
     pub dropped: Vec<Discovered>,
     /// How many were dropped.
     pub dropped_count: u64,
-    /// Targets whose labels are no target, at most [`FAILED_KEPT_MAX`] of them.
+    /// Invalid targets, at most [`FAILED_KEPT_MAX`] of them.
     pub failed: Vec<FailedTarget>,
     /// How many failed.
     pub failed_count: u64,
@@ -157,7 +154,7 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
     TargetCache::default().build(config, groups, usize::MAX)
 }
 
-/// What becomes of something that was discovered. There are millions, so it holds thin pointers.
+/// The result of relabelling one target. There are millions, so it holds thin pointers.
 #[derive(Debug, Clone)]
 enum Outcome {
     /// A target without replicas.
@@ -246,7 +243,7 @@ fn build(
         spot: PlacementKey::new(
             place(config, &scrape_url, &labels, key),
             match config.unit {
-                // All of them stay together, wherever they are.
+                // These targets have one owner, whatever their zones.
                 Some(_) => ZoneId::NONE,
                 None => ZoneId::new(&zone_name),
             },

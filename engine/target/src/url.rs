@@ -33,7 +33,7 @@ impl TargetUrl {
         self.scheme == "https"
     }
 
-    /// `query`: encoded, without `?`. Beside the URL: why it can't be used, if so.
+    /// `query` is encoded and has no `?`. Also returns the reason if the URL cannot be scraped.
     pub(super) fn new(
         scheme: &str,
         address: &str,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The time limit for all requests of one fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// A value is renewed so long before its end, but not in the first half of its life.
+/// A value is renewed this long before it expires, but not in the first half of its lifetime.
 const MARGIN: Duration = Duration::from_secs(5 * 60);
 /// No value is used for longer.
 const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -33,8 +33,8 @@ struct State<T> {
 }
 
 impl<T: Clone> Renewal<T> {
-    /// Runs `fetch` if it is time, or `input` is another one than before. While it fails, a value
-    /// that has not ended is used on.
+    /// Runs `fetch` if renewal is due or `input` has changed. After a failure the previous value
+    /// stays in use until it expires.
     pub(crate) async fn current(
         &self,
         input: &Secret,

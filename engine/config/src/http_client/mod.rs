@@ -165,7 +165,7 @@ fn block<'a>(fields: &Fields<'a>, section: &'static Section) -> Option<Fields<'a
     (!is_null).then(|| fields.subsection(section.path, section))
 }
 
-/// Takes the given ones of some keys that exclude each other, and notes a second one.
+/// Returns the value of one of several mutually exclusive keys, and refuses a second one.
 fn at_most_one<T>(fields: &Fields<'_>, mut found: Vec<(&str, T)>) -> Option<T> {
     if let [(first, _), (second, _), ..] = found[..] {
         fields.refuse(second, format!("give only one of `{first}` and `{second}`"));

@@ -110,7 +110,7 @@ impl Reflector {
                 }
                 self.must_list = true;
             }
-            // Who may not watch may still list. A server that is in trouble is spared the list.
+            // If watching is forbidden, listing may still work. Server errors cause no new list.
             self.must_list |= matches!(error.status, Some(403..=405));
             self.failures.fetch_add(1, Relaxed);
             let (what, advice) = (self.store.query.resource.plural(), self.advice(&error));

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 /// Changes of objects are collected for this time.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Where the control loop and the source of `kubernetes_monitors` meet.
+/// Passes defaults from the control loop to the source of `kubernetes_monitors`, and jobs back.
 #[derive(Default)]
 pub struct MonitorJobs {
     /// `None` while `kubernetes_monitors` is off.
