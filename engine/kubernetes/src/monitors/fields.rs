@@ -89,11 +89,8 @@ pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<
         .into());
     }
     if field == "scrapeClass" {
-        return Err(
-            "`scrapeClass` is not supported: give its settings in the object"
-                .to_owned()
-                .into(),
-        );
+        let reason = "`scrapeClass` is not supported: give its settings in the object";
+        return Err(SpecError::Invalid(reason.to_owned()));
     }
     Ok(match value {
         Value::String(text) => convert_text(field, text).into(),
