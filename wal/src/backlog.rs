@@ -4,11 +4,11 @@
 use crate::cursor::CursorSet;
 use crate::error::{Damage, ReadError};
 use crate::format::{CURSOR_FILE, QUARANTINE_DIR};
-use crate::recovery::{Recovered, recover, recover_readable, samples_between};
+use crate::recovery::{Recovered, recover, recover_readable, samples_between, write_cursors};
 use crate::scrape::Position;
 use crate::segment::header::file_name;
 use crate::segments::{Deletion, DeletionCause, Segments, start_of};
-use crate::storage::Storage;
+use crate::storage::{Storage, ignore_not_found, list, remove};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,25 +52,18 @@ impl Backlog {
     }
 
     fn of(storage: Arc<dyn Storage>, dir: PathBuf, found: Recovered) -> Self {
-        let Recovered {
-            segments,
-            cursors,
-            damage,
-            unreadable,
-            ..
-        } = found;
-        let last = segments.iter().next_back().map(|info| info.segment);
+        let last = found.segments.iter().next_back().map(|info| info.segment);
         Self {
             storage,
             dir,
             end: start_of(last.map_or(0, |last| last + 1)),
-            segments,
-            cursors,
-            damage,
+            segments: found.segments,
+            cursors: found.cursors,
+            damage: found.damage,
             deletions: Vec::new(),
             to_delete: Vec::new(),
             set_aside: BTreeSet::new(),
-            unreadable,
+            unreadable: found.unreadable,
         }
     }
 
@@ -141,7 +134,10 @@ impl Backlog {
             self.to_delete.pop();
         }
         if self.segments.count() > 0 {
-            return self.save_cursors().map(|()| false);
+            if self.unreadable.is_empty() {
+                write_cursors(&*self.storage, &self.dir, &mut self.cursors)?;
+            }
+            return Ok(false);
         }
         if !self.lacks_segments() {
             self.remove_dir()?;
@@ -187,22 +183,6 @@ impl Backlog {
         std::mem::take(&mut self.damage)
     }
 
-    fn save_cursors(&mut self) -> Result<(), ReadError> {
-        if self.cursors.dirty() && self.unreadable.is_empty() {
-            let path = self.dir.join(CURSOR_FILE);
-            let too_many = || io::Error::other("too many endpoints for the largest slot");
-            let slot = self
-                .cursors
-                .encode()
-                .ok_or_else(|| ReadError::new("write", &path, too_many()))?;
-            self.storage
-                .write_at(&path, slot.offset, &slot.bytes)
-                .map_err(|source| ReadError::new("write", &path, source))?;
-            self.cursors.saved(&slot);
-        }
-        Ok(())
-    }
-
     fn quarantine(&self, segment: u64) -> Result<(), ReadError> {
         let path = self.dir.join(file_name(segment));
         let quarantine = self.dir.join(QUARANTINE_DIR);
@@ -210,43 +190,21 @@ impl Backlog {
             self.storage
                 .rename(&path, &quarantine.join(file_name(segment)))
         });
-        match moved {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(ReadError::new("move to quarantine", &path, error))
-            }
-            _ => Ok(()),
-        }
+        ignore_not_found(moved).map_err(|error| ReadError::new("move to quarantine", &path, error))
     }
 
     /// Removes the directory, unless it holds quarantined files.
     fn remove_dir(&self) -> Result<(), ReadError> {
         remove(&*self.storage, &self.dir.join(CURSOR_FILE))?;
-        let left = self
-            .storage
-            .list(&self.dir)
-            .map_err(|source| ReadError::new("list", &self.dir, source))?;
+        let left = list(&*self.storage, &self.dir)?;
         if left.iter().any(|entry| entry.name == QUARANTINE_DIR) {
             return Ok(());
         }
-        match self.storage.remove_dir(&self.dir) {
-            Err(error)
-                if !matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty
-                ) =>
-            {
+        match ignore_not_found(self.storage.remove_dir(&self.dir)) {
+            Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => {
                 Err(ReadError::new("delete", &self.dir, error))
             }
             _ => Ok(()),
         }
-    }
-}
-
-fn remove(storage: &dyn Storage, path: &Path) -> Result<(), ReadError> {
-    match storage.remove(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(ReadError::new("delete", path, error))
-        }
-        _ => Ok(()),
     }
 }

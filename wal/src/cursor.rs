@@ -370,10 +370,6 @@ mod tests {
             let mut newest = bytes.clone();
             newest[at] ^= 0x10;
             let read = decode(&newest);
-            if (28..32).contains(&at) {
-                // The checksum covers these bytes too.
-                assert_eq!(read.slots_damaged, 1);
-            }
             assert_eq!(cursors(&read.cursors), cursors(&before), "byte {at}");
             assert_eq!(read.slots_damaged, 1);
             let mut older = bytes.clone();

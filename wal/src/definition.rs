@@ -35,6 +35,14 @@ pub struct Target {
     pub labels: Box<[(Box<str>, Box<str>)]>,
 }
 
+impl Target {
+    /// A target with a new id.
+    pub fn new(key: u64, labels: Box<[(Box<str>, Box<str>)]>) -> Arc<Self> {
+        let id = next_id();
+        Arc::new(Self { id, key, labels })
+    }
+}
+
 /// Up to about 1,000 series of one exposition, after relabelling, as templates.
 ///
 /// A template is the series' sorted labels in the wire form of remote write 1.0
@@ -48,6 +56,17 @@ pub struct Block {
     pub labels: StoredLabels,
     /// Metadata of the metric families that the block's text declared.
     pub families: Box<[Family]>,
+}
+
+impl Block {
+    /// A block with a new id.
+    pub fn new(labels: BlockLabels, families: Box<[Family]>) -> Arc<Self> {
+        Arc::new(Self {
+            id: next_id(),
+            labels: labels.into(),
+            families,
+        })
+    }
 }
 
 /// HELP, TYPE and UNIT of one metric family, as exposed.
@@ -101,6 +120,17 @@ pub struct Layout {
     pub len: u32,
 }
 
+impl Layout {
+    /// A layout with a new id.
+    pub fn new(runs: Box<[Run]>) -> Arc<Self> {
+        Arc::new(Self {
+            id: next_id(),
+            len: runs.iter().map(|run| run.to - run.from).sum(),
+            runs,
+        })
+    }
+}
+
 /// The set of endpoints (their identities, sorted) that a record is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
@@ -108,6 +138,16 @@ pub struct Route {
     pub id: Id,
     /// Endpoint identities (see the engine's configuration), sorted, unique.
     pub endpoints: Box<[Box<str>]>,
+}
+
+impl Route {
+    /// A route with a new id. `endpoints` must be sorted and unique.
+    pub fn new<'a>(endpoints: impl IntoIterator<Item = &'a str>) -> Arc<Self> {
+        Arc::new(Self {
+            id: next_id(),
+            endpoints: endpoints.into_iter().map(Box::from).collect(),
+        })
+    }
 }
 
 /// A number for a new `Target`, `Block`, `Layout` or `Route`.

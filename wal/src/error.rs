@@ -52,6 +52,17 @@ pub struct Damage {
     pub kind: DamageKind,
 }
 
+impl Damage {
+    pub(crate) fn new(segment: u64, range: std::ops::Range<u32>, kind: DamageKind) -> Self {
+        Self {
+            segment,
+            from: range.start,
+            to: range.end,
+            kind,
+        }
+    }
+}
+
 /// Why a range of a segment cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DamageKind {

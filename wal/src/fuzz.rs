@@ -27,14 +27,7 @@ pub fn reader(bytes: &[u8]) {
     read_all(&shared, dir);
 
     let mut with_header = Vec::with_capacity(2 * SEGMENT_HEADER_BYTES + bytes.len());
-    let header = SegmentHeader {
-        segment: 1,
-        salt: 0,
-        created_ms: 0,
-        replaces: None,
-        map_bytes: 0,
-    };
-    header.encode(&mut with_header);
+    SegmentHeader::plain(1).encode(&mut with_header);
     with_header.extend_from_slice(bytes);
     storage.set(&path, with_header);
     let mut skips_checksums = LogReader::with_cache(shared.clone(), dir.to_path_buf(), 1 << 20);
@@ -60,19 +53,13 @@ pub fn directory(mut bytes: &[u8]) {
         }
         let mut file = Vec::new();
         if flags & 1 == 0 {
-            let from = Position {
-                segment: u64::from(name >> 3),
-                offset: u32::from(flags >> 2) * 64,
-            };
+            let from = Position::new(u64::from(name >> 3), u32::from(flags >> 2) * 64);
             let header = SegmentHeader {
-                segment,
-                salt: 0,
-                created_ms: 0,
                 replaces: (flags & 2 == 0).then_some(Replaced {
                     from,
                     until_segment: segment,
                 }),
-                map_bytes: 0,
+                ..SegmentHeader::plain(segment)
             };
             header.encode(&mut file);
         }

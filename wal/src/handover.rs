@@ -31,13 +31,7 @@ pub struct HandoverError(pub DamageKind);
 /// Encodes scrapes without their values, which may be empty. A scrape too large for the format is
 /// skipped.
 pub fn encode(scrapes: &[Arc<Scrape>]) -> Vec<u8> {
-    let header = SegmentHeader {
-        segment: SEGMENT,
-        salt: 0,
-        created_ms: 0,
-        replaces: None,
-        map_bytes: 0,
-    };
+    let header = SegmentHeader::plain(SEGMENT);
     let mut encoder = Encoder::new();
     let mut writer = SegmentWriter::new(header, Vec::new(), scrapes.len() as u64);
     for scrape in scrapes {
@@ -100,7 +94,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Scrape>, FrameError> {
 mod tests {
     use super::*;
     use crate::definition::{
-        Block, BlockEntry, BlockLabels, Family, Hole, Layout, Route, Run, Target, next_id,
+        Block, BlockEntry, BlockLabels, Family, Hole, Layout, Route, Run, Target,
     };
     use crate::format::FRAMES_START;
     use crate::frame::FrameHeader;
@@ -123,30 +117,24 @@ mod tests {
 
     /// A block of `count` entries of three bytes, each with a hole for the target's first label.
     fn block(count: u32) -> Arc<Block> {
-        Arc::new(Block {
-            id: next_id(),
-            labels: BlockLabels {
-                bytes: (0..count * 3).map(|n| n as u8).collect(),
-                entries: (1..=count)
-                    .map(|n| BlockEntry {
-                        bytes_end: n * 3,
-                        holes_end: n,
-                    })
-                    .collect(),
-                holes: (0..count)
-                    .map(|n| Hole {
-                        offset: n * 3 + 1,
-                        target_label: 0,
-                    })
-                    .collect(),
-            }
-            .into(),
-            families: [Family {
-                name: "f".into(),
-                ..Family::default()
-            }]
-            .into(),
-        })
+        let entry = |n| BlockEntry {
+            bytes_end: n * 3,
+            holes_end: n,
+        };
+        let hole = |n| Hole {
+            offset: n * 3 + 1,
+            target_label: 0,
+        };
+        let labels = BlockLabels {
+            bytes: (0..count * 3).map(|n| n as u8).collect(),
+            entries: (1..=count).map(entry).collect(),
+            holes: (0..count).map(hole).collect(),
+        };
+        let family = Family {
+            name: "f".into(),
+            ..Family::default()
+        };
+        Block::new(labels, [family].into())
     }
 
     fn scrape(number: u64, blocks: &[Arc<Block>], cut: u32) -> Arc<Scrape> {
@@ -158,24 +146,15 @@ mod tests {
                 to: block.labels.count(),
             })
             .collect();
-        let len = runs.iter().map(|run| run.to - run.from).sum();
+        let layout = Layout::new(runs);
+        let len = layout.len;
+        let labels = [("instance".into(), number.to_string().into())];
         Arc::new(Scrape {
-            target: Arc::new(Target {
-                id: next_id(),
-                key: number,
-                labels: [("instance".into(), number.to_string().into())].into(),
-            }),
-            route: Arc::new(Route {
-                id: next_id(),
-                endpoints: Box::default(),
-            }),
+            target: Target::new(number, labels.into()),
+            route: Route::new([]),
             timestamp_ms: number as i64 * 1_000,
-            stale: runs[..1].into(),
-            layout: Arc::new(Layout {
-                id: next_id(),
-                runs,
-                len,
-            }),
+            stale: layout.runs[..1].into(),
+            layout,
             values: Vec::new(),
             sides: Some(Box::new(OptionalColumns {
                 skipped: vec![0, len - 1].into_iter().take(len as usize).collect(),

@@ -132,12 +132,7 @@ impl LogReader {
                 open.file = Some(file);
             }
             Err(FrameError::Io(error)) => return Err(error),
-            Err(FrameError::Damage(kind)) => self.damage.push(Damage {
-                segment,
-                from: 0,
-                to: readable.end_offset,
-                kind,
-            }),
+            Err(FrameError::Damage(kind)) => self.note(segment, 0..readable.end_offset, kind),
         }
         self.open = Some(open);
         Ok(())
@@ -218,23 +213,14 @@ impl LogReader {
         limit: u32,
         wanted: &mut dyn FnMut(&Route) -> bool,
     ) -> Result<FrameRead, ReadError> {
+        let segment = file.header.segment;
         let (header, payload) = match file.frame(&mut self.window, offset, limit) {
             Ok(frame) => frame,
             Err(FrameError::Io(error)) => return Err(error),
-            Err(FrameError::Damage(DamageKind::Version)) => {
-                let header = file.header_at(&mut self.window, offset, limit);
-                let end = match header {
-                    Ok(header) => header.map_or(limit, |h| offset.saturating_add(h.frame_bytes())),
-                    Err(FrameError::Io(error)) => return Err(error),
-                    Err(FrameError::Damage(_)) => limit,
-                };
-                self.note(file, offset, end, DamageKind::Version);
-                return Ok(FrameRead::Next(end));
-            }
             Err(FrameError::Damage(kind)) => {
-                let next = file.find_frame(&mut self.window, offset.saturating_add(16), limit)?;
+                let next = file.skip_damage(&mut self.window, offset, limit, kind)?;
                 let end = next.unwrap_or(limit);
-                self.note(file, offset, end, kind);
+                self.note(segment, offset..end, kind);
                 return Ok(FrameRead::Next(end));
             }
         };
@@ -253,31 +239,20 @@ impl LogReader {
             });
         match decoded {
             Ok(None) => Ok(FrameRead::Next(end)),
-            Ok(Some(scrape)) => {
-                let at = |offset| Position {
-                    segment: file.header.segment,
-                    offset,
-                };
-                Ok(FrameRead::Found(Entry {
-                    position: at(offset),
-                    end: at(end),
-                    scrape,
-                }))
-            }
+            Ok(Some(scrape)) => Ok(FrameRead::Found(Entry {
+                position: Position::new(segment, offset),
+                end: Position::new(segment, end),
+                scrape,
+            })),
             Err(FrameError::Io(error)) => Err(error),
             Err(FrameError::Damage(kind)) => {
-                self.note(file, offset, end, kind);
+                self.note(segment, offset..end, kind);
                 Ok(FrameRead::Next(end))
             }
         }
     }
 
-    fn note(&mut self, file: &SegmentFile, from: u32, to: u32, kind: DamageKind) {
-        self.damage.push(Damage {
-            segment: file.header.segment,
-            from,
-            to,
-            kind,
-        });
+    fn note(&mut self, segment: u64, range: std::ops::Range<u32>, kind: DamageKind) {
+        self.damage.push(Damage::new(segment, range, kind));
     }
 }

@@ -16,7 +16,7 @@ use crate::segment::index::Index;
 use crate::segment::load::Loader;
 use crate::segment::scan::scan;
 use crate::segments::Segments;
-use crate::storage::{Storage, StorageFile};
+use crate::storage::{Storage, StorageFile, list, read_full};
 use crate::tail::Entry;
 use ahash::AHashSet;
 use repair::Repair;
@@ -93,21 +93,14 @@ fn recover_or(
     before: u64,
     on_unreadable: &mut dyn FnMut(ReadError) -> Result<(), ReadError>,
 ) -> Result<Recovered, ReadError> {
-    let CursorFile {
-        cursors,
-        slots_damaged,
-    } = match read_cursors(storage, dir) {
+    let saved = match read_cursors(storage, dir) {
         Ok(file) => file,
         Err(error) => on_unreadable(error).map(|()| CursorFile::default())?,
     };
     let mut recovered = Recovered {
-        segments: Segments::default(),
-        cursors,
-        cursor_slots_damaged: slots_damaged,
-        damage: Vec::new(),
-        missing: Vec::new(),
-        unrepaired: Vec::new(),
-        unreadable: Vec::new(),
+        cursors: saved.cursors,
+        cursor_slots_damaged: saved.slots_damaged,
+        ..Recovered::default()
     };
     let mut files = segment_files(storage, dir)?;
     files.retain(|(segment, _)| *segment < before);
@@ -284,10 +277,7 @@ impl LastScrapes {
             return None;
         }
         let archived = access_record(payload).ok()?;
-        let at = |offset| Position {
-            segment: file.header.segment,
-            offset,
-        };
+        let at = |offset| Position::new(file.header.segment, offset);
         let scrape = self.loader.scrape(file, record, limit, archived).ok()?;
         self.seen.insert(scrape.target.key);
         (scrape.timestamp_ms >= self.oldest_ms).then(|| Entry {
@@ -312,10 +302,7 @@ pub(crate) fn segment_files(
     storage: &dyn Storage,
     dir: &Path,
 ) -> Result<Vec<(u64, u64)>, ReadError> {
-    let entries = storage
-        .list(dir)
-        .map_err(|source| ReadError::new("list", dir, source))?;
-    let mut files: Vec<(u64, u64)> = entries
+    let mut files: Vec<(u64, u64)> = list(storage, dir)?
         .iter()
         .filter(|entry| !entry.is_dir)
         .filter_map(|entry| Some((parse_file_name(&entry.name)?, entry.bytes)))
@@ -337,16 +324,30 @@ pub(crate) fn read_cursors(storage: &dyn Storage, dir: &Path) -> Result<CursorFi
     Ok(cursor::decode(&bytes))
 }
 
+/// Saves the cursors if they have changed.
+pub(crate) fn write_cursors(
+    storage: &dyn Storage,
+    dir: &Path,
+    cursors: &mut CursorSet,
+) -> Result<(), ReadError> {
+    if !cursors.dirty() {
+        return Ok(());
+    }
+    let path = dir.join(CURSOR_FILE);
+    let failed = |source| ReadError::new("write", &path, source);
+    let too_many = || io::Error::other("too many endpoints for the largest slot");
+    let slot = cursors.encode().ok_or_else(too_many).map_err(failed)?;
+    storage
+        .write_at(&path, slot.offset, &slot.bytes)
+        .map_err(failed)?;
+    cursors.saved(&slot);
+    Ok(())
+}
+
 fn read_whole(file: &dyn StorageFile, bytes_max: usize) -> io::Result<Vec<u8>> {
     let len = file.len()?.min(bytes_max as u64) as usize;
     let mut bytes = vec![0; len];
-    let mut got = 0;
-    while got < len {
-        match file.read_at(got as u64, &mut bytes[got..])? {
-            0 => break,
-            count => got += count,
-        }
-    }
+    let got = read_full(file, 0, &mut bytes)?;
     bytes.truncate(got);
     Ok(bytes)
 }

@@ -16,6 +16,14 @@ pub struct Position {
     pub offset: u32,
 }
 
+impl Position {
+    /// The position at `offset` in `segment`.
+    #[inline]
+    pub const fn new(segment: u64, offset: u32) -> Self {
+        Self { segment, offset }
+    }
+}
+
 /// One scrape of one target, as given to the log and as read back from it.
 ///
 /// A successful scrape holds the exposed series and the automatic ones (`up`, ...); a failed one

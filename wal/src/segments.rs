@@ -100,10 +100,7 @@ impl SegmentInfo {
             segment: self.segment,
             end_offset,
             next: if grows {
-                Position {
-                    segment: self.segment,
-                    offset: end_offset,
-                }
+                Position::new(self.segment, end_offset)
             } else {
                 start_of(self.segment + 1)
             },
@@ -136,7 +133,7 @@ impl Segments {
         if from.segment < self.unknown_below {
             return DiskRead::NotYet;
         }
-        for info in self.by_number.range(from.segment..).map(|(_, info)| info) {
+        for info in self.iter_from(from.segment) {
             let start = if info.segment == from.segment {
                 from.offset.max(FRAMES_START)
             } else {
@@ -241,11 +238,7 @@ impl Segments {
     pub(crate) fn held(&self, low_water: Position) -> (u64, Option<i64>) {
         let mut bytes = 0;
         let mut oldest_ms = None;
-        for info in self
-            .by_number
-            .range(low_water.segment..)
-            .map(|(_, info)| info)
-        {
+        for info in self.iter_from(low_water.segment) {
             let is_first = info.segment == low_water.segment;
             if is_first && info.data_end <= low_water.offset {
                 continue;
@@ -346,10 +339,7 @@ impl SegmentInfo {
 
 fn lost_range(info: &SegmentInfo, low_water: Position, tail_start: Position) -> Option<(u32, u32)> {
     let from = low_water.max(start_of(info.segment));
-    let to = tail_start.min(Position {
-        segment: info.segment,
-        offset: info.readable_end(),
-    });
+    let to = tail_start.min(Position::new(info.segment, info.readable_end()));
     (from < to && to.segment == info.segment).then_some((from.offset, to.offset))
 }
 

@@ -1,18 +1,13 @@
 //! Counts how many samples of a segment are for each endpoint.
 
-use crate::codec::definition::{plain_payload, read_route};
-use crate::error::{DamageKind, ReadError};
-use crate::format::Kind;
+use crate::error::ReadError;
 use crate::recovery::index_of;
 use crate::scrape::Position;
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, SegmentFile};
+use crate::segment::load::Loader;
 use crate::storage::Storage;
-use rkyv::util::AlignedVec;
 use std::cmp::Ordering;
 use std::path::Path;
-
-/// A small read-ahead, because route frames are scattered.
-const AHEAD_BYTES: usize = 16 << 10;
 
 /// Which records are for one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,10 +38,11 @@ pub fn samples_for(
     };
     let index = index_of(&file)?;
     let limit = file.len()?;
-    let mut window = Window::new(AHEAD_BYTES);
+    // Each route is read once, so nothing needs to be cached.
+    let mut loader = Loader::new(0);
     for route in &index.routes {
-        let endpoints = match endpoints_of(&file, &mut window, route.route, limit) {
-            Ok(endpoints) => Some(endpoints),
+        let endpoints = match loader.route(&file, route.route, limit) {
+            Ok(route) => Some(route.endpoints.clone()),
             Err(FrameError::Io(error)) => return Err(error),
             Err(FrameError::Damage(_)) => None,
         };
@@ -66,19 +62,4 @@ pub fn samples_for(
         }
     }
     Ok(samples)
-}
-
-fn endpoints_of(
-    file: &SegmentFile,
-    window: &mut Window,
-    route: u32,
-    limit: u32,
-) -> Result<Box<[Box<str>]>, FrameError> {
-    let (header, payload) = file.frame(window, route, limit)?;
-    if header.kind != Kind::Route {
-        return Err(DamageKind::Reference.into());
-    }
-    let mut scratch = AlignedVec::new();
-    let plain = plain_payload(header.flags, payload, &mut scratch)?;
-    Ok(read_route(plain)?.endpoints)
 }

@@ -1,5 +1,6 @@
 //! Provides the blocking file operations of readers, recovery and tools, on disk or in memory.
 
+use crate::error::ReadError;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs;
@@ -48,6 +49,23 @@ pub trait StorageFile: Send + Sync + Debug {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// Size in bytes.
     fn len(&self) -> io::Result<u64>;
+}
+
+pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> Result<Vec<FileEntry>, ReadError> {
+    let listed = storage.list(dir);
+    listed.map_err(|source| ReadError::new("list", dir, source))
+}
+
+/// Deletes a file if it exists.
+pub(crate) fn remove(storage: &dyn Storage, path: &Path) -> Result<(), ReadError> {
+    ignore_not_found(storage.remove(path)).map_err(|source| ReadError::new("delete", path, source))
+}
+
+pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 /// Reads until the buffer is full or the file ends.

@@ -15,7 +15,7 @@ use crate::segment::header::{SegmentHeader, append_trailer, file_name, thinned_n
 use crate::segment::index::{Index, IndexBuilder};
 use crate::segment::map;
 use crate::segment::scan::scan;
-use crate::storage::Storage;
+use crate::storage::{Storage, remove};
 use rkyv::util::AlignedVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -91,7 +91,7 @@ struct Selection {
     examined: usize,
     kept: BTreeMap<u32, KeptFrame>,
     window: Window,
-    apart: Window,
+    definitions_window: Window,
 }
 
 /// A frame that is kept.
@@ -172,13 +172,7 @@ impl Thinning {
     /// # Errors
     /// It cannot be deleted; the next start does.
     pub fn discard(&self, storage: &dyn Storage) -> Result<(), ReadError> {
-        let path = self.path();
-        match storage.remove(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(ReadError::new("delete", &path, source))
-            }
-            _ => Ok(()),
-        }
+        remove(storage, &self.path())
     }
 
     fn path(&self) -> PathBuf {
@@ -224,7 +218,7 @@ impl Thinning {
             examined: 0,
             kept: BTreeMap::new(),
             window: Window::new(STEP_BYTES as usize / 4),
-            apart: Window::new(AHEAD_BYTES),
+            definitions_window: Window::new(AHEAD_BYTES),
         }));
         Ok(Step::More)
     }
@@ -426,7 +420,9 @@ impl Selection {
                 false => Err(DamageKind::Content.into()),
             };
         }
-        let (header, payload) = self.file.frame(&mut self.apart, offset, limit)?;
+        let (header, payload) = self
+            .file
+            .frame(&mut self.definitions_window, offset, limit)?;
         if header.kind != kind {
             return Err(DamageKind::Reference.into());
         }

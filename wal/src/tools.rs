@@ -84,10 +84,7 @@ pub fn segments(storage: &dyn Storage, dir: &Path) -> Result<Vec<u64>, ReadError
 /// # Errors
 /// A directory cannot be read.
 pub fn log_dirs(storage: &dyn Storage, path: &Path) -> Result<Vec<(String, PathBuf)>, ReadError> {
-    let list = |dir: &Path| {
-        let listed = storage.list(dir);
-        listed.map_err(|source| ReadError::new("list", dir, source))
-    };
+    let list = |dir: &Path| crate::storage::list(storage, dir);
     let here = list(path)?;
     let is_log = |name: &str| name == CURSOR_FILE || parse_file_name(name).is_some();
     if here
@@ -157,12 +154,7 @@ pub fn verify(
         Ok(file) => file,
         Err(FrameError::Io(error)) => return Err(error),
         Err(FrameError::Damage(kind)) => {
-            report.damage.push(Damage {
-                segment,
-                from: 0,
-                to: 0,
-                kind,
-            });
+            report.damage.push(Damage::new(segment, 0..0, kind));
             return Ok(report);
         }
     };
@@ -234,10 +226,7 @@ pub fn for_each_record(
     let readable = Readable {
         segment,
         end_offset,
-        next: Position {
-            segment,
-            offset: end_offset,
-        },
+        next: Position::new(segment, end_offset),
     };
     let mut from = Position { segment, offset: 0 };
     while let Some(entry) = reader.next(&readable, from, &mut |_| true)? {
@@ -287,12 +276,8 @@ fn count_frames(
                         } else {
                             kind
                         };
-                        report.damage.push(Damage {
-                            segment: report.segment,
-                            from: offset,
-                            to: len,
-                            kind,
-                        });
+                        let damage = Damage::new(report.segment, offset..len, kind);
+                        report.damage.push(damage);
                         return Ok(());
                     }
                 }

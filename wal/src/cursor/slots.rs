@@ -3,7 +3,6 @@
 
 use super::{Cursor, CursorSet};
 use crate::format::{CURSOR_MAGIC, CURSOR_SLOT_BYTES, CURSOR_SLOT_DOUBLINGS_MAX, VERSION};
-use crate::moved::Rewrites;
 use crate::scrape::Position;
 
 /// Bytes of a slot before its cursors.
@@ -157,31 +156,23 @@ fn decode_slot(slot: &[u8]) -> Option<CursorSet> {
             removed_at_ms: (removed != 0).then_some(removed_at_ms),
         });
     }
-    if !cursors
-        .windows(2)
-        .all(|pair| pair[0].endpoint < pair[1].endpoint)
-    {
+    if !cursors.is_sorted_by(|a, b| a.endpoint < b.endpoint) {
         return None;
     }
     Some(CursorSet {
         cursors,
-        changes: 0,
-        saved_changes: 0,
         generation,
         saved_doublings: doublings,
         doublings,
-        failed_saves: 0,
-        configured: false,
-        let_go: Default::default(),
-        moved: Rewrites::default(),
+        ..CursorSet::default()
     })
 }
 
 fn take_position(rest: &mut &[u8]) -> Option<Position> {
-    Some(Position {
-        segment: u64::from_le_bytes(take(rest)?),
-        offset: u32::from_le_bytes(take(rest)?),
-    })
+    Some(Position::new(
+        u64::from_le_bytes(take(rest)?),
+        u32::from_le_bytes(take(rest)?),
+    ))
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
@@ -234,10 +225,7 @@ mod tests {
                     }
                     _ => grow(&mut set, endpoints),
                 }
-                let at = Position {
-                    segment: step as u64 + 1,
-                    offset: 0,
-                };
+                let at = Position::new(step as u64 + 1, 0);
                 let names: Vec<Box<str>> = set.iter().map(|one| one.endpoint.clone()).collect();
                 for name in &names {
                     set.advance(name, at, at);

@@ -98,10 +98,7 @@ impl Scrapes {
             series: AHashMap::new(),
             targets: Vec::new(),
             by_name: AHashMap::new(),
-            route: Arc::new(Route {
-                id: next_id(),
-                endpoints: [].into(),
-            }),
+            route: Route::new([]),
             declared: Vec::new(),
             append: 0,
             ready: VecDeque::new(),
@@ -190,11 +187,7 @@ impl Scrapes {
         }
         let index = self.targets.len();
         self.targets.push(ImportedTarget {
-            target: Arc::new(Target {
-                id: next_id(),
-                key: index as u64 + 1,
-                labels: [].into(),
-            }),
+            target: Target::new(index as u64 + 1, [].into()),
             since_ms: (self.since)(job, instance),
             pending: Pending::default(),
             layout: None,
@@ -293,11 +286,7 @@ fn layout_of(entries: &[(Arc<Block>, u32)]) -> Arc<Layout> {
             }),
         }
     }
-    Arc::new(Layout {
-        id: next_id(),
-        runs: runs.into(),
-        len: entries.len() as u32,
-    })
+    Layout::new(runs.into())
 }
 
 /// Labels in the wire form of remote write 1.0, sorted, those without a value left out.

@@ -59,14 +59,8 @@ impl ShardLog {
         self.stats.definition_bytes += u64::from(appended.definition_bytes);
         self.stats.record_bytes += u64::from(appended.end - appended.offset);
         Entry {
-            position: Position {
-                segment,
-                offset: appended.offset,
-            },
-            end: Position {
-                segment,
-                offset: appended.end,
-            },
+            position: Position::new(segment, appended.offset),
+            end: Position::new(segment, appended.end),
             scrape,
         }
     }
@@ -117,10 +111,7 @@ impl ShardLog {
         self.stats.records_not_durable += 1;
         let position = self.end();
         let end = match position.offset.checked_add(MEMORY_ONLY_STEP) {
-            Some(offset) => Position {
-                segment: position.segment,
-                offset,
-            },
+            Some(offset) => Position::new(position.segment, offset),
             None => {
                 self.next_segment += 1;
                 start_of(self.next_segment - 1)

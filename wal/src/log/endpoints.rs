@@ -128,12 +128,8 @@ impl ShardLog {
     /// and ask again.
     pub fn uncounted(&self) -> Option<Uncounted> {
         let mut found: Option<Uncounted> = None;
-        for one in self
-            .capped
-            .all
-            .iter()
-            .filter(|one| one.cap.bytes_max.is_some())
-        {
+        let all = self.capped.all.iter();
+        for one in all.filter(|one| one.cap.bytes_max.is_some()) {
             let Some(cursor) = self.cursors.get(&one.cap.endpoint) else {
                 continue;
             };

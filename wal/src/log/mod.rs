@@ -186,10 +186,7 @@ impl ShardLog {
     /// A position after all records and not after the next one.
     pub fn end(&self) -> Position {
         match (&self.open, self.memory_only) {
-            (Some(open), _) => Position {
-                segment: open.segment,
-                offset: open.end(),
-            },
+            (Some(open), _) => Position::new(open.segment, open.end()),
             (None, Some(next)) => next,
             (None, None) => start_of(self.next_segment),
         }
@@ -280,10 +277,7 @@ impl ShardLog {
                 bytes,
             } = write
             {
-                let end = Position {
-                    segment: *segment,
-                    offset: offset + bytes.len() as u32,
-                };
+                let end = Position::new(*segment, offset + bytes.len() as u32);
                 self.taken.push_back((end, bytes.len() as u64));
                 self.taken_bytes += bytes.len() as u64;
             }

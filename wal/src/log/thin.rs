@@ -207,10 +207,7 @@ impl CursorSnapshot {
 }
 
 fn end_of(info: &SegmentInfo) -> Position {
-    Position {
-        segment: info.segment,
-        offset: info.data_end,
-    }
+    Position::new(info.segment, info.data_end)
 }
 
 fn hash<T: Hash>(what: &T) -> u64 {

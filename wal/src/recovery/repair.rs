@@ -7,7 +7,7 @@ use crate::segment::file::{FrameError, SegmentFile, Window};
 use crate::segment::header::{file_name, is_thinned_name};
 use crate::segment::scan::scan;
 use crate::segments::SegmentInfo;
-use crate::storage::Storage;
+use crate::storage::{Storage, ignore_not_found, list};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -26,15 +26,11 @@ pub(super) struct Repair<'a> {
 impl Repair<'_> {
     /// Deletes the probe file, of up to 64 MiB, that a killed process left.
     pub(super) fn remove_probe_file(&mut self) -> Result<(), ReadError> {
-        let entries = self.storage.list(self.dir);
-        let entries = entries.map_err(|source| ReadError::new("list", self.dir, source))?;
+        let entries = list(self.storage, self.dir)?;
         if entries.iter().any(|entry| entry.name == TRIAL_FILE) {
             let path = self.dir.join(TRIAL_FILE);
-            let removed = match self.storage.remove(&path) {
-                // The live log may have just deleted its own probe file.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                removed => removed,
-            };
+            // The live log may have just deleted its own probe file.
+            let removed = ignore_not_found(self.storage.remove(&path));
             self.note("delete", &path, removed);
         }
         Ok(())
@@ -47,12 +43,7 @@ impl Repair<'_> {
         bytes: u32,
         end: Option<u32>,
     ) -> Result<Option<SegmentInfo>, ReadError> {
-        let whole = |kind| Damage {
-            segment,
-            from: 0,
-            to: bytes,
-            kind,
-        };
+        let whole = |kind| Damage::new(segment, 0..bytes, kind);
         let path = self.dir.join(file_name(segment));
         let file = match SegmentFile::open(self.storage, self.dir, segment) {
             Ok(file) => file,
@@ -146,10 +137,7 @@ impl Repair<'_> {
 
     /// Deletes the copies of an interrupted thinning.
     pub(super) fn remove_unfinished(&mut self) -> Result<(), ReadError> {
-        let entries = self
-            .storage
-            .list(self.dir)
-            .map_err(|source| ReadError::new("list", self.dir, source))?;
+        let entries = list(self.storage, self.dir)?;
         let names = entries.iter().filter(|entry| !entry.is_dir);
         for entry in names.filter(|entry| is_thinned_name(&entry.name)) {
             let path = self.dir.join(&entry.name);

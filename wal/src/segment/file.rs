@@ -186,8 +186,24 @@ impl SegmentFile {
             .map(|index| (index, offset)))
     }
 
+    /// The offset at which reading continues after damage at `offset`, if any frame follows.
+    pub(crate) fn skip_damage(
+        &self,
+        window: &mut Window,
+        offset: u32,
+        limit: u32,
+        kind: DamageKind,
+    ) -> Result<Option<u32>, ReadError> {
+        if kind != DamageKind::Version {
+            return self.find_frame(window, offset.saturating_add(FRAME_ALIGN as u32), limit);
+        }
+        // A frame of a newer version has a valid checksum, so its length can be trusted.
+        let header = self.header_at(window, offset, limit)?;
+        Ok(header.map(|header| offset.saturating_add(header.frame_bytes())))
+    }
+
     /// The offset of the next valid frame at or after `from`.
-    pub(crate) fn find_frame(
+    fn find_frame(
         &self,
         window: &mut Window,
         from: u32,
@@ -218,18 +234,14 @@ impl SegmentFile {
     }
 
     /// The header of the frame at `offset`, not verified; `None` if there cannot be one.
-    pub(crate) fn header_at(
+    fn header_at(
         &self,
         window: &mut Window,
         offset: u32,
         limit: u32,
-    ) -> Result<Option<FrameHeader>, FrameError> {
-        let Some(bytes) = self.bytes(window, offset, FRAME_ALIGN as u32, limit)? else {
-            return Ok(None);
-        };
-        let mut header = [0u8; FRAME_ALIGN];
-        header.copy_from_slice(bytes);
-        Ok(FrameHeader::decode(&header))
+    ) -> Result<Option<FrameHeader>, ReadError> {
+        let bytes = self.bytes(window, offset, FRAME_ALIGN as u32, limit)?;
+        Ok(bytes.and_then(|bytes| FrameHeader::decode(bytes.first_chunk()?)))
     }
 
     /// `None` if `len` bytes from `offset` do not lie before `limit` and in the file.
@@ -239,7 +251,7 @@ impl SegmentFile {
         offset: u32,
         len: u32,
         limit: u32,
-    ) -> Result<Option<&'w [u8]>, FrameError> {
+    ) -> Result<Option<&'w [u8]>, ReadError> {
         // A frame never spans a thinned-out range, so do not read into one.
         let limit = match &self.map {
             Some(map) => map.kept_until(offset).min(limit),
@@ -252,7 +264,7 @@ impl SegmentFile {
         if offset < window.start || end > held {
             window
                 .fill(&*self.file, offset, end, limit)
-                .map_err(|source| FrameError::Io(ReadError::new("read", &self.path, source)))?;
+                .map_err(|source| ReadError::new("read", &self.path, source))?;
         }
         let at = (offset - window.start) as usize;
         Ok(window.bytes.get(at..at + len as usize))
@@ -289,15 +301,8 @@ impl Window {
         self.start = offset;
         self.bytes.resize((wanted as u64).min(there) as usize, 0);
         let got = read_full(file, u64::from(offset), &mut self.bytes);
-        match got {
-            Ok(got) => {
-                self.bytes.resize(got, 0);
-                Ok(())
-            }
-            Err(error) => {
-                self.clear();
-                Err(error)
-            }
-        }
+        let got = got.inspect_err(|_| self.clear())?;
+        self.bytes.resize(got, 0);
+        Ok(())
     }
 }

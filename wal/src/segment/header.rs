@@ -39,6 +39,17 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
+    /// A header without salt or time, for a segment that no log has written.
+    pub(crate) fn plain(segment: u64) -> Self {
+        Self {
+            segment,
+            salt: 0,
+            created_ms: 0,
+            replaces: None,
+            map_bytes: 0,
+        }
+    }
+
     /// The seed of all checksums in the segment.
     pub(crate) fn seed(&self) -> u32 {
         segment_seed(self.segment, self.salt)
@@ -100,10 +111,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         salt: word(24),
         created_ms: word(32) as i64,
         replaces: (word(40) > 0).then(|| Replaced {
-            from: Position {
-                segment: word(40),
-                offset: word(48) as u32,
-            },
+            from: Position::new(word(40), word(48) as u32),
             until_segment: word(52),
         }),
     })
@@ -172,10 +180,7 @@ mod tests {
             salt: u64::MAX - 3,
             created_ms: -5,
             replaces: Some(Replaced {
-                from: Position {
-                    segment: 5,
-                    offset: u32::MAX,
-                },
+                from: Position::new(5, u32::MAX),
                 until_segment: 7,
             }),
             map_bytes: 48,

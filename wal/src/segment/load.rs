@@ -51,7 +51,6 @@ pub(crate) struct Loader {
     known: PreviousDefinitions,
     window: Window,
     scratch: AlignedVec,
-    base: Vec<f64>,
 }
 
 impl Loader {
@@ -64,7 +63,6 @@ impl Loader {
             known: PreviousDefinitions::default(),
             window: Window::new(AHEAD_BYTES),
             scratch: AlignedVec::new(),
-            base: Vec::new(),
         }
     }
 
@@ -199,16 +197,14 @@ impl Loader {
             return Ok(keyframe.values.clone());
         }
         let known = self.layout(file, keyframe_layout_at, limit)?;
-        let mut base = std::mem::take(&mut self.base);
+        let mut base = Vec::with_capacity(layout.layout.len as usize);
         map_base(
             known.spans.iter().copied(),
             &keyframe.values,
             layout.spans.iter().copied(),
             &mut base,
         );
-        let values = base.clone();
-        self.base = base;
-        Ok(values)
+        Ok(base)
     }
 
     fn keyframe(

@@ -59,12 +59,7 @@ pub(crate) fn scan_each(
                             found.index.record(offset, &record.summary());
                             each(offset, end, record)?;
                         }
-                        Err(kind) => found.damage.push(Damage {
-                            segment,
-                            from: offset,
-                            to: end,
-                            kind,
-                        }),
+                        Err(kind) => found.damage.push(Damage::new(segment, offset..end, kind)),
                     },
                     kind => found.index.definition(kind, offset),
                 }
@@ -75,30 +70,16 @@ pub(crate) fn scan_each(
             Err(FrameError::Io(error)) => return Err(error),
             Err(FrameError::Damage(kind)) => kind,
         };
-        let next = match damaged {
-            DamageKind::Version => match file.header_at(&mut window, offset, limit) {
-                Ok(header) => header.map(|header| offset.saturating_add(header.frame_bytes())),
-                Err(FrameError::Io(error)) => return Err(error),
-                Err(FrameError::Damage(_)) => None,
-            },
-            _ => file.find_frame(&mut window, offset + 16, limit)?,
+        let Some(next) = file.skip_damage(&mut window, offset, limit, damaged)? else {
+            let torn = Damage::new(segment, offset..limit, DamageKind::TornTail);
+            found.damage.push(torn);
+            break;
         };
-        found.damage.push(Damage {
-            segment,
-            from: offset,
-            to: next.unwrap_or(limit),
-            kind: match next {
-                Some(_) => damaged,
-                None => DamageKind::TornTail,
-            },
-        });
-        match next {
-            Some(next) => {
-                offset = next;
-                found.data_end = next;
-            }
-            None => break,
-        }
+        found
+            .damage
+            .push(Damage::new(segment, offset..next, damaged));
+        offset = next;
+        found.data_end = next;
     }
     Ok(found)
 }

@@ -7,12 +7,12 @@ use super::survey::Sum;
 use super::walk::{RecordHead, walk};
 use crate::cursor::CursorSet;
 use crate::error::ReadError;
-use crate::format::{CURSOR_FILE, QUARANTINE_DIR};
-use crate::recovery::{read_cursors, segment_files};
+use crate::format::QUARANTINE_DIR;
+use crate::recovery::{read_cursors, segment_files, write_cursors};
 use crate::scrape::Position;
 use crate::segment::header::file_name;
 use crate::segments::start_of;
-use crate::storage::Storage;
+use crate::storage::{Storage, ignore_not_found};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -39,8 +39,8 @@ impl CutPlan {
     fn record(&mut self, cursors: &CursorSet, head: &RecordHead) {
         self.removed.record(head);
         for endpoint in &head.route.endpoints {
-            let stands = cursors.get(endpoint).map(|cursor| cursor.low_water);
-            if head.position >= stands.unwrap_or_default() {
+            let cursor_at = cursors.get(endpoint).map(|cursor| cursor.low_water);
+            if head.position >= cursor_at.unwrap_or_default() {
                 self.lost.entry(endpoint.clone()).or_default().record(head);
             }
         }
@@ -137,12 +137,7 @@ pub fn apply(
             true => storage.rename(&path, &quarantine.join(&name)),
             false => storage.remove(&path),
         };
-        match done {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(ReadError::new("remove", &path, error));
-            }
-            _ => {}
-        }
+        ignore_not_found(done).map_err(|error| ReadError::new("remove", &path, error))?;
     }
     storage
         .sync_dir(dir)
@@ -164,15 +159,5 @@ fn move_cursors(
     for endpoint in &endpoints {
         cursors.advance(endpoint, from, from);
     }
-    if !cursors.dirty() {
-        return Ok(());
-    }
-    let path = dir.join(CURSOR_FILE);
-    let too_many = || io::Error::other("too many endpoints for the largest slot");
-    let slot = cursors
-        .encode()
-        .ok_or_else(|| ReadError::new("write", &path, too_many()))?;
-    storage
-        .write_at(&path, slot.offset, &slot.bytes)
-        .map_err(|source| ReadError::new("write", &path, source))
+    write_cursors(storage, dir, &mut cursors)
 }

@@ -60,40 +60,19 @@ fn take_field<'a>(bytes: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::definition::{BlockEntry, BlockLabels, Hole, next_id};
+    use crate::definition::{BlockEntry, BlockLabels, Hole};
 
-    fn label(name: &str, value: &str) -> Vec<u8> {
-        let mut inner = vec![0x0a, name.len() as u8];
-        inner.extend_from_slice(name.as_bytes());
-        inner.push(0x12);
-        // A length in two bytes, as long values have.
-        let long = value.len() >= 0x80;
-        if long {
-            inner.push((value.len() & 0x7f) as u8 | 0x80);
-        }
-        inner.push((value.len() >> if long { 7 } else { 0 }) as u8);
-        inner.extend_from_slice(value.as_bytes());
-        let mut bytes = vec![0x0a];
-        if inner.len() >= 0x80 {
-            bytes.push((inner.len() & 0x7f) as u8 | 0x80);
-            bytes.push((inner.len() >> 7) as u8);
-        } else {
-            bytes.push(inner.len() as u8);
-        }
-        bytes.extend(inner);
-        bytes
+    fn field(tag: u8, content: &[u8]) -> Vec<u8> {
+        let head = match content.len() {
+            len @ ..0x80 => vec![tag, len as u8],
+            len => vec![tag, len as u8 | 0x80, (len >> 7) as u8],
+        };
+        [&head, content].concat()
     }
 
-    fn target() -> Target {
-        Target {
-            id: next_id(),
-            key: 1,
-            labels: [
-                ("instance".into(), "h:1".into()),
-                ("job".into(), "j".into()),
-            ]
-            .into(),
-        }
+    fn label(name: &str, value: &str) -> Vec<u8> {
+        let parts = [field(0x0a, name.as_bytes()), field(0x12, value.as_bytes())];
+        field(0x0a, &parts.concat())
     }
 
     #[test]
@@ -104,32 +83,23 @@ mod tests {
         let hole_at = first.len();
         let mut bytes = first.clone();
         bytes.extend([name.clone(), path].concat());
-        let block = Block {
-            id: next_id(),
-            labels: BlockLabels {
-                entries: [
-                    BlockEntry {
-                        bytes_end: hole_at as u32,
-                        holes_end: 2,
-                    },
-                    BlockEntry {
-                        bytes_end: bytes.len() as u32,
-                        holes_end: 3,
-                    },
-                ]
-                .into(),
-                holes: [(hole_at, 0), (hole_at, 1), (hole_at + name.len(), 1)]
-                    .map(|(offset, target_label)| Hole {
-                        offset: offset as u32,
-                        target_label,
-                    })
-                    .into(),
-                bytes: bytes.into(),
-            }
-            .into(),
-            families: [].into(),
+        let entry = |end: usize, holes_end| BlockEntry {
+            bytes_end: end as u32,
+            holes_end,
         };
-        let target = target();
+        let labels = BlockLabels {
+            entries: [entry(hole_at, 2), entry(bytes.len(), 3)].into(),
+            holes: [(hole_at, 0), (hole_at, 1), (hole_at + name.len(), 1)]
+                .map(|(offset, target_label)| Hole {
+                    offset: offset as u32,
+                    target_label,
+                })
+                .into(),
+            bytes: bytes.into(),
+        };
+        let block = Block::new(labels, [].into());
+        let pairs = [("instance", "h:1"), ("job", "j")];
+        let target = Target::new(1, pairs.map(|(n, v)| (n.into(), v.into())).into());
         assert_eq!(
             series_labels(&block, 0, &target).unwrap(),
             [("__name__", "up"), ("instance", "h:1"), ("job", "j")]
@@ -138,11 +108,7 @@ mod tests {
             series_labels(&block, 1, &target).unwrap(),
             [("__name__", "x"), ("job", "j"), ("path", long.as_str())]
         );
-        let poor = Target {
-            labels: [].into(),
-            ..target
-        };
-        assert_eq!(series_labels(&block, 0, &poor), None);
+        assert_eq!(series_labels(&block, 0, &Target::new(1, [].into())), None);
     }
 
     #[test]

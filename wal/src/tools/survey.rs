@@ -134,10 +134,11 @@ impl Survey {
                 continue;
             };
             let cursor = endpoint.cursors.get(&self.dir);
-            let stands = |mark: fn(&Cursor) -> Position| cursor.map_or(Position::default(), mark);
-            if head.position >= stands(|cursor| cursor.low_water) {
+            let cursor_at =
+                |mark: fn(&Cursor) -> Position| cursor.map_or(Position::default(), mark);
+            if head.position >= cursor_at(|cursor| cursor.low_water) {
                 endpoint.unsent.record(head);
-                if head.position < stands(|cursor| cursor.highest_sent) {
+                if head.position < cursor_at(|cursor| cursor.highest_sent) {
                     endpoint.sent_unacknowledged.record(head);
                 }
             }
@@ -178,8 +179,7 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::definition::{Route, Target, next_id};
-    use std::sync::Arc;
+    use crate::definition::{Route, Target};
 
     fn head(offset: u32, timestamp_ms: i64, endpoints: &[&str]) -> RecordHead {
         let at = |offset| Position { segment: 2, offset };
@@ -190,15 +190,8 @@ mod tests {
             values: 9,
             samples: 10,
             bytes: 100,
-            target: Arc::new(Target {
-                id: next_id(),
-                key: 7,
-                labels: [("job".into(), "node".into())].into(),
-            }),
-            route: Arc::new(Route {
-                id: next_id(),
-                endpoints: endpoints.iter().map(|name| (*name).into()).collect(),
-            }),
+            target: Target::new(7, [("job".into(), "node".into())].into()),
+            route: Route::new(endpoints.iter().copied()),
         }
     }
 

@@ -87,12 +87,9 @@ pub fn walk(
                 route,
             }),
             Err(FrameError::Io(error)) => return Err(error),
-            Err(FrameError::Damage(_)) => references.push(Damage {
-                segment,
-                from: offset,
-                to: end,
-                kind: DamageKind::Reference,
-            }),
+            Err(FrameError::Damage(_)) => {
+                references.push(Damage::new(segment, offset..end, DamageKind::Reference))
+            }
         }
         Ok(())
     })?;
@@ -119,14 +116,10 @@ fn unreadable(
         .open(&path)
         .and_then(|file| file.len())
         .map_err(|source| ReadError::new("open", &path, source))?;
+    let end = u32::try_from(bytes).unwrap_or(u32::MAX);
     Ok(Walked {
         bytes,
-        damage: vec![Damage {
-            segment,
-            from: 0,
-            to: u32::try_from(bytes).unwrap_or(u32::MAX),
-            kind,
-        }],
+        damage: vec![Damage::new(segment, 0..end, kind)],
         ..Walked::default()
     })
 }

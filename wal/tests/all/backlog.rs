@@ -38,12 +38,8 @@ impl Folder {
     }
 
     fn segments(&self) -> Vec<u64> {
-        let mut all: Vec<u64> = self
-            .bench
-            .appended
-            .iter()
-            .map(|(at, _)| at.segment)
-            .collect();
+        let positions = self.appended(|_| true);
+        let mut all: Vec<u64> = positions.iter().map(|at| at.segment).collect();
         all.dedup();
         all
     }
@@ -60,7 +56,7 @@ impl Folder {
 
     fn mend(&self, segment: u64) {
         let _ = std::fs::remove_file(self.path(segment));
-        let bytes = self.bench.storage.get(&segment_path(segment)).unwrap();
+        let bytes = self.bench.file(segment);
         std::fs::write(self.path(segment), bytes).unwrap();
     }
 
@@ -89,12 +85,16 @@ fn names(dir: &Path) -> Vec<String> {
     entries.into_iter().map(|entry| entry.name).collect()
 }
 
-/// Acknowledges everything for endpoint `e`.
-fn drain(backlog: &mut Backlog) -> bool {
-    let (begin, end) = (backlog.begin(), backlog.end());
+/// Acknowledges everything before `to` for endpoint `e`. Returns whether nothing is left.
+fn acknowledge(backlog: &mut Backlog, to: Position) -> bool {
+    let begin = backlog.begin();
     backlog.cursors_mut().configure(["e"], begin, 0);
-    backlog.cursors_mut().advance("e", end, end);
+    backlog.cursors_mut().advance("e", to, to);
     backlog.release().unwrap()
+}
+
+fn drain(backlog: &mut Backlog) -> bool {
+    acknowledge(backlog, backlog.end())
 }
 
 #[test]
@@ -125,14 +125,7 @@ fn no_saved_cursor_passes_over_what_could_not_be_read() {
     let (broken, later) = (folder.segments()[1], folder.segments()[2]);
     folder.break_off(broken);
     let mut backlog = folder.open_readable();
-    let begin = backlog.begin();
-    backlog.cursors_mut().configure(["e"], begin, 0);
-    let at = Position {
-        segment: later,
-        offset: 0,
-    };
-    backlog.cursors_mut().advance("e", at, at);
-    assert!(!backlog.release().unwrap());
+    assert!(!acknowledge(&mut backlog, Position::new(later, 0)));
 
     folder.mend(broken);
     let mut backlog = folder.open().unwrap();
@@ -150,11 +143,7 @@ fn cursors_stay_with_what_could_not_be_read() {
     let broken = folder.segments()[1];
     let of_broken = folder.appended(|at| at.segment == broken);
     let middle = of_broken[of_broken.len() / 2];
-    let mut backlog = folder.open().unwrap();
-    let begin = backlog.begin();
-    backlog.cursors_mut().configure(["e"], begin, 0);
-    backlog.cursors_mut().advance("e", middle, middle);
-    assert!(!backlog.release().unwrap());
+    assert!(!acknowledge(&mut folder.open().unwrap(), middle));
 
     folder.break_off(broken);
     let mut backlog = folder.open_readable();

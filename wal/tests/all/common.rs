@@ -1,15 +1,17 @@
 //! Provides random scrapes and a log on a disk in memory for the tests.
 
 use proptest::prelude::*;
+use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::definition::{
-    Block, BlockEntry, BlockLabels, Family, FamilyKind, Hole, Layout, Route, Run, Target, next_id,
+    Block, BlockEntry, BlockLabels, Family, FamilyKind, Hole, Layout, Route, Run, Target,
 };
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use ringscrape_wal::reader::LogReader;
+use ringscrape_wal::recovery::{Recovered, recover};
 use ringscrape_wal::scrape::{
     Exemplar, OptionalColumns, Position, Scrape, SideBytes, SideTimestamp,
 };
-use ringscrape_wal::segments::DiskRead;
+use ringscrape_wal::segments::{DiskRead, Segments};
 use ringscrape_wal::storage::{MemoryStorage, Storage};
 use ringscrape_wal::tail::Entry;
 use std::path::{Path, PathBuf};
@@ -46,56 +48,27 @@ pub fn block(entries: u32, tag: u32) -> Arc<Block> {
             holes_end: holes.len() as u32,
         });
     }
-    Arc::new(Block {
-        id: next_id(),
-        labels: BlockLabels {
-            bytes: bytes.into(),
-            entries: ends.into(),
-            holes: holes.into(),
-        }
-        .into(),
-        families: [Family {
-            name: format!("m_{tag}").into(),
-            help: "some help text".into(),
-            unit: "".into(),
-            kind: FamilyKind::Counter,
-        }]
-        .into(),
-    })
+    let labels = BlockLabels {
+        bytes: bytes.into(),
+        entries: ends.into(),
+        holes: holes.into(),
+    };
+    let family = Family {
+        name: format!("m_{tag}").into(),
+        help: "some help text".into(),
+        unit: "".into(),
+        kind: FamilyKind::Counter,
+    };
+    Block::new(labels, [family].into())
 }
 
-pub fn layout(runs: &[(Arc<Block>, u32, u32)]) -> Arc<Layout> {
-    Arc::new(Layout {
-        id: next_id(),
-        len: runs.iter().map(|(_, from, to)| to - from).sum(),
-        runs: runs
-            .iter()
-            .map(|(block, from, to)| Run {
-                block: block.clone(),
-                from: *from,
-                to: *to,
-            })
-            .collect(),
-    })
+fn target(key: u64) -> Arc<Target> {
+    let instance = ("instance".into(), format!("host-{key}:9100").into());
+    Target::new(key, [instance, ("job".into(), "node".into())].into())
 }
 
-pub fn target(key: u64) -> Arc<Target> {
-    Arc::new(Target {
-        id: next_id(),
-        key,
-        labels: [
-            ("instance".into(), format!("host-{key}:9100").into()),
-            ("job".into(), "node".into()),
-        ]
-        .into(),
-    })
-}
-
-pub fn route(endpoints: &[&str]) -> Arc<Route> {
-    Arc::new(Route {
-        id: next_id(),
-        endpoints: endpoints.iter().map(|e| (*e).into()).collect(),
-    })
+pub fn is_for(route: &Route, endpoint: &str) -> bool {
+    route.endpoints.iter().any(|one| **one == *endpoint)
 }
 
 /// The definitions that generated scrapes refer to.
@@ -110,7 +83,12 @@ pub struct World {
 impl World {
     pub fn new() -> Self {
         let blocks: Vec<_> = (0..4).map(|tag| block(8, tag)).collect();
-        let b = |i: usize, from, to| (blocks[i].clone(), from, to);
+        let b = |i: usize, from, to| Run {
+            block: blocks[i].clone(),
+            from,
+            to,
+        };
+        let layout = |runs: &[Run]| Layout::new(runs.into());
         let layouts = vec![
             layout(&[]),
             layout(&[b(0, 0, 8)]),
@@ -123,7 +101,7 @@ impl World {
             blocks,
             layouts,
             targets: (1..4).map(target).collect(),
-            routes: vec![route(&["a"]), route(&["a", "b"])],
+            routes: vec![Route::new(["a"]), Route::new(["a", "b"])],
         }
     }
 
@@ -179,7 +157,7 @@ fn sides(len: u32, timestamp_ms: i64) -> OptionalColumns {
 }
 
 /// One append, drawn at random.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Step {
     pub target: usize,
     pub layout: usize,
@@ -190,6 +168,18 @@ pub struct Step {
     pub sides: bool,
     /// Write what is pending after this one.
     pub flush: bool,
+}
+
+/// A scrape of 19 series, without staleness markers or optional columns.
+pub fn step(target: usize, route: usize, timestamp_ms: i64, values: &[f64]) -> Step {
+    Step {
+        target,
+        layout: 2,
+        route,
+        timestamp_ms,
+        values: values.to_vec(),
+        ..Step::default()
+    }
 }
 
 pub fn any_value() -> impl Strategy<Value = f64> {
@@ -230,6 +220,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
 
 /// A log, the disk it writes to, and all that was appended.
 pub struct Bench {
+    pub world: World,
     pub log: ShardLog,
     pub storage: MemoryStorage,
     pub appended: Vec<(Position, Arc<Scrape>)>,
@@ -240,20 +231,30 @@ impl Bench {
         let mut log = ShardLog::new(options, 1);
         log.adopt(Default::default());
         Self {
+            world: World::new(),
             log,
             storage: MemoryStorage::new(),
             appended: Vec::new(),
         }
     }
 
-    pub fn append(&mut self, scrape: Arc<Scrape>) -> Position {
+    pub fn append(&mut self, step: &Step) -> Position {
+        self.append_scrape(self.world.scrape(step))
+    }
+
+    pub fn append_scrape(&mut self, scrape: Arc<Scrape>) -> Position {
         let position = self.log.append(scrape.clone(), 0);
         self.appended.push((position, scrape));
         position
     }
 
-    /// Does what the driver does.
+    /// Writes and syncs the pending bytes, as the driver does.
     pub fn flush(&mut self) {
+        self.write_without_sync();
+        self.log.synced(self.log.written_end());
+    }
+
+    pub fn write_without_sync(&mut self) {
         for write in self.log.take_writes(0) {
             if let Write::Bytes {
                 segment,
@@ -265,12 +266,8 @@ impl Bench {
                 self.storage
                     .write_at(&path, u64::from(offset), &bytes)
                     .unwrap();
-                let end = Position {
-                    segment,
-                    offset: offset + bytes.len() as u32,
-                };
+                let end = Position::new(segment, offset + bytes.len() as u32);
                 self.log.written(end);
-                self.log.synced(end);
             }
         }
     }
@@ -279,31 +276,87 @@ impl Bench {
         Arc::new(self.storage.clone())
     }
 
+    pub fn reader(&self) -> LogReader {
+        LogReader::new(self.shared(), dir().into())
+    }
+
+    pub fn recover(&self) -> Recovered {
+        recover(&self.storage, dir(), u64::MAX).unwrap()
+    }
+
+    pub fn file(&self, segment: u64) -> Vec<u8> {
+        self.storage.get(&segment_path(segment)).unwrap()
+    }
+
+    pub fn configure(&mut self, endpoints: &[&str], start: Position) {
+        let cursors = self.log.cursors_mut();
+        cursors.configure(endpoints.iter().copied(), start, 0);
+    }
+
+    pub fn acknowledge_all(&mut self, endpoint: &str) {
+        let end = self.log.end();
+        self.log.cursors_mut().advance(endpoint, end, end);
+    }
+
+    pub fn low_water(&self, endpoint: &str) -> Position {
+        self.log.cursors().get(endpoint).unwrap().low_water
+    }
+
+    pub fn save(&self, cursors: &CursorSet) {
+        let slot = cursors.clone().encode().unwrap();
+        let path = dir().join("cursors");
+        self.storage
+            .write_at(&path, slot.offset, &slot.bytes)
+            .unwrap();
+    }
+
+    /// Deletes the segments that all endpoints have acknowledged.
+    pub fn release(&mut self) {
+        let low_water = self.log.cursors().low_water(self.log.end()).unwrap();
+        for deletion in self.log.release(low_water) {
+            let path = segment_path(deletion.segment);
+            self.storage.remove(&path).unwrap();
+        }
+    }
+
+    /// The records on disk that are for an endpoint, none of which may be damaged.
+    pub fn read_for(&self, segments: &Segments, endpoint: &str, from: Position) -> Vec<Entry> {
+        let mut reader = self.reader();
+        let entries = read_wanted(&mut reader, segments, from, |route| is_for(route, endpoint));
+        assert_eq!(reader.take_damage(), []);
+        entries
+    }
+
     /// All records from `from` on, from the disk.
     pub fn read_from(&self, reader: &mut LogReader, from: Position) -> Vec<Entry> {
         read_from(reader, self.log.segments(), from)
     }
 }
 
-pub fn read_from(
+pub fn times(entries: &[Entry]) -> Vec<i64> {
+    entries.iter().map(|e| e.scrape.timestamp_ms).collect()
+}
+
+pub fn read_from(reader: &mut LogReader, segments: &Segments, from: Position) -> Vec<Entry> {
+    read_wanted(reader, segments, from, |_| true)
+}
+
+fn read_wanted(
     reader: &mut LogReader,
-    segments: &ringscrape_wal::segments::Segments,
+    segments: &Segments,
     mut from: Position,
+    mut wanted: impl FnMut(&Route) -> bool,
 ) -> Vec<Entry> {
     let mut entries = Vec::new();
     while let DiskRead::Segment(readable) = segments.readable_from(from) {
-        match reader.next(&readable, from, &mut |_| true).unwrap() {
+        match reader.next(&readable, from, &mut wanted).unwrap() {
             Some(entry) => {
                 assert!(entry.position >= from && entry.end > entry.position);
                 from = entry.end;
                 entries.push(entry);
             }
-            None => {
-                if readable.next <= from {
-                    break;
-                }
-                from = readable.next;
-            }
+            None if readable.next <= from => break,
+            None => from = readable.next,
         }
     }
     entries

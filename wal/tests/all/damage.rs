@@ -10,6 +10,7 @@ use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::recovery::{last_scrapes, recover, samples_between};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::{MemoryStorage, Storage};
+use ringscrape_wal::tail::Entry;
 use ringscrape_wal::tools::verify;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,14 +31,13 @@ fn steps(count: usize, layouts: &[usize]) -> Vec<Step> {
 }
 
 fn bench(steps: &[Step], close: bool) -> Bench {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         keyframe_every: 3,
         salt: 99,
         ..LogOptions::default()
     });
     for step in steps {
-        bench.append(world.scrape(step));
+        bench.append(step);
     }
     if close {
         bench.log.close();
@@ -46,9 +46,8 @@ fn bench(steps: &[Step], close: bool) -> Bench {
     bench
 }
 
-/// Recovers and reads segment 1 of these bytes: positions and scrapes, and the kinds of damage.
-#[allow(clippy::type_complexity)]
-fn recovered(bytes: Vec<u8>) -> (Vec<(Position, Arc<Scrape>)>, Vec<DamageKind>, MemoryStorage) {
+/// Recovers and reads these bytes as segment 1. Returns the records, the damage and the disk.
+fn recovered(bytes: Vec<u8>) -> (Vec<Entry>, Vec<DamageKind>, MemoryStorage) {
     let storage = MemoryStorage::new();
     storage.set(&segment_path(1), bytes);
     let found = recover(&storage, dir(), u64::MAX).unwrap();
@@ -56,22 +55,15 @@ fn recovered(bytes: Vec<u8>) -> (Vec<(Position, Arc<Scrape>)>, Vec<DamageKind>, 
     let mut reader = LogReader::new(Arc::new(storage.clone()), dir().into());
     let entries = read_from(&mut reader, &found.segments, Position::default());
     kinds.extend(reader.take_damage().iter().map(|d| d.kind));
-    let records = entries
-        .into_iter()
-        .map(|e| (e.position, e.scrape))
-        .collect();
-    (records, kinds, storage)
+    (entries, kinds, storage)
 }
 
 #[test]
 fn a_tail_torn_at_any_byte_costs_the_last_records_only() {
     let bench = bench(&steps(12, &[1, 2, 3]), false);
-    let bytes = bench.storage.get(&segment_path(1)).unwrap();
-    let ends: Vec<u32> = {
-        let mut reader = LogReader::new(bench.shared(), dir().into());
-        let all = bench.read_from(&mut reader, Position::default());
-        all.iter().map(|e| e.end.offset).collect()
-    };
+    let bytes = bench.file(1);
+    let all = bench.read_from(&mut bench.reader(), Position::default());
+    let ends: Vec<u32> = all.iter().map(|e| e.end.offset).collect();
     let from = bench.appended[6].0.offset as usize;
     for len in from..bytes.len() {
         // The size was set and the bytes were not written, or the file is short.
@@ -92,10 +84,7 @@ fn a_tail_torn_at_any_byte_costs_the_last_records_only() {
                 "cut at {len}: {} of {whole}",
                 records.len()
             );
-            for (read, (position, scrape)) in records.iter().zip(&bench.appended) {
-                assert_eq!(read.0, *position);
-                assert_same(&read.1, scrape);
-            }
+            assert_read(&records, &bench.appended[..records.len()]);
             let cut = storage.get(&segment_path(1)).unwrap().len();
             if cut < if zeros { bytes.len() } else { len } {
                 assert_eq!(kinds, [DamageKind::TornTail], "cut at {len}");
@@ -113,7 +102,7 @@ fn a_tail_torn_at_any_byte_costs_the_last_records_only() {
 #[test]
 fn a_file_torn_within_its_header_is_removed() {
     let bench = bench(&steps(3, &[1]), false);
-    let bytes = bench.storage.get(&segment_path(1)).unwrap();
+    let bytes = bench.file(1);
     for len in 0..FRAMES_START as usize {
         let (records, kinds, storage) = recovered(bytes[..len].to_vec());
         assert!(records.is_empty());
@@ -123,22 +112,13 @@ fn a_file_torn_within_its_header_is_removed() {
 }
 
 #[test]
-fn what_a_trial_of_the_disk_left_is_removed() {
+fn a_leftover_probe_file_is_removed() {
     let bench = bench(&steps(3, &[1]), true);
-    let storage = MemoryStorage::new();
-    storage.set(
-        &segment_path(1),
-        bench.storage.get(&segment_path(1)).unwrap(),
-    );
-    storage.set(&dir().join("trial"), vec![0x55; 1 << 16]);
-    let found = recover(&storage, dir(), u64::MAX).unwrap();
+    bench.storage.set(&dir().join("trial"), vec![0x55; 1 << 16]);
+    let found = bench.recover();
     assert!(found.damage.is_empty() && found.unrepaired.is_empty());
-    let names: Vec<String> = storage
-        .list(dir())
-        .unwrap()
-        .into_iter()
-        .map(|e| e.name)
-        .collect();
+    let entries = bench.storage.list(dir()).unwrap();
+    let names: Vec<String> = entries.into_iter().map(|e| e.name).collect();
     assert_eq!(names, ["00000000000000000001.wal"]);
 }
 
@@ -152,16 +132,16 @@ proptest! {
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 1..4),
     ) {
         let bench = bench(&steps(20, &[1, 2, 3, 4]), close);
-        let mut bytes = bench.storage.get(&segment_path(1)).unwrap();
+        let mut bytes = bench.file(1);
         for (at, bit) in &flips {
             let at = FRAMES_START as usize + at.index(bytes.len() - FRAMES_START as usize);
             bytes[at] ^= 1 << bit;
         }
         let written: BTreeMap<Position, Arc<Scrape>> = bench.appended.iter().cloned().collect();
         let (records, kinds, _) = recovered(bytes);
-        prop_assert!(records.windows(2).all(|pair| pair[0].0 < pair[1].0));
-        for (position, scrape) in &records {
-            assert_same(scrape, &written[position]);
+        prop_assert!(records.is_sorted_by(|a, b| a.position < b.position));
+        for record in &records {
+            assert_same(&record.scrape, &written[&record.position]);
         }
         // A flip in padding changes nothing; a lost record is never silent.
         prop_assert!(records.len() == written.len() || !kinds.is_empty());
@@ -172,12 +152,6 @@ proptest! {
         bytes in prop::collection::vec(any::<u8>(), 0..400),
     ) {
         ringscrape_wal::fuzz::reader(&bytes);
-    }
-
-    #[test]
-    fn any_directory_is_read_without_a_panic(
-        bytes in prop::collection::vec(any::<u8>(), 0..400),
-    ) {
         ringscrape_wal::fuzz::directory(&bytes);
     }
 
@@ -187,7 +161,7 @@ proptest! {
         close in any::<bool>(),
     ) {
         let bench = bench(&steps(10, &[1, 2, 3, 4]), close);
-        let mut bytes = bench.storage.get(&segment_path(1)).unwrap();
+        let mut bytes = bench.file(1);
         bytes.drain(..FRAMES_START as usize);
         for (at, value) in &flips {
             let at = at.index(bytes.len());
@@ -200,7 +174,7 @@ proptest! {
 #[test]
 fn a_damaged_frame_in_the_middle_is_skipped_quarantined_and_counted() {
     let bench = bench(&steps(20, &[1]), false);
-    let mut bytes = bench.storage.get(&segment_path(1)).unwrap();
+    let mut bytes = bench.file(1);
     // A keyframe in the middle, each of whose dependants is then lost too.
     let report = verify(bench.shared(), dir(), 1).unwrap();
     assert_eq!(report.damage, []);
@@ -223,8 +197,7 @@ fn a_damaged_frame_in_the_middle_is_skipped_quarantined_and_counted() {
 #[test]
 fn text_of_a_target_never_passes_for_a_frame() {
     let other = bench(&steps(4, &[1]), false);
-    let frames = other.storage.get(&segment_path(1)).unwrap();
-    let world = World::new();
+    let frames = other.file(1);
     let mut bench = Bench::new(LogOptions {
         salt: 100,
         ..LogOptions::default()
@@ -232,23 +205,22 @@ fn text_of_a_target_never_passes_for_a_frame() {
     // A histogram's bytes are stored as they are; 16 of them at every alignment.
     let mut hostile = vec![0; 16];
     hostile.extend_from_slice(&frames[FRAMES_START as usize..]);
-    let mut scrape = (*world.scrape(&steps(1, &[2])[0])).clone();
+    let mut scrape = (*bench.world.scrape(&steps(1, &[2])[0])).clone();
     let mut sides = scrape.sides.take().unwrap();
     sides.histograms[0].bytes = hostile.into();
     scrape.sides = Some(sides);
-    let first = bench.append(Arc::new(scrape));
-    bench.append(world.scrape(&steps(2, &[1])[1]));
+    let first = bench.append_scrape(Arc::new(scrape));
+    bench.append(&steps(2, &[1])[1]);
     bench.flush();
-    let mut bytes = bench.storage.get(&segment_path(1)).unwrap();
+    let mut bytes = bench.file(1);
     bytes[first.offset as usize] ^= 1;
     let (records, _, _) = recovered(bytes);
     assert_eq!(records.len(), 1);
-    assert_eq!(records[0].0, bench.appended[1].0);
+    assert_eq!(records[0].position, bench.appended[1].0);
 }
 
 #[test]
 fn last_scrapes_are_the_last_of_each_target() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 3000,
         ..LogOptions::default()
@@ -258,7 +230,7 @@ fn last_scrapes_are_the_last_of_each_target() {
         if step.target % 3 == 2 && step.timestamp_ms > 10 {
             continue;
         }
-        bench.append(world.scrape(&step));
+        bench.append(&step);
     }
     bench.flush();
     assert!(bench.log.segments().count() > 2);

@@ -2,17 +2,16 @@
 
 use crate::common::*;
 use ringscrape_wal::caps::{Cap, CapAlarms};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::log::{EndpointCap, LogOptions};
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::share::samples_for;
-use ringscrape_wal::storage::Storage;
 
 const CAP_BYTES: u64 = 8_000;
 
 /// Endpoint `b` gets most and has it at once, `a` gets little and is down.
 struct Pair {
     bench: Bench,
-    world: World,
     now_ms: i64,
     lost: u64,
     alarms: CapAlarms,
@@ -21,20 +20,17 @@ struct Pair {
 
 impl Pair {
     fn new(cap: EndpointCap) -> Self {
-        let mut world = World::new();
-        world.routes = vec![route(&["a"]), route(&["b"])];
         let mut bench = Bench::new(LogOptions {
             segment_bytes_max: 6_000,
             keyframe_every: 4,
             salt: 5,
             ..LogOptions::default()
         });
-        let begin = bench.log.begin();
-        bench.log.cursors_mut().configure(["a", "b"], begin, 0);
+        bench.world.routes = vec![Route::new(["a"]), Route::new(["b"])];
+        bench.configure(&["a", "b"], bench.log.begin());
         bench.log.set_endpoint_caps(vec![cap]);
         Self {
             bench,
-            world,
             now_ms: 0,
             lost: 0,
             alarms: CapAlarms::default(),
@@ -46,52 +42,34 @@ impl Pair {
     fn second(&mut self) {
         self.now_ms += 1_000;
         for number in 0..11 {
-            let is_first = number == 0;
-            let scrape = self.world.scrape(&Step {
-                target: usize::from(!is_first),
-                layout: 2,
-                route: usize::from(!is_first),
-                timestamp_ms: self.now_ms,
-                values: vec![(self.now_ms + number) as f64 / 3.0],
-                stale: vec![],
-                sides: false,
-                flush: false,
-            });
-            self.bench.append(scrape);
+            let route = usize::from(number > 0);
+            let values = [(self.now_ms + number) as f64 / 3.0];
+            self.bench.append(&step(route, route, self.now_ms, &values));
         }
         self.bench.flush();
-        let log = &mut self.bench.log;
-        let end = log.end();
-        log.cursors_mut().advance("b", end, end);
+        self.bench.acknowledge_all("b");
+        let (log, storage) = (&mut self.bench.log, &self.bench.storage);
         while let Some(asked) = log.uncounted() {
-            let storage = &self.bench.storage;
             let samples = samples_for(storage, dir(), asked.segment, 0, &asked.owners).unwrap();
             log.counted(&asked, &samples);
         }
         for cut in log.cut(self.now_ms) {
             let owners = std::slice::from_ref(&cut.owner);
-            let storage = &self.bench.storage;
             let samples = samples_for(storage, dir(), cut.segment, cut.from, owners).unwrap();
             log.lost(&cut, samples[0]);
         }
-        self.lost += log
-            .take_losses()
-            .iter()
-            .map(|loss| loss.samples)
-            .sum::<u64>();
+        for loss in log.take_losses() {
+            self.lost += loss.samples;
+        }
         for alarm in self.alarms.update(&log.cap_uses(self.now_ms)) {
             assert!(alarm.raised && *alarm.used.endpoint == *"a", "{alarm:?}");
             self.warned.push((alarm.used.cap, alarm.used.ratio));
         }
-        let low_water = log.cursors().low_water(end).unwrap();
-        for deletion in log.release(low_water) {
-            let path = segment_path(deletion.segment);
-            self.bench.storage.remove(&path).unwrap();
-        }
+        self.bench.release();
     }
 
     fn low_water(&self) -> Position {
-        self.bench.log.cursors().get("a").unwrap().low_water
+        self.bench.low_water("a")
     }
 
     /// The samples for `a` before its cursor.
@@ -120,13 +98,7 @@ fn only_its_own_samples_count_and_what_goes_is_counted() {
         pair.second();
         assert!(pair.now_ms < 10_000_000);
         if pair.lost == 0 {
-            assert_eq!(
-                pair.low_water(),
-                Position {
-                    segment: 1,
-                    offset: 0
-                }
-            );
+            assert_eq!(pair.low_water(), Position::new(1, 0));
         }
     }
     // The log itself is far larger than the cap, because most of it is for `b`.
@@ -185,10 +157,7 @@ fn records_for_a_former_name_and_a_backfill_are_its_own() {
     assert_eq!(used(&pair).round() as u64, all);
 
     let mut pair = Pair::new(cap(Some(1 << 30), None));
-    let everything = Position {
-        segment: u64::MAX,
-        offset: 0,
-    };
+    let everything = Position::new(u64::MAX, 0);
     pair.bench.log.cursors_mut().begin_backfill("a", everything);
     for _ in 0..20 {
         pair.second();

@@ -287,16 +287,8 @@ fn the_newest_checkpoint_comes_first_and_replaces_what_is_before_it() {
 
 #[test]
 fn histograms_and_exemplars_stand_beside_their_samples() {
-    let series = series_record(&[
-        (
-            1,
-            vec![("__name__", "x_bucket"), ("instance", "h"), ("job", "j")],
-        ),
-        (
-            2,
-            vec![("__name__", "native"), ("instance", "h"), ("job", "j")],
-        ),
-    ]);
+    let labels = |name| vec![("__name__", name), ("instance", "h"), ("job", "j")];
+    let series = series_record(&[(1, labels("x_bucket")), (2, labels("native"))]);
     let mut histogram = vec![7];
     histogram.extend_from_slice(&2u64.to_be_bytes());
     histogram.extend_from_slice(&1_000i64.to_be_bytes());
@@ -355,18 +347,15 @@ fn damage_is_named_by_kind_and_place() {
     let damage = |bytes: &[u8]| -> Vec<(u64, PageFault)> {
         let mut pages = Pages::default();
         let mut found = Vec::new();
-        for (page, bytes) in bytes.chunks(PAGE_BYTES).enumerate() {
-            pages.page(bytes, (page * PAGE_BYTES) as u64, &mut |item| {
-                if let Item::Damage(place) = item {
-                    found.push((place.from, place.fault));
-                }
-            });
-        }
-        pages.end(bytes.len() as u64, &mut |item| {
+        let mut note = |item: Item<'_>| {
             if let Item::Damage(place) = item {
                 found.push((place.from, place.fault));
             }
-        });
+        };
+        for (page, bytes) in bytes.chunks(PAGE_BYTES).enumerate() {
+            pages.page(bytes, (page * PAGE_BYTES) as u64, &mut note);
+        }
+        pages.end(bytes.len() as u64, &mut note);
         found
     };
     assert_eq!(damage(&whole), []);

@@ -6,27 +6,25 @@ use crate::common::*;
 use ringscrape_wal::error::WriteFailure;
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use ringscrape_wal::reader::LogReader;
-use ringscrape_wal::recovery::{next_segment, recover};
-use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::recovery::{next_segment, recover, samples_between};
+use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::{DeletionCause, DiskRead};
 use ringscrape_wal::storage::Storage;
 use ringscrape_wal::tail::TailRead;
-use std::sync::Arc;
+use std::ops::Range;
 
-fn scrape(world: &World, number: i64) -> Arc<Scrape> {
-    world.scrape(&Step {
-        target: number as usize,
-        layout: 2,
-        route: 0,
-        timestamp_ms: number,
-        values: vec![number as f64 * 0.3, 1.0],
-        stale: vec![],
-        sides: false,
-        flush: false,
-    })
+/// A scrape whose timestamp is its number. Three targets take turns.
+fn numbered(number: i64) -> Step {
+    step(number as usize, 0, number, &[number as f64 * 0.3, 1.0])
 }
 
-/// Samples of one `scrape`.
+fn append(bench: &mut Bench, numbers: Range<i64>) {
+    for number in numbers {
+        bench.append(&numbered(number));
+    }
+}
+
+/// The samples of one `numbered` scrape.
 const SAMPLES: u64 = 19;
 
 /// Reads on from `from` as a sender does: the tail, or the disk when behind.
@@ -58,19 +56,24 @@ fn follow(bench: &Bench, reader: &mut LogReader, mut from: Position) -> (Vec<i64
     }
 }
 
+#[track_caller]
+fn assert_follows(bench: &Bench, from: Position, numbers: Range<i64>) {
+    let (times, _) = follow(bench, &mut bench.reader(), from);
+    assert_eq!(times, numbers.collect::<Vec<_>>());
+}
+
 #[test]
 fn a_slow_reader_goes_from_disk_to_tail_and_misses_nothing() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         tail_bytes_max: 4_000,
         segment_bytes_max: 5_000,
         ..LogOptions::default()
     });
-    let mut reader = LogReader::new(bench.shared(), dir().into());
+    let mut reader = bench.reader();
     let mut from = Position::default();
     let mut seen = Vec::new();
     for number in 0..200 {
-        bench.append(scrape(&world, number));
+        bench.append(&numbered(number));
         if number % 7 == 0 {
             bench.flush();
         }
@@ -92,23 +95,19 @@ fn a_slow_reader_goes_from_disk_to_tail_and_misses_nothing() {
 
 #[test]
 fn what_is_not_written_yet_stays_in_the_tail_whatever_the_cap() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         tail_bytes_max: 1,
         ..LogOptions::default()
     });
-    for number in 0..50 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 0..50);
     assert_eq!(bench.log.stats().tail_records, 50);
     bench.flush();
-    bench.append(scrape(&world, 50));
+    bench.append(&numbered(50));
     assert_eq!(bench.log.stats().tail_records, 1);
 }
 
 #[test]
 fn what_is_old_leaves_the_tail_once_it_is_on_disk() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         tail_age_ms_max: 20,
         tail_bytes_min: 0,
@@ -116,7 +115,8 @@ fn what_is_old_leaves_the_tail_once_it_is_on_disk() {
     });
     let append = |bench: &mut Bench, numbers: std::ops::RangeInclusive<i64>| {
         for number in numbers {
-            bench.log.append(scrape(&world, number), number);
+            let scrape = bench.world.scrape(&numbered(number));
+            bench.log.append(scrape, number);
         }
         bench.log.stats().tail_records
     };
@@ -130,14 +130,12 @@ fn what_is_old_leaves_the_tail_once_it_is_on_disk() {
 
 #[test]
 fn release_drops_what_is_acknowledged_and_whole_segments_only() {
-    let world = World::new();
-    let mut bench = Bench::new(LogOptions {
+    let options = LogOptions {
         segment_bytes_max: 5_000,
         ..LogOptions::default()
-    });
-    for number in 0..100 {
-        bench.append(scrape(&world, number));
-    }
+    };
+    let mut bench = Bench::new(options.clone());
+    append(&mut bench, 0..100);
     // Not written: not deleted, though it is acknowledged.
     let end = bench.log.end();
     assert_eq!(bench.log.release(end), []);
@@ -145,13 +143,8 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
     bench.flush();
     let count = bench.log.segments().count();
     let middle = bench.appended[60].0;
-    let mut bench2 = Bench::new(LogOptions {
-        segment_bytes_max: 5_000,
-        ..LogOptions::default()
-    });
-    for number in 0..100 {
-        bench2.append(scrape(&world, number));
-    }
+    let mut bench2 = Bench::new(options);
+    append(&mut bench2, 0..100);
     bench2.flush();
     let deleted = bench2.log.release(middle);
     assert!(
@@ -160,11 +153,7 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
             .all(|d| d.segment < middle.segment && d.lost.is_none())
     );
     assert_eq!(deleted.len() as u64, middle.segment - 1);
-    let mut reader = LogReader::new(bench2.shared(), dir().into());
-    assert_eq!(
-        follow(&bench2, &mut reader, middle).0,
-        (60..100).collect::<Vec<_>>()
-    );
+    assert_follows(&bench2, middle, 60..100);
     // The end of a closed segment releases it; the open one stays.
     assert_eq!(bench.log.release(end).len(), count - 1);
     assert_eq!(bench.log.segments().count(), 1);
@@ -172,7 +161,6 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
 
 #[test]
 fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
-    let world = World::new();
     let options = LogOptions {
         segment_bytes_max: 5_000,
         retention_bytes_max: Some(12_000),
@@ -181,7 +169,7 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
     };
     let mut bench = Bench::new(options);
     for number in 0..100 {
-        bench.append(scrape(&world, number));
+        bench.append(&numbered(number));
         bench.flush();
     }
     // One endpoint stands in the middle of the second segment.
@@ -200,19 +188,10 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
     for deletion in &deletions {
         assert_eq!(deletion.cause, DeletionCause::RetentionBytes);
         if let Some((from, to)) = deletion.lost {
-            lost += ringscrape_wal::recovery::samples_between(
-                &bench.storage,
-                dir(),
-                deletion.segment,
-                from,
-                to,
-            )
-            .unwrap();
+            lost += samples_between(&bench.storage, dir(), deletion.segment, from, to).unwrap();
         }
-        bench
-            .storage
-            .remove(&segment_path(deletion.segment))
-            .unwrap();
+        let path = segment_path(deletion.segment);
+        bench.storage.remove(&path).unwrap();
     }
     let kept = bench.log.segments().begin().unwrap();
     let gone = bench.appended[index..]
@@ -222,22 +201,17 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
     assert!(gone > 10);
     assert_eq!(lost, gone as u64 * SAMPLES);
     // The reader goes on behind the gap.
-    let mut reader = LogReader::new(bench.shared(), dir().into());
-    let expected: Vec<i64> = (index as i64 + gone as i64..100).collect();
-    assert_eq!(follow(&bench, &mut reader, low_water).0, expected);
+    assert_follows(&bench, low_water, (index + gone) as i64..100);
 }
 
 #[test]
 fn age_deletes_old_segments_but_never_the_open_one() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 5_000,
         retention_age_ms_max: Some(50),
         ..LogOptions::default()
     });
-    for number in 0..100 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 0..100);
     bench.flush();
     let deletions = bench.log.retention(100);
     assert!(!deletions.is_empty());
@@ -262,42 +236,26 @@ fn age_deletes_old_segments_but_never_the_open_one() {
 
 #[test]
 fn an_old_segment_is_closed_though_nothing_is_appended() {
-    let world = World::new();
     let mut log = ShardLog::new(LogOptions::default(), 1);
-    log.append(scrape(&world, 0), 1000);
+    log.append(World::new().scrape(&numbered(0)), 1000);
     assert_eq!(log.take_writes(1000).len(), 2);
     assert_eq!(log.take_writes(3_600_999), []);
     let writes = log.take_writes(3_601_000);
     assert!(matches!(writes.last(), Some(Write::Close { segment: 1 })));
-    assert_eq!(
-        log.end(),
-        Position {
-            segment: 2,
-            offset: 0
-        }
-    );
+    assert_eq!(log.end(), Position::new(2, 0));
 }
 
 #[test]
 fn a_new_start_never_writes_where_a_cursor_stands() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions::default());
-    bench.append(scrape(&world, 0));
+    bench.append(&numbered(0));
     bench.log.write_failed(WriteFailure::NoSpace);
     // This record is only in memory, so its segment has no file.
-    let position = bench.append(scrape(&world, 1));
+    let position = bench.append(&numbered(1));
     assert!(position.segment > 1);
-    let end = bench.log.end();
-    bench
-        .log
-        .cursors_mut()
-        .configure(["a"], Position::default(), 0);
-    bench.log.cursors_mut().advance("a", end, end);
-    let slot = bench.log.cursors_mut().encode().unwrap();
-    bench
-        .storage
-        .write_at(&dir().join("cursors"), slot.offset, &slot.bytes)
-        .unwrap();
+    bench.configure(&["a"], Position::default());
+    bench.acknowledge_all("a");
+    bench.save(bench.log.cursors());
     assert_eq!(
         next_segment(&bench.storage, dir()).unwrap(),
         position.segment + 1
@@ -306,81 +264,52 @@ fn a_new_start_never_writes_where_a_cursor_stands() {
 
 #[test]
 fn cursors_and_segments_of_a_former_run_are_adopted() {
-    let world = World::new();
     let mut former = Bench::new(LogOptions::default());
-    for number in 0..5 {
-        former.append(scrape(&world, number));
-    }
+    append(&mut former, 0..5);
     former.flush();
     let third = former.appended[2].0;
-    former.log.cursors_mut().configure(["a"], third, 0);
-    let slot = former.log.cursors_mut().encode().unwrap();
-    former
-        .storage
-        .write_at(&dir().join("cursors"), slot.offset, &slot.bytes)
-        .unwrap();
+    former.configure(&["a"], third);
+    former.save(former.log.cursors());
 
     let next = next_segment(&former.storage, dir()).unwrap();
     assert_eq!(next, 2);
     let mut bench = Bench {
         log: ShardLog::new(LogOptions::default(), next),
-        storage: former.storage.clone(),
-        appended: Vec::new(),
+        ..former
     };
     // Scraping does not wait for recovery.
-    for number in 5..8 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 5..8);
     bench.flush();
     assert!(matches!(bench.log.tail_after(third), TailRead::Behind));
     assert_eq!(bench.log.segments().readable_from(third), DiskRead::NotYet);
     let recovered = recover(&bench.storage, dir(), next).unwrap();
     assert_eq!(recovered.segments.count(), 1);
     bench.log.adopt(recovered);
-    assert_eq!(bench.log.cursors().get("a").unwrap().low_water, third);
-    let mut reader = LogReader::new(bench.shared(), dir().into());
-    assert_eq!(
-        follow(&bench, &mut reader, third).0,
-        (2..8).collect::<Vec<_>>()
-    );
+    assert_eq!(bench.low_water("a"), third);
+    assert_follows(&bench, third, 2..8);
     // A cursor past the end of a segment means the start of the next one.
-    let past = Position {
-        segment: 1,
-        offset: 1 << 30,
-    };
-    assert_eq!(
-        follow(&bench, &mut reader, past).0,
-        (5..8).collect::<Vec<_>>()
-    );
+    assert_follows(&bench, Position::new(1, 1 << 30), 5..8);
 }
 
 #[test]
 fn keyframes_come_as_often_as_promised() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions::default());
-    for number in 0..3 * 33 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 0..3 * 33);
     // Three targets, 33 records each: records 1, 17 and 33.
     assert_eq!(bench.log.stats().keyframes, 9);
-    bench.log.forget_target(world.targets[1].id);
-    for number in 0..3 {
-        bench.append(scrape(&world, number));
-    }
+    bench.log.forget_target(bench.world.targets[1].id);
+    append(&mut bench, 0..3);
     assert_eq!(bench.log.stats().keyframes, 10);
 }
 
 #[test]
 fn a_segment_closes_by_ratio_when_it_is_large_enough() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         segment_bytes_min: 1,
         definition_ratio: 8,
         ..LogOptions::default()
     });
-    for number in 0..500 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 0..500);
     bench.flush();
     let stats = bench.log.stats();
     assert!(stats.segments_created > 2);

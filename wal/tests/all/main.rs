@@ -1,5 +1,5 @@
 //! Tests the log through its public API, in one binary.
-#![allow(unreachable_pub, clippy::unwrap_used, dead_code)]
+#![allow(unreachable_pub, clippy::unwrap_used)]
 
 mod backlog;
 mod common;

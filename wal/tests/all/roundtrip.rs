@@ -31,10 +31,9 @@ proptest! {
         steps in prop::collection::vec(any_step(), 1..80),
         cache_bytes in prop_oneof![Just(0usize), Just(2000), Just(1 << 20)],
     ) {
-        let world = World::new();
         let mut bench = Bench::new(small_segments());
         for step in &steps {
-            bench.append(world.scrape(step));
+            bench.append(step);
             if step.flush {
                 bench.flush();
             }
@@ -72,10 +71,9 @@ proptest! {
         steps in prop::collection::vec(any_step(), 1..80),
         close in any::<bool>(),
     ) {
-        let world = World::new();
         let mut bench = Bench::new(small_segments());
         for step in &steps {
-            bench.append(world.scrape(step));
+            bench.append(step);
         }
         if close {
             bench.log.close();
@@ -94,7 +92,7 @@ proptest! {
             }
             // A disk with this segment only.
             let alone = ringscrape_wal::storage::MemoryStorage::new();
-            alone.set(&segment_path(segment), bench.storage.get(&segment_path(segment)).unwrap());
+            alone.set(&segment_path(segment), bench.file(segment));
             let report = verify(std::sync::Arc::new(alone), dir(), segment).unwrap();
             prop_assert_eq!(&report.damage, &vec![]);
             prop_assert_eq!(report.index == IndexState::Missing, open);
@@ -120,61 +118,31 @@ proptest! {
     fn a_reader_of_one_endpoint_sees_its_records_only(
         steps in prop::collection::vec(any_step(), 1..60),
     ) {
-        let world = World::new();
         let mut bench = Bench::new(small_segments());
         for step in &steps {
-            bench.append(world.scrape(step));
+            bench.append(step);
         }
         bench.flush();
-        let mut reader = LogReader::new(bench.shared(), dir().into());
-        let mut from = Position::default();
-        let mut seen = Vec::new();
-        while let ringscrape_wal::segments::DiskRead::Segment(readable) =
-            bench.log.segments().readable_from(from)
-        {
-            let mut wanted =
-                |route: &ringscrape_wal::definition::Route| route.endpoints.contains(&"b".into());
-            match reader.next(&readable, from, &mut wanted).unwrap() {
-                Some(entry) => {
-                    from = entry.end;
-                    seen.push(entry);
-                }
-                None if readable.next > from => from = readable.next,
-                None => break,
-            }
-        }
-        let expected: Vec<_> = bench
-            .appended
-            .iter()
-            .filter(|(_, scrape)| scrape.route.endpoints.len() == 2)
-            .cloned()
-            .collect();
-        assert_read(&seen, &expected);
+        let seen = bench.read_for(bench.log.segments(), "b", Position::default());
+        bench.appended.retain(|(_, scrape)| scrape.route.endpoints.len() == 2);
+        assert_read(&seen, &bench.appended);
     }
 }
 
 #[test]
 fn the_same_definitions_of_many_segments_are_read_as_one() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 5_000,
         ..LogOptions::default()
     });
     for number in 0..300 {
-        bench.append(world.scrape(&Step {
-            target: number % 3,
-            layout: 2 + number % 2,
-            route: 0,
-            timestamp_ms: number as i64,
-            values: vec![number as f64 / 7.0],
-            stale: vec![],
-            sides: false,
-            flush: false,
-        }));
+        let mut step = step(number, 0, number as i64, &[number as f64 / 7.0]);
+        step.layout += number % 2;
+        bench.append(&step);
     }
     bench.flush();
     assert!(bench.log.segments().count() > 10);
-    let mut reader = LogReader::new(bench.shared(), dir().into());
+    let mut reader = bench.reader();
     let entries = bench.read_from(&mut reader, bench.log.begin());
     assert_read(&entries, &bench.appended);
     // Senders cache by id, so the ids must not change between segments.

@@ -2,14 +2,10 @@
 
 use crate::common::*;
 use proptest::prelude::*;
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::log::LogOptions;
-use ringscrape_wal::reader::LogReader;
-use ringscrape_wal::recovery::recover;
 use ringscrape_wal::scrape::{Position, Scrape};
-use ringscrape_wal::segments::{DiskRead, Segments};
-use ringscrape_wal::storage::Storage;
-use ringscrape_wal::tail::Entry;
 use ringscrape_wal::thin::{Step as ThinStep, Thinnable, Thinning};
 use ringscrape_wal::tools::{IndexState, verify};
 use std::path::PathBuf;
@@ -17,22 +13,19 @@ use std::sync::Arc;
 
 const ENDPOINTS: [&str; 3] = ["a", "b", "c"];
 
-fn options() -> LogOptions {
-    LogOptions {
+fn bench() -> Bench {
+    let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 6_000,
         keyframe_every: 4,
         thin_bytes_min: 1,
         salt: 11,
         ..LogOptions::default()
-    }
-}
-
-fn world() -> World {
-    let mut world = World::new();
-    world.routes = [&["a"][..], &["b"], &["c"], &["a", "b"], &["b", "c"]]
-        .map(route)
+    });
+    bench.world.routes = [&["a"][..], &["b"], &["c"], &["a", "b"], &["b", "c"]]
+        .map(|endpoints| Route::new(endpoints.iter().copied()))
         .into();
-    world
+    bench.configure(&ENDPOINTS, Position::default());
+    bench
 }
 
 fn unfinished_path(segment: u64) -> PathBuf {
@@ -51,11 +44,11 @@ fn thin(bench: &mut Bench, wanted: Thinnable) -> bool {
                 return false;
             }
             ThinStep::Ready(thinned) => {
-                let before = bench.storage.get(&segment_path(segment)).unwrap().len();
+                let before = bench.file(segment).len();
                 assert!(bench.log.hold_segment(segment));
                 thinning.install(&bench.storage).unwrap();
                 bench.log.thinned(Some(&thinned));
-                let after = bench.storage.get(&segment_path(segment)).unwrap().len();
+                let after = bench.file(segment).len();
                 assert_eq!(after, thinned.bytes as usize);
                 assert!(after <= before / 2, "{after} of {before}");
                 return true;
@@ -77,65 +70,26 @@ fn thin_all(bench: &mut Bench) -> usize {
     count
 }
 
-fn release(bench: &mut Bench) {
-    let end = bench.log.end();
-    let low_water = bench.log.cursors().low_water(end).unwrap();
-    for deletion in bench.log.release(low_water) {
-        bench
-            .storage
-            .remove(&segment_path(deletion.segment))
-            .unwrap();
-    }
-}
-
-/// What an endpoint reads of the files from `from` on.
-fn read_for(bench: &Bench, segments: &Segments, name: &str, mut from: Position) -> Vec<Entry> {
-    let mut reader = LogReader::new(bench.shared(), dir().into());
-    let mut entries = Vec::new();
-    let mut wanted = |route: &ringscrape_wal::definition::Route| {
-        route.endpoints.iter().any(|endpoint| **endpoint == *name)
-    };
-    while let DiskRead::Segment(readable) = segments.readable_from(from) {
-        match reader.next(&readable, from, &mut wanted).unwrap() {
-            Some(entry) => {
-                from = entry.end;
-                entries.push(entry);
-            }
-            None if readable.next <= from => break,
-            None => from = readable.next,
-        }
-    }
-    assert_eq!(reader.take_damage(), []);
-    entries
-}
-
-/// What it would have read of the log as it was appended.
+/// What an endpoint would have read without thinning.
 fn expected(bench: &Bench, name: &str, from: Position) -> Vec<(Position, Arc<Scrape>)> {
     let written = bench.log.written_end();
     let appended = bench.appended.iter();
     appended
-        .filter(|(position, scrape)| {
-            let is_for = scrape.route.endpoints.iter().any(|one| **one == *name);
-            is_for && *position >= from && *position < written
-        })
+        .filter(|(at, scrape)| is_for(&scrape.route, name) && (from..written).contains(at))
         .cloned()
         .collect()
 }
 
-fn low_water(bench: &Bench, name: &str) -> Position {
-    bench.log.cursors().get(name).unwrap().low_water
-}
-
 #[track_caller]
 fn assert_all_read_what_they_would(bench: &Bench) {
-    let recovered = recover(&bench.storage, dir(), u64::MAX).unwrap();
+    let recovered = bench.recover();
     assert_eq!(recovered.damage, []);
     assert_eq!(recovered.missing, []);
     for name in ENDPOINTS {
-        let from = low_water(bench, name);
+        let from = bench.low_water(name);
         let wanted = expected(bench, name, from);
-        assert_read(&read_for(bench, bench.log.segments(), name, from), &wanted);
-        assert_read(&read_for(bench, &recovered.segments, name, from), &wanted);
+        assert_read(&bench.read_for(bench.log.segments(), name, from), &wanted);
+        assert_read(&bench.read_for(&recovered.segments, name, from), &wanted);
     }
     for info in bench.log.segments().iter() {
         let Some(bytes) = bench.storage.get(&segment_path(info.segment)) else {
@@ -186,19 +140,15 @@ fn any_act() -> impl Strategy<Value = Act> {
 
 /// Runs the actions and returns how many segments shrank.
 fn live(acts: &[Act]) -> usize {
-    let world = world();
-    let mut bench = Bench::new(options());
-    let start = Position::default();
-    bench.log.cursors_mut().configure(ENDPOINTS, start, 0);
+    let mut bench = bench();
     let mut count = 0;
     for act in acts {
         match act {
             Act::Append(step, route) => {
-                let route = *route;
-                bench.append(world.scrape(&Step {
-                    route,
+                bench.append(&Step {
+                    route: *route,
                     ..step.clone()
-                }));
+                });
                 if step.flush {
                     bench.flush();
                 }
@@ -216,7 +166,7 @@ fn live(acts: &[Act]) -> usize {
                 count += thin_all(&mut bench);
                 assert_all_read_what_they_would(&bench);
             }
-            Act::Release => release(&mut bench),
+            Act::Release => bench.release(),
         }
     }
     bench.log.close();
@@ -245,30 +195,15 @@ fn everyone_reads_what_it_would_have_read() {
 
 /// Closed segments that `a` has acknowledged. The stalled `b` needs one scrape in ten.
 fn lagging() -> Bench {
-    let world = world();
-    let mut bench = Bench::new(options());
-    bench
-        .log
-        .cursors_mut()
-        .configure(ENDPOINTS, Position::default(), 0);
-    for number in 0..200u32 {
-        bench.append(world.scrape(&Step {
-            target: if number % 10 == 0 { 0 } else { 1 },
-            layout: 2,
-            route: usize::from(number.is_multiple_of(10)),
-            timestamp_ms: i64::from(number),
-            values: vec![f64::from(number) / 3.0, 0.7],
-            stale: vec![],
-            sides: false,
-            flush: false,
-        }));
+    let mut bench = bench();
+    for number in 0..200 {
+        let (target, route) = if number % 10 == 0 { (0, 1) } else { (1, 0) };
+        bench.append(&step(target, route, number, &[number as f64 / 3.0, 0.7]));
     }
     bench.log.close();
     bench.flush();
-    let end = bench.log.end();
-    for name in ["a", "c"] {
-        bench.log.cursors_mut().advance(name, end, end);
-    }
+    bench.acknowledge_all("a");
+    bench.acknowledge_all("c");
     bench
 }
 
@@ -279,25 +214,18 @@ fn a_stalled_endpoint_retains_only_its_own_records() {
     assert!(before.segments >= 4, "{}", before.segments);
     assert_eq!(thin_all(&mut bench) as u64, before.segments);
     let after = bench.log.stats();
-    assert!(
-        after.segment_bytes < before.segment_bytes / 2,
-        "{} of {}",
-        after.segment_bytes,
-        before.segment_bytes
-    );
+    assert!(after.segment_bytes < before.segment_bytes / 2, "{after:?}");
     assert_eq!(after.segments_thinned, before.segments);
     assert_eq!(
         after.thinned_bytes,
         before.segment_bytes - after.segment_bytes
     );
     assert_all_read_what_they_would(&bench);
-    let read = read_for(&bench, bench.log.segments(), "b", Position::default());
-    let times: Vec<i64> = read.iter().map(|entry| entry.scrape.timestamp_ms).collect();
-    assert_eq!(times, (0..200).step_by(10).collect::<Vec<_>>());
+    let read = bench.read_for(bench.log.segments(), "b", Position::default());
+    assert_eq!(times(&read), (0..200).step_by(10).collect::<Vec<_>>());
     // Once `b` catches up, thinned segments are deleted like any other.
-    let end = bench.log.end();
-    bench.log.cursors_mut().advance("b", end, end);
-    release(&mut bench);
+    bench.acknowledge_all("b");
+    bench.release();
     assert_eq!(bench.log.segments().count(), 0);
 }
 
@@ -312,40 +240,25 @@ fn what_a_cursor_may_need_in_full_stays() {
         count
     };
     assert!(tries(|_| {}) > 0);
-    // A backfill needs every record.
-    assert_eq!(
-        tries(|bench| {
-            let end = bench.log.end();
-            bench.log.cursors_mut().begin_backfill("b", end);
-        }),
-        0
-    );
-    // Records for an unknown name may belong to a renamed endpoint.
-    assert_eq!(
-        tries(|bench| {
-            bench.log.cursors_mut().remove("a", 5);
-            bench.log.cursors_mut().expire(10, 1);
-        }),
-        0
-    );
-    assert!(
-        tries(|bench| {
-            bench.log.cursors_mut().rename("a", "other");
-        }) > 0
-    );
-    assert_eq!(
-        tries(|bench| {
-            // No endpoint has acknowledged a whole segment.
-            let mut fresh = lagging();
-            std::mem::swap(bench, &mut fresh);
-            bench.log.cursors_mut().add("d", Position::default());
-            for name in ["a", "c"] {
-                bench.log.cursors_mut().remove(name, 5);
-            }
-            bench.log.cursors_mut().expire(10, 1);
-        }),
-        0
-    );
+    let thinned = tries(|bench| {
+        let end = bench.log.end();
+        bench.log.cursors_mut().begin_backfill("b", end);
+    });
+    assert_eq!(thinned, 0, "a backfill needs every record");
+    let thinned = tries(|bench| {
+        bench.log.cursors_mut().remove("a", 5);
+        bench.log.cursors_mut().expire(10, 1);
+    });
+    assert_eq!(thinned, 0, "an unknown name may be a renamed endpoint's");
+    assert!(tries(|bench| assert!(bench.log.cursors_mut().rename("a", "other"))) > 0);
+    let thinned = tries(|bench| {
+        bench.log.cursors_mut().add("d", Position::default());
+        for name in ["a", "c"] {
+            bench.log.cursors_mut().remove(name, 5);
+        }
+        bench.log.cursors_mut().expire(10, 1);
+    });
+    assert_eq!(thinned, 0, "no endpoint has acknowledged a whole segment");
 }
 
 #[test]
@@ -357,9 +270,8 @@ fn a_segment_with_a_moving_cursor_is_not_thinned() {
     let found = bench.log.thinnable().unwrap();
     assert!(found.segment > third.segment, "{found:?}");
     // A segment deleted during thinning must not come back.
-    let end = bench.log.end();
-    bench.log.cursors_mut().advance("b", end, end);
-    release(&mut bench);
+    bench.acknowledge_all("b");
+    bench.release();
     assert!(!bench.log.hold_segment(found.segment));
 }
 
@@ -376,10 +288,7 @@ fn a_new_backfill_cancels_thinning() {
     assert!(!bench.log.hold_segment(found.segment));
     assert_eq!(thin_all(&mut bench), 0);
     // Once it has that segment, it does not matter any more.
-    let behind = Position {
-        segment: found.segment + 1,
-        offset: 0,
-    };
+    let behind = Position::new(found.segment + 1, 0);
     bench.log.cursors_mut().advance("new", behind, behind);
     assert!(bench.log.hold_segment(found.segment));
 }
@@ -417,17 +326,14 @@ fn an_unfinished_copy_is_discarded() {
     });
     while thinning.step(&bench.storage).unwrap() == ThinStep::More {}
     let whole = bench.storage.get(&unfinished_path(1)).unwrap();
-    let original = bench.storage.get(&segment_path(1)).unwrap();
+    let original = bench.file(1);
     for len in [0, 1, 127, 200, whole.len() - 1, whole.len()] {
         let torn = whole[..len].to_vec();
         bench.storage.set(&unfinished_path(1), torn);
-        let recovered = recover(&bench.storage, dir(), u64::MAX).unwrap();
+        let recovered = bench.recover();
         assert_eq!(recovered.damage, []);
         assert_eq!(bench.storage.get(&unfinished_path(1)), None);
-        assert_eq!(
-            bench.storage.get(&segment_path(1)).as_ref(),
-            Some(&original)
-        );
+        assert_eq!(bench.file(1), original);
     }
     assert_all_read_what_they_would(&bench);
 }
@@ -437,7 +343,7 @@ fn a_damaged_segment_stays_as_it_is() {
     let mut bench = lagging();
     // A record that is kept.
     let at = bench.appended[0].0.offset as usize;
-    let mut bytes = bench.storage.get(&segment_path(1)).unwrap();
+    let mut bytes = bench.file(1);
     bytes[at + 40] ^= 1;
     bench.storage.set(&segment_path(1), bytes.clone());
     let segments = bench.log.segments().count();
@@ -450,16 +356,20 @@ fn damage_to_a_thinned_segment_invents_nothing() {
     let mut bench = lagging();
     assert!(thin_all(&mut bench) > 0);
     let wanted = expected(&bench, "b", Position::default());
-    let good = bench.storage.get(&segment_path(1)).unwrap();
+    let good = bench.file(1);
+    let read_as = |bytes| {
+        bench.storage.set(&segment_path(1), bytes);
+        let report = verify(bench.shared(), dir(), 1).unwrap();
+        let recovered = bench.recover();
+        let mut reader = bench.reader();
+        let read = read_from(&mut reader, &recovered.segments, Position::default());
+        (report, recovered, read)
+    };
     let mut lost_whole = 0;
     for at in (0..good.len()).step_by(7) {
         let mut harmed = good.clone();
         harmed[at] ^= 0x20;
-        bench.storage.set(&segment_path(1), harmed);
-        let report = verify(bench.shared(), dir(), 1).unwrap();
-        let recovered = recover(&bench.storage, dir(), u64::MAX).unwrap();
-        let mut reader = LogReader::new(bench.shared(), dir().into());
-        let read = read_from(&mut reader, &recovered.segments, Position::default());
+        let (report, recovered, read) = read_as(harmed);
         for entry in &read {
             let appended = bench.appended.iter();
             let found = appended.clone().find(|(at, _)| *at == entry.position);
@@ -472,11 +382,7 @@ fn damage_to_a_thinned_segment_invents_nothing() {
     }
     assert_eq!(lost_whole, 0, "header and map are there twice");
     for len in (0..good.len()).step_by(11) {
-        bench.storage.set(&segment_path(1), good[..len].to_vec());
-        let report = verify(bench.shared(), dir(), 1).unwrap();
-        let recovered = recover(&bench.storage, dir(), u64::MAX).unwrap();
-        let mut reader = LogReader::new(bench.shared(), dir().into());
-        let read = read_from(&mut reader, &recovered.segments, Position::default());
+        let (report, recovered, read) = read_as(good[..len].to_vec());
         assert!(read.len() <= wanted.len());
         let is_whole = read.len() == wanted.len();
         assert!(is_whole || !recovered.damage.is_empty(), "{len} bytes");
@@ -488,7 +394,7 @@ fn damage_to_a_thinned_segment_invents_nothing() {
     harmed[128 + 20] ^= 1;
     harmed[128 + map_bytes + 20] ^= 1;
     bench.storage.set(&segment_path(1), harmed);
-    let recovered = recover(&bench.storage, dir(), u64::MAX).unwrap();
+    let recovered = bench.recover();
     assert_eq!(recovered.damage[0].kind, DamageKind::SegmentHeader);
     assert_eq!(bench.storage.get(&segment_path(1)), None);
 }

@@ -5,10 +5,9 @@ use proptest::prelude::*;
 use ringscrape_wal::caps::{Cap, CapAlarms};
 use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::error::DamageKind;
-use ringscrape_wal::format::{CURSOR_FILE, QUARANTINE_DIR};
+use ringscrape_wal::format::QUARANTINE_DIR;
 use ringscrape_wal::log::LogOptions;
-use ringscrape_wal::reader::LogReader;
-use ringscrape_wal::recovery::{next_segment, recover};
+use ringscrape_wal::recovery::next_segment;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::segments::DeletionCause;
 use ringscrape_wal::storage::Storage;
@@ -21,7 +20,6 @@ use std::sync::Arc;
 
 /// A log of `count` scrapes, a second apart from 1,000 ms on, in several segments.
 pub fn filled(count: u32, salt: u64) -> Bench {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 6_000,
         segment_bytes_min: 3_000,
@@ -29,57 +27,20 @@ pub fn filled(count: u32, salt: u64) -> Bench {
         salt,
         ..LogOptions::default()
     });
-    for number in 0..count {
-        bench.append(world.scrape(&Step {
-            target: number as usize,
-            layout: 2,
-            route: number as usize,
-            timestamp_ms: 1_000 + 1_000 * i64::from(number),
-            values: vec![f64::from(number) / 3.0],
-            stale: vec![],
-            sides: false,
-            flush: false,
-        }));
+    for number in 0..count as usize {
+        let timestamp_ms = 1_000 + 1_000 * number as i64;
+        bench.append(&step(number, number, timestamp_ms, &[number as f64 / 3.0]));
     }
     bench.flush();
     bench
 }
 
-fn save(bench: &Bench, cursors: &CursorSet) {
-    let slot = cursors.clone().encode().unwrap();
-    let path = dir().join(CURSOR_FILE);
-    bench
-        .storage
-        .write_at(&path, slot.offset, &slot.bytes)
-        .unwrap();
-}
-
 /// What the endpoint is sent after a start, as the engine does it.
 fn sent_to(bench: &Bench, endpoint: &str) -> Vec<i64> {
-    let recovered = recover(&bench.storage, dir(), u64::MAX).unwrap();
+    let recovered = bench.recover();
     let cursor = recovered.cursors.get(endpoint);
     let from = cursor.map_or(Position::default(), |cursor| cursor.low_water);
-    let mut reader = LogReader::new(bench.shared(), dir().into());
-    read_from(&mut reader, &recovered.segments, from)
-        .iter()
-        .filter(|entry| {
-            entry
-                .scrape
-                .route
-                .endpoints
-                .iter()
-                .any(|e| **e == *endpoint)
-        })
-        .map(|entry| entry.scrape.timestamp_ms)
-        .collect()
-}
-
-fn is_for(scrape: &Scrape, endpoint: &str) -> bool {
-    scrape
-        .route
-        .endpoints
-        .iter()
-        .any(|have| **have == *endpoint)
+    times(&bench.read_for(&recovered.segments, endpoint, from))
 }
 
 fn survey(bench: &Bench) -> Survey {
@@ -114,13 +75,13 @@ proptest! {
             None => bench.log.end(),
         };
         set.add("a", low_water);
-        save(&bench, &set);
+        bench.save(&set);
         let before_ms = before_s * 1_000;
         let model = |endpoint: &str, from: u32| -> (Vec<i64>, u64) {
             let mut kept = Vec::new();
             let mut lost = 0;
             for (_, scrape) in &bench.appended[from as usize..] {
-                match is_for(scrape, endpoint) {
+                match is_for(&scrape.route, endpoint) {
                     true if scrape.timestamp_ms >= before_ms => kept.push(scrape.timestamp_ms),
                     true => lost += u64::from(scrape.layout.len),
                     false => {}
@@ -147,7 +108,7 @@ proptest! {
         let mut set = CursorSet::default();
         let at = (acknowledged.min(count - 1)) as usize;
         set.add("a", bench.appended[at].0);
-        save(&bench, &set);
+        bench.save(&set);
         let survey = survey(&bench);
         let samples = |list: &[(Position, Arc<Scrape>)]| -> u64 {
             list.iter().map(|(_, scrape)| u64::from(scrape.layout.len)).sum()
@@ -190,7 +151,7 @@ fn damage_is_named_and_the_rest_counted() {
     let bench = filled(60, 8);
     let (first, last) = (bench.appended[3].0, bench.appended[59].0);
     assert!(first.segment < last.segment);
-    let mut bytes = bench.storage.get(&segment_path(first.segment)).unwrap();
+    let mut bytes = bench.file(first.segment);
     bytes[first.offset as usize + 20] ^= 1;
     bench.storage.set(&segment_path(first.segment), bytes);
     let mut records = 0;
@@ -231,7 +192,6 @@ fn a_log_is_found_from_any_folder_above() {
 
 #[test]
 fn a_cap_is_announced_before_it_takes_anything() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 6_000,
         segment_bytes_min: 3_000,
@@ -243,31 +203,19 @@ fn a_cap_is_announced_before_it_takes_anything() {
         salt: 3,
         ..LogOptions::default()
     });
-    let begin = bench.log.begin();
-    bench.log.cursors_mut().configure(["a", "b"], begin, 0);
+    bench.configure(&["a", "b"], bench.log.begin());
     let mut alarms = CapAlarms::default();
     let mut warned = Vec::new();
     let mut appended = 0;
     let lost = loop {
         for number in 0..3 {
-            bench.append(world.scrape(&Step {
-                target: number,
-                layout: 2,
-                route: 1,
-                timestamp_ms: appended,
-                values: vec![appended as f64 / 3.0],
-                stale: vec![],
-                sides: false,
-                flush: false,
-            }));
+            bench.append(&step(number, 1, appended, &[appended as f64 / 3.0]));
             appended += 1;
         }
         bench.flush();
         // `b` keeps up.
-        let end = bench.log.end();
-        bench.log.cursors_mut().advance("b", end, end);
-        let low_water = bench.log.cursors().low_water(end).unwrap();
-        bench.log.release(low_water);
+        bench.acknowledge_all("b");
+        bench.release();
         for alarm in alarms.update(&bench.log.cap_uses(appended)) {
             assert!(alarm.raised && *alarm.used.endpoint == *"a", "{alarm:?}");
             assert_eq!(alarm.used.cap, Cap::Bytes);

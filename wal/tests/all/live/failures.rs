@@ -4,53 +4,41 @@ use super::*;
 
 #[test]
 fn a_failing_disk_costs_durability_and_nothing_else() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         tail_bytes_max: 20_000,
         ..LogOptions::default()
     });
-    for number in 0..10 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 0..10);
     bench.flush();
-    for number in 10..15 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 10..15);
     assert!(!bench.log.take_writes(0).is_empty());
     bench.log.write_failed(WriteFailure::NoSpace);
     assert!(bench.log.suspended());
     assert_eq!(bench.log.stats().records_not_durable, 5);
-    for number in 15..20 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 15..20);
     assert_eq!(bench.log.stats().records_not_durable, 10);
     assert!(bench.log.take_writes(0).is_empty());
     bench.log.resume(0);
-    for number in 20..25 {
-        bench.append(scrape(&world, number));
-    }
+    append(&mut bench, 20..25);
     bench.flush();
     let positions: Vec<_> = bench.appended.iter().map(|(p, _)| *p).collect();
     assert!(positions.is_sorted() && positions.windows(2).all(|p| p[0] != p[1]));
-    let mut reader = LogReader::new(bench.shared(), dir().into());
+    let mut reader = bench.reader();
     let all = follow(&bench, &mut reader, Position::default()).0;
     assert_eq!(all, (0..25).collect::<Vec<_>>());
     // What was in memory only is on disk, in its place.
     let disk = bench.read_from(&mut reader, Position::default());
-    let times: Vec<_> = disk.iter().map(|e| e.scrape.timestamp_ms).collect();
-    assert_eq!(times, (0..25).collect::<Vec<_>>());
+    assert_eq!(times(&disk), all);
     assert_eq!(bench.log.stats().records_rewritten, 10);
-    let mut again = LogReader::new(bench.shared(), dir().into());
-    let recovered = recover(&*bench.shared(), dir(), u64::MAX).unwrap();
-    let read = read_from(&mut again, &recovered.segments, Position::default());
-    let times: Vec<_> = read.iter().map(|e| e.scrape.timestamp_ms).collect();
-    assert_eq!(times, (0..25).collect::<Vec<_>>());
+    let recovered = bench.recover().segments;
+    let read = read_from(&mut bench.reader(), &recovered, Position::default());
+    assert_eq!(times(&read), all);
 
     // Above the tail's cap what is on disk goes first and is read there; what is only in memory
     // is lost, and counted.
     bench.log.write_failed(WriteFailure::NoSpace);
     for number in 25..200 {
-        bench.append(scrape(&world, number));
+        bench.append(&numbered(number));
         bench.flush();
     }
     let lost = bench.log.stats().samples_dropped_not_durable / SAMPLES;
@@ -66,38 +54,13 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
 /// disk.
 #[test]
 fn readers_and_cursors_follow_records_that_are_written_again() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions::default());
-    for number in 0..20 {
-        bench.append(scrape(&world, number));
-        if number == 4 {
-            bench.flush();
-        }
-        if number == 11 {
-            // Written, and nobody knows what of it is on disk.
-            for write in bench.log.take_writes(0) {
-                let Write::Bytes {
-                    segment,
-                    offset,
-                    bytes,
-                } = write
-                else {
-                    continue;
-                };
-                let path = segment_path(segment);
-                bench
-                    .storage
-                    .write_at(&path, u64::from(offset), &bytes)
-                    .unwrap();
-                let end = Position {
-                    segment,
-                    offset: offset + bytes.len() as u32,
-                };
-                bench.log.written(end);
-            }
-            bench.log.write_failed(WriteFailure::Sync);
-        }
-    }
+    append(&mut bench, 0..5);
+    bench.flush();
+    append(&mut bench, 5..12);
+    bench.write_without_sync();
+    bench.log.write_failed(WriteFailure::Sync);
+    append(&mut bench, 12..20);
     let mut stands = Vec::new();
     let mut from = Position::default();
     while let TailRead::Entry(entry) = bench.log.tail_after(from) {
@@ -111,56 +74,38 @@ fn readers_and_cursors_follow_records_that_are_written_again() {
         bench.log.cursors_mut().advance(&name, *at, *at);
     }
     bench.log.resume(0);
-    bench.append(scrape(&world, 20));
+    bench.append(&numbered(20));
     bench.flush();
-    let recovered = recover(&*bench.shared(), dir(), u64::MAX).unwrap();
-    let mut reader = LogReader::new(bench.shared(), dir().into());
-    let mut live = LogReader::new(bench.shared(), dir().into());
+    let recovered = bench.recover();
+    let mut reader = bench.reader();
+    let mut live = bench.reader();
     for (number, at) in stands.iter().enumerate() {
         let rest: Vec<i64> = (number as i64 + 1..21).collect();
         assert_eq!(follow(&bench, &mut live, *at).0, rest);
-        let mark = bench
-            .log
-            .cursors()
-            .get(&format!("{number:02}"))
-            .unwrap()
-            .low_water;
+        let mark = bench.low_water(&format!("{number:02}"));
         let read = read_from(&mut reader, &recovered.segments, mark);
-        let times: Vec<_> = read.iter().map(|e| e.scrape.timestamp_ms).collect();
-        assert_eq!(times, rest, "on disk from {mark:?}");
+        assert_eq!(times(&read), rest, "on disk from {mark:?}");
     }
 }
 
 #[test]
 fn after_a_failed_sync_what_was_not_synced_counts_as_not_durable() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions::default());
-    for number in 0..10 {
-        bench.append(scrape(&world, number));
-    }
-    for write in bench.log.take_writes(0) {
-        if let Write::Bytes { offset, bytes, .. } = write {
-            let end = Position {
-                segment: 1,
-                offset: offset + bytes.len() as u32,
-            };
-            bench.log.written(end);
-        }
-    }
+    append(&mut bench, 0..10);
+    bench.write_without_sync();
     bench.log.write_failed(WriteFailure::Sync);
     assert_eq!(bench.log.stats().records_not_durable, 10);
 }
 
 #[test]
 fn a_disk_that_does_not_keep_up_is_given_up() {
-    let world = World::new();
     let mut bench = Bench::new(LogOptions {
         pending_bytes_max: 10_000,
         ..LogOptions::default()
     });
     let mut number = 0;
     while !bench.log.suspended() {
-        bench.append(scrape(&world, number));
+        bench.append(&numbered(number));
         // Taken, and never reported as written.
         bench.log.take_writes(0);
         number += 1;
