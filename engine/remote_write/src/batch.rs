@@ -11,12 +11,12 @@ use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
 use std::ops::Range;
 
-/// A slice of one record inside a request: what either arrived as a whole or not at all.
+/// The samples of one record in a payload. They arrive together or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Unit {
+pub(super) struct RecordSlice {
     /// The record's position in the log.
     pub(super) position: Position,
-    /// `timeseries` fields of the unit that are in this request.
+    /// `timeseries` fields of the slice that are in this request.
     pub(super) series: u32,
     /// Key of the record's target.
     pub(super) target: u64,
@@ -30,36 +30,36 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Whether requests with these two may be on their way together: slices of one record may,
+    /// Whether requests with these two may be in flight together: slices of one record may,
     /// because no series is in two of them.
     pub(super) fn may_overlap(self, other: Self) -> bool {
         self.first == self.last && self == other
     }
 }
 
-/// One request's content: `series` samples, compressed.
+/// The compressed body of one request. A batch has several once it is split.
 #[derive(Debug, Clone)]
-pub(super) struct Piece {
+pub(super) struct Payload {
     pub(super) body: Bytes,
     pub(super) form: Form,
     pub(super) series: u32,
     /// In log order; the sum of their series is `series`.
-    pub(super) units: Vec<Unit>,
+    pub(super) slices: Vec<RecordSlice>,
     /// An attempt ended without a clear answer: the receiver may have it.
     pub(super) may_have_arrived: bool,
     /// Whether known refused series have been separated from the others.
-    pub(super) is_sorted: bool,
+    pub(super) is_filtered: bool,
 }
 
-impl Piece {
-    pub(super) fn new(body: Bytes, form: Form, units: Vec<Unit>) -> Self {
+impl Payload {
+    pub(super) fn new(body: Bytes, form: Form, slices: Vec<RecordSlice>) -> Self {
         Self {
             body,
             form,
-            series: units.iter().map(|unit| unit.series).sum(),
-            units,
+            series: slices.iter().map(|slice| slice.series).sum(),
+            slices,
             may_have_arrived: false,
-            is_sorted: false,
+            is_filtered: false,
         }
     }
 
@@ -100,60 +100,60 @@ impl Piece {
         let raw = self.raw();
         let mut cut = Cut::new(&raw, self.form.message);
         let mut parts = [Vec::new(), Vec::new()];
-        let mut units = self.units.iter();
-        let (mut of, mut left) = (Unit::default(), 0);
+        let mut slices = self.slices.iter();
+        let (mut of, mut left) = (RecordSlice::default(), 0);
         let mut index = 0;
         while let Some(labels) = cut.next() {
             let part = usize::from(!in_first(index, labels));
             index += 1;
             cut.put(part);
             while left == 0
-                && let Some(unit) = units.next()
+                && let Some(slice) = slices.next()
             {
-                (of, left) = (*unit, unit.series);
+                (of, left) = (*slice, slice.series);
             }
             left = left.saturating_sub(1);
-            let units: &mut Vec<Unit> = &mut parts[part];
-            match units.last_mut() {
+            let slices: &mut Vec<RecordSlice> = &mut parts[part];
+            match slices.last_mut() {
                 Some(last) if last.position == of.position => last.series += 1,
-                _ => units.push(Unit { series: 1, ..of }),
+                _ => slices.push(RecordSlice { series: 1, ..of }),
             }
         }
         let [first, second] = cut.finish();
-        let mut part = |raw: &[u8], units: Vec<Unit>| {
-            (!units.is_empty()).then(|| {
+        let mut part = |raw: &[u8], slices: Vec<RecordSlice>| {
+            (!slices.is_empty()).then(|| {
                 let body = compressor.compress_message(raw, self.form);
                 Self {
                     may_have_arrived: self.may_have_arrived,
-                    is_sorted: self.is_sorted,
-                    ..Self::new(body, self.form, units)
+                    is_filtered: self.is_filtered,
+                    ..Self::new(body, self.form, slices)
                 }
             })
         };
-        let [units_first, units_second] = parts;
-        [part(&first, units_first), part(&second, units_second)]
+        let [slices_first, slices_second] = parts;
+        [part(&first, slices_first), part(&second, slices_second)]
     }
 
     /// Keys of its targets, in order, each once.
     pub(super) fn targets(&self) -> Vec<u64> {
-        let mut seen = AHashSet::with_capacity(self.units.len());
-        let keys = self.units.iter().map(|unit| unit.target);
+        let mut seen = AHashSet::with_capacity(self.slices.len());
+        let keys = self.slices.iter().map(|slice| slice.target);
         keys.filter(|key| seen.insert(*key)).collect()
     }
 
     /// The series of the first record of the `nth` target that has several.
     pub(super) fn first_of_several(&self, nth: usize) -> Option<Range<u32>> {
         let mut records: AHashMap<u64, u32> = AHashMap::new();
-        for unit in &self.units {
-            *records.entry(unit.target).or_default() += 1;
+        for slice in &self.slices {
+            *records.entry(slice.target).or_default() += 1;
         }
         let (mut start, mut found) = (0, 0);
-        for unit in &self.units {
-            let series = start..start + unit.series;
+        for slice in &self.slices {
+            let series = start..start + slice.series;
             start = series.end;
             // Those that come later of the same target are not looked at.
             if records
-                .remove(&unit.target)
+                .remove(&slice.target)
                 .is_some_and(|records| records > 1)
             {
                 if found == nth {
@@ -167,8 +167,9 @@ impl Piece {
 
     /// The target of each series.
     pub(super) fn target_of_each(&self) -> Vec<u64> {
-        let of_unit = |unit: &Unit| std::iter::repeat_n(unit.target, unit.series as usize);
-        self.units.iter().flat_map(of_unit).collect()
+        let of_slice =
+            |slice: &RecordSlice| std::iter::repeat_n(slice.target, slice.series as usize);
+        self.slices.iter().flat_map(of_slice).collect()
     }
 
     /// Cuts it between targets: those for which `in_first` holds, and the others.
@@ -177,24 +178,25 @@ impl Piece {
         compressor: &mut Compressor,
         in_first: impl Fn(u64) -> bool,
     ) -> [Option<Self>; 2] {
-        let firsts = self.units.iter().filter(|unit| in_first(unit.target));
+        let firsts = self.slices.iter().filter(|slice| in_first(slice.target));
         match firsts.count() {
             0 => return [None, Some(self)],
-            all if all == self.units.len() => return [Some(self), None],
+            all if all == self.slices.len() => return [Some(self), None],
             _ => {}
         }
         let targets = self.target_of_each();
         self.split(compressor, |index, _| in_first(targets[index as usize]))
     }
 
-    /// Cuts it between units: those for which `in_first` holds, and the others.
-    pub(super) fn split_units(
+    /// Cuts it between slices: those for which `in_first` holds, and the others.
+    pub(super) fn split_slices(
         &self,
         compressor: &mut Compressor,
-        in_first: impl Fn(&Unit) -> bool,
+        in_first: impl Fn(&RecordSlice) -> bool,
     ) -> [Option<Self>; 2] {
-        let of_unit = |unit: &Unit| std::iter::repeat_n(in_first(unit), unit.series as usize);
-        let are_first: Vec<bool> = self.units.iter().flat_map(of_unit).collect();
+        let of_slice =
+            |slice: &RecordSlice| std::iter::repeat_n(in_first(slice), slice.series as usize);
+        let are_first: Vec<bool> = self.slices.iter().flat_map(of_slice).collect();
         self.split(compressor, |index, _| are_first[index as usize])
     }
 
@@ -204,10 +206,10 @@ impl Piece {
         self.split(compressor, |index, _| index < middle)
     }
 
-    /// Cuts it between units, near the middle; the second is `None` if there is one unit only.
-    pub(super) fn halve_between_units(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
-        let first = &self.units[..self.units.len().div_ceil(2)];
-        let middle: u32 = first.iter().map(|unit| unit.series).sum();
+    /// Cuts it between slices, near the middle; the second is `None` if there is one slice only.
+    pub(super) fn halve_between_slices(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
+        let first = &self.slices[..self.slices.len().div_ceil(2)];
+        let middle: u32 = first.iter().map(|slice| slice.series).sum();
         self.split(compressor, |index, _| index < middle)
     }
 }
@@ -217,7 +219,7 @@ impl Piece {
 pub(super) struct OpenBatch {
     /// The samples so far, compressed.
     pub(super) request: OpenRequest,
-    pub(super) units: Vec<Unit>,
+    pub(super) slices: Vec<RecordSlice>,
     pub(super) samples: u32,
     /// By target key.
     pub(super) targets: AHashMap<u64, Span>,
@@ -237,14 +239,14 @@ pub(super) struct OpenBatch {
     pub(super) timestamp_ms_newest: i64,
 }
 
-/// What `OpenBatch::add` is told about a unit whose samples are in `request` already.
+/// What `OpenBatch::add` is told about a slice whose samples are in `request` already.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Added {
     pub(super) target_key: u64,
     pub(super) position: Position,
     pub(super) end: Position,
     pub(super) samples: u32,
-    /// The record's first samples were in an earlier unit.
+    /// The record's first samples were in an earlier slice.
     pub(super) is_rest: bool,
     pub(super) timestamp_ms: i64,
     pub(super) timestamp_ms_newest: i64,
@@ -256,7 +258,7 @@ impl OpenBatch {
         self.samples == 0
     }
 
-    /// Takes note of a unit of at least one sample.
+    /// Takes note of a slice of at least one sample.
     pub(super) fn add(&mut self, added: Added) {
         if self.is_empty() {
             self.opened_ms = added.now_ms;
@@ -271,7 +273,7 @@ impl OpenBatch {
         self.samples += added.samples;
         self.timestamp_ms_oldest = self.timestamp_ms_oldest.min(added.timestamp_ms);
         self.timestamp_ms_newest = self.timestamp_ms_newest.max(added.timestamp_ms_newest);
-        self.units.push(Unit {
+        self.slices.push(RecordSlice {
             position: added.position,
             series: added.samples,
             target: added.target_key,
@@ -287,14 +289,14 @@ impl OpenBatch {
     }
 
     /// Makes what was gathered a request and starts anew.
-    pub(super) fn take_piece(&mut self, compressor: &mut Compressor) -> Piece {
-        let units = std::mem::take(&mut self.units);
+    pub(super) fn take_payload(&mut self, compressor: &mut Compressor) -> Payload {
+        let slices = std::mem::take(&mut self.slices);
         let form = self.request.form();
         let body = self.request.finish(compressor);
         self.samples = 0;
         self.full = false;
         self.has_rest = false;
-        Piece::new(body, form, units)
+        Payload::new(body, form, slices)
     }
 }
 
@@ -318,17 +320,17 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_the_whole_with_units_kept() {
+    fn parts_are_the_whole_with_slices_kept() {
         let raw: Vec<u8> = (0..9).flat_map(|n| series(&format!("s{n}"))).collect();
-        let unit = |offset, series| Unit {
+        let slice = |offset, series| RecordSlice {
             position: position(offset),
             series,
             target: offset.into(),
         };
         let mut compressor = Compressor::new();
         let body = compressor.compress(&raw, Compression::Snappy);
-        let units = vec![unit(0, 2), unit(5, 3), unit(9, 4)];
-        let mut whole = Piece::new(body, Form::v1(Compression::Snappy), units);
+        let slices = vec![slice(0, 2), slice(5, 3), slice(9, 4)];
+        let mut whole = Payload::new(body, Form::v1(Compression::Snappy), slices);
         assert_eq!(whole.series, 9);
         whole.transform(Form::v1(Compression::Zstd), &mut compressor);
 
@@ -336,15 +338,15 @@ mod tests {
             panic!("two halves")
         };
         assert_eq!([a.raw(), b.raw()].concat(), raw);
-        assert_eq!(a.units, [unit(0, 2), unit(5, 3)]);
-        assert_eq!(b.units, [unit(9, 4)]);
+        assert_eq!(a.slices, [slice(0, 2), slice(5, 3)]);
+        assert_eq!(b.slices, [slice(9, 4)]);
 
-        let [Some(a), Some(b)] = whole.halve_between_units(&mut compressor) else {
+        let [Some(a), Some(b)] = whole.halve_between_slices(&mut compressor) else {
             panic!("two halves")
         };
-        assert_eq!((a.units.len(), b.units.len()), (2, 1));
-        let [Some(same), None] = b.halve_between_units(&mut compressor) else {
-            panic!("one unit cannot be cut between units")
+        assert_eq!((a.slices.len(), b.slices.len()), (2, 1));
+        let [Some(same), None] = b.halve_between_slices(&mut compressor) else {
+            panic!("one slice cannot be cut between slices")
         };
         assert_eq!(same.raw(), b.raw());
 
@@ -360,9 +362,9 @@ mod tests {
         };
         assert_eq!(odd_targets.targets(), [5, 9]);
         assert_eq!(odd_targets.raw(), raw[raw.len() * 2 / 9..]);
-        assert_eq!(other.units, [unit(0, 2)]);
-        assert_eq!(even.units, [unit(0, 1), unit(5, 2), unit(9, 2)]);
-        assert_eq!(odd.units, [unit(0, 1), unit(5, 1), unit(9, 2)]);
+        assert_eq!(other.slices, [slice(0, 2)]);
+        assert_eq!(even.slices, [slice(0, 1), slice(5, 2), slice(9, 2)]);
+        assert_eq!(odd.slices, [slice(0, 1), slice(5, 1), slice(9, 2)]);
         assert_eq!(
             odd.first_labels()[6..],
             *b"__name__\x12\x02s1".as_slice().split_at(2).1

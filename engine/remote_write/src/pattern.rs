@@ -90,7 +90,7 @@ impl Differences {
 
 /// One literal of a scrape.
 #[derive(Debug, Clone, Copy)]
-struct Piece {
+struct Fragment {
     /// The position of the series in the scrape.
     number: u32,
     /// The index of a target label, or `RECORD_END` for the sample.
@@ -99,13 +99,13 @@ struct Piece {
     from: u8,
 }
 
-/// Pieces, and what is repeated around them.
+/// Fragments, and what is repeated around them.
 #[derive(Debug, Default)]
 struct Found {
-    pieces: Vec<Piece>,
-    /// Literals and the match behind them, by their lengths, and the pieces up to there.
+    fragments: Vec<Fragment>,
+    /// Literals and the match behind them, by their lengths, and the fragments up to there.
     sequences: Vec<(u32, u32, u32)>,
-    /// What is repeated before the first piece.
+    /// What is repeated before the first fragment.
     head_len: usize,
 }
 
@@ -142,7 +142,7 @@ impl Found {
                 continue;
             }
             found.put(range.clone(), end);
-            found.pieces.push(Piece {
+            found.fragments.push(Fragment {
                 number: patch.number,
                 label: patch.label,
                 from: from as u8,
@@ -150,13 +150,13 @@ impl Found {
             end = range.end;
         }
         let last = found.sequences.last_mut()?;
-        (last.1, last.2) = ((len - end) as u32, found.pieces.len() as u32);
+        (last.1, last.2) = ((len - end) as u32, found.fragments.len() as u32);
         let is_fine = |(_, match_len, _): &(u32, u32, u32)| *match_len as usize >= COPY_LEN_MIN;
         (found.head_len >= HEAD_LEN_MIN && found.sequences.iter().all(is_fine)).then_some(found)
     }
 
     fn put(&mut self, range: Range<usize>, end: usize) {
-        let pieces = self.pieces.len() as u32;
+        let fragments = self.fragments.len() as u32;
         let (gap, len) = (range.start - end, range.len() as u32);
         match self.sequences.last_mut() {
             None => self.head_len = gap,
@@ -164,7 +164,7 @@ impl Found {
                 last.0 += len;
                 return;
             }
-            Some(last) => (last.1, last.2) = (gap as u32, pieces),
+            Some(last) => (last.1, last.2) = (gap as u32, fragments),
         }
         self.sequences.push((len, 0, 0));
     }
@@ -173,7 +173,7 @@ impl Found {
 /// A block of the pattern.
 #[derive(Debug)]
 struct Block {
-    pieces_end: usize,
+    fragments_end: usize,
     literal_len: usize,
     /// The uncompressed size.
     len: usize,
@@ -182,9 +182,9 @@ struct Block {
 /// How a scrape is written after one of its kind, given how many bytes of the timestamps differ.
 #[derive(Debug)]
 pub(super) struct Pattern {
-    pieces: Vec<Piece>,
+    fragments: Vec<Fragment>,
     blocks: Vec<Block>,
-    /// By block; then the first one with what is before the first piece.
+    /// By block; then the first one with what is before the first fragment.
     fixed: Fixed,
     head_len: usize,
     timestamp_len: usize,
@@ -204,13 +204,13 @@ impl Pattern {
         let mut ends = Vec::new();
         let mut blocks: Vec<Block> = Vec::new();
         let (mut len, mut literal_len) = (found.head_len, 0);
-        let mut pieces_end = 0;
+        let mut fragments_end = 0;
         for (own, repeated, end) in found.sequences {
             let more = (own + repeated) as usize;
             if len + more > BLOCK_LEN_MAX {
                 ends.push(sequences.len());
                 blocks.push(Block {
-                    pieces_end,
+                    fragments_end,
                     literal_len,
                     len,
                 });
@@ -218,12 +218,12 @@ impl Pattern {
             }
             len += more;
             literal_len += own as usize;
-            pieces_end = end as usize;
+            fragments_end = end as usize;
             sequences.push(sequence(own, repeated));
         }
         ends.push(sequences.len());
         blocks.push(Block {
-            pieces_end,
+            fragments_end,
             literal_len,
             len,
         });
@@ -244,7 +244,7 @@ impl Pattern {
             block.literal_len + fixed.len(index) + HEAD_LEN_MIN < block.len
         };
         blocks.iter().enumerate().all(is_smaller).then_some(Self {
-            pieces: found.pieces,
+            fragments: found.fragments,
             blocks,
             fixed,
             head_len: found.head_len,
@@ -269,12 +269,12 @@ impl Pattern {
                 literals.put(&[TAG_FIELD_1]);
             }
             own.put(
-                &self.pieces[from..block.pieces_end],
+                &self.fragments[from..block.fragments_end],
                 self.timestamp_len,
                 block.literal_len,
                 literals,
             );
-            from = block.pieces_end;
+            from = block.fragments_end;
             let part = Part {
                 fixed: &self.fixed,
                 block: if is_whole { self.blocks.len() } else { index },
@@ -296,24 +296,24 @@ pub(super) struct Own<'a> {
 }
 
 impl Own<'_> {
-    /// Appends the bytes of pieces, `len` in all.
-    fn put(&self, pieces: &[Piece], timestamp_len: usize, len: usize, out: &mut Buffer) {
+    /// Appends the bytes of fragments, `len` in all.
+    fn put(&self, fragments: &[Fragment], timestamp_len: usize, len: usize, out: &mut Buffer) {
         out.reserve(len);
         let timestamp = self.stamp.word(VALUE_END);
         let timestamp_more = self.stamp.word(VALUE_END + 8);
-        for piece in pieces {
-            if piece.label != RECORD_END {
-                let label = self.target.range(piece.label).start;
-                let place = &self.differences.labels[usize::from(piece.label)];
+        for fragment in fragments {
+            if fragment.label != RECORD_END {
+                let label = self.target.range(fragment.label).start;
+                let place = &self.differences.labels[usize::from(fragment.label)];
                 out.put_short(&self.target.bytes, label + place.start..label + place.end);
                 continue;
             }
-            let mut from = usize::from(piece.from);
+            let mut from = usize::from(fragment.from);
             if from < VALUE_AT {
                 out.put_word(u64::from(self.stamp.head()), VALUE_AT);
                 from = VALUE_AT;
             }
-            let bits = self.values[piece.number as usize].to_bits();
+            let bits = self.values[fragment.number as usize].to_bits();
             if from < VALUE_END {
                 out.put_word(bits >> (8 * (from - VALUE_AT)), VALUE_END - from);
             }

@@ -1,16 +1,14 @@
 //! Takes the shards' requests for one endpoint, posts them, and gives each shard its responses.
 //!
-//! **Runs on**: network thread (tokio). One `Poster` per endpoint. Shards hand requests over by a
-//! bounded channel (`try_send`; when it is full they keep the request and try again), and take
-//! answers without waiting: what is in that channel is bounded by what they have sent.
+//! Each endpoint has one `Poster` on the network thread. Requests arrive through a bounded channel.
+//! The channels for responses need no bound, because each request has only one.
 //!
-//! How many requests are on their way follows the receiver: see `pace`. A `Retry-After` holds for
-//! the endpoint, whichever shard's request it answered.
+//! `pace` limits the requests in flight. A `Retry-After` pauses the requests of all shards.
 //!
 //! Headers: remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>, and 2.0,
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>; for 1.0 as zstd those of
 //! VictoriaMetrics' remote write protocol, which is the same but for the compression.
-//! Credentials, TLS, proxies and redirects are the matter of `ringscrape_client`.
+//! `ringscrape_client` handles credentials, TLS, proxies and redirects.
 
 mod dealer;
 mod failed;
@@ -38,11 +36,11 @@ use url::Url;
 
 use dealer::Dealer;
 
-/// Bytes of an answer that are read; its reason is there.
+/// The most bytes of a response body that are read.
 const ANSWER_BYTES_MAX: usize = 8 << 10;
 /// `Content-Type` of a 2.0 message.
 const CONTENT_TYPE_V2: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
-/// How often requests are dealt out anew, while no answer changes how many there may be.
+/// How often the shards' shares of the concurrency limit are recomputed.
 const DEAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request from a shard.
@@ -52,7 +50,7 @@ pub struct ShardRequest {
     pub shard: usize,
     /// What to send.
     pub request: Request,
-    /// Samples that wait in the shard's queue, for dealing out permits.
+    /// Samples that wait in the shard's queue. They decide its share of the concurrency limit.
     pub backlog_samples: u64,
 }
 
@@ -68,16 +66,16 @@ pub enum PosterReply {
         /// From its start to its end, microseconds.
         elapsed_us: u64,
     },
-    /// How many requests may be on their way from now on.
+    /// How many requests may be in flight from now on.
     Allowance {
         /// The shard's share; 1 until the first allowance arrives.
         requests: u32,
-        /// The endpoint's, of all shards together.
+        /// The limit for all shards together.
         bound: u32,
     },
 }
 
-/// Settings that no request can be made of.
+/// Endpoint settings with which no request can be sent.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     /// The URL cannot be used.
@@ -106,7 +104,7 @@ pub enum PostError {
 pub struct Poster {
     call: Arc<Call>,
     pace: Pace,
-    told: Option<FormReporter>,
+    reporter: Option<FormReporter>,
 }
 
 /// Where the negotiated form is reported, so that it outlasts a restart.
@@ -181,27 +179,24 @@ impl Poster {
                 endpoint.queue.requests_in_flight_min,
                 endpoint.queue.requests_in_flight_max,
             ),
-            told: None,
+            reporter: None,
         })
     }
 
-    /// Tells `to` the form of requests that the endpoint takes, under this key, whenever it is
-    /// another one than `last`.
+    /// Reports the negotiated form to `to`, under `key`, whenever it differs from `last`.
     pub fn tell_form(
         &mut self,
         key: String,
         last: Option<Form>,
         to: mpsc::UnboundedSender<(String, Form)>,
     ) {
-        self.told = Some(FormReporter { key, last, to });
+        self.reporter = Some(FormReporter { key, last, to });
     }
 
     /// Sends what comes in until all senders of `requests` are gone and everything has ended.
     ///
-    /// `shards[i]` is told what becomes of the requests of shard `i`. Never more are on their way
-    /// than the receiver bears, see `pace`, and none while it asked for a pause; what comes beyond
-    /// waits here, first come, first served. Cancelling it leaves requests without an answer:
-    /// whether they arrived is unknown.
+    /// `shards[i]` receives the results of shard `i`. Requests beyond the limit of `pace` wait here
+    /// in order. After cancellation it is unknown whether the requests in flight arrived.
     pub async fn run(
         self,
         mut requests: mpsc::Receiver<ShardRequest>,
@@ -210,7 +205,7 @@ impl Poster {
         let Self {
             call,
             mut pace,
-            mut told,
+            mut reporter,
         } = self;
         let began = Instant::now();
         let now_us = || began.elapsed().as_micros() as u64;
@@ -238,13 +233,13 @@ impl Poster {
                         Err(error) => (error.id(), SendResult::Failed(error.to_string()), 0),
                     };
                     if let Some(owner) = owners.remove(&task) {
-                        let Owner { shard, id, started_us, bytes, form } = owner;
-                        if let (Load::Fine, Some(form), Some(told)) =
-                            (load(&result), form, &mut told)
-                            && told.last.replace(form) != Some(form)
+                        let InFlight { shard, id, started_us, bytes, form } = owner;
+                        if let (Load::Fine, Some(form), Some(reporter)) =
+                            (load(&result), form, &mut reporter)
+                            && reporter.last.replace(form) != Some(form)
                         {
                             // The receiver is gone only at shutdown.
-                            let _ = told.to.send((told.key.clone(), form));
+                            let _ = reporter.to.send((reporter.key.clone(), form));
                         }
                         pace.ended(Ended {
                             started_us,
@@ -272,7 +267,7 @@ impl Poster {
             {
                 let call = call.clone();
                 let started_us = now_us();
-                let owner = Owner {
+                let owner = InFlight {
                     shard: next.shard,
                     id: next.request.id,
                     started_us,
@@ -292,7 +287,7 @@ impl Poster {
 }
 
 /// What is kept about a request in flight.
-struct Owner {
+struct InFlight {
     shard: usize,
     id: RequestId,
     started_us: u64,
@@ -320,10 +315,10 @@ fn asked_pause_us(result: &SendResult) -> Option<u64> {
         (
             Load::Limited | Load::Failing,
             SendResult::Status {
-                retry_after_ms: Some(wish_ms),
+                retry_after_ms: Some(pause_ms),
                 ..
             },
-        ) => Some((*wish_ms).min(RETRY_AFTER_MS_MAX) * 1_000),
+        ) => Some((*pause_ms).min(RETRY_AFTER_MS_MAX) * 1_000),
         _ => None,
     }
 }
@@ -388,8 +383,8 @@ impl Call {
             Message::V1 => None,
             Message::V2 => written(&response.headers),
         };
-        // Read to the end, if it is near, so that the connection can be used again. The status
-        // counts, also if the rest never comes.
+        // Reading a short body to its end keeps the connection usable. The status counts even if
+        // the body never arrives.
         let mut answer = Vec::new();
         let _ = timeout_at(deadline, response.read(&mut answer, ANSWER_BYTES_MAX)).await;
         let answer = String::from_utf8_lossy(&answer);
@@ -397,11 +392,11 @@ impl Call {
         if let Some(advice) = explain::tls_complaint(code, &answer) {
             return SendResult::Unreached(advice.to_owned());
         }
-        let said = self.client.redacted(&response, answer.trim());
+        let text = self.client.redacted(&response, answer.trim());
         let reason = match self.client.advice(&response) {
-            Some(advice) if said.is_empty() => advice,
-            Some(advice) => format!("{advice}: {said}"),
-            None => said,
+            Some(advice) if text.is_empty() => advice,
+            Some(advice) => format!("{advice}: {text}"),
+            None => text,
         };
         SendResult::Status {
             code,

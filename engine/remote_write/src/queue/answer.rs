@@ -10,7 +10,7 @@
 use super::negotiation::Verdict;
 use super::window::{Kind, RequestId, State};
 use super::{Notice, Now, ShardQueue};
-use crate::batch::{Piece, Unit};
+use crate::batch::{Payload, RecordSlice};
 use crate::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult, decide, is_out_of_order};
 use crate::stats::{DropCause, LastAnswer};
 use crate::wire::labels_text;
@@ -55,15 +55,15 @@ impl ShardQueue {
         }
         let batch = self.window.get_mut(sequence);
         batch.state = State::Due(now.monotonic_ms);
-        match self.negotiation.answered(batch.pieces[0].form, result) {
+        match self.negotiation.answered(batch.payloads[0].form, result) {
             Verdict::Content => {}
             Verdict::TryOtherForm => {
-                batch.pieces[0].may_have_arrived |= class == 5;
+                batch.payloads[0].may_have_arrived |= class == 5;
                 return;
             }
             Verdict::FallBackToV1 => {
                 // A 2xx without `Written` headers may still have stored the samples.
-                batch.pieces[0].may_have_arrived |= class == 2;
+                batch.payloads[0].may_have_arrived |= class == 2;
                 if !std::mem::replace(&mut self.fell_back, true) {
                     self.notice(Notice::FellBack {
                         answer: answer_text(result),
@@ -93,7 +93,7 @@ impl ShardQueue {
                 batch.attempt += 1;
                 batch.limited_since_ms = batch.limited_since_ms.filter(|_| is_limited);
                 // Only a 429 or a failed connection proves that nothing was stored.
-                batch.pieces[0].may_have_arrived |=
+                batch.payloads[0].may_have_arrived |=
                     !is_limited && !matches!(result, SendResult::Unreached(_));
                 let mut pause_ms = batch.backoff.pause_ms(retry_after_ms);
                 if matches!(result, SendResult::Unreached(_)) {
@@ -142,9 +142,9 @@ impl ShardQueue {
     pub(super) fn drop_batch(&mut self, sequence: u64, cause: DropCause) {
         let batch = self.window.get_mut(sequence);
         let samples: u64 = batch
-            .pieces
+            .payloads
             .drain(..)
-            .map(|piece| u64::from(piece.series))
+            .map(|payload| u64::from(payload.series))
             .sum();
         self.stats.drop_samples(cause, samples);
         self.window.finish(sequence);
@@ -175,7 +175,7 @@ impl ShardQueue {
         self.last_answer = Some(answer);
     }
 
-    /// Acknowledges the first piece. Samples that were not written, at least `refused_min`, are
+    /// Acknowledges the first payload. Samples that were not written, at least `refused_min`, are
     /// counted as dropped for `cause`.
     fn acknowledged(
         &mut self,
@@ -187,12 +187,12 @@ impl ShardQueue {
     ) {
         let newest = self.window.get(sequence).timestamp_ms_newest;
         let batch = self.window.get_mut(sequence);
-        let is_asked = batch.test_records_refused.take().is_some();
+        let is_test_record = batch.test_records_refused.take().is_some();
         let is_probe = batch.kind == Kind::Probe;
-        let piece = self.take_piece(sequence);
-        self.taken(&piece, is_probe, now);
-        if let Some(rest) = self.window.get_mut(sequence).pieces.front_mut()
-            && is_asked
+        let payload = self.take_payload(sequence);
+        self.taken(&payload, is_probe, now);
+        if let Some(rest) = self.window.get_mut(sequence).payloads.front_mut()
+            && is_test_record
             && refused_min == 0
         {
             // The test record was new to the receiver, so the earlier attempt had not arrived.
@@ -202,15 +202,15 @@ impl ShardQueue {
             SendResult::Status {
                 written: Some(written),
                 ..
-            } => written.of(piece.series),
-            _ => piece.series,
+            } => written.of(payload.series),
+            _ => payload.series,
         };
-        let written = written.min(piece.series.saturating_sub(refused_min));
+        let written = written.min(payload.series.saturating_sub(refused_min));
         self.stats.samples_sent += u64::from(written);
         let highest = &mut self.stats.timestamp_ms_highest_sent;
         *highest = (*highest).max(newest);
-        let rest = piece.series - written;
-        if rest > 0 && self.has_arrived_before(&piece, result) {
+        let rest = payload.series - written;
+        if rest > 0 && self.has_arrived_before(&payload, result) {
             self.stats.samples_resent += u64::from(rest);
         } else if rest > 0 {
             self.stats.drop_samples(cause, rest.into());
@@ -218,47 +218,47 @@ impl ShardQueue {
                 self.unwritten_quiet_until_ms = now.monotonic_ms + UNWRITTEN_QUIET_MS;
                 self.notice(Notice::NotWritten {
                     samples: rest,
-                    of: piece.series,
+                    of: payload.series,
                     answer: answer_text(result),
                 });
             }
         }
-        self.end_piece(sequence);
+        self.end_payload(sequence);
     }
 
-    /// Whether samples of the piece are refused because they were sent before.
-    fn has_arrived_before(&self, piece: &Piece, result: &SendResult) -> bool {
+    /// Whether samples of the payload are refused because they were sent before.
+    fn has_arrived_before(&self, payload: &Payload, result: &SendResult) -> bool {
         let SendResult::Status { reason, .. } = result else {
             return false;
         };
-        let before = |unit: &Unit| unit.position < self.resend_end;
-        is_out_of_order(reason) && (piece.may_have_arrived || piece.units.iter().any(before))
+        let before = |slice: &RecordSlice| slice.position < self.resend_end;
+        is_out_of_order(reason) && (payload.may_have_arrived || payload.slices.iter().any(before))
     }
 
-    pub(super) fn take_piece(&mut self, sequence: u64) -> Piece {
+    pub(super) fn take_payload(&mut self, sequence: u64) -> Payload {
         let batch = self.window.get_mut(sequence);
-        batch.begin_piece();
+        batch.begin_payload();
         batch
-            .pieces
+            .payloads
             .pop_front()
             .expect("BUG: an empty batch is active")
     }
 
-    pub(super) fn end_piece(&mut self, sequence: u64) {
-        if self.window.get(sequence).pieces.is_empty() {
+    pub(super) fn end_payload(&mut self, sequence: u64) {
+        if self.window.get(sequence).payloads.is_empty() {
             self.window.finish(sequence);
         }
     }
 
-    /// Puts the parts of the first piece in its place, in this order.
-    pub(super) fn put_parts(&mut self, sequence: u64, parts: [Option<Piece>; 2]) {
-        let pieces = &mut self.window.get_mut(sequence).pieces;
+    /// Puts the parts of the first payload in its place, in this order.
+    pub(super) fn put_parts(&mut self, sequence: u64, parts: [Option<Payload>; 2]) {
+        let payloads = &mut self.window.get_mut(sequence).payloads;
         for part in parts.into_iter().rev().flatten() {
-            pieces.push_front(part);
+            payloads.push_front(part);
         }
     }
 
-    /// Counts the first piece as given up and now and then names one of its series.
+    /// Counts the first payload as given up and now and then names one of its series.
     pub(super) fn give_up(
         &mut self,
         sequence: u64,
@@ -266,14 +266,14 @@ impl ShardQueue {
         result: &SendResult,
         now: Now,
     ) {
-        let piece = self.take_piece(sequence);
-        self.stats.drop_samples(cause, piece.series.into());
-        let (unsaid, quiet_until_ms) = &mut self.given_up[cause as usize];
-        *unsaid = unsaid.saturating_add(piece.series);
+        let payload = self.take_payload(sequence);
+        self.stats.drop_samples(cause, payload.series.into());
+        let (unreported, quiet_until_ms) = &mut self.given_up[cause as usize];
+        *unreported = unreported.saturating_add(payload.series);
         if now.monotonic_ms >= *quiet_until_ms {
             *quiet_until_ms = now.monotonic_ms + GIVEN_UP_QUIET_MS;
-            let samples = std::mem::take(unsaid);
-            let series = labels_text(&piece.first_labels(), SHOWN_BYTES_MAX);
+            let samples = std::mem::take(unreported);
+            let series = labels_text(&payload.first_labels(), SHOWN_BYTES_MAX);
             self.notice(Notice::Dropped {
                 cause,
                 samples,
@@ -281,91 +281,91 @@ impl ShardQueue {
                 answer: answer_text(result),
             });
         }
-        self.end_piece(sequence);
+        self.end_payload(sequence);
     }
 
     fn too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let piece = &self.window.get(sequence).pieces[0];
-        let (series, bytes) = (piece.series, piece.body.len());
+        let payload = &self.window.get(sequence).payloads[0];
+        let (series, bytes) = (payload.series, payload.body.len());
         if self.size.refused(series, bytes, now.monotonic_ms) {
             self.stats.batch_halvings += 1;
         }
         if series == 1 {
             return self.single_is_too_large(sequence, result, now);
         }
-        let piece = self.take_piece(sequence);
-        let parts = piece.halve(&mut self.compressor);
+        let payload = self.take_payload(sequence);
+        let parts = payload.halve(&mut self.compressor);
         self.put_parts(sequence, parts);
     }
 
     fn out_of_order(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get(sequence);
-        let (piece, asked) = (&batch.pieces[0], batch.test_records_refused);
-        let is_former = |unit: &Unit| unit.position < self.resend_end;
+        let (payload, asked) = (&batch.payloads[0], batch.test_records_refused);
+        let is_former = |slice: &RecordSlice| slice.position < self.resend_end;
         if let Some(refused) = asked {
-            let piece = self.take_piece(sequence);
-            self.stats.samples_resent += u64::from(piece.series);
-            self.ask_arrived(sequence, refused + 1, result, now);
-        } else if !piece.units.iter().any(is_former) {
-            match piece.may_have_arrived {
-                true => self.ask_arrived(sequence, 0, result, now),
+            let payload = self.take_payload(sequence);
+            self.stats.samples_resent += u64::from(payload.series);
+            self.check_arrival(sequence, refused + 1, result, now);
+        } else if !payload.slices.iter().any(is_former) {
+            match payload.may_have_arrived {
+                true => self.check_arrival(sequence, 0, result, now),
                 false => self.refused(sequence, DropCause::OutOfOrder, result, now),
             }
-        } else if !piece.units.iter().all(is_former) {
+        } else if !payload.slices.iter().all(is_former) {
             // Separate the records that an earlier run may have sent.
             let resend_end = self.resend_end;
-            let piece = self.take_piece(sequence);
-            let is_former = |unit: &Unit| unit.position < resend_end;
-            let parts = piece.split_units(&mut self.compressor, is_former);
+            let payload = self.take_payload(sequence);
+            let is_former = |slice: &RecordSlice| slice.position < resend_end;
+            let parts = payload.split_slices(&mut self.compressor, is_former);
             self.put_parts(sequence, parts);
-        } else if piece.units.len() > 1 {
+        } else if payload.slices.len() > 1 {
             // The request boundaries of the earlier run are unknown.
-            let piece = self.take_piece(sequence);
-            let parts = piece.halve_between_units(&mut self.compressor);
+            let payload = self.take_payload(sequence);
+            let parts = payload.halve_between_slices(&mut self.compressor);
             self.put_parts(sequence, parts);
         } else {
-            let piece = self.take_piece(sequence);
-            self.stats.samples_resent += u64::from(piece.series);
-            self.end_piece(sequence);
+            let payload = self.take_payload(sequence);
+            self.stats.samples_resent += u64::from(payload.series);
+            self.end_payload(sequence);
         }
     }
 
-    /// Finds out whether an earlier attempt at the first piece had arrived. It resends the oldest
-    /// record of a target that has several in the piece, which is refused only if the newer ones
+    /// Finds out whether an earlier attempt at the first payload had arrived. It resends the oldest
+    /// record of a target that has several in the payload, which is refused only if the newer ones
     /// are stored. `refused` counts the test records refused so far.
-    fn ask_arrived(&mut self, sequence: u64, refused: u32, result: &SendResult, now: Now) {
+    fn check_arrival(&mut self, sequence: u64, refused: u32, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         batch.test_records_refused = None;
-        let next = batch.pieces[0].first_of_several(refused as usize);
+        let next = batch.payloads[0].first_of_several(refused as usize);
         if let Some(series) = next.filter(|_| refused < ARRIVED_MIN) {
-            let piece = self.take_piece(sequence);
-            let parts = piece.split(&mut self.compressor, |index, _| series.contains(&index));
+            let payload = self.take_payload(sequence);
+            let parts = payload.split(&mut self.compressor, |index, _| series.contains(&index));
             self.put_parts(sequence, parts);
             self.window.get_mut(sequence).test_records_refused = Some(refused);
         } else if refused > 0 {
-            let piece = self.take_piece(sequence);
-            self.stats.samples_resent += u64::from(piece.series);
-            self.end_piece(sequence);
+            let payload = self.take_payload(sequence);
+            self.stats.samples_resent += u64::from(payload.series);
+            self.end_payload(sequence);
         } else {
             self.skip_stored_records(sequence, result, now);
         }
     }
 
-    /// Handles a piece with one record per target. Records older than those in later parts of the
+    /// Handles a payload with one record per target. Records older than those in later parts of the
     /// same request had arrived with them. The rest is really out of order.
     fn skip_stored_records(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         let later = batch.latest_sent_behind();
-        let is_older = |unit: &Unit| later.get(&unit.target) > Some(&unit.position);
-        if !batch.pieces[0].units.iter().any(is_older) {
-            batch.pieces[0].may_have_arrived = false;
+        let is_older = |slice: &RecordSlice| later.get(&slice.target) > Some(&slice.position);
+        if !batch.payloads[0].slices.iter().any(is_older) {
+            batch.payloads[0].may_have_arrived = false;
             return self.refused(sequence, DropCause::OutOfOrder, result, now);
         }
-        let piece = self.take_piece(sequence);
-        let [older, rest] = piece.split_units(&mut self.compressor, is_older);
-        self.stats.samples_resent += older.map_or(0, |piece| u64::from(piece.series));
+        let payload = self.take_payload(sequence);
+        let [older, rest] = payload.split_slices(&mut self.compressor, is_older);
+        self.stats.samples_resent += older.map_or(0, |payload| u64::from(payload.series));
         self.put_parts(sequence, [rest, None]);
-        self.end_piece(sequence);
+        self.end_payload(sequence);
     }
 }
 

@@ -1,8 +1,8 @@
 //! Takes log records, adds them to the open batch, and closes it when it is full or due.
 
-use super::window::{Batch, State};
+use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
-use crate::batch::{Added, OpenBatch, Piece, Unit};
+use crate::batch::{Added, OpenBatch, Payload, RecordSlice};
 use crate::construct::Template;
 use crate::derive::KnownTarget;
 use crate::encode::{Options, positions};
@@ -127,7 +127,7 @@ impl ShardQueue {
             bytes_max: BATCH_BYTES_MAX,
         };
         let key = scrape.target.key;
-        let is_aside = self.window.is_aside(key) || self.unsorted.contains(&key);
+        let is_aside = self.window.is_aside(key) || self.unfiltered.contains(&key);
         let asked = match is_aside {
             // `drop_refused_series` handles it before it is sent.
             true => 0,
@@ -161,7 +161,7 @@ impl ShardQueue {
         }
         if counts.samples > 0 {
             if is_aside {
-                self.unsorted.push(key);
+                self.unfiltered.push(key);
             }
             self.open.add(Added {
                 target_key: scrape.target.key,
@@ -238,32 +238,29 @@ impl ShardQueue {
             return 0;
         }
         let body = request.finish(&mut self.compressor);
-        let unit = Unit {
+        let slice = RecordSlice {
             position,
             series: counts.samples,
             target: scrape.target.key,
         };
-        let all = Piece::new(body, form, vec![unit]);
+        let all = Payload::new(body, form, vec![slice]);
         let mut found = Vec::<u64>::new();
         let is_due = |_: u32, labels: &[u8]| {
             let hash = due.get(&xxh3_64(labels));
             found.extend(hash);
             hash.is_some()
         };
-        let [Some(piece), _] = all.split(&mut self.compressor, is_due) else {
+        let [Some(payload), _] = all.split(&mut self.compressor, is_due) else {
             return 0;
         };
-        let asked = piece.series;
+        let asked = payload.series;
         if let Some(refused) = self.refusals.of(key) {
             refused.postpone(found, now.monotonic_ms);
         }
-        let backoff = self.backoff();
-        self.window.add(Batch::probe(
-            piece,
-            backoff,
-            scrape.timestamp_ms,
-            now.monotonic_ms,
-        ));
+        let (payloads, backoff) = ([payload].into(), self.backoff());
+        let times = (scrape.timestamp_ms, scrape.timestamp_ms);
+        let probe = Batch::new(Kind::Probe, payloads, backoff, times, now.monotonic_ms);
+        self.window.add(probe);
         asked
     }
 
@@ -286,7 +283,7 @@ impl ShardQueue {
         if !self.open.is_empty() && self.open.first < until {
             // `samples` includes the open batch's samples before `until`; the rest is read again.
             self.open = OpenBatch::default();
-            self.unsorted.clear();
+            self.unfiltered.clear();
             self.read = until;
             self.read_slice = 0;
         } else if self.read < until {
@@ -352,32 +349,33 @@ impl ShardQueue {
         }
         let raw_len = self.open.request.raw_len();
         self.stats.bytes_raw += raw_len as u64;
-        let piece = self.open.take_piece(&mut self.compressor);
-        self.size.made(raw_len, piece.body.len());
-        let mut pieces = VecDeque::from([piece]);
+        let payload = self.open.take_payload(&mut self.compressor);
+        self.size.made(raw_len, payload.body.len());
+        let mut payloads = VecDeque::from([payload]);
         self.highest_sent = self.highest_sent.max(self.open.end);
         if self.window.apart() > 0 {
             let compressor = &mut self.compressor;
-            self.window.pass_on(&mut self.open, &mut pieces, compressor);
-            if pieces.is_empty() {
-                self.unsorted.clear();
+            self.window
+                .pass_on(&mut self.open, &mut payloads, compressor);
+            if payloads.is_empty() {
+                self.unfiltered.clear();
                 return true;
             }
         }
-        let mut unsorted = std::mem::take(&mut self.unsorted);
-        unsorted.retain(|key| !self.refusals.is_empty() && self.open.targets.contains_key(key));
+        let mut unfiltered = std::mem::take(&mut self.unfiltered);
+        unfiltered.retain(|key| !self.refusals.is_empty() && self.open.targets.contains_key(key));
         let backoff = self.backoff();
         let sequence = self
             .window
-            .push(&mut self.open, pieces, backoff, now.monotonic_ms);
-        if !unsorted.is_empty() {
+            .push(&mut self.open, payloads, backoff, now.monotonic_ms);
+        if !unfiltered.is_empty() {
             // Their search has ended, but this batch still holds their refused series.
-            unsorted.sort_unstable();
-            unsorted.dedup();
+            unfiltered.sort_unstable();
+            unfiltered.dedup();
             let compressor = &mut self.compressor;
             let now_ms = now.monotonic_ms;
             self.window
-                .set_aside(sequence, &unsorted, compressor, now_ms);
+                .set_aside(sequence, &unfiltered, compressor, now_ms);
             if !self.window.active().contains(&sequence) {
                 return true;
             }

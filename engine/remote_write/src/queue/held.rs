@@ -30,10 +30,7 @@ struct Held {
 impl Held {
     /// Records before this position may be sent.
     fn free_until(&self) -> Position {
-        let end = Position {
-            segment: u64::MAX,
-            offset: 0,
-        };
+        let end = Position::new(u64::MAX, 0);
         self.handovers.front().map_or(end, |(_, from)| *from)
     }
 }
@@ -225,7 +222,7 @@ impl ShardQueue {
                 }
                 Next::Pending => return Filled::Pending,
                 Next::Skip { next } => {
-                    self.look_on(next, 0);
+                    self.move_second_pass(next, 0);
                     continue;
                 }
                 Next::Record(entry) => entry,
@@ -233,7 +230,7 @@ impl ShardQueue {
             let key = entry.scrape.target.key;
             let is_wanted = self.held.wants(key, entry.position);
             if !is_wanted || entry.position >= self.read {
-                self.look_on(entry.end, 0);
+                self.move_second_pass(entry.end, 0);
                 samples_left = samples_left.saturating_sub(1);
                 continue;
             }
@@ -243,7 +240,7 @@ impl ShardQueue {
             let samples = self.add(entry.position, entry.end, &entry.scrape, now);
             let (read, slice) = (self.read, self.read_slice);
             (self.read, self.read_slice) = place;
-            self.look_on(read, slice);
+            self.move_second_pass(read, slice);
             if read >= entry.end
                 && let Some(held) = self.held.targets.get_mut(&key)
             {
@@ -254,7 +251,7 @@ impl ShardQueue {
         Filled::More
     }
 
-    fn look_on(&mut self, read: Position, slice: u32) {
+    fn move_second_pass(&mut self, read: Position, slice: u32) {
         if let Some(pass) = &mut self.held.pass {
             (pass.read, pass.slice) = (read, slice);
         }

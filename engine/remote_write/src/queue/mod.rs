@@ -203,7 +203,7 @@ pub struct ShardQueue {
     /// Whether the log being read is the current one. Only that is subject to handovers.
     is_live: bool,
     /// Targets whose refused series are still in the open batch.
-    unsorted: Vec<u64>,
+    unfiltered: Vec<u64>,
     /// The latest answer, and the latest that was an error.
     last_answer: Option<LastAnswer>,
     last_error: Option<LastAnswer>,
@@ -223,14 +223,6 @@ impl ShardQueue {
     /// A queue that goes on at the cursor.
     pub fn new(options: QueueOptions, now: Now) -> Self {
         let endpoint = options.endpoint;
-        let sent_end = Position {
-            segment: options.highest_sent.segment + 1,
-            offset: SENT_AFTER_SAVE_BYTES,
-        };
-        let interval_ms = endpoint.metadata_interval_ms.clamp(1, METADATA_FIRST_MS);
-        let metadata_due_ms = endpoint
-            .send_metadata
-            .then_some(now.monotonic_ms + interval_ms);
         Self {
             deriver: Deriver::new(&endpoint),
             metadata: Metadata::default(),
@@ -239,13 +231,13 @@ impl ShardQueue {
             read: options.low_water,
             read_slice: 0,
             highest_sent: options.highest_sent,
-            resend_end: sent_end.min(options.run_start).max(options.highest_sent),
+            resend_end: resend_end(options.highest_sent, options.run_start),
             open: OpenBatch::default(),
             window: Window::default(),
             next_request: 0,
             size: SizeLimit::new(endpoint.queue.samples_per_send_max),
             paused_until_ms: 0,
-            metadata_due_ms,
+            metadata_due_ms: first_metadata_ms(&endpoint, now),
             metadata_ready: Vec::new(),
             metadata_in_flight: None,
             flushing: false,
@@ -262,7 +254,7 @@ impl ShardQueue {
             refusals: Refusals::default(),
             held: HeldTargets::default(),
             is_live: true,
-            unsorted: Vec::new(),
+            unfiltered: Vec::new(),
             last_answer: None,
             last_error: None,
             given_up: Default::default(),
@@ -303,9 +295,9 @@ impl ShardQueue {
             1 => u32::from(!self.was_apart),
             free => free.div_ceil(2),
         };
-        let mut free_later = free - reserved;
+        free -= reserved;
         self.send_apart(now, &mut reserved, out);
-        free = reserved + free_later;
+        free += reserved;
         self.send_metadata(now, &mut free, out);
         let looked = self.fill_held(source, now, &mut free, out);
         let filled = match self.fill(source, now, &mut free, out) {
@@ -315,26 +307,21 @@ impl ShardQueue {
         if self.close_is_due(now, filled) {
             self.close(now, &mut free, out);
         }
-        free_later = free;
-        let apart_due = self.send_apart(now, &mut free_later, out);
-        let mut wake_at_ms = later_due;
-        let mut wake = |at_ms: Option<u64>| {
-            wake_at_ms = match (wake_at_ms, at_ms) {
-                (Some(a), Some(b)) => Some(a.min(b)),
-                (a, b) => a.or(b),
-            }
-        };
-        wake(apart_due);
-        wake(self.metadata_due_ms);
+        let apart_due = self.send_apart(now, &mut free, out);
         // A batch that is overdue waits for a response or a pause, and these wake the shard.
         let deadline_ms = (!self.open.is_empty()).then(|| self.open_deadline_ms());
-        wake(deadline_ms.filter(|at_ms| *at_ms > now.monotonic_ms));
-        wake((self.paused_until_ms > now.monotonic_ms).then_some(self.paused_until_ms));
-        wake((filled == Filled::Pending).then_some(now.monotonic_ms + PENDING_MS));
+        let due_ms = [
+            later_due,
+            apart_due,
+            self.metadata_due_ms,
+            deadline_ms.filter(|at_ms| *at_ms > now.monotonic_ms),
+            (self.paused_until_ms > now.monotonic_ms).then_some(self.paused_until_ms),
+            (filled == Filled::Pending).then_some(now.monotonic_ms + PENDING_MS),
+        ];
         Polled {
             more: filled == Filled::More,
             at_end: filled == Filled::AtEnd,
-            wake_at_ms,
+            wake_at_ms: due_ms.into_iter().flatten().min(),
         }
     }
 
@@ -351,14 +338,10 @@ impl ShardQueue {
     /// anything after `run_start`.
     pub fn go_on_in(&mut self, cursor: (Position, Position), run_start: Position) {
         let (low_water, highest_sent) = cursor;
-        let sent_end = Position {
-            segment: highest_sent.segment + 1,
-            offset: SENT_AFTER_SAVE_BYTES,
-        };
         self.read = low_water;
         self.read_slice = 0;
         self.highest_sent = highest_sent;
-        self.resend_end = sent_end.min(run_start).max(highest_sent);
+        self.resend_end = resend_end(highest_sent, run_start);
     }
 
     /// From now on a batch goes as soon as there is nothing to read: call before a stop, and go on
@@ -409,10 +392,7 @@ impl ShardQueue {
                 *due_ms = now.monotonic_ms;
             }
         }
-        let interval_ms = endpoint.metadata_interval_ms.clamp(1, METADATA_FIRST_MS);
-        self.metadata_due_ms = endpoint
-            .send_metadata
-            .then(|| now.monotonic_ms + interval_ms);
+        self.metadata_due_ms = first_metadata_ms(&endpoint, now);
         self.endpoint = endpoint;
     }
 
@@ -420,9 +400,11 @@ impl ShardQueue {
     pub fn stats(&self) -> QueueStats {
         let active = || self.window.active().iter().map(|at| self.window.get(*at));
         let mut stats = self.stats.clone();
-        let pieces = active().flat_map(|batch| &batch.pieces);
-        stats.samples_pending =
-            pieces.map(|piece| u64::from(piece.series)).sum::<u64>() + u64::from(self.open.samples);
+        let payloads = active().flat_map(|batch| &batch.payloads);
+        stats.samples_pending = payloads
+            .map(|payload| u64::from(payload.series))
+            .sum::<u64>()
+            + u64::from(self.open.samples);
         stats.requests_in_flight = active()
             .filter(|batch| matches!(batch.state, State::InFlight(_)))
             .count() as u32
@@ -472,4 +454,16 @@ impl ShardQueue {
         self.isolation_tokens = (self.isolation_tokens + refill)
             .min(self.isolation_requests_per_s.max(ISOLATION_BURST_MIN));
     }
+}
+
+/// The end of the records that an earlier run may have sent.
+fn resend_end(highest_sent: Position, run_start: Position) -> Position {
+    let sent_end = Position::new(highest_sent.segment + 1, SENT_AFTER_SAVE_BYTES);
+    sent_end.min(run_start).max(highest_sent)
+}
+
+/// When metadata is first due after a start or a reload.
+fn first_metadata_ms(endpoint: &Endpoint, now: Now) -> Option<u64> {
+    let due_ms = now.monotonic_ms + endpoint.metadata_interval_ms.clamp(1, METADATA_FIRST_MS);
+    endpoint.send_metadata.then_some(due_ms)
 }

@@ -12,7 +12,7 @@ use super::answer::answer_text;
 use super::size::SMALL_BYTES;
 use super::window::{Kind, State};
 use super::{Now, ShardQueue};
-use crate::batch::Piece;
+use crate::batch::Payload;
 use crate::cut::Cut;
 use crate::retry::{SendResult, is_out_of_order};
 use crate::stats::DropCause;
@@ -26,10 +26,10 @@ const CREDIT_PER_TAKEN: u32 = 4;
 const CREDIT_MAX: u32 = 1_024;
 /// Compressed bytes that may wait for searches; beyond that these end.
 const BYTES_APART_MAX: usize = 32 << 20;
-/// With more pieces waiting, as after an outage, only credit limits the rate of a search.
-const PIECES_BACKLOG: usize = 100;
-/// With more pieces waiting, a search is given up: each poll looks at all of them.
-const PIECES_MAX: usize = 10_000;
+/// With more payloads waiting, as after an outage, only credit limits the rate of a search.
+const PAYLOADS_BACKLOG: usize = 100;
+/// With more payloads waiting, a search is given up: each poll looks at all of them.
+const PAYLOADS_MAX: usize = 10_000;
 /// A 429 that lasts this long while other requests succeed is a series limit, not a rate limit.
 const SERIES_LIMIT_MS: u64 = 30_000;
 /// How long a 429 must last if no request succeeds: all of them may hold new series.
@@ -48,7 +48,7 @@ impl ShardQueue {
         if !batch.is_searched || batch.attempt > 0 || self.search_is_spent(sequence) {
             return None;
         }
-        if batch.pieces.len() > PIECES_BACKLOG {
+        if batch.payloads.len() > PAYLOADS_BACKLOG {
             return None;
         }
         if self.isolation_tokens < 1.0 {
@@ -61,10 +61,10 @@ impl ShardQueue {
     fn search_is_spent(&self, sequence: u64) -> bool {
         self.search_credit == 0
             || self.bytes_apart > BYTES_APART_MAX
-            || self.window.get(sequence).pieces.len() > PIECES_MAX
+            || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
     }
 
-    /// Whether the next request of a batch that is apart can go. Each piece that comes to the
+    /// Whether the next request of a batch that is apart can go. Each payload that comes to the
     /// front is checked, since dropping refused series may leave nothing of the one before it.
     pub(super) fn prepare_apart(&mut self, sequence: u64, now: Now) -> bool {
         while !self.window.is_ahead(sequence) {
@@ -72,7 +72,7 @@ impl ShardQueue {
             if self.refusals.is_empty()
                 || batch.kind != Kind::Aside
                 || batch.attempt > 0
-                || batch.pieces[0].is_sorted
+                || batch.payloads[0].is_filtered
             {
                 return true;
             }
@@ -83,17 +83,17 @@ impl ShardQueue {
         false
     }
 
-    /// Takes the series that are known to be refused out of the first piece; those that are due to
-    /// be tried again go after it. Returns whether anything is left of the batch.
+    /// Takes the series that are known to be refused out of the first payload; those due for a
+    /// retry go after it. Returns whether anything is left of the batch.
     fn drop_refused_series(&mut self, sequence: u64, now: Now) -> bool {
         let refusals = &mut self.refusals;
         let batch = self.window.get_mut(sequence);
-        batch.pieces[0].is_sorted = true;
-        let piece = &batch.pieces[0];
-        let targets = piece.target_of_each();
+        batch.payloads[0].is_filtered = true;
+        let payload = &batch.payloads[0];
+        let targets = payload.target_of_each();
         let is_taken =
             |index: u32, labels: &[u8]| !refusals.has(targets[index as usize], xxh3_64(labels));
-        let [rest, Some(known)] = piece.split(&mut self.compressor, is_taken) else {
+        let [rest, Some(known)] = payload.split(&mut self.compressor, is_taken) else {
             return true;
         };
         let mut held = AHashSet::new();
@@ -116,33 +116,33 @@ impl ShardQueue {
         let is_due =
             |index: u32, labels: &[u8]| due.contains(&(targets[index as usize], xxh3_64(labels)));
         let [again, left_out] = known.split(&mut self.compressor, is_due);
-        let left_out = left_out.map_or(0, |piece| piece.series);
+        let left_out = left_out.map_or(0, |payload| payload.series);
         self.stats.drop_samples(DropCause::Refused, left_out.into());
-        batch.pieces.pop_front();
-        for piece in [again, rest].into_iter().flatten() {
-            batch.pieces.push_front(piece);
+        batch.payloads.pop_front();
+        for payload in [again, rest].into_iter().flatten() {
+            batch.payloads.push_front(payload);
         }
-        let is_left = !batch.pieces.is_empty();
+        let is_left = !batch.payloads.is_empty();
         if !is_left {
             self.window.finish(sequence);
         }
         is_left
     }
 
-    /// Notes that the receiver accepted a piece.
-    pub(super) fn taken(&mut self, piece: &Piece, is_probe: bool, now: Now) {
+    /// Notes that the receiver accepted a payload.
+    pub(super) fn taken(&mut self, payload: &Payload, is_probe: bool, now: Now) {
         self.taken_at_ms = now.monotonic_ms;
         self.size.taken(now.monotonic_ms);
         self.search_credit = (self.search_credit + CREDIT_PER_TAKEN).min(CREDIT_MAX);
         // Batches that are set aside retry refused series too.
-        if (is_probe || piece.is_sorted) && !self.refusals.is_empty() {
-            each_labels(piece, |target, labels| {
+        if (is_probe || payload.is_filtered) && !self.refusals.is_empty() {
+            each_labels(payload, |target, labels| {
                 self.refusals.accept(target, labels);
             });
         }
     }
 
-    /// Some of the first piece is refused for `cause`: cuts it, or gives it up if it cannot be cut.
+    /// Splits the first payload after a refusal, or drops it for `cause` if it cannot be split.
     pub(super) fn refused(
         &mut self,
         sequence: u64,
@@ -153,11 +153,11 @@ impl ShardQueue {
         let is_spent = self.search_is_spent(sequence);
         self.search_credit = self.search_credit.saturating_sub(1);
         let batch = self.window.get(sequence);
-        let piece = &batch.pieces[0];
-        if piece.series == 1 || is_spent {
+        let payload = &batch.payloads[0];
+        if payload.series == 1 || is_spent {
             return self.give_up_refused(sequence, cause, result, now);
         }
-        let targets = piece.targets();
+        let targets = payload.targets();
         let is_plain = batch.kind == Kind::Plain;
         let (first, second) = targets.split_at(targets.len().div_ceil(2));
         if !second.is_empty() || is_plain {
@@ -177,34 +177,34 @@ impl ShardQueue {
 
     fn halve_first(&mut self, sequence: u64) {
         self.window.get_mut(sequence).is_searched = true;
-        let piece = self.take_piece(sequence);
-        let parts = piece.halve(&mut self.compressor);
+        let payload = self.take_payload(sequence);
+        let parts = payload.halve(&mut self.compressor);
         self.put_parts(sequence, parts);
     }
 
     fn give_up_refused(&mut self, sequence: u64, cause: DropCause, result: &SendResult, now: Now) {
         let batch = self.window.get(sequence);
-        let piece = &batch.pieces[0];
-        let is_found = piece.series == 1 || batch.kind == Kind::Probe;
-        let is_of_one = piece
-            .units
+        let payload = &batch.payloads[0];
+        let is_found = payload.series == 1 || batch.kind == Kind::Probe;
+        let has_one_target = payload
+            .slices
             .iter()
-            .all(|unit| unit.target == piece.units[0].target);
+            .all(|slice| slice.target == payload.slices[0].target);
         // A sample that is out of order says nothing of the next one.
-        let is_of_order = match result {
+        let was_out_of_order = match result {
             SendResult::Status { reason, .. } => is_out_of_order(reason),
             _ => false,
         };
-        if is_of_one && !is_of_order {
+        if has_one_target && !was_out_of_order {
             let answer: Arc<str> = answer_text(result).into();
             let refusals = &mut self.refusals;
-            each_labels(piece, |target, labels| {
+            each_labels(payload, |target, labels| {
                 refusals.refuse(target, labels, &answer, now.monotonic_ms);
             });
             // The open batch was encoded before these series were known.
-            let target = piece.units[0].target;
-            if self.open.targets.contains_key(&target) && !self.unsorted.contains(&target) {
-                self.unsorted.push(target);
+            let target = payload.slices[0].target;
+            if self.open.targets.contains_key(&target) && !self.unfiltered.contains(&target) {
+                self.unfiltered.push(target);
             }
         }
         let cause = if is_found {
@@ -222,7 +222,7 @@ impl ShardQueue {
         let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
         let lasts_ms = now.monotonic_ms.saturating_sub(since_ms);
         let are_others_taken = taken_at_ms > since_ms;
-        if batch.pieces[0].series == 1 {
+        if batch.payloads[0].series == 1 {
             let is_asked_enough = batch.attempt >= SERIES_LIMIT_ATTEMPTS;
             return lasts_ms >= SERIES_LIMIT_MS && are_others_taken && is_asked_enough;
         }
@@ -238,11 +238,11 @@ impl ShardQueue {
     pub(super) fn single_is_too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
-        let is_small = batch.pieces[0].body.len() <= SMALL_BYTES;
+        let is_small = batch.payloads[0].body.len() <= SMALL_BYTES;
         if !is_small || now.monotonic_ms >= since_ms + SINGLE_MS_MAX {
             return self.give_up_refused(sequence, DropCause::TooLarge, result, now);
         }
-        let (target, attempt) = (batch.pieces[0].units[0].target, batch.attempt + 1);
+        let (target, attempt) = (batch.payloads[0].slices[0].target, batch.attempt + 1);
         let sequence = match batch.kind {
             Kind::Plain => {
                 self.window
@@ -257,10 +257,10 @@ impl ShardQueue {
 }
 
 /// Calls `take` with the target and the 1.0-encoded labels of each series.
-fn each_labels(piece: &Piece, mut take: impl FnMut(u64, &[u8])) {
-    let raw = piece.raw();
-    let mut cut = Cut::new(&raw, piece.form.message);
-    let mut targets = piece.target_of_each().into_iter();
+fn each_labels(payload: &Payload, mut take: impl FnMut(u64, &[u8])) {
+    let raw = payload.raw();
+    let mut cut = Cut::new(&raw, payload.form.message);
+    let mut targets = payload.target_of_each().into_iter();
     while let (Some(labels), Some(target)) = (cut.next(), targets.next()) {
         take(target, labels);
     }

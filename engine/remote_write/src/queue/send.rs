@@ -7,7 +7,7 @@ use crate::stats::DropCause;
 use crate::v2::rewrite::fit_first_version;
 
 impl ShardQueue {
-    /// Sends the retries and further pieces of plain batches. Returns when the next is due.
+    /// Sends the retries and further payloads of plain batches. Returns when the next is due.
     pub(super) fn send_due(
         &mut self,
         now: Now,
@@ -17,7 +17,7 @@ impl ShardQueue {
         self.send_some(now, free, out, false)
     }
 
-    /// Sends the due pieces of searches and probes. Returns when the next is due.
+    /// Sends the due payloads of searches and probes. Returns when the next is due.
     pub(super) fn send_apart(
         &mut self,
         now: Now,
@@ -70,33 +70,33 @@ impl ShardQueue {
         next_due_ms
     }
 
-    /// Puts the first piece of a batch on its way.
+    /// Puts the first payload of a batch in flight.
     pub(super) fn start(&mut self, sequence: u64, out: &mut Vec<Request>) {
         let id = RequestId(self.next_request);
         self.next_request += 1;
         self.cut_to_size(sequence);
         let batch = self.window.get_mut(sequence);
-        let piece = batch
-            .pieces
+        let payload = batch
+            .payloads
             .front_mut()
             .expect("BUG: an empty batch is active");
-        // The piece may have been encoded before the fallback to this form.
+        // The payload may have been encoded before the fallback to this form.
         let form = self.negotiation.form();
         if form.compression == Compression::Snappy || form.message == Message::V1 {
-            piece.transform(form, &mut self.compressor);
+            payload.transform(form, &mut self.compressor);
         }
         self.was_apart = batch.kind != Kind::Plain;
-        self.stats.bytes_sent += piece.body.len() as u64;
+        self.stats.bytes_sent += payload.body.len() as u64;
         if batch.attempt > 0 {
-            self.stats.samples_retried += u64::from(piece.series);
+            self.stats.samples_retried += u64::from(payload.series);
         }
         out.push(Request {
             id,
-            body: piece.body.clone(),
-            form: piece.form,
+            body: payload.body.clone(),
+            form: payload.form,
             attempt: batch.attempt,
-            samples: piece.series,
-            is_form_known: piece.form == form && self.negotiation.is_known(),
+            samples: payload.series,
+            is_form_known: payload.form == form && self.negotiation.is_known(),
         });
         batch.state = State::InFlight(id);
     }
@@ -104,41 +104,41 @@ impl ShardQueue {
     /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.
     /// Returns whether anything is left of the batch.
     pub(super) fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
-        let pieces = &mut self.window.get_mut(sequence).pieces;
+        let payloads = &mut self.window.get_mut(sequence).payloads;
         while self.negotiation.form().message == Message::V1
-            && let Some(piece) = pieces.front().filter(|one| one.form.message == Message::V2)
+            && let Some(payload) = payloads
+                .front()
+                .filter(|one| one.form.message == Message::V2)
         {
-            let fit = fit_first_version(&piece.raw());
+            let fit = fit_first_version(&payload.raw());
             let fits = |index: u32, _: &[u8]| fit.get(index as usize) != Some(&false);
-            let [rest, Some(custom)] = piece.split(&mut self.compressor, fits) else {
+            let [rest, Some(custom)] = payload.split(&mut self.compressor, fits) else {
                 break;
             };
             self.stats
                 .drop_samples(DropCause::CustomBuckets, custom.series.into());
-            pieces.pop_front();
+            payloads.pop_front();
             if let Some(rest) = rest {
-                pieces.push_front(rest);
+                payloads.push_front(rest);
                 break;
             }
         }
-        let is_empty = pieces.is_empty();
+        let is_empty = payloads.is_empty();
         if is_empty {
             self.window.finish(sequence);
         }
         !is_empty
     }
 
-    /// Splits a piece that exceeds a size limit learned after it was encoded.
+    /// Splits a payload that exceeds a size limit learned after it was encoded.
     fn cut_to_size(&mut self, sequence: u64) {
         let batch = self.window.get_mut(sequence);
-        let piece = &batch.pieces[0];
-        let fitting = self.size.fitting(piece.series, piece.body.len());
-        if batch.attempt == 0 && fitting < piece.series {
-            let parts = piece.split(&mut self.compressor, |index, _| index < fitting);
-            batch.pieces.pop_front();
-            for part in parts.into_iter().rev().flatten() {
-                batch.pieces.push_front(part);
-            }
+        let payload = &batch.payloads[0];
+        let fitting = self.size.fitting(payload.series, payload.body.len());
+        if batch.attempt == 0 && fitting < payload.series {
+            let parts = payload.split(&mut self.compressor, |index, _| index < fitting);
+            batch.payloads.pop_front();
+            self.put_parts(sequence, parts);
         }
     }
 

@@ -6,7 +6,7 @@
 //! Two batches in flight never share a target, except for slices of one record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
 
-use crate::batch::{OpenBatch, Piece, Span, Unit};
+use crate::batch::{OpenBatch, Payload, RecordSlice, Span};
 use crate::request::Compressor;
 use crate::retry::Backoff;
 use ahash::{AHashMap, AHashSet};
@@ -20,7 +20,7 @@ pub struct RequestId(pub u64);
 /// What a batch waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// Its first piece goes at this monotonic time.
+    /// Its first payload goes at this monotonic time.
     Due(u64),
     /// The answer to this request.
     InFlight(RequestId),
@@ -40,18 +40,18 @@ pub(super) enum Kind {
 /// A batch that is not done.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// What is left, in order; only the first is ever on its way.
-    pub(super) pieces: VecDeque<Piece>,
+    /// What is left, in order; only the first is ever in flight.
+    pub(super) payloads: VecDeque<Payload>,
     pub(super) state: State,
-    /// Attempts at the first piece before this one.
+    /// Attempts at the first payload before this one.
     pub(super) attempt: u32,
     pub(super) backoff: Backoff,
     pub(super) kind: Kind,
-    /// Set while the first piece is a test record of `ask_arrived`: how many were refused before.
+    /// While the first payload is a test record of `check_arrival`: how many were refused before.
     pub(super) test_records_refused: Option<u32>,
     /// Whether the search has narrowed to one target and bisects its series.
     pub(super) is_searched: bool,
-    /// Since when the first piece has been answered with 429 or 413.
+    /// Since when the first payload has been answered with 429 or 413.
     pub(super) limited_since_ms: Option<u64>,
     pub(super) timestamp_ms_oldest: i64,
     pub(super) timestamp_ms_newest: i64,
@@ -59,55 +59,61 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// A batch that holds up no target.
-    pub(super) fn probe(piece: Piece, backoff: Backoff, timestamp_ms: i64, now_ms: u64) -> Self {
+    /// A batch without targets that is due at once. `timestamps_ms` are its oldest and newest.
+    pub(super) fn new(
+        kind: Kind,
+        payloads: VecDeque<Payload>,
+        backoff: Backoff,
+        timestamps_ms: (i64, i64),
+        now_ms: u64,
+    ) -> Self {
         Self {
-            pieces: [piece].into(),
+            payloads,
             state: State::Due(now_ms),
             attempt: 0,
             backoff,
-            kind: Kind::Probe,
+            kind,
             test_records_refused: None,
             is_searched: false,
             limited_since_ms: None,
-            timestamp_ms_oldest: timestamp_ms,
-            timestamp_ms_newest: timestamp_ms,
+            timestamp_ms_oldest: timestamps_ms.0,
+            timestamp_ms_newest: timestamps_ms.1,
             targets: Vec::new(),
         }
     }
 
     /// Its first record.
     pub(super) fn first(&self) -> Position {
-        let firsts = self.pieces.iter().filter_map(|piece| piece.units.first());
-        let first = firsts.map(|unit| unit.position).min();
-        first.unwrap_or(Position {
-            segment: u64::MAX,
-            offset: 0,
-        })
+        let firsts = self
+            .payloads
+            .iter()
+            .filter_map(|payload| payload.slices.first());
+        let first = firsts.map(|slice| slice.position).min();
+        first.unwrap_or(Position::new(u64::MAX, 0))
     }
 
-    /// Resets the retry state for a new first piece.
-    pub(super) fn begin_piece(&mut self) {
+    /// Resets the retry state for a new first payload.
+    pub(super) fn begin_payload(&mut self) {
         self.attempt = 0;
         self.backoff.reset();
         self.test_records_refused = None;
     }
 
-    /// The latest record of each target in what comes after the first piece and may have arrived.
+    /// The latest record of each target in what comes after the first payload and may have arrived.
     pub(super) fn latest_sent_behind(&self) -> AHashMap<u64, Position> {
-        let behind = self.pieces.iter().skip(1);
-        let sent = behind.filter(|piece| piece.may_have_arrived);
+        let behind = self.payloads.iter().skip(1);
+        let sent = behind.filter(|payload| payload.may_have_arrived);
         let mut latest = AHashMap::new();
-        for unit in sent.flat_map(|piece| &piece.units) {
-            let position = latest.entry(unit.target).or_insert(unit.position);
-            *position = unit.position.max(*position);
+        for slice in sent.flat_map(|payload| &payload.slices) {
+            let position = latest.entry(slice.target).or_insert(slice.position);
+            *position = slice.position.max(*position);
         }
         latest
     }
 
-    fn holds_before(&self, later: &Unit) -> bool {
-        let mut units = self.pieces.iter().flat_map(|piece| &piece.units);
-        units.any(|unit| unit.target == later.target && unit.position < later.position)
+    fn holds_before(&self, later: &RecordSlice) -> bool {
+        let mut slices = self.payloads.iter().flat_map(|payload| &payload.slices);
+        slices.any(|slice| slice.target == later.target && slice.position < later.position)
     }
 }
 
@@ -140,8 +146,8 @@ impl Window {
     pub(super) fn has_probe(&self, target: u64) -> bool {
         let batches = self.active.iter().map(|sequence| self.get(*sequence));
         let probes = batches.filter(|batch| batch.kind == Kind::Probe);
-        let mut pieces = probes.flat_map(|batch| batch.pieces.front());
-        pieces.any(|piece| piece.units[0].target == target)
+        let mut payloads = probes.flat_map(|batch| batch.payloads.front());
+        payloads.any(|payload| payload.slices[0].target == target)
     }
 
     /// Sequence numbers of batches that are not done, oldest first.
@@ -183,16 +189,16 @@ impl Window {
         }
         let batches = self.active.iter().map(|sequence| self.get(*sequence));
         let apart = batches.filter(|batch| batch.kind != Kind::Plain);
-        let pieces = apart.flat_map(|batch| &batch.pieces);
-        pieces.map(|piece| piece.body.len()).sum()
+        let payloads = apart.flat_map(|batch| &batch.payloads);
+        payloads.map(|payload| payload.body.len()).sum()
     }
 
     /// Compressed bytes of all batches.
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
         let batches = self.active.iter().map(|sequence| self.get(*sequence));
-        let pieces = batches.flat_map(|batch| &batch.pieces);
-        pieces.map(|piece| piece.body.len()).sum()
+        let payloads = batches.flat_map(|batch| &batch.payloads);
+        payloads.map(|payload| payload.body.len()).sum()
     }
 
     /// Whether `open` must wait because a target of it is in a batch that is not done. Those that
@@ -207,25 +213,25 @@ impl Window {
         self.blocked
     }
 
-    /// Whether the first piece of a batch that is apart must wait for older samples of its targets:
-    /// other slices of their records or, for a probe, any older record.
+    /// Whether the first payload of a batch that is apart must wait for older samples of its
+    /// targets: other slices of their records or, for a probe, any older record.
     pub(super) fn is_ahead(&self, sequence: u64) -> bool {
         // `targets` does not count probes.
         let own = u32::from(self.get(sequence).kind != Kind::Probe);
-        let is_shared = |unit: &&Unit| {
-            let there = self.targets.get(&unit.target);
+        let is_shared = |slice: &&RecordSlice| {
+            let there = self.targets.get(&slice.target);
             there.is_some_and(|(batches, _)| *batches > own)
         };
-        let piece = self.get(sequence).pieces.front();
-        let mut shared = piece
+        let payload = self.get(sequence).payloads.front();
+        let mut shared = payload
             .into_iter()
-            .flat_map(|piece| &piece.units)
+            .flat_map(|payload| &payload.slices)
             .filter(is_shared);
-        shared.any(|unit| {
+        shared.any(|slice| {
             let others = self.active.iter().filter(|other| **other != sequence);
             others
                 .map(|other| self.get(*other))
-                .any(|other| other.kind != Kind::Probe && other.holds_before(unit))
+                .any(|other| other.kind != Kind::Probe && other.holds_before(slice))
         })
     }
 
@@ -233,7 +239,7 @@ impl Window {
     pub(super) fn push(
         &mut self,
         open: &mut OpenBatch,
-        pieces: VecDeque<Piece>,
+        payloads: VecDeque<Payload>,
         backoff: Backoff,
         now_ms: u64,
     ) -> u64 {
@@ -243,19 +249,9 @@ impl Window {
             debug_assert!(entry.0 == 0 || entry.1.may_overlap(*span));
             entry.0 += 1;
         }
-        self.add(Batch {
-            pieces,
-            state: State::Due(now_ms),
-            attempt: 0,
-            backoff,
-            kind: Kind::Plain,
-            test_records_refused: None,
-            is_searched: false,
-            limited_since_ms: None,
-            timestamp_ms_oldest: open.timestamp_ms_oldest,
-            timestamp_ms_newest: open.timestamp_ms_newest,
-            targets,
-        })
+        let timestamps_ms = (open.timestamp_ms_oldest, open.timestamp_ms_newest);
+        let batch = Batch::new(Kind::Plain, payloads, backoff, timestamps_ms, now_ms);
+        self.add(Batch { targets, ..batch })
     }
 
     /// Adds a batch whose targets are known.
@@ -278,26 +274,19 @@ impl Window {
     ) -> u64 {
         let wanted: AHashSet<u64> = targets.iter().copied().collect();
         let from = self.get_mut(sequence);
-        let pieces = take_targets(&mut from.pieces, &wanted, compressor);
+        let payloads = take_targets(&mut from.payloads, &wanted, compressor);
         let (own, others) = std::mem::take(&mut from.targets)
             .into_iter()
             .partition(|(key, _)| wanted.contains(key));
         from.targets = others;
-        from.begin_piece();
+        from.begin_payload();
+        let timestamps_ms = (from.timestamp_ms_oldest, from.timestamp_ms_newest);
         let batch = Batch {
-            pieces,
-            state: State::Due(now_ms),
-            attempt: 0,
-            backoff: from.backoff,
-            kind: Kind::Aside,
-            test_records_refused: None,
-            is_searched: false,
             limited_since_ms: from.limited_since_ms,
-            timestamp_ms_oldest: from.timestamp_ms_oldest,
-            timestamp_ms_newest: from.timestamp_ms_newest,
             targets: own,
+            ..Batch::new(Kind::Aside, payloads, from.backoff, timestamps_ms, now_ms)
         };
-        let is_empty = from.pieces.is_empty();
+        let is_empty = from.payloads.is_empty();
         let aside = self.add(batch);
         for key in targets {
             self.aside.insert(*key, aside);
@@ -313,7 +302,7 @@ impl Window {
     pub(super) fn pass_on(
         &mut self,
         open: &mut OpenBatch,
-        pieces: &mut VecDeque<Piece>,
+        payloads: &mut VecDeque<Payload>,
         compressor: &mut Compressor,
     ) {
         let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
@@ -326,7 +315,7 @@ impl Window {
             return;
         }
         let wanted = groups.values().flatten().copied().collect();
-        let own = take_targets(pieces, &wanted, compressor);
+        let own = take_targets(payloads, &wanted, compressor);
         for key in wanted {
             open.targets.remove(&key);
         }
@@ -336,24 +325,24 @@ impl Window {
             let newest = &mut self.get_mut(*sequence).timestamp_ms_newest;
             *newest = (*newest).max(newest_ms);
         }
-        self.deal_out(own, &groups, compressor);
+        self.distribute(own, &groups, compressor);
     }
 
     /// Gives each batch the samples of its targets. Halving keeps the cost logarithmic.
-    fn deal_out(
+    fn distribute(
         &mut self,
-        mut pieces: VecDeque<Piece>,
+        mut payloads: VecDeque<Payload>,
         groups: &[(u64, Vec<u64>)],
         compressor: &mut Compressor,
     ) {
         if let [(sequence, _)] = groups {
-            self.get_mut(*sequence).pieces.extend(pieces);
+            self.get_mut(*sequence).payloads.extend(payloads);
         } else {
             let (first, second) = groups.split_at(groups.len() / 2);
             let wanted = first.iter().flat_map(|(_, keys)| keys).copied().collect();
-            let own = take_targets(&mut pieces, &wanted, compressor);
-            self.deal_out(own, first, compressor);
-            self.deal_out(pieces, second, compressor);
+            let own = take_targets(&mut payloads, &wanted, compressor);
+            self.distribute(own, first, compressor);
+            self.distribute(payloads, second, compressor);
         }
     }
 
@@ -396,17 +385,17 @@ impl Window {
     }
 }
 
-/// Takes the samples of these targets out of pieces.
+/// Takes the samples of these targets out of payloads.
 fn take_targets(
-    pieces: &mut VecDeque<Piece>,
+    payloads: &mut VecDeque<Payload>,
     wanted: &AHashSet<u64>,
     compressor: &mut Compressor,
-) -> VecDeque<Piece> {
+) -> VecDeque<Payload> {
     let mut taken = VecDeque::new();
-    for piece in std::mem::take(pieces) {
-        let [own, other] = piece.split_targets(compressor, |key| wanted.contains(&key));
+    for payload in std::mem::take(payloads) {
+        let [own, other] = payload.split_targets(compressor, |key| wanted.contains(&key));
         taken.extend(own);
-        pieces.extend(other);
+        payloads.extend(other);
     }
     taken
 }

@@ -1,10 +1,10 @@
-//! A receiver that answers anything, for ten minutes of simulated time: nothing is lost but what it
-//! refuses for itself, and neither memory nor requests grow.
+//! Runs a queue against a receiver that answers at random, and checks that only refused series are
+//! lost and that memory and requests stay bounded.
 
-use super::bench::{Bench, Source, source};
+use super::bench::{Bench, Rng, Source, retry_after, series_of, source, status};
 use super::decode::{TimeSeries, decode_body};
 use super::model::endpoint;
-use super::simulation::{Rng, Stored};
+use super::simulation::Stored;
 use crate::{Request, SendResult};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const SCRAPED_S: u64 = 600;
 #[derive(Debug, Default)]
 struct Counts {
     taken: u32,
-    /// Failed for no reason of theirs: another one is needed for each.
+    /// Failed through a fault, and so had to be retried.
     failed: u32,
     /// Refused for their content or size.
     refused: u32,
@@ -31,15 +31,6 @@ struct Receiver {
     /// How many series a request may have, now and then.
     series_max: usize,
     counts: Counts,
-}
-
-fn status(code: u16, reason: &str, retry_after_ms: Option<u64>) -> SendResult {
-    SendResult::Status {
-        code,
-        retry_after_ms,
-        reason: reason.to_owned(),
-        written: None,
-    }
 }
 
 impl Receiver {
@@ -75,10 +66,10 @@ impl Receiver {
             self.counts.failed += 1;
             let retry_after_ms = self.rng.chance(30).then(|| self.rng.below(3_000));
             return match self.rng.below(9) {
-                0 => status(401, "who are you", None),
-                1 | 2 => status(429, "too fast", retry_after_ms),
-                3 => status(500, "oops", None),
-                4 => status(503, "not now", retry_after_ms),
+                0 => status(401, "who are you"),
+                1 | 2 => retry_after(429, "too fast", retry_after_ms),
+                3 => status(500, "oops"),
+                4 => retry_after(503, "not now", retry_after_ms),
                 5 => SendResult::Unreached("connection refused".to_owned()),
                 lost => {
                     // It may have arrived.
@@ -88,48 +79,42 @@ impl Receiver {
                     match lost {
                         6 => SendResult::TimedOut,
                         7 => SendResult::Failed("connection closed".to_owned()),
-                        _ => status(504, "", None),
+                        _ => status(504, ""),
                     }
                 }
             };
         }
         if series.len() > self.series_max {
             self.counts.refused += 1;
-            return status(413, "", None);
+            return status(413, "");
         }
         if self.faults_percent > 0 && self.rng.chance(3) {
             self.counts.taken += 1;
             let _ = self.store(&series, true);
-            return status(409, "conflict", None);
+            return status(409, "conflict");
         }
         match self.store(&series, false) {
             Ok(()) => {
                 self.counts.taken += 1;
-                status(204, "", None)
+                status(204, "")
             }
             Err(reason) => {
                 self.counts.refused += 1;
-                status(400, reason, None)
+                status(400, reason)
             }
         }
     }
 }
 
 /// Ten minutes of scrapes for such a receiver, and five more to catch up. Gives its answers.
-fn live_with_it(seed: u64) -> Result<Counts, TestCaseError> {
+fn simulate(seed: u64) -> Result<Counts, TestCaseError> {
     let mut rng = Rng(seed);
     let mut settings = endpoint();
     settings.queue.batch_send_deadline_ms = 500;
     let mut bench = Bench::new(settings);
     let sources: Vec<Source> = (0..TARGETS).map(|key| source(key, SERIES)).collect();
-    let labels = |key: u64, series: u64| {
-        let pair = |name: &str, value: String| (name.to_owned(), value);
-        vec![
-            pair("__name__", format!("m{series}")),
-            pair("target", format!("t{key}")),
-        ]
-    };
-    let poisoned = (0..rng.below(3)).map(|_| labels(rng.below(TARGETS), rng.below(25)));
+    let poisoned =
+        (0..rng.below(3)).map(|_| series_of(rng.below(TARGETS) as usize, rng.below(25) as usize));
     let mut receiver = Receiver {
         stored: Stored::new(),
         poisoned: poisoned.collect(),
@@ -139,7 +124,7 @@ fn live_with_it(seed: u64) -> Result<Counts, TestCaseError> {
         rng,
     };
     let mut scraped = vec![Vec::new(); TARGETS as usize];
-    let mut on_their_way: Vec<(u64, Request)> = Vec::new();
+    let mut in_flight: Vec<(u64, Request)> = Vec::new();
     let (start_ms, mut bytes_most) = (bench.now_ms, 0);
     while bench.now_ms < start_ms + (SCRAPED_S + 300) * 1_000 {
         bench.now_ms += 50;
@@ -158,23 +143,20 @@ fn live_with_it(seed: u64) -> Result<Counts, TestCaseError> {
         } else {
             (receiver.faults_percent, receiver.series_max) = (0, usize::MAX);
         }
-        let (ended, rest) = on_their_way
-            .into_iter()
-            .partition::<Vec<_>, _>(|(at_ms, _)| *at_ms <= bench.now_ms);
-        on_their_way = rest;
-        for (_, request) in ended {
+        let now_ms = bench.now_ms;
+        for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
             let answer = receiver.answer(&request);
             bench.answer(&request, &answer);
         }
-        for request in bench.poll_with(6_u32.saturating_sub(on_their_way.len() as u32)) {
+        for request in bench.poll_with(6_u32.saturating_sub(in_flight.len() as u32)) {
             let at_ms = bench.now_ms + 20 + receiver.rng.below(200);
-            on_their_way.push((at_ms, request));
+            in_flight.push((at_ms, request));
         }
         bytes_most = bytes_most.max(bench.queue.window.bytes());
     }
     for key in 0..TARGETS {
-        for series in 0..SERIES as u64 {
-            let labels = labels(key, series);
+        for series in 0..SERIES {
+            let labels = series_of(key as usize, series);
             let times = receiver.stored.get(&labels).cloned().unwrap_or_default();
             let times: Vec<i64> = times.iter().map(|(time, _)| *time).collect();
             match receiver.poisoned.contains(&labels) {
@@ -193,34 +175,30 @@ proptest! {
 
     #[test]
     fn nothing_is_lost_but_what_is_refused_for_itself(seed: u64) {
-        live_with_it(seed)?;
+        simulate(seed)?;
     }
 }
 
-/// An answer by chance in the middle of a search, or of asking whether a request has arrived.
+/// These seeds put a fault in the middle of a search, or of the check whether a request arrived.
 #[test]
-fn nothing_is_lost_of_those_that_once_were() {
+fn faults_during_a_search_lose_nothing() {
     for seed in [
         6_417_349_116_455_733_326,
         3_441_789_253_285_205_162,
         335_414_043_161_320_649,
     ] {
-        live_with_it(seed).expect("nothing is lost");
+        simulate(seed).expect("nothing is lost");
     }
 }
 
-/// Of all such receivers together: with one, a fault in the middle of a search can make it long.
+/// Sums over many seeds, because a fault can prolong a single search.
 #[test]
 fn requests_are_a_fifth_more_than_needed_at_most() {
     let (mut needed, mut refused_all) = (0, 0);
     for seed in 0..24 {
-        let Counts {
-            taken,
-            failed,
-            refused,
-        } = live_with_it(seed).expect("nothing is lost");
-        needed += taken + failed;
-        refused_all += refused;
+        let counts = simulate(seed).expect("nothing is lost");
+        needed += counts.taken + counts.failed;
+        refused_all += counts.refused;
     }
     assert!(
         refused_all <= needed / 5,

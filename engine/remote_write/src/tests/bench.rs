@@ -1,16 +1,34 @@
 //! Takes scrapes and scripted answers and gives what the queue sends, on a simulated clock.
 
 use super::decode::{TimeSeries, decode_body};
+use super::log::Log;
 use super::model::{LabelMap, block, endpoint, layout, map, route, target, whole};
-use super::simulation::Log;
+use crate::retry::Written;
 use crate::{DropCause, Now, Polled, QueueOptions, Request, SendResult, ShardQueue};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Target};
-use ringscrape_wal::scrape::Scrape;
+use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
 
 /// Far from zero, as clocks are.
 pub(super) const START_MS: u64 = 1_000_000;
+
+/// SplitMix64: Steele, Lea, Flood, "Fast splittable pseudorandom number generators".
+pub(super) struct Rng(pub(super) u64);
+
+impl Rng {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (z ^ (z >> 31)) % bound
+    }
+
+    pub(super) fn chance(&mut self, percent: u64) -> bool {
+        self.below(100) < percent
+    }
+}
 
 pub(super) struct Bench {
     pub(super) log: Log,
@@ -40,12 +58,84 @@ pub(super) fn source(key: u64, series: usize) -> Source {
     }
 }
 
+impl Source {
+    /// A scrape for the endpoint `test`. Calls `value` once for each series.
+    pub(super) fn scrape(&self, timestamp_ms: i64, mut value: impl FnMut() -> f64) -> Scrape {
+        Scrape {
+            target: self.target.clone(),
+            route: route("test"),
+            timestamp_ms,
+            layout: layout(&[whole(&self.block)]),
+            values: (0..self.block.labels.count()).map(|_| value()).collect(),
+            stale: Box::default(),
+            sides: None,
+        }
+    }
+}
+
+/// The labels of one series of a `source`.
+pub(super) fn series_of(target: usize, index: usize) -> Vec<(String, String)> {
+    vec![
+        ("__name__".to_owned(), format!("m{index}")),
+        ("target".to_owned(), format!("t{target}")),
+    ]
+}
+
+/// What a receiver must get for a scrape of a `source`.
+pub(super) fn expected_series(scrape: &Scrape) -> impl Iterator<Item = TimeSeries> {
+    let values = scrape.values.iter().enumerate();
+    values.map(|(index, value)| TimeSeries {
+        labels: series_of(scrape.target.key as usize, index),
+        samples: vec![(value.to_bits(), scrape.timestamp_ms)],
+        ..TimeSeries::default()
+    })
+}
+
 pub(super) fn status(code: u16, reason: &str) -> SendResult {
+    retry_after(code, reason, None)
+}
+
+pub(super) fn retry_after(code: u16, reason: &str, retry_after_ms: Option<u64>) -> SendResult {
+    SendResult::Status {
+        code,
+        retry_after_ms,
+        reason: reason.to_owned(),
+        written: None,
+    }
+}
+
+/// A response of a 2.0 receiver.
+pub(super) fn written(code: u16, reason: &str, samples: u64) -> SendResult {
     SendResult::Status {
         code,
         retry_after_ms: None,
         reason: reason.to_owned(),
-        written: None,
+        written: Some(Written {
+            samples,
+            ..Written::default()
+        }),
+    }
+}
+
+pub(super) fn now_of(now_ms: u64) -> Now {
+    Now {
+        monotonic_ms: now_ms,
+        unix_ms: now_ms as i64,
+    }
+}
+
+/// The options of a queue that continues at `cursor`.
+pub(super) fn queue_options(
+    endpoint: Endpoint,
+    cursor: (Position, Position),
+    run_start: Position,
+) -> QueueOptions {
+    QueueOptions {
+        endpoint: Arc::new(endpoint),
+        low_water: cursor.0,
+        highest_sent: cursor.1,
+        run_start,
+        isolation_requests_per_s: 5.0,
     }
 }
 
@@ -63,19 +153,10 @@ impl Bench {
     /// The search for refused series may use so many requests a second.
     pub(super) fn with_search(endpoint: Endpoint, requests_per_s: f64) -> Self {
         let log = Log::new();
-        let now = Now {
-            monotonic_ms: START_MS,
-            unix_ms: START_MS as i64,
-        };
-        let options = QueueOptions {
-            endpoint: Arc::new(endpoint),
-            low_water: log.end(),
-            highest_sent: log.end(),
-            run_start: log.end(),
-            isolation_requests_per_s: requests_per_s,
-        };
+        let mut options = queue_options(endpoint, (log.end(), log.end()), log.end());
+        options.isolation_requests_per_s = requests_per_s;
         Self {
-            queue: ShardQueue::new(options, now),
+            queue: ShardQueue::new(options, now_of(START_MS)),
             log,
             now_ms: START_MS,
             polled: Polled::default(),
@@ -83,22 +164,11 @@ impl Bench {
     }
 
     pub(super) fn now(&self) -> Now {
-        Now {
-            monotonic_ms: self.now_ms,
-            unix_ms: self.now_ms as i64,
-        }
+        now_of(self.now_ms)
     }
 
     pub(super) fn scrape(&mut self, source: &Source) {
-        self.log.append(Scrape {
-            target: source.target.clone(),
-            route: route("test"),
-            timestamp_ms: self.now_ms as i64,
-            layout: layout(&[whole(&source.block)]),
-            values: vec![1.5; source.block.labels.count() as usize],
-            stale: Box::default(),
-            sides: None,
-        });
+        self.log.append(source.scrape(self.now_ms as i64, || 1.5));
     }
 
     pub(super) fn poll_with(&mut self, free: u32) -> Vec<Request> {
@@ -128,6 +198,23 @@ impl Bench {
         self.queue.on_result(request.id, result, 1_000, now);
     }
 
+    /// Logs a scrape that fills one request, and answers that request.
+    pub(super) fn send(&mut self, source: &Source, result: &SendResult) {
+        self.scrape(source);
+        let request = self.one();
+        self.answer(&request, result);
+    }
+
+    pub(super) fn sent_and_failed(&self) -> (u64, u64) {
+        let stats = self.queue.stats();
+        (stats.samples_sent, stats.samples_failed())
+    }
+
+    /// Whether nothing is pending and the cursor is at the end of the log.
+    pub(super) fn is_done(&self) -> bool {
+        self.queue.is_drained() && self.queue.cursor().0 == self.log.end()
+    }
+
     pub(super) fn dropped(&self, cause: DropCause) -> u64 {
         self.queue.stats().samples_dropped[cause as usize]
     }
@@ -141,7 +228,7 @@ impl Bench {
                 let series = decode_body(&request.body).series;
                 self.answer(&request, &receiver(&series));
             }
-            if self.queue.is_drained() && self.queue.cursor().0 == self.log.end() {
+            if self.is_done() {
                 return count;
             }
         }

@@ -1,6 +1,8 @@
-//! Constructed requests, uncompressed, are the encoded ones byte for byte.
+//! Checks that a constructed request decompresses to exactly the bytes of the encoded one.
 
-use super::model::{LabelMap, Plain, block, label_map, layout, map, plain, route, target, whole};
+use super::model::{
+    LabelMap, Plain, block, contradictory, label_map, layout, map, plain, scrape, target, whole,
+};
 use crate::construct::{Constructor, Template};
 use crate::edits::{Edits, EditsBuilder};
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
@@ -9,9 +11,7 @@ use crate::snappy::SnappyStream;
 use crate::zstd::{ZstdStream, decompress};
 use ahash::AHashMap;
 use proptest::prelude::*;
-use ringscrape_wal::definition::{
-    Block, BlockEntry, BlockLabels, Hole, Id, Layout, Target, next_id,
-};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Layout, Target};
 use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
@@ -71,6 +71,11 @@ impl Batch {
         counts
     }
 
+    fn add_whole(&mut self, scrape: &Scrape, keeps_edits: bool) -> Counts {
+        let all = 0..positions(scrape);
+        self.add(scrape, all, Options::default(), |_| keeps_edits)
+    }
+
     /// Ends the request; gives its length, plain and in both forms.
     fn finish(&mut self) -> [usize; 3] {
         let snappy = self.snappy.1.finish();
@@ -105,7 +110,7 @@ fn of_another(plain: &Plain, value: &str, timestamp_ms: i64) -> Scrape {
     scrape
 }
 
-/// The scrape as a target has it whose labels are of the same lengths, with some other letters.
+/// The scrape of a target whose labels have the same lengths but differ in some letters.
 fn of_a_replica(scrape: &Scrape, letters: u64, values: u64) -> Scrape {
     let mut scrape = scrape.clone();
     let mut changes = (0..64).cycle().map(|bit| letters >> bit & 1 == 1);
@@ -121,11 +126,7 @@ fn of_a_replica(scrape: &Scrape, letters: u64, values: u64) -> Scrape {
     let labels = labels
         .map(|(name, value)| (other(name), other(value)))
         .collect();
-    scrape.target = Arc::new(Target {
-        id: next_id(),
-        key: 3,
-        labels,
-    });
+    scrape.target = Target::new(3, labels);
     for (value, bit) in scrape.values.iter_mut().zip((0..64).cycle()) {
         if values >> bit & 1 == 1 {
             *value = f64::from_bits(value.to_bits() ^ values.rotate_left(bit) & values);
@@ -171,90 +172,55 @@ proptest! {
         }
     }
 
-    /// A log's reader checks records, yet one that contradicts itself harms nothing.
     #[test]
-    fn contradictions_are_counted_alike(
-        mut plain in plain(),
-        cut in 0_usize..4,
-        beyond: bool,
-        unlabelled: bool,
-        kept: bool,
-    ) {
-        let mut values = plain.scrape.values.to_vec();
-        values.truncate(values.len().saturating_sub(cut));
-        plain.scrape.values = values;
-        plain.scrape.sides = None;
-        if beyond && let Some(run) = plain.scrape.stale.first_mut() {
-            run.from += 100;
-            run.to += 100;
-        }
+    fn contradictions_count_alike(mut scrape in contradictory(), unlabelled: bool, kept: bool) {
         if unlabelled {
-            plain.scrape.target = target(1, &LabelMap::new());
+            scrape.target = target(1, &LabelMap::new());
         }
         let mut batch = Batch::default();
         for _ in 0..2 {
-            let total = positions(&plain.scrape);
-            batch.add(&plain.scrape, 0..total, Options::default(), |_| kept);
+            batch.add_whole(&scrape, kept);
         }
         batch.finish();
     }
 
-    /// Entries of any bytes, not only labels: edits are of bytes.
+    /// Edits work on bytes, so entries need not be valid labels.
     #[test]
     fn blocks_of_any_bytes(
         entries in prop::collection::vec(prop::collection::vec(0_u8..3, 0..40), 1..8),
         labels in prop::collection::vec(label_map(0..5), 1..4),
     ) {
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
-        let names: Vec<String> = Vec::new();
         for own in entries {
             bytes.extend(own);
             ends.push(BlockEntry { bytes_end: bytes.len() as u32, holes_end: 0 });
         }
         let labels_of_bytes =
             BlockLabels { bytes: bytes.into(), entries: ends.into(), holes: Box::default() };
-        let odd = Arc::new(Block {
-            id: next_id(),
-            labels: labels_of_bytes.into(),
-            families: Box::default(),
-        });
-        let fine = block(&names, &labels, &[]);
-        let runs = [whole(&odd), whole(&fine)];
-        let layout = layout(&runs);
-        let scrape = Scrape {
-            target: target(1, &LabelMap::new()),
-            route: route("test"),
-            timestamp_ms: 1_700_000_000_000,
-            values: vec![1.5; layout.len as usize],
-            layout,
-            stale: Box::default(),
-            sides: None,
-        };
+        let odd = Block::new(labels_of_bytes, Box::default());
+        let fine = block(&[], &labels, &[]);
         let mut batch = Batch::default();
-        batch.add(&scrape, 0..positions(&scrape), Options::default(), |_| true);
+        batch.add_whole(&scrape(1, &[], &layout(&[whole(&odd), whole(&fine)])), true);
         batch.finish();
     }
 }
 
-/// Series with names as they are, of which some scrapes make more than one block.
+/// The layout of one of two kinds of target, with `len` realistic series.
 fn like_targets(kind: usize, len: usize) -> Arc<Layout> {
-    let names = [
-        vec!["instance".to_owned()],
-        vec!["instance".to_owned(), "job".to_owned()],
-    ];
+    let names = ["instance".to_owned(), "job".to_owned()];
     let series: Vec<LabelMap> = (0..len)
         .map(|n| {
             let name = format!("node_network_transmit_{kind}_total");
             map(&[("__name__", &name), ("device", &format!("eth{n}"))])
         })
         .collect();
-    layout(&[whole(&block(&names[kind], &series, &[]))])
+    layout(&[whole(&block(&names[..=kind], &series, &[]))])
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// One after the other, in turns, with more and more places in which they differ.
+    /// Two kinds of target alternate, and their values drift apart.
     #[test]
     fn scrapes_of_few_kinds(
         lens in prop::array::uniform2(prop_oneof![1_usize..9, 200_usize..260, 1_300_usize..1_500]),
@@ -274,17 +240,10 @@ proptest! {
                 let bits = bits.rotate_left(at) & (u64::MAX << (at * 5 % 64));
                 *value = if is_changed { f64::from_bits(bits) } else { *value };
             }
-            let layout = kinds[kind].clone();
-            let scrape = Scrape {
-                target: target(1, &map(&[("instance", &instance), ("job", "node")])),
-                route: route("test"),
-                timestamp_ms: 1_700_000_000_000 + (1 << later) - 1,
-                values: values[..layout.len as usize].to_vec(),
-                layout,
-                stale: Box::default(),
-                sides: None,
-            };
-            batch.add(&scrape, 0..positions(&scrape), Options::default(), |_| true);
+            let mut scrape = scrape(1, &[("instance", &instance), ("job", "node")], &kinds[kind]);
+            scrape.timestamp_ms += (1 << later) - 1;
+            scrape.values = values[..lens[kind]].to_vec();
+            batch.add_whole(&scrape, true);
             if bits % 3 == 0 {
                 batch.finish();
             }
@@ -312,22 +271,18 @@ fn without(block: &Block, is_dropped: impl Fn(u32) -> bool) -> Arc<Block> {
             holes_end: holes.len() as u32,
         });
     }
-    Arc::new(Block {
-        id: next_id(),
-        labels: BlockLabels {
-            bytes: bytes.into(),
-            entries: entries.into(),
-            holes: holes.into(),
-        }
-        .into(),
-        families: Box::default(),
-    })
+    let labels = BlockLabels {
+        bytes: bytes.into(),
+        entries: entries.into(),
+        holes: holes.into(),
+    };
+    Block::new(labels, Box::default())
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// What of a slice is a whole part of a pack, what is not, and what stands between.
+    /// Slices begin and end both inside the parts of a pack and at their boundaries.
     #[test]
     fn slices_of_packed_blocks(
         lens in prop::array::uniform2(1_usize..1_600),
@@ -355,17 +310,11 @@ proptest! {
         let options = Options { bytes_max, ..Options::default() };
         for round in 0..3_u32 {
             let instance = format!("host-{round}:8080");
-            let scrape = Scrape {
-                target: target(1, &map(&[("instance", &instance), ("job", "ksm")])),
-                route: route("test"),
-                timestamp_ms: 1_700_000_000_000 + i64::from(round) * 15_000,
-                values: (0..layout.len)
-                    .map(|n| f64::from((changed.rotate_left(n) as u32 & 1) * (n + round)))
-                    .collect(),
-                layout: layout.clone(),
-                stale: Box::default(),
-                sides: None,
-            };
+            let mut scrape = scrape(1, &[("instance", &instance), ("job", "ksm")], &layout);
+            scrape.timestamp_ms += i64::from(round) * 15_000;
+            scrape.values = (0..layout.len)
+                .map(|n| f64::from((changed.rotate_left(n) as u32 & 1) * (n + round)))
+                .collect();
             let (mut at, mut cuts) = (0, cuts.iter().cycle());
             while at < layout.len {
                 let to = layout.len.min(at + cuts.next().unwrap());
@@ -394,18 +343,9 @@ fn labels_longer_than_a_block() {
         let mut batch = Batch::default();
         for number in 0..20 {
             let instance = format!("host-{number:02}:9100");
-            let scrape = Scrape {
-                target: target(1, &map(&[("instance", &instance)])),
-                route: route("test"),
-                timestamp_ms: 1_700_000_000_000,
-                values: (0..layout.len).map(|n| f64::from(n * 7 + number)).collect(),
-                layout: layout.clone(),
-                stale: Box::default(),
-                sides: None,
-            };
-            batch.add(&scrape, 0..positions(&scrape), Options::default(), |_| {
-                false
-            });
+            let mut scrape = scrape(1, &[("instance", &instance)], &layout);
+            scrape.values = (0..layout.len).map(|n| f64::from(n * 7 + number)).collect();
+            batch.add_whole(&scrape, false);
             if number % 3 != 0 {
                 batch.finish();
             }
@@ -439,21 +379,12 @@ fn a_large_request_is_small_when_compressed() {
     let mut samples = 0;
     for number in 0.. {
         let instance = format!("host-{number:04}.example:9100");
-        let scrape = Scrape {
-            target: target(number, &map(&[("instance", &instance), ("job", "api")])),
-            route: route("test"),
-            timestamp_ms: 1_700_000_000_000 + number as i64,
-            layout: layout.clone(),
-            values: (0..1_000)
-                .map(|n| (n * n % 9_999 + number) as f64)
-                .collect(),
-            stale: Box::default(),
-            sides: None,
-        };
-        let range = 0..positions(&scrape);
-        samples += batch
-            .add(&scrape, range, Options::default(), |_| true)
-            .samples;
+        let mut scrape = scrape(number, &[("instance", &instance), ("job", "api")], &layout);
+        scrape.timestamp_ms += number as i64;
+        scrape.values = (0..1_000)
+            .map(|n| (n * n % 9_999 + number) as f64)
+            .collect();
+        samples += batch.add_whole(&scrape, true).samples;
         if batch.raw.len() > 8 << 20 {
             break;
         }

@@ -105,23 +105,25 @@ fn label(bytes: &[u8]) -> (String, String) {
     label
 }
 
-fn sample(bytes: &[u8]) -> (u64, i64) {
+/// Only 2.0 has start timestamps, which go to `starts`.
+fn sample(bytes: &[u8], mut starts: Option<&mut Vec<i64>>) -> (u64, i64) {
     let mut sample = (0, 0);
     for field in Fields(bytes) {
         match field {
             (1, Field::Fixed64(bits)) => sample.0 = bits,
             (2, Field::Varint(timestamp)) => sample.1 = timestamp as i64,
+            (3, Field::Varint(start)) => starts.as_mut().expect("2.0").push(start as i64),
             (number, _) => panic!("field {number} in a sample"),
         }
     }
     sample
 }
 
-fn exemplar(bytes: &[u8]) -> Exemplar {
+fn exemplar(bytes: &[u8], labels: impl Fn(&[u8]) -> Vec<(String, String)>) -> Exemplar {
     let mut exemplar = Exemplar::default();
     for field in Fields(bytes) {
         match field {
-            (1, Field::Bytes(bytes)) => exemplar.labels.push(label(bytes)),
+            (1, Field::Bytes(bytes)) => exemplar.labels.extend(labels(bytes)),
             (2, Field::Fixed64(bits)) => exemplar.value = f64::from_bits(bits),
             (3, Field::Varint(timestamp)) => exemplar.timestamp_ms = timestamp as i64,
             (number, _) => panic!("field {number} in an exemplar"),
@@ -150,8 +152,8 @@ fn series(bytes: &[u8]) -> TimeSeries {
     for field in Fields(bytes) {
         match field {
             (1, Field::Bytes(bytes)) => series.labels.push(label(bytes)),
-            (2, Field::Bytes(bytes)) => series.samples.push(sample(bytes)),
-            (3, Field::Bytes(bytes)) => series.exemplars.push(exemplar(bytes)),
+            (2, Field::Bytes(bytes)) => series.samples.push(sample(bytes, None)),
+            (3, Field::Bytes(bytes)) => series.exemplars.push(exemplar(bytes, |b| vec![label(b)])),
             (4, Field::Bytes(bytes)) => series.histograms.push(histogram(bytes)),
             (number, _) => panic!("field {number} in a series"),
         }
@@ -189,7 +191,7 @@ pub(super) fn decode(raw: &[u8]) -> WriteRequest {
     request
 }
 
-/// Labels of these numbers.
+/// Resolves a list of symbol references to labels.
 fn referred(bytes: &[u8], symbols: &[String]) -> Vec<(String, String)> {
     let mut fields = Fields(bytes);
     let mut texts = Vec::new();
@@ -197,16 +199,9 @@ fn referred(bytes: &[u8], symbols: &[String]) -> Vec<(String, String)> {
         texts.push(symbols[fields.varint() as usize].clone());
     }
     assert!(texts.len().is_multiple_of(2), "{texts:?}");
-    let pairs = texts.chunks(2);
-    let labels: Vec<_> = pairs
-        .map(|pair| (pair[0].clone(), pair[1].clone()))
-        .collect();
-    assert!(
-        labels
-            .iter()
-            .all(|(name, value)| !name.is_empty() && !value.is_empty())
-    );
-    labels
+    assert!(texts.iter().all(|text| !text.is_empty()));
+    let pair = |pair: &[String]| (pair[0].clone(), pair[1].clone());
+    texts.chunks(2).map(pair).collect()
 }
 
 fn series_v2(bytes: &[u8], symbols: &[String]) -> (TimeSeries, Metadata, Vec<i64>) {
@@ -215,18 +210,7 @@ fn series_v2(bytes: &[u8], symbols: &[String]) -> (TimeSeries, Metadata, Vec<i64
     for field in Fields(bytes) {
         match field {
             (1, Field::Bytes(bytes)) => series.labels = referred(bytes, symbols),
-            (2, Field::Bytes(bytes)) => {
-                let mut sample = (0, 0);
-                for field in Fields(bytes) {
-                    match field {
-                        (1, Field::Fixed64(bits)) => sample.0 = bits,
-                        (2, Field::Varint(timestamp)) => sample.1 = timestamp as i64,
-                        (3, Field::Varint(timestamp)) => starts.push(timestamp as i64),
-                        (number, _) => panic!("field {number} in a sample"),
-                    }
-                }
-                series.samples.push(sample);
-            }
+            (2, Field::Bytes(bytes)) => series.samples.push(sample(bytes, Some(&mut starts))),
             (3, Field::Bytes(bytes)) => {
                 let mut end = bytes.len();
                 let start = Fields(bytes).find_map(|field| match field {
@@ -240,15 +224,7 @@ fn series_v2(bytes: &[u8], symbols: &[String]) -> (TimeSeries, Metadata, Vec<i64
                 series.histograms.push(histogram(&bytes[..end]));
             }
             (4, Field::Bytes(bytes)) => {
-                let mut exemplar = Exemplar::default();
-                for field in Fields(bytes) {
-                    match field {
-                        (1, Field::Bytes(bytes)) => exemplar.labels = referred(bytes, symbols),
-                        (2, Field::Fixed64(bits)) => exemplar.value = f64::from_bits(bits),
-                        (3, Field::Varint(timestamp)) => exemplar.timestamp_ms = timestamp as i64,
-                        (number, _) => panic!("field {number} in an exemplar"),
-                    }
-                }
+                let exemplar = exemplar(bytes, |labels| referred(labels, symbols));
                 series.exemplars.push(exemplar);
             }
             (5, Field::Bytes(bytes)) => {
@@ -271,13 +247,8 @@ fn series_v2(bytes: &[u8], symbols: &[String]) -> (TimeSeries, Metadata, Vec<i64
     (series, metadata, starts)
 }
 
-fn varint_len(mut value: u64) -> usize {
-    let mut len = 1;
-    while value >= 128 {
-        value /= 128;
-        len += 1;
-    }
-    len
+fn varint_len(value: u64) -> usize {
+    value.max(1).ilog2() as usize / 7 + 1
 }
 
 /// Decodes an uncompressed 2.0 request; also its symbols.

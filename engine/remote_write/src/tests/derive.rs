@@ -1,15 +1,15 @@
-//! Derived templates, filled, are external labels and write relabelling on plain label sets.
+//! Checks derived templates against external labels and write relabelling on plain label sets.
 
 use super::decode::{TimeSeries, decode};
 use super::model::{
-    LabelMap, Plain, block, endpoint, label_map, layout, map, plain, route, target, whole,
+    LabelMap, Plain, block, endpoint, label_map, layout, map, plain, scrape, target, whole,
 };
 use crate::derive::Deriver;
 use crate::encode::{Counts, Options, encode, positions};
 use proptest::prelude::*;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Action, RuleConfig, Rules, Verdict};
-use ringscrape_wal::definition::next_id;
+use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::Scrape;
 
 fn rule() -> impl Strategy<Value = RuleConfig> {
@@ -154,7 +154,7 @@ proptest! {
     }
 }
 
-fn entry_at(scrape: &Scrape, position: u32) -> (&ringscrape_wal::definition::Block, u32) {
+fn entry_at(scrape: &Scrape, position: u32) -> (&Block, u32) {
     let mut at = 0;
     for run in scrape.layout.runs.iter().chain(&scrape.stale) {
         if position < at + (run.to - run.from) {
@@ -163,21 +163,6 @@ fn entry_at(scrape: &Scrape, position: u32) -> (&ringscrape_wal::definition::Blo
         at += run.to - run.from;
     }
     panic!("no position {position}")
-}
-
-fn scrape(
-    target_labels: &LabelMap,
-    shared: &std::sync::Arc<ringscrape_wal::definition::Block>,
-) -> Scrape {
-    Scrape {
-        target: target(1, target_labels),
-        route: route("test"),
-        timestamp_ms: 1,
-        layout: layout(&[whole(shared)]),
-        values: vec![1.0; shared.labels.count() as usize],
-        stale: Box::default(),
-        sides: None,
-    }
 }
 
 #[test]
@@ -190,7 +175,7 @@ fn replicas_share_a_derived_block_unless_a_rule_reads_what_differs() {
     let same = |rules: &Rules| {
         let mut deriver = deriver(&external, rules);
         let blocks = [&one, &two].map(|labels| {
-            let known = deriver.target(&scrape(labels, &shared).target);
+            let known = deriver.target(&target(1, labels));
             deriver.block(&shared, &known).unwrap()
         });
         std::sync::Arc::ptr_eq(&blocks[0], &blocks[1])
@@ -210,17 +195,12 @@ fn replicas_share_a_derived_block_unless_a_rule_reads_what_differs() {
 
 #[test]
 fn a_block_that_cannot_be_read_drops_its_series_and_is_counted() {
-    let labels = map(&[("job", "node")]);
     let shared = block(&["job".to_owned()], &[map(&[("__name__", "up")])], &[]);
     let mut damaged = (*shared.labels.get()).clone();
     damaged.bytes[1] = 0xff;
-    let damaged = ringscrape_wal::definition::Block {
-        id: next_id(),
-        labels: damaged.into(),
-        families: Box::default(),
-    };
+    let damaged = Block::new(damaged, Box::default());
     let mut deriver = deriver(&map(&[("cluster", "eu")]), &Rules::default());
-    let scrape = scrape(&labels, &std::sync::Arc::new(damaged));
+    let scrape = scrape(1, &[("job", "node")], &layout(&[whole(&damaged)]));
     let (series, counts) = send(&mut deriver, &scrape);
     assert!(series.is_empty());
     assert_eq!(counts.relabel_dropped, 1);

@@ -1,4 +1,4 @@
-//! Encoded bytes, decoded again, are what the scrape says.
+//! Encodes random scrapes and checks that they decode to their samples.
 
 use super::decode::decode;
 use super::model::{Plain, plain};
@@ -80,7 +80,7 @@ proptest! {
         prop_assert_eq!(format!("{:?}", decode(&raw).series), format!("{floats:?}"));
     }
 
-    /// A record that contradicts its layout (the log's reader checks, yet) harms nothing.
+    /// The log's reader rejects a record that contradicts its layout, but the encoder copes too.
     #[test]
     fn missing_values_and_entries_are_counted(
         mut plain in plain(),

@@ -1,16 +1,17 @@
-//! From a real log through a real HTTP connection to a receiver that fails now and then.
+//! Sends a real log over HTTP to a receiver that fails every third request.
 
+use super::bench::{expected_series, now_of, queue_options, source};
 use super::decode::{TimeSeries, decode_body};
-use super::model::{LabelMap, Plain, block, endpoint, layout, map, route, target, whole};
+use super::model::endpoint;
+use super::post::{serve, start_poster};
 use crate::from_log::EndpointReader;
-use crate::post::{Poster, PosterReply, ShardRequest};
-use crate::{Now, Polled, QueueOptions, ShardQueue};
+use crate::post::{PosterReply, ShardRequest};
+use crate::{Now, Polled, ShardQueue};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Request as HttpRequest, StatusCode};
 use ringscrape_model::settings::CompressionChoice;
 use ringscrape_wal::log::{LogOptions, ShardLog};
-use ringscrape_wal::scrape::Scrape;
 use ringscrape_wal::storage::MemoryStorage;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -72,105 +73,65 @@ impl Shard {
     }
 }
 
-#[test]
-fn what_is_logged_arrives_over_http() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let server = Server::default();
-        let router = axum::Router::new()
-            .fallback(receive)
-            .with_state(server.clone());
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut endpoint = endpoint();
-        endpoint.url = format!("http://{}/write", listener.local_addr().unwrap());
-        endpoint.compression = CompressionChoice::Auto;
-        endpoint.queue.samples_per_send_max = 7;
-        endpoint.queue.batch_send_deadline_ms = 5;
-        endpoint.queue.backoff_min_ms = 1;
-        tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+#[tokio::test]
+async fn what_is_logged_arrives_over_http() {
+    let server = Server::default();
+    let router = axum::Router::new()
+        .fallback(receive)
+        .with_state(server.clone());
+    let mut endpoint = endpoint();
+    endpoint.url = format!("http://{}/write", serve(router).await);
+    endpoint.compression = CompressionChoice::Auto;
+    endpoint.queue.samples_per_send_max = 7;
+    endpoint.queue.batch_send_deadline_ms = 5;
+    endpoint.queue.backoff_min_ms = 1;
 
-        let mut log = ShardLog::new(LogOptions::default(), 1);
-        let start = log.end();
-        log.cursors_mut().add("test", start);
-        let options = QueueOptions {
-            endpoint: Arc::new(endpoint.clone()),
-            low_water: start,
-            highest_sent: start,
-            run_start: start,
-            isolation_requests_per_s: 5.0,
-        };
-        let started = Instant::now();
-        let now = || Now {
-            monotonic_ms: started.elapsed().as_millis() as u64,
-            unix_ms: 1_000_000,
-        };
-        let storage = Arc::new(MemoryStorage::new());
-        let reader = EndpointReader::new("test", storage, "/wal".into());
-        let (requests, receiver) = mpsc::channel(64);
-        let (sender, answers) = mpsc::unbounded_channel();
-        let poster = Poster::new(&endpoint, "1").unwrap();
-        tokio::spawn(poster.run(receiver, vec![sender]));
-        let mut shard = Shard {
-            queue: ShardQueue::new(options, now()),
-            reader,
-            requests,
-            answers,
-            allowance: 1,
-        };
+    let mut log = ShardLog::new(LogOptions::default(), 1);
+    let start = log.end();
+    log.cursors_mut().add("test", start);
+    let options = queue_options(endpoint.clone(), (start, start), start);
+    let started = Instant::now();
+    let now = || now_of(started.elapsed().as_millis() as u64);
+    let storage = Arc::new(MemoryStorage::new());
+    let reader = EndpointReader::new("test", storage, "/wal".into());
+    let mut poster = start_poster(&endpoint, 1);
+    let mut shard = Shard {
+        queue: ShardQueue::new(options, now()),
+        reader,
+        requests: poster.requests,
+        answers: poster.answers.remove(0),
+        allowance: 1,
+    };
 
-        let mut expected = Vec::new();
-        for turn in 0..30 {
-            for key in 0..3_u64 {
-                let labels = map(&[("target", &format!("t{key}"))]);
-                let own: Vec<LabelMap> = (0..=4 * key)
-                    .map(|index| map(&[("__name__", &format!("m{index}"))]))
-                    .collect();
-                let scrape = Scrape {
-                    target: target(key, &labels),
-                    route: route("test"),
-                    timestamp_ms: turn,
-                    layout: layout(&[whole(&block(&["target".to_owned()], &own, &[]))]),
-                    values: own.iter().map(|_| turn as f64).collect(),
-                    stale: Box::default(),
-                    sides: None,
-                };
-                let filled = own.into_iter().map(|mut series| {
-                    series.extend(labels.clone());
-                    series
-                });
-                let plain = Plain {
-                    labels: filled.collect(),
-                    scrape,
-                };
-                expected.extend(plain.expected(false));
-                log.append(Arc::new(plain.scrape), turn);
-            }
-            shard.tick(&mut log, now());
-            tokio::time::sleep(Duration::from_millis(2)).await;
+    let mut expected = Vec::new();
+    for turn in 0..30 {
+        for key in 0..3_u64 {
+            let scrape = source(key, 1 + 4 * key as usize).scrape(turn, || turn as f64);
+            expected.extend(expected_series(&scrape));
+            log.append(Arc::new(scrape), turn);
         }
-        shard.queue.flush();
-        loop {
-            let polled = shard.tick(&mut log, now());
-            if polled.at_end && shard.queue.is_drained() {
-                break;
-            }
-            assert!(
-                started.elapsed() < Duration::from_secs(60),
-                "{:?}",
-                shard.queue
-            );
-            tokio::time::sleep(Duration::from_millis(1)).await;
+        shard.tick(&mut log, now());
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    shard.queue.flush();
+    loop {
+        let polled = shard.tick(&mut log, now());
+        if polled.at_end && shard.queue.is_drained() {
+            break;
         }
-        assert_eq!(log.cursors().get("test").unwrap().low_water, log.end());
-        // Targets overtake each other; the samples of one series do not.
-        let mut got = server.lock().unwrap().1.clone();
-        got.sort_by_key(|series| series.labels.clone());
-        expected.sort_by_key(|series| series.labels.clone());
-        assert_eq!(got, expected);
-        let stats = shard.queue.stats();
-        assert!(stats.requests[5] > 0 && stats.samples_failed() == 0);
-    });
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "{:?}",
+            shard.queue
+        );
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(log.cursors().get("test").unwrap().low_water, log.end());
+    // Targets overtake each other; the samples of one series do not.
+    let mut got = server.lock().unwrap().1.clone();
+    got.sort_by_key(|series| series.labels.clone());
+    expected.sort_by_key(|series| series.labels.clone());
+    assert_eq!(got, expected);
+    let stats = shard.queue.stats();
+    assert!(stats.requests[5] > 0 && stats.samples_failed() == 0);
 }

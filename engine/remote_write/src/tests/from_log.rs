@@ -1,22 +1,19 @@
-//! A queue on a real log: what was appended is what is sent, across tail, files and restarts.
+//! Runs a queue on a real log and checks that every record is sent, from memory, from files and
+//! across restarts.
 
+use super::bench::{Rng, Source, expected_series, now_of, queue_options, source, status};
 use super::decode::{TimeSeries, decode_body};
-use super::model::{LabelMap, Plain, block, endpoint, layout, map, target, whole};
-use super::simulation::Rng;
+use super::log::{dir, write_out};
+use super::model::endpoint;
 use crate::from_log::EndpointReader;
-use crate::{Now, QueueOptions, SendResult, ShardQueue};
+use crate::{Now, ShardQueue};
 use proptest::prelude::*;
-use ringscrape_wal::definition::{Block, Route, Target, next_id};
-use ringscrape_wal::log::{LogOptions, ShardLog, Write};
+use ringscrape_wal::definition::Route;
+use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::recovery::{next_segment, recover};
-use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::{MemoryStorage, Storage};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-fn dir() -> &'static Path {
-    Path::new("/wal/shard-000")
-}
 
 fn options() -> LogOptions {
     LogOptions {
@@ -24,7 +21,7 @@ fn options() -> LogOptions {
         segment_bytes_min: 5_000,
         definition_ratio: 2,
         keyframe_every: 4,
-        // A few records only: who is behind reads files.
+        // Only a few records fit, so a reader that is behind reads files.
         tail_bytes_max: 3_000,
         salt: 5,
         ..LogOptions::default()
@@ -37,7 +34,7 @@ struct World {
     log: ShardLog,
     queue: ShardQueue,
     reader: EndpointReader,
-    sources: Vec<(Arc<Target>, Arc<Block>, Vec<LabelMap>)>,
+    sources: [Source; 3],
     routes: [Arc<Route>; 2],
     now_ms: i64,
     logged: Vec<TimeSeries>,
@@ -52,18 +49,6 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let sources = (0..3).map(|key| {
-            let labels = map(&[("target", &format!("t{key}"))]);
-            let own: Vec<LabelMap> = (0..5 + 10 * key)
-                .map(|index| map(&[("__name__", &format!("m{index}"))]))
-                .collect();
-            let shared = block(&["target".to_owned()], &own, &[]);
-            let filled = own.into_iter().map(|mut series| {
-                series.extend(labels.clone());
-                series
-            });
-            (target(key, &labels), shared, filled.collect())
-        });
         let storage = Arc::new(MemoryStorage::new());
         let log = ShardLog::new(options(), 1);
         let start = log.end();
@@ -72,13 +57,8 @@ impl World {
             queue: new_queue((start, start), start),
             reader: new_reader(&storage),
             storage,
-            sources: sources.collect(),
-            routes: [&["other", "test"][..], &["other"]].map(|endpoints| {
-                Arc::new(Route {
-                    id: next_id(),
-                    endpoints: endpoints.iter().map(|e| (*e).into()).collect(),
-                })
-            }),
+            sources: [source(0, 5), source(1, 15), source(2, 25)],
+            routes: [Route::new(["other", "test"]), Route::new(["other"])],
             log,
             now_ms: 1_000_000,
             logged: Vec::new(),
@@ -92,64 +72,28 @@ impl World {
 
     fn append(&mut self) {
         self.now_ms += 1;
-        let (target, shared, labels) = &self.sources[self.rng.below(3) as usize];
+        let source = &self.sources[self.rng.below(3) as usize];
         let other = self.rng.chance(20);
-        let scrape = Scrape {
-            target: target.clone(),
-            route: self.routes[usize::from(other)].clone(),
-            timestamp_ms: self.now_ms,
-            layout: layout(&[whole(shared)]),
-            values: labels.iter().map(|_| self.rng.below(100) as f64).collect(),
-            stale: Box::default(),
-            sides: None,
-        };
+        let mut scrape = source.scrape(self.now_ms, || self.rng.below(100) as f64);
+        scrape.route = self.routes[usize::from(other)].clone();
         if !other || self.wants_other {
-            let plain = Plain {
-                scrape: scrape.clone(),
-                labels: labels.clone(),
-            };
-            self.logged.extend(plain.expected(false));
+            self.logged.extend(expected_series(&scrape));
         }
         self.log.append(Arc::new(scrape), self.now_ms);
     }
 
     fn write(&mut self) {
-        for write in self.log.take_writes(self.now_ms) {
-            if let Write::Bytes {
-                segment,
-                offset,
-                bytes,
-            } = write
-            {
-                let path: PathBuf = dir().join(format!("{segment:020}.wal"));
-                self.storage.write_at(&path, offset.into(), &bytes).unwrap();
-                let end = Position {
-                    segment,
-                    offset: offset + bytes.len() as u32,
-                };
-                self.log.written(end);
-                self.log.synced(end);
-            }
-        }
+        write_out(&mut self.log, &self.storage, self.now_ms);
     }
 
-    /// Sends everything that may be sent; the receiver takes all.
-    fn send(&mut self) {
-        let now = Now {
-            monotonic_ms: self.now_ms as u64,
-            unix_ms: self.now_ms,
-        };
+    /// Polls the queue once and acknowledges its requests.
+    fn poll(&mut self) {
+        let now = now_of(self.now_ms as u64);
         let mut requests = Vec::new();
         let mut source = self.reader.over(&self.log);
         let polled = self.queue.poll(&mut source, now, 50, &mut requests);
         self.at_end = polled.at_end;
         self.read_files |= self.reader.is_behind();
-        let ok = SendResult::Status {
-            code: 200,
-            retry_after_ms: None,
-            reason: String::new(),
-            written: None,
-        };
         for request in requests {
             for series in decode_body(&request.body).series {
                 // Of a record in slices, those acknowledged before a restart come again.
@@ -159,8 +103,13 @@ impl World {
                 }
                 self.sent.push(series);
             }
-            self.queue.on_result(request.id, &ok, 1, now);
+            self.queue.on_result(request.id, &status(200, ""), 1, now);
         }
+    }
+
+    /// Polls without read errors, and releases what is acknowledged.
+    fn send(&mut self) {
+        self.poll();
         assert!(self.reader.take_error().is_none());
         assert!(self.reader.take_damage().is_empty());
         let (low_water, highest_sent) = self.queue.cursor();
@@ -170,7 +119,19 @@ impl World {
         self.log.release(low_water);
     }
 
-    /// A stop with all in files, and a start; recovery comes later.
+    fn drained(mut self) -> Self {
+        self.write();
+        for _ in 0..2_000 {
+            self.now_ms += 1;
+            self.send();
+            if self.at_end && self.queue.is_drained() {
+                return self;
+            }
+        }
+        panic!("not drained: {:?}", self.queue.cursor());
+    }
+
+    /// Stops cleanly and starts again. Recovery finishes only after a few more records.
     fn restart(&mut self) {
         self.log.close();
         self.write();
@@ -179,7 +140,7 @@ impl World {
             self.cut.push(record);
         }
         let first = next_segment(&*self.storage, dir()).unwrap();
-        let mut recovered = Some(recover(&*self.storage, dir(), first).unwrap());
+        let recovered = recover(&*self.storage, dir(), first).unwrap();
         self.log = ShardLog::new(options(), first);
         self.queue = new_queue(self.queue.cursor(), self.log.end());
         self.reader = new_reader(&self.storage);
@@ -188,7 +149,7 @@ impl World {
             self.write();
             self.send();
         }
-        self.log.adopt(recovered.take().unwrap());
+        self.log.adopt(recovered);
     }
 }
 
@@ -199,13 +160,7 @@ fn new_reader(storage: &Arc<MemoryStorage>) -> EndpointReader {
 fn new_queue(cursor: (Position, Position), run_start: Position) -> ShardQueue {
     let mut endpoint = endpoint();
     endpoint.queue.samples_per_send_max = 20;
-    let options = QueueOptions {
-        endpoint: Arc::new(endpoint),
-        low_water: cursor.0,
-        highest_sent: cursor.1,
-        run_start,
-        isolation_requests_per_s: 5.0,
-    };
+    let options = queue_options(endpoint, cursor, run_start);
     let mut queue = ShardQueue::new(options, Now::default());
     queue.flush();
     queue
@@ -228,19 +183,7 @@ fn run(seed: u64) -> World {
             world.restart();
         }
     }
-    world.write();
-    for _ in 0..2_000 {
-        world.now_ms += 1;
-        world.send();
-        if world.at_end && world.queue.is_drained() {
-            return world;
-        }
-    }
-    panic!(
-        "not drained: {:?} of {:?}",
-        world.queue.cursor(),
-        world.log.end()
-    );
+    world.drained()
 }
 
 proptest! {
@@ -253,7 +196,7 @@ proptest! {
     }
 }
 
-/// Some records, then what `change` does, then more, and all sent.
+/// Twice appends records and calls `change`, then sends everything.
 fn run_with(seed: u64, wants_other: [bool; 2], change: impl Fn(&mut World)) -> World {
     let mut world = World::new(seed);
     for wanted in wants_other {
@@ -266,15 +209,7 @@ fn run_with(seed: u64, wants_other: [bool; 2], change: impl Fn(&mut World)) -> W
         }
         change(&mut world);
     }
-    world.write();
-    for _ in 0..2_000 {
-        world.now_ms += 1;
-        world.send();
-        if world.at_end && world.queue.is_drained() {
-            return world;
-        }
-    }
-    panic!("not drained: {:?}", world.queue.cursor());
+    world.drained()
 }
 
 proptest! {
@@ -313,36 +248,20 @@ fn files_and_memory_are_both_read() {
 fn a_file_that_cannot_be_read_holds_back_and_one_that_is_gone_is_passed_over() {
     let mut world = World::new(3);
     let begin = world.log.end();
-    for _ in 0..600 {
+    // The last segment must be open, so that the log ends where its last record does.
+    while world.log.stats().records < 600 || world.log.end().offset == 0 {
         world.now_ms += 1;
         world.append();
         world.write();
     }
     let first = dir().join(format!("{:020}.wal", begin.segment));
     world.storage.remove(&first).unwrap();
-    let mut sent = Vec::new();
     for _ in 0..2_000 {
-        let now = Now {
-            monotonic_ms: 1,
-            unix_ms: world.now_ms,
-        };
-        let mut requests = Vec::new();
-        let mut source = world.reader.over(&world.log);
-        world.queue.poll(&mut source, now, 50, &mut requests);
-        for request in requests {
-            sent.extend(decode_body(&request.body).series);
-            let ok = SendResult::Status {
-                code: 200,
-                retry_after_ms: None,
-                reason: String::new(),
-                written: None,
-            };
-            world.queue.on_result(request.id, &ok, 1, now);
-        }
+        world.poll();
     }
     assert_eq!(world.queue.cursor().0, world.log.end());
     assert_eq!(world.reader.segments_missing(), 1);
     assert!(world.reader.take_error().is_some());
-    assert!(!sent.is_empty() && sent.len() < world.logged.len());
-    assert!(world.logged.ends_with(&sent));
+    assert!(!world.sent.is_empty() && world.sent.len() < world.logged.len());
+    assert!(world.logged.ends_with(&world.sent));
 }

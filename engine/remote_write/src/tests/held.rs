@@ -1,8 +1,7 @@
-//! Targets that came from another node: their samples wait for its word, all others do not.
+//! Checks that only the samples of handed-over targets wait for their previous owner.
 
-use super::bench::{Bench, Source, small, source, status};
+use super::bench::{Bench, Rng, Source, small, source, status};
 use super::decode::decode_body;
-use super::simulation::Rng;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -27,7 +26,7 @@ fn times(arrived: &[(String, i64)], target: &str) -> Vec<i64> {
 }
 
 #[test]
-fn what_is_held_back_comes_in_order_after_the_word_and_holds_up_nobody() {
+fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
     let mut bench = Bench::new(small());
     let (moved, own) = (source(1, 1), source(2, 1));
     let mut all = Vec::new();
@@ -37,7 +36,7 @@ fn what_is_held_back_comes_in_order_after_the_word_and_holds_up_nobody() {
         bench.scrape(&moved);
         bench.scrape(&own);
     };
-    // It was here before, then elsewhere.
+    // This scrape is from before the target moved away and came back.
     scrape(&mut bench);
     bench.queue.hold(7, &[1], bench.log.end());
     let held_from = bench.log.end();
@@ -49,7 +48,7 @@ fn what_is_held_back_comes_in_order_after_the_word_and_holds_up_nobody() {
     assert_eq!(times(&first, "t2").len(), 6);
     assert_eq!(bench.queue.cursor().0, held_from);
     assert!(!bench.queue.is_drained());
-    // Who waits for this node need not wait for it, as long as it is here.
+    // Another node waits for held records only if their target has moved on.
     let end = bench.log.end();
     assert!(bench.queue.has_sent(end, true, &|_| true));
     assert!(!bench.queue.has_sent(end, true, &|_| false));
@@ -65,8 +64,7 @@ fn what_is_held_back_comes_in_order_after_the_word_and_holds_up_nobody() {
         .collect();
     assert_eq!(moved, all);
     assert_eq!(times(&second, "t2").len() + times(&third, "t2").len(), 2);
-    assert!(bench.queue.is_drained() && !bench.queue.is_holding());
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
+    assert!(bench.is_done() && !bench.queue.is_holding());
 }
 
 #[test]
@@ -88,8 +86,7 @@ fn a_stop_does_not_wait_for_other_nodes() {
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(64) })]
 
-    /// Handovers come and end in any order, of targets that come and go: nothing is lost, twice or
-    /// out of order, and nothing comes before the word for what came before it.
+    /// Handovers begin and end in any order, and no sample is sent before its release.
     #[test]
     fn every_sample_comes_once_and_in_order(seed: u64) {
         let mut rng = Rng(seed);

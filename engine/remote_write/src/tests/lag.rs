@@ -4,7 +4,7 @@ use super::bench::{Bench, Source, name, source, status};
 use super::decode::decode_body;
 use super::model::endpoint;
 use crate::{DropCause, Request};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const TARGETS: u64 = 100;
 const SERIES: u64 = 100;
@@ -26,18 +26,15 @@ fn lags(refused: Refused, series: u64) -> (BTreeMap<u64, u64>, Bench) {
         .map(|key| source(key, series as usize))
         .collect();
     let mut lags = BTreeMap::new();
-    let mut on_their_way: Vec<(u64, Request)> = Vec::new();
+    let mut in_flight: Vec<(u64, Request)> = Vec::new();
     while bench.now_ms < start_ms + 11 * INTERVAL_MS {
         let since_ms = bench.now_ms - start_ms;
         let step_ms = INTERVAL_MS / TARGETS;
         if since_ms < 10 * INTERVAL_MS && since_ms.is_multiple_of(step_ms) {
             bench.scrape(&sources[(since_ms / step_ms % TARGETS) as usize]);
         }
-        let (ended, rest) = on_their_way
-            .into_iter()
-            .partition::<Vec<_>, _>(|(at_ms, _)| *at_ms <= bench.now_ms);
-        on_their_way = rest;
-        for (_, request) in ended {
+        let now_ms = bench.now_ms;
+        for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
             let series = decode_body(&request.body).series;
             let place = |one: &super::decode::TimeSeries| {
                 let target: u64 = one.labels[1].1[1..].parse().unwrap();
@@ -57,9 +54,9 @@ fn lags(refused: Refused, series: u64) -> (BTreeMap<u64, u64>, Bench) {
             }
             bench.answer(&request, &status(204, ""));
         }
-        let free = 8_u32.saturating_sub(on_their_way.len() as u32);
+        let free = 8_u32.saturating_sub(in_flight.len() as u32);
         let at_ms = bench.now_ms + ANSWER_MS;
-        on_their_way.extend(bench.poll_with(free).into_iter().map(|one| (at_ms, one)));
+        in_flight.extend(bench.poll_with(free).into_iter().map(|one| (at_ms, one)));
         bench.now_ms += 5;
     }
     (lags, bench)
@@ -84,19 +81,20 @@ fn refused_series_hold_up_no_other_target() {
         }),
     ];
     for (what, refused) in cases {
-        let (lags, bench) = lags(refused, SERIES);
-        let is_clean = |target: &u64| {
-            (0..SERIES).all(|series| (0..10).all(|round| !refused(*target, series, round)))
-        };
-        let clean: BTreeSet<u64> = (0..TARGETS).filter(is_clean).collect();
-        let lag = clean.iter().map(|target| lags[target]).max();
-        let stats = bench.queue.stats();
-        let requests: u64 = stats.requests.iter().sum();
-        eprintln!("{what}: {lag:?} ms, {requests} requests, {stats:?}");
-        assert!(lag <= Some(DEADLINE_MS + 2_000), "{what}: {lag:?}");
-        let dropped = bench.dropped(DropCause::Refused) + bench.dropped(DropCause::BudgetSpent);
-        assert!(dropped > 0, "{what}");
+        assert_others_are_not_delayed(what, refused, SERIES);
     }
+}
+
+fn assert_others_are_not_delayed(what: &str, refused: Refused, series: u64) {
+    let (lags, bench) = lags(refused, series);
+    let is_clean = |target: &u64| {
+        (0..series).all(|series| (0..10).all(|round| !refused(*target, series, round)))
+    };
+    let clean = (0..TARGETS).filter(is_clean);
+    let lag = clean.map(|target| lags[&target]).max();
+    assert!(lag <= Some(DEADLINE_MS + 2_000), "{what}: {lag:?}");
+    let dropped = bench.dropped(DropCause::Refused) + bench.dropped(DropCause::BudgetSpent);
+    assert!(dropped > 0, "{what}");
 }
 
 #[test]
@@ -112,9 +110,5 @@ fn what_is_refused_in_every_target_is_found_and_left_out() {
 #[test]
 fn five_thousand_of_a_hundred_thousand_hold_up_no_other_target() {
     let refused: Refused = |target, series, _| target % 2 == 1 && series % 10 == 0;
-    let (lags, bench) = lags(refused, 1_000);
-    let clean = (0..TARGETS).filter(|target| target % 2 == 0);
-    let lag = clean.map(|target| lags[&target]).max();
-    assert!(lag <= Some(DEADLINE_MS + 2_000), "{lag:?}");
-    assert!(bench.dropped(DropCause::Refused) + bench.dropped(DropCause::BudgetSpent) > 0);
+    assert_others_are_not_delayed("a tenth of each second target", refused, 1_000);
 }

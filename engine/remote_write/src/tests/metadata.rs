@@ -88,7 +88,7 @@ fn many_families_are_many_requests() {
 }
 
 #[test]
-fn what_a_scrape_says_of_itself_has_a_type() {
+fn automatic_series_have_a_type() {
     let metadata = Metadata::default();
     for name in ["up", "scrape_samples_scraped", "scrape_body_size_bytes"] {
         let family = metadata.family(&[], name).unwrap();

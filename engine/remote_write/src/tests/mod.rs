@@ -1,4 +1,4 @@
-//! The sender against plain models and scripted receivers.
+//! Tests the sender against plain models and scripted receivers.
 
 mod anything;
 mod bench;
@@ -10,11 +10,13 @@ mod end_to_end;
 mod from_log;
 mod held;
 mod lag;
+mod log;
 mod metadata;
 mod model;
 mod pace;
 mod post;
 mod queue;
+mod refusals;
 mod request;
 mod rules;
 mod simulation;

@@ -8,7 +8,7 @@ use ringscrape_model::settings::{
     CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt,
 };
 use ringscrape_wal::definition::{
-    Block, BlockEntry, BlockLabels, Family, Hole, Layout, Route, Run, Target, next_id,
+    Block, BlockEntry, BlockLabels, Family, Hole, Layout, Route, Run, Target,
 };
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::collections::BTreeMap;
@@ -57,21 +57,26 @@ pub(super) fn endpoint() -> Endpoint {
 }
 
 pub(super) fn target(key: u64, labels: &LabelMap) -> Arc<Target> {
-    Arc::new(Target {
-        id: next_id(),
-        key,
-        labels: labels
-            .iter()
-            .map(|(name, value)| (name.as_str().into(), value.as_str().into()))
-            .collect(),
-    })
+    let pairs = labels.iter();
+    let pairs = pairs.map(|(name, value)| (name.as_str().into(), value.as_str().into()));
+    Target::new(key, pairs.collect())
 }
 
 pub(super) fn route(endpoint: &str) -> Arc<Route> {
-    Arc::new(Route {
-        id: next_id(),
-        endpoints: [endpoint.into()].into(),
-    })
+    Route::new([endpoint])
+}
+
+/// A scrape of a new target in which every value is 1.5.
+pub(super) fn scrape(key: u64, labels: &[(&str, &str)], layout: &Arc<Layout>) -> Scrape {
+    Scrape {
+        target: target(key, &map(labels)),
+        route: route("test"),
+        timestamp_ms: 1_700_000_000_000,
+        values: vec![1.5; layout.len as usize],
+        layout: layout.clone(),
+        stale: Box::default(),
+        sides: None,
+    }
 }
 
 fn field(tag: u8, content: &[u8]) -> Vec<u8> {
@@ -119,24 +124,16 @@ pub(super) fn block(
             holes_end: holes.len() as u32,
         });
     }
-    Arc::new(Block {
-        id: next_id(),
-        labels: BlockLabels {
-            bytes: bytes.into(),
-            entries: entries.into(),
-            holes: holes.into(),
-        }
-        .into(),
-        families: families.into(),
-    })
+    let labels = BlockLabels {
+        bytes: bytes.into(),
+        entries: entries.into(),
+        holes: holes.into(),
+    };
+    Block::new(labels, families.into())
 }
 
 pub(super) fn layout(runs: &[Run]) -> Arc<Layout> {
-    Arc::new(Layout {
-        id: next_id(),
-        runs: runs.into(),
-        len: runs.iter().map(|run| run.to - run.from).sum(),
-    })
+    Layout::new(runs.into())
 }
 
 pub(super) fn whole(block: &Arc<Block>) -> Run {
@@ -327,4 +324,18 @@ pub(super) fn plain() -> impl Strategy<Value = Plain> {
             })
         },
     )
+}
+
+/// A scrape that may lack values, or have staleness markers beyond the end of their block.
+pub(super) fn contradictory() -> impl Strategy<Value = Scrape> {
+    (plain(), 0_usize..4, any::<bool>()).prop_map(|(Plain { mut scrape, .. }, cut, beyond)| {
+        let len = scrape.values.len().saturating_sub(cut);
+        scrape.values.truncate(len);
+        scrape.sides = None;
+        if beyond && let Some(run) = scrape.stale.first_mut() {
+            run.from += 100;
+            run.to += 100;
+        }
+        scrape
+    })
 }

@@ -1,30 +1,29 @@
-//! The control of requests against a modelled receiver: workers, a queue, limits, an outage.
+//! Tests the concurrency limit against a simulated receiver with workers, rate limits and outages.
 
 use crate::pace::{CEILING_US, DELAY_US, Ended, Load, Pace};
 use proptest::prelude::*;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A receiver that serves some requests at once, each in about the same time; what comes beyond
-/// waits. A sender that always has another request.
+/// A receiver with a fixed number of workers, and a sender that always has another request.
 struct Model {
     pace: Pace,
     workers: usize,
     service_us: u64,
-    /// With more than so many on their way it answers 429 to the last.
+    /// Requests in flight beyond this number get a 429.
     limit: usize,
     /// It fails at once until then.
     down_until_us: u64,
     now_us: u64,
     /// When each worker is free.
     free_at_us: Vec<u64>,
-    /// Ends of requests on their way: time, start, load.
+    /// Ends of requests in flight: time, start, load.
     flights: BinaryHeap<Reverse<(u64, u64, u8)>>,
     random: u64,
     retry_after_us: Option<u64>,
 }
 
-/// What a stretch of time saw.
+/// The counts of one `run`.
 #[derive(Debug, Default)]
 struct Seen {
     taken: u64,
@@ -115,6 +114,16 @@ impl Model {
 
 const SECOND_US: u64 = 1_000_000;
 
+fn ended(started_us: u64, ended_us: u64, load: Load) -> Ended {
+    Ended {
+        started_us,
+        ended_us,
+        bytes: 1_000,
+        load,
+        retry_after_us: None,
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -131,7 +140,7 @@ proptest! {
         let seen = model.run(time_us);
         let possible = time_us * workers as u64 / (service_us + service_us / 8);
         prop_assert!(seen.taken * 10 >= possible * 8, "{seen:?} of {possible}");
-        // What is not too long, and what a bound that is one too high adds.
+        // The tolerated delay, plus what a limit that is one too high adds.
         let longest_us = 3 * (service_us + DELAY_US.max(service_us));
         prop_assert!(seen.slowest_us <= longest_us, "{seen:?}, allowed {longest_us}");
     }
@@ -167,8 +176,7 @@ proptest! {
         model.limit = limit;
         model.run(40 * SECOND_US);
         let seen = model.run(300 * SECOND_US);
-        // Once in half a minute, by one request, or by two: that a request was refused is not known
-        // at once.
+        // The limit is probed twice a minute. A second request may start before the 429 arrives.
         let probes = 300 * SECOND_US / CEILING_US + 1;
         prop_assert!(seen.limited <= 2 * probes, "{seen:?}");
         let possible = 300 * SECOND_US * limit as u64 / 22_500;
@@ -219,21 +227,15 @@ fn retry_after_stops_everything_for_that_long() {
     let seen = model.run(60 * SECOND_US);
     assert!(seen.limited >= 1);
     assert_eq!(seen.sent_in_pause, 0);
-    let ended = Ended {
-        started_us: 0,
-        ended_us: 1_000,
-        bytes: 1,
-        load: Load::Failing,
-        retry_after_us: Some(2_000),
+    let failed = |retry_after_us| Ended {
+        retry_after_us,
+        ..ended(0, 1_000, Load::Failing)
     };
     let mut pace = Pace::new(3, 9);
-    pace.ended(ended);
+    pace.ended(failed(Some(2_000)));
     assert!(!pace.may_start(2_999, 0) && pace.may_start(3_000, 0));
-    // A shorter wish does not take back a longer one.
-    pace.ended(Ended {
-        retry_after_us: Some(1),
-        ..ended
-    });
+    // A shorter `Retry-After` does not shorten the pause.
+    pace.ended(failed(Some(1)));
     assert!(!pace.may_start(2_999, 0));
 }
 
@@ -242,44 +244,22 @@ fn requests_of_one_moment_halve_the_bound_once() {
     let mut pace = Pace::new(1, 40);
     while pace.bound() < 40 {
         pace.started(0, 40);
-        pace.ended(Ended {
-            started_us: 0,
-            ended_us: 1,
-            bytes: 1,
-            load: Load::Fine,
-            retry_after_us: None,
-        });
+        pace.ended(ended(0, 1, Load::Fine));
     }
-    let failed = |ended_us| Ended {
-        started_us: 5,
-        ended_us,
-        bytes: 1,
-        load: Load::Failing,
-        retry_after_us: None,
-    };
     for ended_us in 10..30 {
-        pace.ended(failed(ended_us));
+        pace.ended(ended(5, ended_us, Load::Failing));
     }
     assert_eq!(pace.bound(), 20);
-    pace.ended(Ended {
-        started_us: 11,
-        ..failed(40)
-    });
+    pace.ended(ended(11, 40, Load::Failing));
     assert_eq!(pace.bound(), 10);
 }
 
 #[test]
-fn what_is_not_asked_for_does_not_grow() {
+fn an_unused_limit_does_not_grow() {
     let mut pace = Pace::new(4, 50);
     for turn in 0..1_000 {
         pace.started(turn * 1_000, 2);
-        pace.ended(Ended {
-            started_us: turn * 1_000,
-            ended_us: turn * 1_000 + 500,
-            bytes: 1_000,
-            load: Load::Fine,
-            retry_after_us: None,
-        });
+        pace.ended(ended(turn * 1_000, turn * 1_000 + 500, Load::Fine));
     }
     assert_eq!(pace.bound(), 4);
 }

@@ -1,5 +1,6 @@
-//! The network side against a real HTTP server on loopback with scripted answers.
+//! Tests the poster against an HTTP server on loopback with scripted responses.
 
+use super::bench::retry_after;
 use super::model::endpoint;
 use crate::post::{PostError, Poster, PosterReply, ShardRequest};
 use crate::request::Form;
@@ -14,18 +15,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-/// What the server saw, and what it answers: by the first byte of the body.
+/// Records requests. The first byte of a body selects the response.
 #[derive(Default)]
 struct Server {
     seen: Mutex<Vec<(HeaderMap, Vec<u8>)>>,
-    on_their_way: AtomicUsize,
-    on_their_way_max: AtomicUsize,
+    in_flight: AtomicUsize,
+    in_flight_max: AtomicUsize,
     release: Notify,
 }
 
 async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -> Response<Body> {
-    let now = server.on_their_way.fetch_add(1, Ordering::SeqCst) + 1;
-    server.on_their_way_max.fetch_max(now, Ordering::SeqCst);
+    let now = server.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
+    server.in_flight_max.fetch_max(now, Ordering::SeqCst);
     let (parts, body) = request.into_parts();
     let body = axum::body::to_bytes(body, 1 << 20).await.unwrap().to_vec();
     let script = body[0];
@@ -61,36 +62,43 @@ async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -
             response.status(200).body(Body::empty())
         }
     };
-    server.on_their_way.fetch_sub(1, Ordering::SeqCst);
+    server.in_flight.fetch_sub(1, Ordering::SeqCst);
     response.unwrap()
 }
 
-struct Setup {
-    server: Arc<Server>,
-    requests: mpsc::Sender<ShardRequest>,
-    answers: Vec<mpsc::UnboundedReceiver<PosterReply>>,
+pub(super) struct Running {
+    pub(super) requests: mpsc::Sender<ShardRequest>,
+    pub(super) answers: Vec<mpsc::UnboundedReceiver<PosterReply>>,
     run: tokio::task::JoinHandle<()>,
 }
 
-async fn setup(mut endpoint: Endpoint, shards: usize) -> Setup {
-    let server = Arc::new(Server::default());
-    let router = axum::Router::new()
-        .fallback(answer)
-        .with_state(server.clone());
+pub(super) async fn serve(router: axum::Router) -> std::net::SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    endpoint.url = format!("http://ada:hunter2-secret@{address}/api/v1/write?tenant=1");
-    let poster = Poster::new(&endpoint, "1.2.3").unwrap();
+    address
+}
+
+pub(super) fn start_poster(endpoint: &Endpoint, shards: usize) -> Running {
+    let poster = Poster::new(endpoint, "1.2.3").unwrap();
     let (requests, receiver) = mpsc::channel(64);
     let (senders, answers) = (0..shards).map(|_| mpsc::unbounded_channel()).unzip();
     let run = tokio::spawn(poster.run(receiver, senders));
-    Setup {
-        server,
+    Running {
         requests,
         answers,
         run,
     }
+}
+
+async fn setup(mut endpoint: Endpoint, shards: usize) -> (Arc<Server>, Running) {
+    let server = Arc::new(Server::default());
+    let router = axum::Router::new()
+        .fallback(answer)
+        .with_state(server.clone());
+    let address = serve(router).await;
+    endpoint.url = format!("http://ada:hunter2-secret@{address}/api/v1/write?tenant=1");
+    (server, start_poster(&endpoint, shards))
 }
 
 fn request(id: u64, body: &'static str, attempt: u32) -> ShardRequest {
@@ -108,8 +116,8 @@ fn request(id: u64, body: &'static str, attempt: u32) -> ShardRequest {
     }
 }
 
-impl Setup {
-    /// The next answer to shard `shard`; what it is allowed is skipped.
+impl Running {
+    /// The shard's next result, skipping allowances.
     async fn ended(&mut self, shard: usize) -> (RequestId, SendResult) {
         loop {
             match self.answers[shard].recv().await.unwrap() {
@@ -145,20 +153,20 @@ fn headers_are_those_of_remote_write_1_0() {
             ("X-Scope-OrgID".to_owned(), "tenant".to_owned()),
             ("content-type".to_owned(), "text/plain".to_owned()),
         ];
-        let mut setup = setup(endpoint, 1).await;
-        setup.requests.send(request(7, "ok", 0)).await.unwrap();
-        let (id, result) = setup.ended(0).await;
+        let (server, mut poster) = setup(endpoint, 1).await;
+        poster.requests.send(request(7, "ok", 0)).await.unwrap();
+        let (id, result) = poster.ended(0).await;
         assert_eq!(id, RequestId(7));
         let SendResult::Status { code: 204, .. } = result else {
             panic!("{result:?}")
         };
-        setup.requests.send(request(8, "ok", 3)).await.unwrap();
-        setup.ended(0).await;
+        poster.requests.send(request(8, "ok", 3)).await.unwrap();
+        poster.ended(0).await;
         let mut zstd = request(9, "ok", 0);
         zstd.request.form = Form::v1(Compression::Zstd);
-        setup.requests.send(zstd).await.unwrap();
-        setup.ended(0).await;
-        let seen = std::mem::take(&mut *setup.server.seen.lock().unwrap());
+        poster.requests.send(zstd).await.unwrap();
+        poster.ended(0).await;
+        let seen = std::mem::take(&mut *server.seen.lock().unwrap());
         let (first, body) = &seen[0];
         assert_eq!(body, b"ok");
         for (name, value) in [
@@ -187,7 +195,7 @@ fn headers_are_those_of_remote_write_1_0() {
 #[test]
 fn headers_of_remote_write_2_0_are_sent_and_read() {
     on_tokio(async {
-        let mut setup = setup(endpoint(), 1).await;
+        let (server, mut poster) = setup(endpoint(), 1).await;
         for (form, expected) in [
             (
                 Form::v2(Compression::Snappy),
@@ -202,13 +210,13 @@ fn headers_of_remote_write_2_0_are_sent_and_read() {
         ] {
             let mut second = request(1, "noted", 0);
             second.request.form = form;
-            setup.requests.send(second).await.unwrap();
-            let SendResult::Status { written, .. } = setup.ended(0).await.1 else {
+            poster.requests.send(second).await.unwrap();
+            let SendResult::Status { written, .. } = poster.ended(0).await.1 else {
                 panic!("no status")
             };
             assert_eq!(written, expected);
         }
-        let seen = std::mem::take(&mut *setup.server.seen.lock().unwrap());
+        let seen = std::mem::take(&mut *server.seen.lock().unwrap());
         for (name, value) in [
             ("content-encoding", "snappy"),
             (
@@ -226,26 +234,19 @@ fn headers_of_remote_write_2_0_are_sent_and_read() {
 #[test]
 fn answers_are_read_within_bounds_and_without_secrets() {
     on_tokio(async {
-        let mut setup = setup(endpoint(), 1).await;
-        assert_eq!(
-            setup.result("retry").await,
-            SendResult::Status {
-                code: 503,
-                retry_after_ms: Some(7_000),
-                reason: "overloaded by <secret>".to_owned(),
-                written: None,
-            }
-        );
-        let SendResult::Status { code, reason, .. } = setup.result("long").await else {
+        let (server, mut poster) = setup(endpoint(), 1).await;
+        let overloaded = retry_after(503, "overloaded by <secret>", Some(7_000));
+        assert_eq!(poster.result("retry").await, overloaded);
+        let SendResult::Status { code, reason, .. } = poster.result("long").await else {
             panic!("no status")
         };
         assert_eq!((code, reason.len()), (400, 8 << 10));
         // A redirect in a circle is followed ten times.
-        let before = setup.server.seen.lock().unwrap().len();
-        let SendResult::Status { code: 307, .. } = setup.result("follow").await else {
+        let before = server.seen.lock().unwrap().len();
+        let SendResult::Status { code: 307, .. } = poster.result("follow").await else {
             panic!("no redirect")
         };
-        assert_eq!(setup.server.seen.lock().unwrap().len(), before + 11);
+        assert_eq!(server.seen.lock().unwrap().len(), before + 11);
     });
 }
 
@@ -254,7 +255,7 @@ fn no_answer_is_a_timeout_and_no_server_a_failure_without_the_url() {
     on_tokio(async {
         let mut short = endpoint();
         short.remote_timeout_ms = 50;
-        let mut hanging = setup(short, 1).await;
+        let (_, mut hanging) = setup(short, 1).await;
         assert_eq!(hanging.result("hang").await, SendResult::TimedOut);
 
         // A port that was just free: nobody listens.
@@ -263,24 +264,12 @@ fn no_answer_is_a_timeout_and_no_server_a_failure_without_the_url() {
         drop(free);
         let mut nobody = endpoint();
         nobody.url = format!("http://ada:hunter2-secret@{address}/");
-        let (requests, receiver) = mpsc::channel(1);
-        let (sender, mut answers) = mpsc::unbounded_channel();
-        let poster = Poster::new(&nobody, "1").unwrap();
-        tokio::spawn(poster.run(receiver, vec![sender]));
-        requests.send(request(1, "ok", 0)).await.unwrap();
-        loop {
-            match answers.recv().await.unwrap() {
-                PosterReply::Allowance { .. } => {}
-                PosterReply::Ended { result, .. } => {
-                    let SendResult::Unreached(text) = result else {
-                        panic!("{result:?}")
-                    };
-                    assert!(!text.contains("hunter2") && !text.contains("ada"), "{text}");
-                    assert!(text.to_lowercase().contains("refused"), "{text}");
-                    break;
-                }
-            }
-        }
+        let result = start_poster(&nobody, 1).result("ok").await;
+        let SendResult::Unreached(text) = result else {
+            panic!("{result:?}")
+        };
+        assert!(!text.contains("hunter2") && !text.contains("ada"), "{text}");
+        assert!(text.to_lowercase().contains("refused"), "{text}");
     });
 }
 
@@ -289,19 +278,19 @@ fn never_more_requests_than_the_endpoint_allows() {
     on_tokio(async {
         let mut two = endpoint();
         two.queue.requests_in_flight_max = 2;
-        let mut setup = setup(two, 2).await;
+        let (server, mut poster) = setup(two, 2).await;
         for id in 0..6 {
             let mut next = request(id, "wait", 0);
             next.shard = (id % 2) as usize;
-            setup.requests.send(next).await.unwrap();
+            poster.requests.send(next).await.unwrap();
         }
-        let [first, second] = &mut setup.answers[..] else {
+        let [first, second] = &mut poster.answers[..] else {
             panic!("two shards")
         };
         let mut ids = Vec::new();
         while ids.len() < 6 {
-            setup.server.release.notify_one();
-            // Until one of those that wait has ended; which one is the network's choice.
+            server.release.notify_one();
+            // Wait until either shard has a result.
             loop {
                 let message = tokio::select! {
                     message = first.recv() => message,
@@ -315,30 +304,24 @@ fn never_more_requests_than_the_endpoint_allows() {
         }
         ids.sort_unstable();
         assert_eq!(ids, [0, 1, 2, 3, 4, 5]);
-        assert_eq!(setup.server.on_their_way_max.load(Ordering::SeqCst), 2);
-        // Ends when nobody can ask any more.
-        drop(setup.requests);
-        setup.run.await.unwrap();
+        assert_eq!(server.in_flight_max.load(Ordering::SeqCst), 2);
+        // The poster ends when its channel closes.
+        drop(poster.requests);
+        poster.run.await.unwrap();
     });
 }
 
-/// Two shards: what one of them is told to wait for, the other waits for as well.
 #[test]
 fn retry_after_holds_for_the_whole_endpoint() {
     on_tokio(async {
-        let mut setup = setup(endpoint(), 2).await;
-        let SendResult::Status {
-            retry_after_ms: Some(1_000),
-            ..
-        } = setup.result("brief").await
-        else {
-            panic!("no wish")
-        };
+        let (_, mut poster) = setup(endpoint(), 2).await;
+        let limited = retry_after(429, "", Some(1_000));
+        assert_eq!(poster.result("brief").await, limited);
         let told = std::time::Instant::now();
         let mut other = request(2, "ok", 0);
         other.shard = 1;
-        setup.requests.send(other).await.unwrap();
-        setup.ended(1).await;
+        poster.requests.send(other).await.unwrap();
+        poster.ended(1).await;
         assert!(told.elapsed() >= Duration::from_millis(950));
     });
 }
@@ -349,17 +332,17 @@ fn permits_follow_the_backlog() {
         let mut endpoint = endpoint();
         endpoint.queue.requests_in_flight_min = 10;
         endpoint.queue.requests_in_flight_max = 10;
-        let mut setup = setup(endpoint, 2).await;
-        let PosterReply::Allowance { requests, bound } = setup.answers[0].recv().await.unwrap()
+        let (_, mut poster) = setup(endpoint, 2).await;
+        let PosterReply::Allowance { requests, bound } = poster.answers[0].recv().await.unwrap()
         else {
             panic!("no allowance")
         };
         assert_eq!((requests, bound), (5, 10));
         let mut next = request(1, "ok", 0);
         next.backlog_samples = 1_000_000;
-        setup.requests.send(next).await.unwrap();
+        poster.requests.send(next).await.unwrap();
         loop {
-            if let PosterReply::Allowance { requests, .. } = setup.answers[0].recv().await.unwrap()
+            if let PosterReply::Allowance { requests, .. } = poster.answers[0].recv().await.unwrap()
             {
                 assert_eq!(requests, 9);
                 break;

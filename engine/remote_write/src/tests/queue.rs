@@ -1,7 +1,7 @@
-//! Single rules of the queue, each in a scenario of a few records and scripted answers.
+//! Tests batching, retries, metadata and reloads of the queue, each with a few scripted responses.
 
-use super::bench::{Bench, START_MS, Source, name, small, source, status};
-use super::decode::{TimeSeries, decode_body};
+use super::bench::{Bench, START_MS, Source, retry_after, small, source, status};
+use super::decode::decode_body;
 use super::model::endpoint;
 use crate::{DropCause, Notice, SendResult};
 use ringscrape_model::labels::Labels;
@@ -20,7 +20,7 @@ fn a_small_batch_waits_for_the_deadline_and_a_full_one_does_not() {
 
     bench.scrape(&b);
     assert!(bench.poll().is_empty());
-    // `a` is on its way: full, but it must wait for the answer.
+    // `a` is in flight: full, but it must wait for the answer.
     bench.scrape(&a);
     assert!(bench.poll().is_empty());
     assert_eq!(bench.queue.stats().samples_pending, 14);
@@ -40,7 +40,7 @@ fn a_batch_worth_a_request_waits_200_ms() {
 }
 
 #[test]
-fn a_batch_that_nothing_comes_for_in_time_goes_at_once() {
+fn a_batch_goes_at_once_if_no_scrape_is_due_before_its_deadline() {
     let mut bench = Bench::new(small());
     let end_ms = START_MS + 5_000;
     bench.queue.expect_none_before(end_ms - 1);
@@ -64,7 +64,7 @@ fn a_small_batch_goes_soon_when_targets_have_moved() {
     assert!(bench.poll().is_empty());
     assert_eq!(bench.after_ms(200).len(), 1);
 
-    // Later ones wait as ever.
+    // Later batches wait for the full deadline again.
     assert!(bench.after_ms(2_000).is_empty());
     bench.scrape(&source(3, 4));
     assert!(bench.poll().is_empty());
@@ -91,7 +91,7 @@ fn a_batch_goes_on_filling_while_no_request_is_free() {
 }
 
 #[test]
-fn a_large_record_goes_in_slices_that_may_be_on_their_way_together() {
+fn a_large_record_goes_in_slices_that_may_be_in_flight_together() {
     let mut bench = Bench::new(small());
     let large = source(1, 25);
     bench.scrape(&large);
@@ -99,10 +99,7 @@ fn a_large_record_goes_in_slices_that_may_be_on_their_way_together() {
     let requests = bench.poll();
     let sizes: Vec<u32> = requests.iter().map(|request| request.samples).collect();
     assert_eq!(sizes, [10, 10, 5]);
-    let begin = Position {
-        segment: 1,
-        offset: 0,
-    };
+    let begin = Position::new(1, 0);
     for at in [2, 1, 0] {
         assert_eq!(bench.queue.cursor().0, begin);
         bench.answer(&requests[at], &status(200, ""));
@@ -118,7 +115,7 @@ fn the_rest_of_a_large_record_does_not_wait_for_long() {
     assert_eq!(bench.polled.wake_at_ms, Some(START_MS + 200));
     assert_eq!(bench.after_ms(200).len(), 1);
 
-    // What follows waits as ever.
+    // The next batch waits for the full deadline.
     bench.scrape(&source(2, 3));
     assert!(bench.after_ms(1_000).is_empty());
 }
@@ -126,9 +123,8 @@ fn the_rest_of_a_large_record_does_not_wait_for_long() {
 #[test]
 fn the_mark_waits_for_the_oldest_and_the_sent_mark_does_not() {
     let mut bench = Bench::new(small());
-    let sources: Vec<Source> = (0..3).map(|key| source(key, 10)).collect();
-    for source in &sources {
-        bench.scrape(source);
+    for key in 0..3 {
+        bench.scrape(&source(key, 10));
     }
     let requests = bench.poll();
     assert_eq!(requests.len(), 3);
@@ -142,9 +138,8 @@ fn the_mark_waits_for_the_oldest_and_the_sent_mark_does_not() {
     let stats = bench.queue.stats();
     assert_eq!(stats.lag_ms(bench.now_ms as i64), 7_000);
     bench.answer(&requests[0], &status(200, ""));
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
+    assert!(bench.is_done());
     assert_eq!(bench.queue.stats().lag_ms(bench.now_ms as i64), 0);
-    assert!(bench.queue.is_drained());
 }
 
 #[test]
@@ -181,17 +176,8 @@ fn a_failure_is_retried_for_ever_with_growing_pauses() {
 #[test]
 fn retry_after_and_configuration_faults_hold_everything_back() {
     let mut bench = Bench::new(small());
-    let sources: Vec<Source> = (0..2).map(|key| source(key, 10)).collect();
-    bench.scrape(&sources[0]);
-    let request = bench.one();
-    let busy = SendResult::Status {
-        code: 503,
-        retry_after_ms: Some(20_000),
-        reason: String::new(),
-        written: None,
-    };
-    bench.answer(&request, &busy);
-    bench.scrape(&sources[1]);
+    bench.send(&source(0, 10), &retry_after(503, "", Some(20_000)));
+    bench.scrape(&source(1, 10));
     assert!(bench.after_ms(19_999).is_empty());
     assert_eq!(bench.polled.wake_at_ms, Some(START_MS + 20_000));
     let requests = bench.after_ms(1);
@@ -213,210 +199,6 @@ fn retry_after_and_configuration_faults_hold_everything_back() {
 }
 
 #[test]
-fn a_413_makes_requests_smaller_until_a_single_series_is_too_large() {
-    let mut bench = Bench::new(small());
-    bench.scrape(&source(1, 10));
-    let count = bench.run(|series| match series.len() {
-        0..=3 => status(200, ""),
-        _ => status(413, ""),
-    });
-    // 10, 5, then 3, 2, 3, 2
-    assert_eq!(count, 6);
-    let stats = bench.queue.stats();
-    assert_eq!((stats.samples_sent, stats.samples_failed()), (10, 0));
-    assert!(stats.samples_per_send <= 5, "{}", stats.samples_per_send);
-
-    bench.scrape(&source(2, 4));
-    bench.queue.flush();
-    bench.run(|_| status(413, ""));
-    assert_eq!(bench.dropped(DropCause::TooLarge), 4);
-    assert_eq!(bench.queue.stats().samples_per_send, 1);
-}
-
-#[test]
-fn requests_fit_after_one_was_too_large_and_grow_again() {
-    let mut bench = Bench::new(endpoint());
-    let receiver = |series: &[TimeSeries]| match series.len() {
-        0..=300 => status(200, ""),
-        _ => status(413, ""),
-    };
-    bench.queue.flush();
-    bench.scrape(&source(1, 1_000));
-    // 1000, 500, then four of 250.
-    assert_eq!(bench.run(receiver), 6);
-    bench.scrape(&source(2, 1_000));
-    let second = bench.run(receiver);
-    assert!((4..8).contains(&second), "{second}");
-
-    // A limit of a moment, down to single series.
-    let mut refusals = 40;
-    bench.scrape(&source(3, 1_000));
-    for _ in 0..400 {
-        for request in bench.after_ms(50) {
-            let answer = if refusals > 0 { 413 } else { 200 };
-            refusals -= i32::from(refusals > 0);
-            bench.answer(&request, &status(answer, ""));
-        }
-    }
-    assert!(bench.queue.is_drained());
-    assert_eq!(bench.queue.stats().samples_sent, 3_000);
-    bench.scrape(&source(4, 1_000));
-    let last = bench.run(|_| status(200, ""));
-    assert!(last < 10, "{last}");
-}
-
-#[test]
-fn halving_finds_the_refused_series_and_remembers_it() {
-    let mut bench = Bench::new(endpoint());
-    let big = source(1, 1_000);
-    let receiver = |series: &[TimeSeries]| {
-        if series.iter().any(|series| name(series) == "m777") {
-            status(400, "label value too long")
-        } else {
-            status(200, "")
-        }
-    };
-    bench.queue.flush();
-    bench.scrape(&big);
-    let first = bench.run(receiver);
-    assert!(first <= 21, "{first}");
-    assert_eq!(bench.queue.stats().samples_sent, 999);
-    assert_eq!(bench.dropped(DropCause::Refused), 1);
-    let notices = bench.queue.take_notices();
-    let [Notice::Dropped { series, answer, .. }] = &notices[..] else {
-        panic!("{notices:?}")
-    };
-    assert_eq!(series, "{__name__=\"m777\", target=\"t1\"}");
-    assert_eq!(answer, "400: label value too long");
-
-    // From then on it is left out, and tried alone: with the next scrape, then after a minute.
-    for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 1)] {
-        bench.now_ms += pause_ms;
-        bench.scrape(&big);
-        assert_eq!(bench.run(receiver), requests, "{pause_ms}");
-    }
-    assert_eq!(bench.queue.stats().samples_sent, 6 * 999);
-    assert_eq!(bench.dropped(DropCause::Refused), 6);
-    assert_eq!(bench.queue.refused_series()[0].times, 3);
-
-    // Once it is taken it goes with the others again.
-    bench.now_ms += 15 * 60_000;
-    for requests in [2, 1] {
-        bench.scrape(&big);
-        assert_eq!(bench.run(|_| status(200, "")), requests);
-    }
-    assert_eq!(bench.queue.stats().samples_sent, 6 * 999 + 2_000);
-    assert_eq!(bench.queue.stats().series_refused, 0);
-}
-
-/// A queue whose receiver has refused `refused` once, of a target that takes three requests.
-fn after_a_refusal(refused: &str) -> (Bench, Source) {
-    let (mut bench, large) = (Bench::new(small()), source(1, 25));
-    bench.queue.flush();
-    bench.scrape(&large);
-    bench.run(
-        |series| match series.iter().any(|one| name(one) == refused) {
-            true => status(400, "label value too long"),
-            false => status(200, ""),
-        },
-    );
-    assert_eq!(bench.queue.stats().series_refused, 1);
-    (bench, large)
-}
-
-#[test]
-fn a_refused_series_is_tried_again_in_whichever_slice_it_is() {
-    for refused in ["m3", "m13", "m23"] {
-        let (mut bench, large) = after_a_refusal(refused);
-        bench.scrape(&large);
-        bench.run(|_| status(200, ""));
-        let stats = bench.queue.stats();
-        assert_eq!((stats.series_refused, stats.samples_sent), (0, 49));
-    }
-}
-
-#[test]
-fn neither_time_nor_a_reload_lets_a_sample_overtake_a_probe() {
-    let (mut bench, large) = after_a_refusal("m3");
-    let mut unanswered = 0;
-    for round in 0..3 {
-        bench.now_ms += 20 * 60_000;
-        if round == 2 {
-            bench.queue.reconfigure(Arc::new(small()), bench.now());
-        }
-        bench.scrape(&large);
-        for request in bench.poll() {
-            let series = decode_body(&request.body).series;
-            match series.iter().any(|one| name(one) == "m3") {
-                true => unanswered += 1,
-                false => bench.answer(&request, &status(200, "")),
-            }
-        }
-        assert_eq!(unanswered, 1, "round {round}");
-    }
-}
-
-#[test]
-fn what_the_budget_of_halving_leaves_is_dropped_and_counted() {
-    let mut bench = Bench::new(endpoint());
-    bench.scrape(&source(1, 10_000));
-    bench.queue.flush();
-    let count = bench.run(|_| status(400, "no"));
-    let (single, whole) = (
-        bench.dropped(DropCause::Refused),
-        bench.dropped(DropCause::BudgetSpent),
-    );
-    assert_eq!(single + whole, 10_000);
-    assert!(whole > 0 && count < 64 + 30, "{count}");
-    assert_eq!(bench.queue.stats().samples_failed(), 10_000);
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
-}
-
-#[test]
-fn the_search_is_limited_in_requests_a_second() {
-    let mut bench = Bench::new(endpoint());
-    bench.scrape(&source(1, 10_000));
-    bench.queue.flush();
-    let request = bench.one();
-    bench.answer(&request, &status(400, "no"));
-    let mut count = 0;
-    for _ in 0..20 {
-        for request in bench.after_ms(100) {
-            count += 1;
-            bench.answer(&request, &status(400, "no"));
-        }
-    }
-    // 5 saved up and 5 a second.
-    assert!((10..=16).contains(&count), "{count}");
-}
-
-#[test]
-fn a_rate_limit_not_to_be_waited_for_drops_the_request() {
-    let mut endpoint = small();
-    endpoint.queue.retry_on_http_429 = false;
-    let mut bench = Bench::new(endpoint);
-    bench.scrape(&source(1, 10));
-    bench.run(|_| status(429, "slow down"));
-    assert_eq!(bench.dropped(DropCause::RateLimited), 10);
-}
-
-#[test]
-fn mimir_is_believed_that_it_stored_the_rest() {
-    let mut bench = Bench::new(small());
-    bench.scrape(&source(1, 10));
-    let count = bench.run(|_| status(400, "too old (err-mimir-sample-timestamp-too-old)"));
-    assert_eq!(count, 1);
-    assert_eq!(bench.queue.stats().requests_partly_stored, 1);
-    // It does not say how many: one at least.
-    assert_eq!(bench.dropped(DropCause::Refused), 1);
-    let notices = bench.queue.take_notices();
-    assert!(
-        matches!(&notices[..], [Notice::NotWritten { samples: 1, .. }]),
-        "{notices:?}"
-    );
-}
-
-#[test]
 fn an_age_limit_drops_what_waited_too_long() {
     let mut endpoint = small();
     endpoint.queue.sample_age_limit_ms = 60_000;
@@ -430,12 +212,11 @@ fn an_age_limit_drops_what_waited_too_long() {
     bench.scrape(&source(3, 4));
     assert!(bench.after_ms(60_001).is_empty());
     assert_eq!(bench.dropped(DropCause::TooOld), 14);
-    assert!(bench.queue.is_drained());
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
+    assert!(bench.is_done());
 }
 
 #[test]
-fn what_a_cap_deletes_is_given_up_but_for_what_is_on_its_way() {
+fn a_cap_drops_batches_except_those_in_flight() {
     let mut bench = Bench::new(small());
     bench.scrape(&source(1, 10));
     bench.scrape(&source(2, 10));
@@ -456,56 +237,48 @@ fn what_a_cap_deletes_is_given_up_but_for_what_is_on_its_way() {
     assert_eq!(last.samples, 4);
     bench.answer(&last, &status(200, ""));
     assert_eq!(bench.queue.stats().samples_sent, 14);
-    assert!(bench.queue.is_drained());
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
+    assert!(bench.is_done());
+}
+
+fn with_metadata() -> Bench {
+    let mut endpoint = endpoint();
+    endpoint.send_metadata = true;
+    Bench::new(endpoint)
 }
 
 #[test]
-fn metadata_goes_in_requests_of_its_own_again_and_again() {
-    let mut endpoint = endpoint();
-    endpoint.send_metadata = true;
-    let mut bench = Bench::new(endpoint);
+fn no_metadata_is_sent_while_a_metadata_request_is_in_flight() {
+    let mut bench = with_metadata();
     bench.scrape(&source(1, 3));
     assert_eq!(bench.after_ms(5_000).len(), 0);
     assert_eq!(bench.after_ms(5_000).len(), 2);
-    let mut rounds = 0;
     for _ in 0..120 {
         bench.scrape(&source(1, 3));
         for request in bench.after_ms(1_000) {
-            let decoded = decode_body(&request.body);
-            if request.samples == 0 {
-                assert!(decoded.series.is_empty());
-                assert_eq!(decoded.metadata[0].name, "m0");
-                rounds += 1;
-                bench.answer(&request, &status(500, ""));
-            } else {
-                bench.answer(&request, &status(200, ""));
-            }
+            assert_ne!(request.samples, 0);
+            bench.answer(&request, &status(200, ""));
         }
     }
-    // The first has no answer, and nothing goes beside it.
-    assert_eq!(rounds, 0);
     assert_eq!(bench.queue.stats().requests_in_flight, 2);
 }
 
 #[test]
 fn metadata_that_fails_is_sent_in_the_next_round() {
-    let mut endpoint = endpoint();
-    endpoint.send_metadata = true;
-    let mut bench = Bench::new(endpoint);
+    let mut bench = with_metadata();
     let source = source(1, 3);
     let mut rounds = 0;
     for _ in 0..200 {
         bench.scrape(&source);
         for request in bench.after_ms(1_000) {
-            let is_metadata = request.samples == 0;
-            rounds += u64::from(is_metadata);
-            let answer = if is_metadata && rounds == 1 {
-                status(500, "")
-            } else {
-                status(200, "")
-            };
-            bench.answer(&request, &answer);
+            let mut code = 200;
+            if request.samples == 0 {
+                let decoded = decode_body(&request.body);
+                assert!(decoded.series.is_empty());
+                assert_eq!(decoded.metadata[0].name, "m0");
+                rounds += 1;
+                code = if rounds == 1 { 500 } else { 200 };
+            }
+            bench.answer(&request, &status(code, ""));
         }
     }
     // At 10, 70, 130 and 190 s.
@@ -537,12 +310,9 @@ fn one_poll_does_a_bounded_amount_of_work() {
 #[test]
 fn new_settings_end_the_pause_of_a_configuration_fault() {
     let mut bench = Bench::new(small());
-    bench.scrape(&source(1, 10));
-    let request = bench.one();
-    bench.answer(&request, &status(403, ""));
+    bench.send(&source(1, 10), &status(403, ""));
     assert!(bench.after_ms(1_000).is_empty());
-    let now = bench.now();
-    bench.queue.reconfigure(Arc::new(small()), now);
+    bench.queue.reconfigure(Arc::new(small()), bench.now());
     assert_eq!(bench.one().attempt, 1);
 }
 
@@ -553,8 +323,7 @@ fn new_settings_hold_for_what_is_read_after() {
     let old = bench.one();
     let mut changed = small();
     changed.external_labels = Labels::from_pairs([("cluster", "eu")]);
-    let now = bench.now();
-    bench.queue.reconfigure(Arc::new(changed), now);
+    bench.queue.reconfigure(Arc::new(changed), bench.now());
     bench.scrape(&source(2, 10));
     let new = bench.one();
     assert_eq!(decode_body(&old.body).series[0].labels.len(), 2);
@@ -565,12 +334,9 @@ fn new_settings_hold_for_what_is_read_after() {
     assert!(bench.queue.is_drained());
 }
 
-/// What is scraped seldom is not there yet when metadata is first due.
 #[test]
 fn metadata_comes_soon_after_a_start_though_the_first_scrape_comes_late() {
-    let mut endpoint = endpoint();
-    endpoint.send_metadata = true;
-    let mut bench = Bench::new(endpoint);
+    let mut bench = with_metadata();
     assert!(bench.after_ms(10_000).is_empty());
     bench.scrape(&source(1, 3));
     assert!(bench.poll().is_empty());

@@ -1,6 +1,6 @@
-//! Which way a request's body is made, from one to the next; and that each holds what was encoded.
+//! Checks which method compresses each of a series of requests, and that every body is correct.
 
-use super::model::{LabelMap, block, endpoint, layout, map, route, target, whole};
+use super::model::{self, LabelMap, block, endpoint, layout, map, whole};
 use crate::derive::Deriver;
 use crate::encode::{Options, encode, positions};
 use crate::request::{Compression, Compressor, Form, OpenRequest, uncompress};
@@ -27,15 +27,9 @@ fn scrape(families: usize, objects: usize) -> Scrape {
         whole(&block(&["job".to_owned()], &series, &[]))
     };
     let runs: Vec<_> = (0..families).map(family).collect();
-    Scrape {
-        target: target(1, &map(&[("job", "a")])),
-        route: route("test"),
-        timestamp_ms: 1_700_000_000_000,
-        values: vec![1.0; families * objects],
-        layout: layout(&runs),
-        stale: Box::default(),
-        sides: None,
-    }
+    let mut scrape = model::scrape(1, &[("job", "a")], &layout(&runs));
+    scrape.values.fill(1.0);
+    scrape
 }
 
 /// How a request was made.
@@ -47,13 +41,9 @@ enum Way {
 }
 use Way::{Constructed, Packed, Searched};
 
-/// Makes so many requests of the scrape, each later than the one before; gives how.
-fn ways(
-    request: &mut OpenRequest,
-    compressor: &mut Compressor,
-    scrape: &mut Scrape,
-    requests: usize,
-) -> Vec<Way> {
+/// Makes this many requests of the scrape, with rising timestamps, and returns their methods.
+fn ways(request: &mut OpenRequest, scrape: &mut Scrape, requests: usize) -> Vec<Way> {
+    let compressor = &mut Compressor::new();
     let mut deriver = Deriver::new(&endpoint());
     let target = deriver.target(&scrape.target);
     let (range, options) = (0..positions(scrape), Options::default());
@@ -89,19 +79,18 @@ fn and_searched(others: &[Way], searched: usize) -> Vec<Way> {
 
 #[test]
 fn what_repeats_far_away_is_searched_and_now_and_then_compared() {
-    // Once blocks are packed, when they have come twice, but that is not as good.
+    // With zstd, blocks that came twice are packed until that proves to be worse.
     let packed = [vec![Constructed, Searched], vec![Packed; COMPARED]].concat();
     for (compression, first) in [(Compression::Snappy, vec![]), (Compression::Zstd, packed)] {
         let mut scrape = scrape(10, 100);
-        let (mut request, mut compressor) =
-            (OpenRequest::new(Form::v1(compression)), Compressor::new());
+        let mut request = OpenRequest::new(Form::v1(compression));
         let round = and_searched(&[Constructed], SEARCHED);
         let first = match first.is_empty() {
             true => round.clone(),
             false => and_searched(&first, SEARCHED),
         };
         let expected = [&first, &round, &round, &round[..2]].concat();
-        let ways = ways(&mut request, &mut compressor, &mut scrape, expected.len());
+        let ways = ways(&mut request, &mut scrape, expected.len());
         assert_eq!(ways, expected, "{compression:?}");
     }
 }
@@ -132,11 +121,8 @@ fn what_repeats_within_a_block_is_packed() {
         .collect();
     let mut scrape = scrape(1, 800);
     scrape.layout = layout(&[whole(&block(&["job".to_owned()], &series, &[]))]);
-    let (mut request, mut compressor) = (
-        OpenRequest::new(Form::v1(Compression::Zstd)),
-        Compressor::new(),
-    );
-    let ways = ways(&mut request, &mut compressor, &mut scrape, 3 * SEARCHED);
+    let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
+    let ways = ways(&mut request, &mut scrape, 3 * SEARCHED);
     let packed = vec![Packed; 3 * SEARCHED - 2];
     assert_eq!(ways, [vec![Constructed, Searched], packed].concat());
 }
@@ -145,10 +131,9 @@ fn what_repeats_within_a_block_is_packed() {
 fn what_repeats_close_by_is_constructed() {
     for compression in [Compression::Snappy, Compression::Zstd] {
         let mut scrape = scrape(1_000, 1);
-        let (mut request, mut compressor) =
-            (OpenRequest::new(Form::v1(compression)), Compressor::new());
+        let mut request = OpenRequest::new(Form::v1(compression));
         let requests = SEARCHED + 2;
-        let ways = ways(&mut request, &mut compressor, &mut scrape, requests);
+        let ways = ways(&mut request, &mut scrape, requests);
         assert_eq!(ways, vec![Constructed; requests], "{compression:?}");
     }
 }
@@ -158,14 +143,13 @@ fn what_repeats_close_by_is_constructed() {
 fn another_form_is_compared_at_once() {
     let mut far = scrape(10, 100);
     let mut close = scrape(1_000, 1);
-    let mut compressor = Compressor::new();
     for (first, searched) in [(&mut close, SEARCHED), (&mut scrape(10, 100), 3)] {
         let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
-        ways(&mut request, &mut compressor, first, 3);
+        ways(&mut request, first, 3);
         request.set_form(Form::v1(Compression::Zstd));
         request.set_form(Form::v1(Compression::Snappy));
         assert_eq!(request.form(), Form::v1(Compression::Snappy));
-        let ways = ways(&mut request, &mut compressor, &mut far, 1 + searched);
+        let ways = ways(&mut request, &mut far, 1 + searched);
         assert_eq!(ways, and_searched(&[Constructed], searched));
     }
 }

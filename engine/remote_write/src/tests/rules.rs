@@ -1,33 +1,18 @@
-//! What the specifications of remote write 1.0 and 2.0 ask of senders when a request is answered, a
-//! case each. What concerns bodies and headers is in `encode`, `v2` and `post`.
+//! Tests what the remote write specifications require of a sender after a response.
 //!
 //! Source: <https://prometheus.io/docs/specs/prw/remote_write_spec/> and
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>.
 
-use super::bench::{Bench, small, source, status};
+use super::bench::{Bench, small, source, status, written};
 use super::decode::decode_body;
-use crate::retry::Written;
 use crate::{DropCause, SendResult};
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use std::collections::HashSet;
 
-fn second() -> Endpoint {
+fn version_2() -> Endpoint {
     Endpoint {
         protobuf_message: ProtobufMessage::Version2,
         ..small()
-    }
-}
-
-/// An answer with what was written; `None`: without such headers.
-fn written(code: u16, samples: Option<u64>) -> SendResult {
-    SendResult::Status {
-        code,
-        retry_after_ms: None,
-        reason: String::new(),
-        written: samples.map(|samples| Written {
-            samples,
-            ..Written::default()
-        }),
     }
 }
 
@@ -50,13 +35,13 @@ fn repeated(endpoint: Endpoint, answer: &SendResult) -> usize {
 fn no_request_is_repeated_after_a_4xx() {
     for code in [400, 406, 409, 412, 418, 422, 451] {
         assert_eq!(repeated(small(), &status(code, "no")), 0, "{code}");
-        assert_eq!(repeated(second(), &written(code, Some(0))), 0, "{code}");
+        assert_eq!(repeated(version_2(), &written(code, "", 0)), 0, "{code}");
     }
 }
 
-/// The manual lists them: what is wrong is not the samples, and a person mends it.
+/// A documented deviation: the samples are not at fault, and an operator can fix the cause.
 #[test]
-fn deliberately_repeated_are_answers_about_address_credentials_and_time() {
+fn errors_of_address_credentials_and_timing_are_retried() {
     for code in [401, 402, 403, 404, 405, 407, 408, 410, 425] {
         assert!(repeated(small(), &status(code, "no")) > 0, "{code}");
     }
@@ -72,7 +57,7 @@ fn requests_are_repeated_after_a_5xx_with_growing_pauses() {
     }
 }
 
-/// A receiver that is away is tried often: what is new is to go on within seconds.
+/// Sending should resume within seconds of the receiver's return.
 #[test]
 fn a_receiver_that_is_not_reached_is_tried_every_two_seconds() {
     let away = SendResult::Unreached("connection refused".to_owned());
@@ -93,7 +78,7 @@ fn a_429_is_waited_for_if_that_is_configured() {
 /// "MUST send samples for any given series in timestamp order … MAY send multiple requests for
 /// different series in parallel."
 #[test]
-fn samples_of_a_series_are_on_their_way_one_after_the_other() {
+fn samples_of_a_series_are_in_flight_one_after_the_other() {
     let mut bench = Bench::new(small());
     let (one, other) = (source(1, 10), source(2, 10));
     for source in [&one, &other, &one] {
@@ -115,10 +100,8 @@ fn samples_of_a_series_are_on_their_way_one_after_the_other() {
 /// receiver that does not know 2.0, and the request goes again as 1.0.
 #[test]
 fn in_2_0_a_missing_header_means_that_nothing_is_written() {
-    let mut bench = Bench::new(second());
-    bench.scrape(&source(1, 10));
-    let request = bench.one();
-    bench.answer(&request, &written(204, None));
+    let mut bench = Bench::new(version_2());
+    bench.send(&source(1, 10), &status(204, ""));
     assert_eq!(bench.queue.stats().samples_sent, 0);
     let again = bench.one();
     bench.answer(&again, &status(204, ""));
@@ -129,19 +112,14 @@ fn in_2_0_a_missing_header_means_that_nothing_is_written() {
 #[test]
 fn in_2_0_the_headers_say_what_is_written() {
     for code in [200, 400] {
-        let mut bench = Bench::new(second());
-        bench.scrape(&source(1, 10));
-        let request = bench.one();
-        bench.answer(&request, &written(code, Some(7)));
+        let mut bench = Bench::new(version_2());
+        bench.send(&source(1, 10), &written(code, "", 7));
         assert!(bench.queue.is_drained(), "{code}: not sent again");
-        let stats = bench.queue.stats();
-        assert_eq!((stats.samples_sent, stats.samples_failed()), (7, 3));
+        assert_eq!(bench.sent_and_failed(), (7, 3));
     }
     // Some receivers count before they look at the samples.
-    let mut bench = Bench::new(second());
-    bench.scrape(&source(1, 10));
-    let request = bench.one();
-    bench.answer(&request, &written(400, Some(10)));
+    let mut bench = Bench::new(version_2());
+    bench.send(&source(1, 10), &written(400, "", 10));
     assert_eq!(bench.queue.stats().samples_failed(), 1);
     assert_eq!(bench.dropped(DropCause::Refused), 1);
 }

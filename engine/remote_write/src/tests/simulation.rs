@@ -1,103 +1,21 @@
-//! A queue against a simulated log, network and receiver: nothing lost, nothing out of order.
+//! Runs a queue against a simulated log, network and receiver, and checks for loss and reordering.
 //!
 //! Everything is drawn from one seed. The receiver behaves as Prometheus does: it refuses a whole
 //! request if one sample is older than what it has, or if a series is one that it does not like.
 
+use super::bench::{Rng, Source, now_of, queue_options, series_of, source};
 use super::decode::{TimeSeries, decode_body};
-use super::model::{LabelMap, block, endpoint, layout, map, route, target, whole};
+use super::log::Log;
+use super::model::{endpoint, route};
 use crate::request::Form;
 use crate::retry::Written;
-use crate::source::{LogSource, Next};
 use crate::{
-    Compression, DropCause, Message, Notice, Now, QueueOptions, Request, RequestId, SendResult,
-    ShardQueue,
+    Compression, DropCause, Message, Notice, Now, Request, RequestId, SendResult, ShardQueue,
 };
 use proptest::prelude::*;
 use ringscrape_model::settings::{CompressionChoice, ProtobufMessage};
-use ringscrape_wal::definition::{Block, Target};
-use ringscrape_wal::scrape::{Position, Scrape};
-use ringscrape_wal::tail::Entry;
+use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-/// SplitMix64: Steele, Lea, Flood, "Fast splittable pseudorandom number generators".
-pub(super) struct Rng(pub(super) u64);
-
-impl Rng {
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
-
-    pub(super) fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-}
-
-/// A log in memory; each run of the process begins a segment.
-#[derive(Default)]
-pub(super) struct Log {
-    pub(super) entries: Vec<Entry>,
-    pub(super) segment: u64,
-    /// Asked for, and not given at once, every so often.
-    pub(super) pending_every: u64,
-    asked: u64,
-}
-
-impl Log {
-    pub(super) fn new() -> Self {
-        Self {
-            segment: 1,
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn end(&self) -> Position {
-        let end = self.entries.last().map_or(Position::default(), |e| e.end);
-        end.max(Position {
-            segment: self.segment,
-            offset: 0,
-        })
-    }
-
-    /// End of the last record.
-    pub(super) fn records_end(&self) -> Position {
-        self.entries.last().map_or(Position::default(), |e| e.end)
-    }
-
-    pub(super) fn append(&mut self, scrape: Scrape) {
-        let position = self.end();
-        let end = Position {
-            offset: position.offset + 100,
-            ..position
-        };
-        self.entries.push(Entry {
-            position,
-            end,
-            scrape: Arc::new(scrape),
-        });
-    }
-}
-
-impl LogSource for Log {
-    fn next(&mut self, from: Position) -> Next {
-        self.asked += 1;
-        if self.pending_every > 0 && self.asked.is_multiple_of(self.pending_every) {
-            return Next::Pending;
-        }
-        let at = self.entries.partition_point(|entry| entry.position < from);
-        match self.entries.get(at) {
-            None => Next::End,
-            Some(entry) if &*entry.scrape.route.endpoints[0] == "test" => {
-                Next::Record(entry.clone())
-            }
-            Some(entry) => Next::Skip { next: entry.end },
-        }
-    }
-}
 
 /// Series by labels: timestamps and value bits, rising.
 pub(super) type Stored = BTreeMap<Vec<(String, String)>, Vec<(i64, u64)>>;
@@ -110,7 +28,7 @@ struct Receiver {
     /// Answer to zstd, if it is not taken.
     refuses_zstd: Option<u16>,
     /// Answer to 2.0 messages, if they are not taken.
-    refuses_second: Option<u16>,
+    refuses_v2: Option<u16>,
 }
 
 impl Receiver {
@@ -120,7 +38,7 @@ impl Receiver {
         if let Some(code) = self.refuses_zstd.filter(|_| zstd) {
             return (code, "snappy: corrupt input");
         }
-        if let Some(code) = self.refuses_second.filter(|_| form.message == Message::V2) {
+        if let Some(code) = self.refuses_v2.filter(|_| form.message == Message::V2) {
             return (code, "what is it?");
         }
         if request.len() > self.series_max {
@@ -153,13 +71,11 @@ impl Receiver {
         }
         (204, "")
     }
-}
 
-impl Receiver {
     /// What a 2.0 receiver says beside the status.
     fn written(&self, code: u16, flight: &Flight) -> Option<Written> {
         let second = flight.request.form.message == Message::V2;
-        let says = second && self.refuses_second.is_none() && !matches!(code, 429 | 500..);
+        let says = second && self.refuses_v2.is_none() && !matches!(code, 429 | 500..);
         says.then(|| Written {
             samples: match code {
                 204 => flight.series.len() as u64,
@@ -170,7 +86,7 @@ impl Receiver {
     }
 }
 
-/// A request on its way: when it arrives, when its answer does, whether either is lost.
+/// A request in flight: when it arrives, when its answer does, whether either is lost.
 struct Flight {
     request: Request,
     series: Vec<TimeSeries>,
@@ -192,7 +108,7 @@ struct World {
     saved_at_ms: u64,
     /// The mark that was checked last.
     checked: Position,
-    targets: Vec<(Arc<Target>, Arc<Block>)>,
+    targets: Vec<Source>,
     /// Samples that are in the log for this endpoint.
     logged: Stored,
     restarts: u64,
@@ -201,31 +117,19 @@ struct World {
 
 const REQUESTS_MAX: u32 = 6;
 
-fn series_of(target: usize, index: usize) -> Vec<(String, String)> {
-    vec![
-        ("__name__".to_owned(), format!("m{index}")),
-        ("target".to_owned(), format!("t{target}")),
-    ]
-}
-
 impl World {
     fn new(seed: u64) -> Self {
         let mut rng = Rng(seed);
         let mut targets = Vec::new();
         let mut poisoned = BTreeSet::new();
         for key in 0..2 + rng.below(8) as usize {
-            let labels = map(&[("target", &format!("t{key}"))]);
             // Some have more than fits in a request.
             let len_max = if rng.chance(30) { 60 } else { 8 };
             let len = 1 + rng.below(len_max) as usize;
-            let series: Vec<LabelMap> = (0..len)
-                .map(|index| map(&[("__name__", &format!("m{index}"))]))
-                .collect();
             if rng.chance(20) {
                 poisoned.insert(series_of(key, rng.below(len as u64) as usize));
             }
-            let names = ["target".to_owned()];
-            targets.push((target(key as u64, &labels), block(&names, &series, &[])));
+            targets.push(source(key as u64, len));
         }
         let series_max = if rng.chance(30) { 7 } else { 1_000 };
         let refuses_zstd = [None, Some(400), Some(406), Some(415)][rng.below(4) as usize];
@@ -234,7 +138,7 @@ impl World {
             false => ProtobufMessage::Version1,
         };
         let refusals = [None, None, Some(204), Some(400), Some(406), Some(415)];
-        let refuses_second = refusals[rng.below(6) as usize];
+        let refuses_v2 = refusals[rng.below(6) as usize];
         let mut log = Log::new();
         if rng.chance(50) {
             log.pending_every = 7;
@@ -248,7 +152,7 @@ impl World {
                 poisoned,
                 series_max,
                 refuses_zstd,
-                refuses_second,
+                refuses_v2,
                 ..Receiver::default()
             },
             queue,
@@ -266,64 +170,42 @@ impl World {
         }
     }
 
-    fn now(&self) -> Now {
-        Now {
-            monotonic_ms: self.now_ms,
-            unix_ms: self.now_ms as i64,
-        }
-    }
-
     fn scrape(&mut self, key: usize) {
-        let (target, block) = &self.targets[key];
         let other = self.rng.chance(15);
         let timestamp_ms = self.now_ms as i64;
-        let values: Vec<f64> = (0..block.labels.count())
-            .map(|_| self.rng.below(1_000) as f64)
-            .collect();
-        if !other {
-            for (index, value) in values.iter().enumerate() {
+        let mut scrape = self.targets[key].scrape(timestamp_ms, || self.rng.below(1_000) as f64);
+        if other {
+            scrape.route = route("other");
+        } else {
+            for (index, value) in scrape.values.iter().enumerate() {
                 let series = self.logged.entry(series_of(key, index)).or_default();
                 series.push((timestamp_ms, value.to_bits()));
             }
         }
-        self.log.append(Scrape {
-            target: target.clone(),
-            route: route(if other { "other" } else { "test" }),
-            timestamp_ms,
-            layout: layout(&[whole(block)]),
-            values,
-            stale: Box::default(),
-            sides: None,
-        });
+        self.log.append(scrape);
     }
 
     fn poll(&mut self) {
-        let on_their_way = self.flights.len() as u32;
+        let in_flight = self.flights.len() as u32;
         let mut requests = Vec::new();
-        let free = REQUESTS_MAX - on_their_way;
+        let free = REQUESTS_MAX - in_flight;
         self.queue
             .poll(&mut self.log, now_of(self.now_ms), free, &mut requests);
         assert!(requests.len() <= free as usize);
         for notice in self.queue.take_notices() {
-            if matches!(notice, Notice::Retrying { .. } | Notice::Recovered) {
-                continue;
-            }
-            if let Notice::FellBack { .. } = notice {
-                self.fell_back += 1;
-                continue;
-            }
-            let Notice::Dropped { cause, series, .. } = &notice else {
-                panic!("{notice:?}")
-            };
             let shown = |labels: &Vec<(String, String)>| {
                 format!("{{__name__={:?}, target={:?}}}", labels[0].1, labels[1].1)
             };
-            let poisoned = self.receiver.poisoned.iter().map(shown);
-            assert_eq!(*cause, DropCause::Refused);
-            assert!(
-                poisoned.into_iter().any(|text| text == *series),
-                "{notice:?}"
-            );
+            match &notice {
+                Notice::Retrying { .. } | Notice::Recovered => {}
+                Notice::FellBack { .. } => self.fell_back += 1,
+                Notice::Dropped { cause, series, .. } => {
+                    assert_eq!(*cause, DropCause::Refused);
+                    let mut poisoned = self.receiver.poisoned.iter().map(shown);
+                    assert!(poisoned.any(|text| text == *series), "{notice:?}");
+                }
+                _ => panic!("{notice:?}"),
+            }
         }
         for request in requests {
             let series = decode_body(&request.body).series;
@@ -354,7 +236,7 @@ impl World {
                         .iter()
                         .any(|series| self.receiver.poisoned.contains(&series.labels));
                     let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart;
-                    assert!(is_in_order, "{a:?} and {b:?} on their way");
+                    assert!(is_in_order, "{a:?} and {b:?} in flight");
                     assert!(there.labels != here.labels, "{:?}", here.labels);
                 }
             }
@@ -374,7 +256,7 @@ impl World {
                     retry_after_ms = self.rng.chance(30).then(|| self.rng.below(2_000));
                 } else {
                     (code, reason) = match self.receiver.take(flight.request.form, &flight.series) {
-                        // Stored, and the answer is another.
+                        // The samples are stored, but the response says otherwise.
                         (204, _) if faulty => (code, ""),
                         answer => answer,
                     };
@@ -387,13 +269,10 @@ impl World {
                 });
             }
         }
-        let (ended, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.flights)
-            .into_iter()
-            .partition(|flight| flight.answers_ms <= self.now_ms);
-        self.flights = rest;
-        for flight in ended {
+        let now = now_of(self.now_ms);
+        let has_ended = |flight: &mut Flight| flight.answers_ms <= self.now_ms;
+        for flight in self.flights.extract_if(.., has_ended) {
             let answer = flight.answer.expect("it has arrived or is lost");
-            let now = self.now();
             self.queue.on_result(flight.request.id, &answer, 1_000, now);
             self.queue
                 .on_result(RequestId(u64::MAX), &answer, 1_000, now);
@@ -426,7 +305,7 @@ impl World {
 
     fn restart(&mut self) {
         self.restarts += 1;
-        // What is on its way arrives or does not; no answer is heard.
+        // What is in flight arrives or does not; no answer is heard.
         for flight in std::mem::take(&mut self.flights) {
             if flight.arrives_ms.is_some() && self.rng.chance(50) {
                 self.receiver.take(flight.request.form, &flight.series);
@@ -439,7 +318,7 @@ impl World {
             self.saved
         };
         self.checked = saved.0;
-        let now = self.now();
+        let now = now_of(self.now_ms);
         self.queue = new_queue(self.message, saved, self.log.end(), now);
     }
 
@@ -479,13 +358,6 @@ impl World {
     }
 }
 
-fn now_of(now_ms: u64) -> Now {
-    Now {
-        monotonic_ms: now_ms,
-        unix_ms: now_ms as i64,
-    }
-}
-
 fn new_queue(
     message: ProtobufMessage,
     cursor: (Position, Position),
@@ -500,18 +372,13 @@ fn new_queue(
     endpoint.queue.requests_in_flight_max = REQUESTS_MAX;
     // Short pauses: a search that many failures hold up must not come to the end of its time.
     endpoint.queue.backoff_max_ms = 200;
-    let options = QueueOptions {
-        endpoint: Arc::new(endpoint),
-        low_water: cursor.0,
-        highest_sent: cursor.1,
-        run_start,
-        // Enough that the budget of a batch is never spent.
-        isolation_requests_per_s: 1_000.0,
-    };
+    let mut options = queue_options(endpoint, cursor, run_start);
+    // Enough that the budget of a batch is never spent.
+    options.isolation_requests_per_s = 1_000.0;
     ShardQueue::new(options, now)
 }
 
-fn live(seed: u64) -> Result<(), TestCaseError> {
+fn simulate(seed: u64) -> Result<(), TestCaseError> {
     let mut world = World::new(seed);
     let has_faults = world.faults_percent > 0;
     world.run();
@@ -524,7 +391,7 @@ fn live(seed: u64) -> Result<(), TestCaseError> {
     prop_assert_eq!(stats.samples_dropped[DropCause::BudgetSpent as usize], 0);
     prop_assert_eq!(stats.samples_pending, 0);
     let second = world.message == ProtobufMessage::Version2;
-    let refused = second && world.receiver.refuses_second.is_some();
+    let refused = second && world.receiver.refuses_v2.is_some();
     // Failures that only 2.0 messages meet, by chance, look like one that is not taken.
     let looks_refused = refused || (second && has_faults && world.fell_back > 0);
     if stats.samples_sent > 0 {
@@ -558,28 +425,28 @@ proptest! {
 
     #[test]
     fn everything_logged_arrives_in_order_but_what_is_poisoned(seed: u64) {
-        live(seed)?;
+        simulate(seed)?;
     }
 }
 
 /// A request with records of a former run and of this one, stored, and answered with a failure.
 #[test]
 fn what_had_arrived_is_not_taken_for_lost() {
-    live(13_932_482_310_204_845_792).expect("everything arrives");
+    simulate(13_932_482_310_204_845_792).expect("everything arrives");
 }
 
 /// A batch that was split after a restart still holds a sample of the series that it got refused.
 #[test]
 fn a_probe_waits_for_older_samples_of_its_series() {
-    live(6_708_633_649_828_910_823).expect("everything arrives");
+    simulate(6_708_633_649_828_910_823).expect("everything arrives");
 }
 
 #[test]
 fn a_backlog_behind_a_search_is_not_given_up() {
-    live(14_576_723_584_192_627_918).expect("everything arrives");
+    simulate(14_576_723_584_192_627_918).expect("everything arrives");
 }
 
 #[test]
 fn a_block_filtered_for_1_0_can_be_sent_as_2_0() {
-    live(11_704_336_717_303_552_457).expect("everything arrives");
+    simulate(11_704_336_717_303_552_457).expect("everything arrives");
 }

@@ -1,11 +1,12 @@
 //! Makes a part of a segment unreadable and checks that the records around it are sent.
 
-use super::model::{layout, map, target};
+use super::log::{dir, write_out};
+use super::model::{layout, scrape};
 use crate::from_log::EndpointReader;
 use crate::source::{LogSource, Next};
-use ringscrape_wal::definition::{Route, next_id};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::error::{Damage, DamageKind};
-use ringscrape_wal::log::{LogOptions, ShardLog, Write};
+use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::recovery::recover;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::{FileEntry, MemoryStorage, Storage, StorageFile};
@@ -13,8 +14,6 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-
-const DIR: &str = "/wal/shard-000";
 
 /// Files of which these bytes cannot be read.
 #[derive(Debug)]
@@ -90,55 +89,33 @@ const OTHER_FROM: usize = 15_000;
 fn logged() -> (MemoryStorage, Vec<Position>) {
     let files = MemoryStorage::new();
     let mut log = ShardLog::new(LogOptions::default(), 1);
-    let route = Arc::new(Route {
-        id: next_id(),
-        endpoints: ["e".into()].into(),
-    });
-    let named = |key, name| target(key, &map(&[("target", name)]));
-    let (targets, layout) = ([named(1, "t"), named(2, "other")], layout(&[]));
+    let (route, layout) = (Route::new(["e"]), layout(&[]));
+    let named = |key, name| scrape(key, &[("target", name)], &layout);
+    let scrapes = [named(1, "t"), named(2, "other")];
     let mut places = Vec::new();
     for number in 0..30_000 {
         let scrape = Scrape {
-            target: targets[usize::from(is_other(number))].clone(),
             route: route.clone(),
             timestamp_ms: number as i64,
-            layout: layout.clone(),
-            values: Vec::new(),
-            stale: Box::default(),
-            sides: None,
+            ..scrapes[usize::from(number >= OTHER_FROM && number.is_multiple_of(2))].clone()
         };
         places.push(log.append(Arc::new(scrape), 0));
     }
     log.close();
-    for write in log.take_writes(0) {
-        if let Write::Bytes {
-            segment,
-            offset,
-            bytes,
-        } = write
-        {
-            let path = Path::new(DIR).join(format!("{segment:020}.wal"));
-            let written = files.write_at(&path, u64::from(offset), &bytes);
-            written.unwrap();
-        }
-    }
+    write_out(&mut log, &files, 0);
     (files, places)
 }
 
-fn is_other(number: usize) -> bool {
-    number >= OTHER_FROM && number.is_multiple_of(2)
-}
-
-/// What is read of a log of which these bytes cannot be, when patience ends after the third
-/// failure, and what it says that it passed over.
+/// Reads a log with an unreadable range, giving up after the third failure. Returns the positions
+/// read and the damage reported.
 fn read_without(
     files: MemoryStorage,
     bad: Range<u64>,
     first: Position,
 ) -> (Vec<Position>, Vec<Damage>) {
-    let segments = recover(&files, Path::new(DIR), u64::MAX).unwrap().segments;
+    let segments = recover(&files, dir(), u64::MAX).unwrap().segments;
     let storage = Arc::new(BadPlace { files, bad });
-    let mut reader = EndpointReader::new("e", storage, DIR.into());
+    let mut reader = EndpointReader::new("e", storage, dir().into());
     let (mut from, mut read, mut failures) = (first, Vec::new(), 0);
     loop {
         match reader.over_files(&segments).next(from) {
@@ -181,7 +158,7 @@ fn sound(places: &[Position], damage: &[Damage]) -> Vec<Position> {
 }
 
 #[test]
-fn what_is_around_a_place_that_cannot_be_read_is_sent_when_patience_ends() {
+fn records_around_an_unreadable_range_are_sent_after_giving_up() {
     let (files, places) = logged();
     let bad = 1_000_000..1_004_096;
     let (read, damage) = read_without(files, bad.clone(), places[0]);

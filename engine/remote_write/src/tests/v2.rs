@@ -1,7 +1,9 @@
-//! A 2.0 request says what the 1.0 request of the same samples says, whole and in parts.
+//! Checks that a 2.0 request holds the same samples as the 1.0 request, whole and in slices.
 
 use super::decode::{Metadata as Decoded, TimeSeries, WriteRequest, decode, decode_v2};
-use super::model::{LabelMap, Plain, block, endpoint, layout, map, plain, route, target, whole};
+use super::model::{
+    self, LabelMap, Plain, block, contradictory, endpoint, layout, map, plain, target, whole,
+};
 use crate::construct::Template;
 use crate::derive::Deriver;
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
@@ -143,17 +145,9 @@ proptest! {
     }
 
     #[test]
-    fn contradictions_are_counted(mut plain in plain(), cut in 0_usize..4, beyond: bool) {
-        let total = positions(&plain.scrape);
-        let len = plain.scrape.values.len();
-        plain.scrape.values.truncate(len.saturating_sub(cut));
-        plain.scrape.sides = None;
-        if beyond && let Some(run) = plain.scrape.stale.first_mut() {
-            run.from += 100;
-            run.to += 100;
-        }
+    fn contradictions_are_counted(scrape in contradictory()) {
         let mut both = Both::new(&endpoint(), Compression::Snappy);
-        both.add(&plain.scrape, 0..total, Options::default());
+        both.add(&scrape, 0..positions(&scrape), Options::default());
         if both.second.raw_len() > 0 {
             let (first, second, _) = both.finish(&mut Compressor::new());
             prop_assert_eq!(second.series, first.series);
@@ -171,16 +165,7 @@ fn family(name: &str, kind: FamilyKind, help: &str, unit: &str) -> Family {
 }
 
 fn scrape(block: &Arc<Block>) -> Scrape {
-    let layout = layout(&[whole(block)]);
-    Scrape {
-        target: target(1, &map(&[("job", "a")])),
-        route: route("test"),
-        timestamp_ms: 1_700_000_000_000,
-        values: vec![1.5; layout.len as usize],
-        layout,
-        stale: Box::default(),
-        sides: None,
-    }
+    model::scrape(1, &[("job", "a")], &layout(&[whole(block)]))
 }
 
 fn names(names: &[&str]) -> Vec<LabelMap> {

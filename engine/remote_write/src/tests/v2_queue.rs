@@ -1,13 +1,12 @@
-//! The queue's rules for 2.0 messages: what an answer says that was written, and receivers of 1.0.
+//! Tests how the queue handles the `Written` headers of 2.0, and its fallback to 1.0.
 
-use super::bench::{Bench, name, small, source, status};
-use super::decode::{TimeSeries, decode_body, decode_v2};
-use crate::request::{Form, uncompress};
-use crate::retry::Written;
+use super::bench::{Bench, name, small, source, status, written};
+use super::decode::{TimeSeries, decode_body};
+use crate::request::Form;
 use crate::{Compression, DropCause, Message, Notice, Request, SendResult};
 use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
 
-fn second() -> Endpoint {
+fn version_2() -> Endpoint {
     Endpoint {
         protobuf_message: ProtobufMessage::Version2,
         compression: CompressionChoice::Auto,
@@ -16,57 +15,34 @@ fn second() -> Endpoint {
     }
 }
 
-/// An answer of a 2.0 receiver.
-fn written(code: u16, reason: &str, samples: u64) -> SendResult {
-    SendResult::Status {
-        code,
-        retry_after_ms: None,
-        reason: reason.to_owned(),
-        written: Some(Written {
-            samples,
-            ..Written::default()
-        }),
-    }
-}
-
-fn taken(request: &Request) -> SendResult {
-    written(204, "", request.samples.into())
-}
-
 fn series(request: &Request) -> Vec<TimeSeries> {
     decode_body(&request.body).series
 }
 
 #[test]
 fn metadata_goes_with_the_series_and_in_no_request_of_its_own() {
-    let mut bench = Bench::new(second());
+    let mut bench = Bench::new(version_2());
     let source = source(0, 10);
     bench.scrape(&source);
     let request = bench.one();
     assert_eq!(request.form, Form::v2(Compression::Snappy));
-    let raw = uncompress(&request.body, Compression::Snappy);
-    let kinds: Vec<u64> = decode_v2(&raw)
-        .0
-        .metadata
-        .iter()
-        .map(|it| it.kind)
-        .collect();
+    let metadata = decode_body(&request.body).metadata;
+    let kinds: Vec<u64> = metadata.iter().map(|it| it.kind).collect();
     assert_eq!(kinds, [2, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    bench.answer(&request, &taken(&request));
+    bench.answer(&request, &written(204, "", 10));
     for _ in 0..10 {
         assert!(bench.after_ms(60_000).is_empty());
     }
     let mut silent = Bench::new(Endpoint {
         send_metadata: false,
-        ..second()
+        ..version_2()
     });
     silent.scrape(&source);
-    let raw = uncompress(&silent.one().body, Compression::Snappy);
-    assert!(decode_v2(&raw).0.metadata.iter().all(|it| it.kind == 0));
+    let metadata = decode_body(&silent.one().body).metadata;
+    assert!(metadata.len() == 10 && metadata.iter().all(|it| it.kind == 0));
 }
 
-/// Of each answer that says so: the same batch again, at once and in order, as 1.0, and 1.0 from
-/// then on; in time with metadata requests.
+/// Batches are resent at once and in order. Later ones use 1.0 too, with separate metadata.
 #[test]
 fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
     for (refusal, text) in [
@@ -74,7 +50,7 @@ fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
         (status(400, ""), "400:"),
         (status(204, ""), "204:"),
     ] {
-        let mut bench = Bench::new(second());
+        let mut bench = Bench::new(version_2());
         let sources = [source(0, 10), source(1, 10)];
         for source in &sources {
             bench.scrape(source);
@@ -104,8 +80,7 @@ fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
         let next = bench.one();
         assert_eq!(next.form.message, Message::V1);
         bench.answer(&next, &status(204, ""));
-        let stats = bench.queue.stats();
-        assert_eq!((stats.samples_sent, stats.samples_failed()), (30, 0));
+        assert_eq!(bench.sent_and_failed(), (30, 0));
         let metadata = bench.after_ms(60_000);
         assert_eq!(metadata.len(), 1);
         assert_eq!(
@@ -117,48 +92,38 @@ fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
 
 #[test]
 fn new_settings_try_2_0_again() {
-    let mut bench = Bench::new(second());
-    bench.scrape(&source(0, 10));
-    let request = bench.one();
-    bench.answer(&request, &status(415, ""));
+    let mut bench = Bench::new(version_2());
+    bench.send(&source(0, 10), &status(415, ""));
     let again = bench.one();
     bench.answer(&again, &status(204, ""));
-    let now = bench.now();
-    bench.queue.reconfigure(second().into(), now);
+    bench.queue.reconfigure(version_2().into(), bench.now());
     bench.scrape(&source(0, 10));
     assert_eq!(bench.one().form.message, Message::V2);
 }
 
 #[test]
 fn what_a_receiver_has_not_written_is_counted_and_said_once() {
-    let mut bench = Bench::new(second());
+    let mut bench = Bench::new(version_2());
     for _ in 0..3 {
-        bench.scrape(&source(0, 10));
-        let request = bench.one();
-        bench.answer(&request, &written(200, "", 7));
+        bench.send(&source(0, 10), &written(200, "", 7));
     }
     assert_eq!(bench.dropped(DropCause::NotWritten), 9);
-    let stats = bench.queue.stats();
-    assert_eq!((stats.samples_sent, stats.samples_failed()), (21, 9));
+    assert_eq!(bench.sent_and_failed(), (21, 9));
     let notice = Notice::NotWritten {
         samples: 3,
         of: 10,
         answer: "200:".to_owned(),
     };
     assert_eq!(bench.queue.take_notices(), [notice]);
-    // More than there was is not more.
-    bench.scrape(&source(0, 10));
-    let request = bench.one();
-    bench.answer(&request, &written(200, "", u64::MAX));
+    // A count above the number of samples is capped.
+    bench.send(&source(0, 10), &written(200, "", u64::MAX));
     assert_eq!(bench.queue.stats().samples_sent, 31);
 }
 
 #[test]
 fn a_refusal_that_says_the_rest_was_written_is_believed() {
-    let mut bench = Bench::new(second());
-    bench.scrape(&source(0, 10));
-    let request = bench.one();
-    bench.answer(&request, &written(400, "label value too long", 9));
+    let mut bench = Bench::new(version_2());
+    bench.send(&source(0, 10), &written(400, "label value too long", 9));
     assert!(bench.poll().is_empty());
     assert_eq!(bench.dropped(DropCause::Refused), 1);
     let stats = bench.queue.stats();
@@ -173,10 +138,8 @@ fn a_refusal_that_says_the_rest_was_written_is_believed() {
 
 #[test]
 fn what_had_arrived_before_and_is_refused_for_it_counts_as_resent() {
-    let mut bench = Bench::new(second());
-    bench.scrape(&source(0, 10));
-    let request = bench.one();
-    bench.answer(&request, &SendResult::TimedOut);
+    let mut bench = Bench::new(version_2());
+    bench.send(&source(0, 10), &SendResult::TimedOut);
     let again = bench.after_ms(1_000).remove(0);
     bench.answer(&again, &written(400, "out of order sample", 4));
     let stats = bench.queue.stats();
@@ -186,7 +149,7 @@ fn what_had_arrived_before_and_is_refused_for_it_counts_as_resent() {
 
 #[test]
 fn halving_finds_what_is_refused() {
-    let mut bench = Bench::new(second());
+    let mut bench = Bench::new(version_2());
     for key in 0..3 {
         bench.scrape(&source(key, 3));
     }
@@ -203,7 +166,7 @@ fn halving_finds_what_is_refused() {
 
 #[test]
 fn a_413_makes_smaller_requests_of_the_same_samples() {
-    let mut bench = Bench::new(second());
+    let mut bench = Bench::new(version_2());
     bench.scrape(&source(0, 10));
     let receiver = |series: &[TimeSeries]| match series.len() {
         0..=3 => written(204, "", series.len() as u64),

@@ -1,0 +1,86 @@
+//! Gives the queue's tests a simulated log, and writes a real log to files in memory.
+
+use crate::source::{LogSource, Next};
+use ringscrape_wal::log::{ShardLog, Write};
+use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::storage::{MemoryStorage, Storage};
+use ringscrape_wal::tail::Entry;
+use std::path::Path;
+use std::sync::Arc;
+
+/// A log in memory; each run of the process begins a segment.
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) entries: Vec<Entry>,
+    pub(super) segment: u64,
+    /// Every read with a multiple of this number returns `Pending`. 0 turns that off.
+    pub(super) pending_every: u64,
+    asked: u64,
+}
+
+impl Log {
+    pub(super) fn new() -> Self {
+        Self {
+            segment: 1,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn end(&self) -> Position {
+        self.records_end().max(Position::new(self.segment, 0))
+    }
+
+    /// End of the last record.
+    pub(super) fn records_end(&self) -> Position {
+        self.entries.last().map_or(Position::default(), |e| e.end)
+    }
+
+    pub(super) fn append(&mut self, scrape: Scrape) {
+        let position = self.end();
+        let end = Position::new(position.segment, position.offset + 100);
+        self.entries.push(Entry {
+            position,
+            end,
+            scrape: Arc::new(scrape),
+        });
+    }
+}
+
+impl LogSource for Log {
+    fn next(&mut self, from: Position) -> Next {
+        self.asked += 1;
+        if self.pending_every > 0 && self.asked.is_multiple_of(self.pending_every) {
+            return Next::Pending;
+        }
+        let at = self.entries.partition_point(|entry| entry.position < from);
+        match self.entries.get(at) {
+            None => Next::End,
+            Some(entry) if &*entry.scrape.route.endpoints[0] == "test" => {
+                Next::Record(entry.clone())
+            }
+            Some(entry) => Next::Skip { next: entry.end },
+        }
+    }
+}
+
+pub(super) fn dir() -> &'static Path {
+    Path::new("/wal/shard-000")
+}
+
+/// Writes and syncs the pending bytes, as the log's driver does.
+pub(super) fn write_out(log: &mut ShardLog, storage: &MemoryStorage, now_ms: i64) {
+    for write in log.take_writes(now_ms) {
+        if let Write::Bytes {
+            segment,
+            offset,
+            bytes,
+        } = write
+        {
+            let path = dir().join(format!("{segment:020}.wal"));
+            storage.write_at(&path, offset.into(), &bytes).unwrap();
+            let end = Position::new(segment, offset + bytes.len() as u32);
+            log.written(end);
+            log.synced(end);
+        }
+    }
+}

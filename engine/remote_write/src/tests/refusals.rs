@@ -1,0 +1,206 @@
+//! Tests how the queue splits, searches and drops requests that a receiver refuses.
+
+use super::bench::{Bench, Source, name, small, source, status};
+use super::decode::{TimeSeries, decode_body};
+use super::model::endpoint;
+use crate::{DropCause, Notice, SendResult};
+use std::sync::Arc;
+
+/// A receiver that accepts at most this many series in a request.
+fn accepting(series_max: usize) -> impl Fn(&[TimeSeries]) -> SendResult + Copy {
+    move |series| status(if series.len() <= series_max { 200 } else { 413 }, "")
+}
+
+/// A receiver that refuses every request with this metric.
+fn refusing(metric: &str) -> impl Fn(&[TimeSeries]) -> SendResult + Copy {
+    move |series| match series.iter().any(|one| name(one) == metric) {
+        true => status(400, "label value too long"),
+        false => status(200, ""),
+    }
+}
+
+#[test]
+fn a_413_makes_requests_smaller_until_a_single_series_is_too_large() {
+    let mut bench = Bench::new(small());
+    bench.scrape(&source(1, 10));
+    let count = bench.run(accepting(3));
+    // 10, 5, then 3, 2, 3, 2
+    assert_eq!(count, 6);
+    let stats = bench.queue.stats();
+    assert_eq!((stats.samples_sent, stats.samples_failed()), (10, 0));
+    assert!(stats.samples_per_send <= 5, "{}", stats.samples_per_send);
+
+    bench.scrape(&source(2, 4));
+    bench.queue.flush();
+    bench.run(|_| status(413, ""));
+    assert_eq!(bench.dropped(DropCause::TooLarge), 4);
+    assert_eq!(bench.queue.stats().samples_per_send, 1);
+}
+
+#[test]
+fn requests_fit_after_one_was_too_large_and_grow_again() {
+    let mut bench = Bench::new(endpoint());
+    let receiver = accepting(300);
+    bench.queue.flush();
+    bench.scrape(&source(1, 1_000));
+    // 1000, 500, then four of 250.
+    assert_eq!(bench.run(receiver), 6);
+    bench.scrape(&source(2, 1_000));
+    let second = bench.run(receiver);
+    assert!((4..8).contains(&second), "{second}");
+    // A passing fault refuses everything, down to single series.
+    let mut refusals = 40;
+    bench.scrape(&source(3, 1_000));
+    for _ in 0..400 {
+        for request in bench.after_ms(50) {
+            let answer = if refusals > 0 { 413 } else { 200 };
+            refusals -= i32::from(refusals > 0);
+            bench.answer(&request, &status(answer, ""));
+        }
+    }
+    assert!(bench.queue.is_drained());
+    assert_eq!(bench.queue.stats().samples_sent, 3_000);
+    bench.scrape(&source(4, 1_000));
+    let last = bench.run(|_| status(200, ""));
+    assert!(last < 10, "{last}");
+}
+
+#[test]
+fn halving_finds_the_refused_series_and_remembers_it() {
+    let mut bench = Bench::new(endpoint());
+    let big = source(1, 1_000);
+    let receiver = refusing("m777");
+    bench.queue.flush();
+    bench.scrape(&big);
+    let first = bench.run(receiver);
+    assert!(first <= 21, "{first}");
+    assert_eq!(bench.queue.stats().samples_sent, 999);
+    assert_eq!(bench.dropped(DropCause::Refused), 1);
+    let notices = bench.queue.take_notices();
+    let [Notice::Dropped { series, answer, .. }] = &notices[..] else {
+        panic!("{notices:?}")
+    };
+    assert_eq!(series, "{__name__=\"m777\", target=\"t1\"}");
+    assert_eq!(answer, "400: label value too long");
+
+    // From then on it is left out, and tried alone: with the next scrape, then after a minute.
+    for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 1)] {
+        bench.now_ms += pause_ms;
+        bench.scrape(&big);
+        assert_eq!(bench.run(receiver), requests, "{pause_ms}");
+    }
+    assert_eq!(bench.queue.stats().samples_sent, 6 * 999);
+    assert_eq!(bench.dropped(DropCause::Refused), 6);
+    assert_eq!(bench.queue.refused_series()[0].times, 3);
+
+    // Once it is taken it goes with the others again.
+    bench.now_ms += 15 * 60_000;
+    for requests in [2, 1] {
+        bench.scrape(&big);
+        assert_eq!(bench.run(|_| status(200, "")), requests);
+    }
+    assert_eq!(bench.queue.stats().samples_sent, 6 * 999 + 2_000);
+    assert_eq!(bench.queue.stats().series_refused, 0);
+}
+
+/// A queue whose receiver has refused `refused` once, of a target that takes three requests.
+fn after_a_refusal(refused: &str) -> (Bench, Source) {
+    let (mut bench, large) = (Bench::new(small()), source(1, 25));
+    bench.queue.flush();
+    bench.scrape(&large);
+    bench.run(refusing(refused));
+    assert_eq!(bench.queue.stats().series_refused, 1);
+    (bench, large)
+}
+
+#[test]
+fn a_refused_series_is_tried_again_in_whichever_slice_it_is() {
+    for refused in ["m3", "m13", "m23"] {
+        let (mut bench, large) = after_a_refusal(refused);
+        bench.scrape(&large);
+        bench.run(|_| status(200, ""));
+        let stats = bench.queue.stats();
+        assert_eq!((stats.series_refused, stats.samples_sent), (0, 49));
+    }
+}
+
+#[test]
+fn neither_time_nor_a_reload_lets_a_sample_overtake_a_probe() {
+    let (mut bench, large) = after_a_refusal("m3");
+    let mut unanswered = 0;
+    for round in 0..3 {
+        bench.now_ms += 20 * 60_000;
+        if round == 2 {
+            bench.queue.reconfigure(Arc::new(small()), bench.now());
+        }
+        bench.scrape(&large);
+        for request in bench.poll() {
+            let series = decode_body(&request.body).series;
+            match series.iter().any(|one| name(one) == "m3") {
+                true => unanswered += 1,
+                false => bench.answer(&request, &status(200, "")),
+            }
+        }
+        assert_eq!(unanswered, 1, "round {round}");
+    }
+}
+
+#[test]
+fn what_the_budget_of_halving_leaves_is_dropped_and_counted() {
+    let mut bench = Bench::new(endpoint());
+    bench.scrape(&source(1, 10_000));
+    bench.queue.flush();
+    let count = bench.run(|_| status(400, "no"));
+    let (single, whole) = (
+        bench.dropped(DropCause::Refused),
+        bench.dropped(DropCause::BudgetSpent),
+    );
+    assert_eq!(single + whole, 10_000);
+    assert!(whole > 0 && count < 64 + 30, "{count}");
+    assert_eq!(bench.queue.stats().samples_failed(), 10_000);
+    assert_eq!(bench.queue.cursor().0, bench.log.end());
+}
+
+#[test]
+fn the_search_is_limited_in_requests_a_second() {
+    let mut bench = Bench::new(endpoint());
+    bench.scrape(&source(1, 10_000));
+    bench.queue.flush();
+    let request = bench.one();
+    bench.answer(&request, &status(400, "no"));
+    let mut count = 0;
+    for _ in 0..20 {
+        for request in bench.after_ms(100) {
+            count += 1;
+            bench.answer(&request, &status(400, "no"));
+        }
+    }
+    // 5 saved up and 5 a second.
+    assert!((10..=16).contains(&count), "{count}");
+}
+
+#[test]
+fn without_retry_on_http_429_the_request_is_dropped() {
+    let mut endpoint = small();
+    endpoint.queue.retry_on_http_429 = false;
+    let mut bench = Bench::new(endpoint);
+    bench.scrape(&source(1, 10));
+    bench.run(|_| status(429, "slow down"));
+    assert_eq!(bench.dropped(DropCause::RateLimited), 10);
+}
+
+#[test]
+fn mimir_is_believed_that_it_stored_the_rest() {
+    let mut bench = Bench::new(small());
+    bench.scrape(&source(1, 10));
+    let count = bench.run(|_| status(400, "too old (err-mimir-sample-timestamp-too-old)"));
+    assert_eq!(count, 1);
+    assert_eq!(bench.queue.stats().requests_partly_stored, 1);
+    // It does not say how many: one at least.
+    assert_eq!(bench.dropped(DropCause::Refused), 1);
+    let notices = bench.queue.take_notices();
+    assert!(
+        matches!(&notices[..], [Notice::NotWritten { samples: 1, .. }]),
+        "{notices:?}"
+    );
+}
