@@ -40,13 +40,19 @@ fn pieces(dialect: Dialect, body: &[u8]) -> Result<(Vec<Piece<'_>>, &[u8]), Pars
     }
 }
 
-/// Parses a whole body as a scrape does, labels included.
-fn rows(dialect: Dialect, body: &str) -> Result<Vec<Row>, String> {
-    rows_of_bytes(dialect, body.as_bytes())
+/// Checks that each body fails at its offset, with an error that contains its text.
+fn assert_refused(dialect: Dialect, cases: &[(&[u8], usize, &str)]) {
+    for (body, offset, reason) in cases {
+        let shown = String::from_utf8_lossy(body);
+        let error = pieces(dialect, body).expect_err(&format!("{shown:?} is refused"));
+        assert!(error.to_string().contains(reason), "{shown:?}: {error}");
+        assert_eq!(error.offset, *offset, "{shown:?}: {error}");
+    }
 }
 
-fn rows_of_bytes(dialect: Dialect, body: &[u8]) -> Result<Vec<Row>, String> {
-    let (pieces, _tail) = pieces(dialect, body).map_err(|error| error.to_string())?;
+/// Parses a whole body as a scrape does, labels included.
+fn rows(dialect: Dialect, body: &str) -> Result<Vec<Row>, String> {
+    let (pieces, _tail) = pieces(dialect, body.as_bytes()).map_err(|error| error.to_string())?;
     let mut kind = FamilyKind::Unknown;
     let mut labels = LabelsBuilder::new();
     let mut rows = Vec::new();
@@ -58,12 +64,8 @@ fn rows_of_bytes(dialect: Dialect, body: &[u8]) -> Result<Vec<Row>, String> {
             value: piece.value.to_bits(),
             timestamp_ms: piece.timestamp_ms,
             exemplar: piece.exemplar.map(|exemplar| {
-                let Exemplar {
-                    labels,
-                    value,
-                    timestamp_ms,
-                } = exemplar;
-                format!("{:?} {value} {timestamp_ms:?}", exemplar_labels(labels))
+                let labels = exemplar_labels(exemplar.labels);
+                format!("{labels:?} {} {:?}", exemplar.value, exemplar.timestamp_ms)
             }),
         });
     }

@@ -24,29 +24,17 @@ fn go_grammar() {
         ("-Inf", Ok(f64::NEG_INFINITY)),
         ("iNfInItY", Ok(f64::INFINITY)),
         ("-infinity", Ok(f64::NEG_INFINITY)),
-        ("", Err(NumberError::Syntax)),
-        (".", Err(NumberError::Syntax)),
-        ("-", Err(NumberError::Syntax)),
-        ("e5", Err(NumberError::Syntax)),
-        ("1e", Err(NumberError::Syntax)),
-        ("1e+", Err(NumberError::Syntax)),
-        ("--1", Err(NumberError::Syntax)),
-        ("1.2.3", Err(NumberError::Syntax)),
-        ("+nan", Err(NumberError::Syntax)),
-        ("-nan", Err(NumberError::Syntax)),
-        ("nanx", Err(NumberError::Syntax)),
-        ("infini", Err(NumberError::Syntax)),
-        ("0x10", Err(NumberError::Syntax)),
-        ("1p5", Err(NumberError::Syntax)),
-        ("1_000", Err(NumberError::Syntax)),
-        ("1,5", Err(NumberError::Syntax)),
-        ("1 ", Err(NumberError::Syntax)),
-        ("\u{0661}", Err(NumberError::Syntax)),
         ("1e309", Err(NumberError::Range)),
         ("-1e99999999999999999999", Err(NumberError::Range)),
     ];
     for (text, expected) in cases {
         assert_eq!(&float(text.as_bytes()), expected, "{text}");
+    }
+    for text in [
+        "", ".", "-", "e5", "1e", "1e+", "--1", "1.2.3", "+nan", "-nan", "nanx", "infini", "0x10",
+        "1p5", "1_000", "1,5", "1 ", "\u{0661}",
+    ] {
+        assert_eq!(float(text.as_bytes()), Err(NumberError::Syntax), "{text}");
     }
     assert_eq!(float(b"NaN").map(f64::to_bits), Ok(0x7ff8_0000_0000_0001));
     assert!(float(b"-0").is_ok_and(|zero| zero.is_sign_negative()));
@@ -54,41 +42,23 @@ fn go_grammar() {
 
 #[test]
 fn plain_forms() {
-    let cases: &[(&str, Option<(f64, usize)>)] = &[
-        ("1\n", Some((1.0, 2))),
-        ("-0\nx", Some((-0.0, 3))),
-        ("1.5e+3\n", Some((1500.0, 7))),
-        ("+Inf\n", Some((f64::INFINITY, 5))),
-        ("-Inf\n", Some((f64::NEG_INFINITY, 5))),
-        ("", None),
-        ("1", None),
-        ("1.", None),
-        ("1e", None),
-        ("1e5", None),
-        ("\n", None),
-        (".\n", None),
-        ("-\n", None),
-        ("-.\n", None),
-        (".e1\n", None),
-        ("1e\n", None),
-        ("1e+\n", None),
-        (" 1\n", None),
-        ("1 \n", None),
-        ("1 5\n", None),
-        ("1\r\n", None),
-        ("Na\n", None),
-        ("NaN", None),
-        ("1e999\n", None),
-    ];
-    for (text, expected) in cases {
-        let found = plain(text.as_bytes());
-        assert_eq!(found, *expected, "{text:?}");
-        if let (Some((found, _)), Some((expected, _))) = (found, expected) {
-            assert_eq!(found.to_bits(), expected.to_bits(), "{text:?}");
-        }
+    for (text, value, used) in [
+        ("1\n", 1.0, 2),
+        ("-0\nx", -0.0, 3),
+        ("1.5e+3\n", 1500.0, 7),
+        ("+Inf\n", f64::INFINITY, 5),
+        ("-Inf\n", f64::NEG_INFINITY, 5),
+        ("NaN\n", f64::from_bits(0x7ff8_0000_0000_0001), 4),
+    ] {
+        let found = plain(text.as_bytes()).map(|(value, used)| (value.to_bits(), used));
+        assert_eq!(found, Some((f64::to_bits(value), used)), "{text:?}");
     }
-    let nan = plain(b"NaN\n").map(|(value, used)| (value.to_bits(), used));
-    assert_eq!(nan, Some((0x7ff8_0000_0000_0001, 4)));
+    for text in [
+        "", "1", "1.", "1e", "1e5", "\n", ".\n", "-\n", "-.\n", ".e1\n", "1e\n", "1e+\n", " 1\n",
+        "1 \n", "1 5\n", "1\r\n", "Na\n", "NaN", "1e999\n",
+    ] {
+        assert_eq!(plain(text.as_bytes()), None, "{text:?}");
+    }
 }
 
 /// Go's `strconv.FormatFloat(f, 'g', -1, 64)`, with `.0` where it shows an integer.

@@ -174,10 +174,5 @@ fn refusals() {
         (b"\0", 0, "byte 0x00"),
         (b"a 1\n\0# EOF\n", 4, "byte 0x00"),
     ];
-    for (body, offset, reason) in cases {
-        let shown = String::from_utf8_lossy(body);
-        let error = pieces(OM, body).expect_err(&format!("{shown:?} is refused"));
-        assert!(error.to_string().contains(reason), "{shown:?}: {error}");
-        assert_eq!(error.offset, *offset, "{shown:?}: {error}");
-    }
+    assert_refused(OM, cases);
 }

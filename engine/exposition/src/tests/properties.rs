@@ -46,7 +46,7 @@ fn any_text() -> impl Strategy<Value = String> {
     ]
 }
 
-/// A text between quotes; `n` stands for the escapes that the value needs.
+/// Quotes and escapes a text.
 fn quoted(text: &str) -> String {
     let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
     format!("\"{}\"", escaped.replace('\n', "\\n"))
@@ -72,7 +72,7 @@ fn number() -> impl Strategy<Value = (String, f64)> {
 }
 
 /// The label list as exposed and what it means; names are unique.
-fn label_list(dialect: Dialect) -> impl Strategy<Value = (String, Vec<(String, String)>, bool)> {
+fn label_list(dialect: Dialect) -> impl Strategy<Value = (String, Vec<(String, String)>)> {
     let label = (label_name(), any_text(), any::<bool>(), any_blank(dialect));
     let name = (metric_name(), "[.ü -]{0,2}", any::<bool>());
     let labels = proptest::collection::vec(label, 0..5);
@@ -108,7 +108,7 @@ fn label_list(dialect: Dialect) -> impl Strategy<Value = (String, Vec<(String, S
             } else {
                 format!("{head}{blank}{list}")
             };
-            (series, meaning, inside)
+            (series, meaning)
         },
     )
 }
@@ -160,7 +160,7 @@ fn line(dialect: Dialect) -> impl Strategy<Value = Line> {
     let timestamp = prop_oneof![2 => Just(None), 1 => any::<u32>().prop_map(Some)];
     let exemplar = proptest::option::of((label_name(), any_text(), any::<i16>()));
     (comments, label_list(dialect), number(), timestamp, exemplar).prop_map(
-        move |(comments, (series, labels, _), value, timestamp, exemplar)| {
+        move |(comments, (series, labels), value, timestamp, exemplar)| {
             let om = dialect == Dialect::OpenMetrics;
             Line {
                 kind: comments.iter().rev().find_map(|(_, kind)| *kind),
@@ -235,8 +235,8 @@ fn meaning(labels: &[(String, String)], kind: FamilyKind) -> String {
     shown(&builder)
 }
 
-/// Gives the pieces of a body that arrives as two windows, cut at `cut`.
-fn cut_at(dialect: Dialect, body: &[u8], cut: usize) -> Vec<Piece<'_>> {
+/// The prefix and length of each piece of a body that arrives as two windows, cut at `cut`.
+fn cut_at(dialect: Dialect, body: &[u8], cut: usize) -> Vec<(&[u8], usize)> {
     let (mut at, mut there, mut pieces) = (0, cut, Vec::new());
     loop {
         match next_piece(dialect, &body[at..there], there == body.len()).unwrap() {
@@ -246,7 +246,7 @@ fn cut_at(dialect: Dialect, body: &[u8], cut: usize) -> Vec<Piece<'_>> {
             }
             Next::Sample(piece) => {
                 at += piece.len;
-                pieces.push(piece);
+                pieces.push((piece.prefix, piece.len));
             }
             Next::End { .. } => return pieces,
         }
@@ -259,16 +259,9 @@ fn check_body(dialect: Dialect, body: &Body) -> Result<(), TestCaseError> {
     let (whole, tail) = pieces(dialect, bytes).unwrap();
     let used: usize = whole.iter().map(|piece| piece.len).sum();
     prop_assert_eq!(used + tail.len(), bytes.len());
+    let expected: Vec<_> = whole.iter().map(|one| (one.prefix, one.len)).collect();
     for cut in 0..bytes.len() {
-        let parts: Vec<(&[u8], usize)> = cut_at(dialect, bytes, cut)
-            .iter()
-            .map(|piece| (piece.prefix, piece.len))
-            .collect();
-        let expected: Vec<(&[u8], usize)> = whole
-            .iter()
-            .map(|piece| (piece.prefix, piece.len))
-            .collect();
-        prop_assert_eq!(parts, expected, "cut at {}", cut);
+        prop_assert_eq!(&cut_at(dialect, bytes, cut), &expected, "cut at {}", cut);
     }
     check_bytes(bytes);
     Ok(())

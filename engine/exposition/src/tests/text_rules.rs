@@ -196,11 +196,7 @@ fn refusals() {
         (b"a 1 5\0\n", 5, "byte 0x00"),
         (b"a 1\n\nb{\n", 7, "expected a label name"),
     ];
-    for (body, offset, reason) in cases {
-        let error = pieces(Dialect::Text, body).expect_err(&format!("{body:?} is refused"));
-        assert!(error.to_string().contains(reason), "{body:?}: {error}");
-        assert_eq!(error.offset, *offset, "{body:?}: {error}");
-    }
+    assert_refused(Dialect::Text, cases);
 }
 
 #[test]
@@ -292,11 +288,7 @@ fn refused_comments() {
         (b"# TYPE a unknown\n", 9, "expected the TYPE counter"),
         (b"# TYPE a info\n", 9, "found \"info\""),
     ];
-    for (body, offset, reason) in cases {
-        let error = pieces(Dialect::Text, body).expect_err(&format!("{body:?} is refused"));
-        assert!(error.to_string().contains(reason), "{body:?}: {error}");
-        assert_eq!(error.offset, *offset, "{body:?}: {error}");
-    }
+    assert_refused(Dialect::Text, cases);
 }
 
 /// A NUL where a line could start ends the body, and what follows is not even looked at.

@@ -90,23 +90,15 @@ fn several_members_and_what_is_not_one() {
     }
     assert_eq!(content, [a.clone(), b].concat());
     let trailing = [gzip(&a), b"x".to_vec()].concat();
-    assert_eq!(
-        inflate(&mut gunzip, &trailing, &[9], 50),
-        Err(GzipError::Header)
-    );
-    assert_eq!(
-        inflate(&mut gunzip, &[], &[1], 50),
-        Err(GzipError::Truncated)
-    );
-    assert_eq!(
-        inflate(&mut gunzip, b"a 1\n", &[1], 50),
-        Err(GzipError::Header)
-    );
-    let reserved = member(0x20, &a);
-    assert_eq!(
-        inflate(&mut gunzip, &reserved, &[1], 50),
-        Err(GzipError::Header)
-    );
+    for (stream, cut, error) in [
+        (trailing, 9, GzipError::Header),
+        (Vec::new(), 1, GzipError::Truncated),
+        (b"a 1\n".to_vec(), 1, GzipError::Header),
+        // A reserved flag is set.
+        (member(0x20, &a), 1, GzipError::Header),
+    ] {
+        assert_eq!(inflate(&mut gunzip, &stream, &[cut], 50), Err(error));
+    }
     // Usable again after each of them.
     assert_eq!(inflate(&mut gunzip, &gzip(&a), &[3], 50), Ok(a));
 }

@@ -1,7 +1,7 @@
 //! Tests that inflating whole and inflating in pieces agree, also for damaged and oversized bodies.
 
-use super::scripted::{Act, Client};
-use super::{exposition, gzip, parts};
+use super::scripted::{Act, Client, in_parts};
+use super::{Form, GZIP, exposition, framed, gzip};
 use crate::*;
 use proptest::prelude::*;
 
@@ -46,36 +46,6 @@ fn damaged(mut stream: Vec<u8>, damage: &Damage) -> Vec<u8> {
     stream
 }
 
-/// The framing of a body.
-#[derive(Debug, Clone)]
-enum Form {
-    Length,
-    Chunks(Vec<usize>),
-    Close,
-}
-
-fn response(content: &[u8], form: &Form) -> Vec<u8> {
-    let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Encoding: gzip\r\n";
-    let length = content.len();
-    match form {
-        Form::Length => {
-            let head = format!("{head}Content-Length: {length}\r\n\r\n");
-            [head.as_bytes(), content].concat()
-        }
-        Form::Close => [head.as_bytes(), b"\r\n", content].concat(),
-        Form::Chunks(sizes) => {
-            let mut data = format!("{head}Transfer-Encoding: chunked\r\n\r\n").into_bytes();
-            for chunk in parts(content, sizes) {
-                data.extend(format!("{:x}\r\n", chunk.len()).bytes());
-                data.extend_from_slice(chunk);
-                data.extend(b"\r\n");
-            }
-            data.extend(b"0\r\n\r\n");
-            data
-        }
-    }
-}
-
 proptest! {
     #[test]
     fn the_outcome_is_the_same(
@@ -102,20 +72,10 @@ proptest! {
             bytes => exposition(bytes),
         };
         let content = damaged(gzip(&body), &damage);
-        let data = response(&content, &form);
+        let data = framed(GZIP, &content, &form);
         let data = String::from_utf8_lossy(&data[..50]).replace("text/plain", content_type)
             .into_bytes().into_iter().chain(data[50..].iter().copied()).collect::<Vec<_>>();
         let outcome = |whole_body_bytes_max, collected_bytes_max| {
-            let mut acts = Vec::new();
-            for (n, part) in parts(&data, &cuts).into_iter().enumerate() {
-                acts.push(Act::Bytes(part.to_vec()));
-                if pauses >> (n % 64) & 1 == 1 {
-                    acts.push(Act::Pause);
-                }
-            }
-            if matches!(form, Form::Close) {
-                acts.push(Act::Close);
-            }
             let limits = FetcherLimits {
                 poll_bytes_max,
                 whole_body_bytes_max,
@@ -123,7 +83,7 @@ proptest! {
                 ..FetcherLimits::default()
             };
             let mut client = Client::new(limits, headroom, room);
-            client.script(acts);
+            client.script(in_parts(&data, &cuts, pauses, &form));
             client.fetch(0);
             assert!(client.fetcher.holds_nothing());
             let connections = client.fetcher.connections();
@@ -158,7 +118,7 @@ proptest! {
             let limits = FetcherLimits { whole_body_bytes_max, ..FetcherLimits::default() };
             let mut client = Client::new(limits, 0, room);
             client.rules.body_size_limit_bytes = limit;
-            client.script(vec![Act::Bytes(response(&content, &Form::Length))]);
+            client.script(vec![Act::Bytes(framed(GZIP, &content, &Form::Length))]);
             client.fetch(0);
             let (_, result) = client.sink.take(0);
             if bytes < limit {
@@ -182,20 +142,14 @@ fn a_bomb_is_worked_on_in_steps() {
         let at = stream.len() - 4;
         stream[at..].copy_from_slice(&[0, 16, 0, 0]);
         let mut client = Client::new(limits, 8192, 65_536);
-        let mut acts = vec![Act::Bytes(response(&stream, &form))];
-        if matches!(form, Form::Close) {
-            acts.push(Act::Close);
-        }
-        client.script(acts);
+        let data = framed(GZIP, &stream, &form);
+        client.script(in_parts(&data, &[usize::MAX], 0, &form));
         client.start(0, &["10.0.0.1:1"]);
         let (mut polls, mut given) = (0, 0);
         while client.fetcher.in_flight() > 0 {
             client.poll();
-            let now_given = client
-                .sink
-                .given
-                .get(&0)
-                .map_or(0, |given| given.body.len());
+            let delivered = client.sink.given.get(&0);
+            let now_given = delivered.map_or(0, |given| given.body.len());
             assert!(now_given - given <= limits.poll_bytes_max + (128 << 10));
             given = now_given;
             polls += 1;
@@ -212,7 +166,8 @@ fn a_body_that_arrives_at_once_is_one_window() {
     let body = exposition(60_000);
     for form in [Form::Length, Form::Chunks(vec![2048]), Form::Close] {
         let mut client = Client::new(FetcherLimits::default(), 8192, 65_536);
-        client.script(vec![Act::Bytes(response(&gzip(&body), &form)), Act::Close]);
+        let data = framed(GZIP, &gzip(&body), &form);
+        client.script(vec![Act::Bytes(data), Act::Close]);
         client.fetch(0);
         let (given, result) = client.sink.take(0);
         result.unwrap();

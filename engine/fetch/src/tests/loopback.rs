@@ -1,7 +1,7 @@
 //! Tests the fetcher on both drivers against correct and faulty servers on loopback.
 
 use super::server::*;
-use super::{exposition, gzip};
+use super::{Form, GZIP, exposition, framed, gzip, ok};
 use crate::*;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -54,16 +54,8 @@ fn take_ok<D: Loopback>(client: &mut Client<D>, id: u32) -> (Vec<u8>, bool) {
 fn a_connection_is_kept_between_scrapes<D: Loopback>() {
     let bodies = [exposition(100), exposition(300_000), exposition(20_000)];
     let plain = ok("", &bodies[0]);
-    let zipped = ok("Content-Encoding: gzip\r\n", &gzip(&bodies[1]));
-    let mut chunked = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\
-                        Transfer-Encoding: chunked\r\n\r\n"
-        .to_vec();
-    for chunk in bodies[2].chunks(777) {
-        chunked.extend(format!("{:x}\r\n", chunk.len()).bytes());
-        chunked.extend_from_slice(chunk);
-        chunked.extend(b"\r\n");
-    }
-    chunked.extend(b"0\r\n\r\n");
+    let zipped = ok(GZIP, &gzip(&bodies[1]));
+    let chunked = framed("", &bodies[2], &Form::Chunks(vec![777]));
     let server = Server::new(move |listener| {
         let requests = answer(&listener, &[plain, zipped, chunked]);
         assert!(requests[0].starts_with("GET /metrics HTTP/1.1\r\nHost: 127.0.0.1:"));
@@ -186,11 +178,8 @@ fn a_hang_in_any_phase_ends_with_the_deadline<D: Loopback>() {
 }
 
 fn truncated_and_damaged_bodies_fail<D: Loopback>() {
-    let zipped = ok("Content-Encoding: gzip\r\n", &gzip(&exposition(1000)));
-    let cut_gzip = ok(
-        "Content-Encoding: gzip\r\n",
-        &gzip(&exposition(1000))[..100],
-    );
+    let zipped = ok(GZIP, &gzip(&exposition(1000)));
+    let cut_gzip = ok(GZIP, &gzip(&exposition(1000))[..100]);
     let mut flipped = zipped.clone();
     let len = flipped.len();
     flipped[len - 1] ^= 1;
@@ -199,39 +188,19 @@ fn truncated_and_damaged_bodies_fail<D: Loopback>() {
             .into_bytes()
     };
     let plain = ok("", &exposition(1000));
-    for (response, words, cause) in [
-        (
-            plain[..500].to_vec(),
-            "before the end of the body",
-            "closed",
-        ),
-        (
-            zipped[..200].to_vec(),
-            "before the end of the body",
-            "closed",
-        ),
-        (
-            chunked("4\r\na 1\n\r\n"),
-            "before the end of the body",
-            "closed",
-        ),
-        (
-            chunked("4\r\na 1\n\r\nzz\r\n"),
-            "chunk size missing",
-            "malformed_response",
-        ),
-        (
-            b"HTTP/1.1 200 OK\r\n".to_vec(),
-            "inside the response head",
-            "closed",
-        ),
-        (
-            b"220 smtp ready\r\n".to_vec(),
-            "begins with \"2\"",
-            "malformed_response",
-        ),
-        (cut_gzip, "gzip: unexpected EOF", "gzip"),
-        (flipped, "gzip: invalid length", "gzip"),
+    let cut_body = ("before the end of the body", "closed");
+    let cut_head = ("inside the response head", "closed");
+    let bad_chunk = ("chunk size missing", "malformed_response");
+    let not_http = ("begins with \"2\"", "malformed_response");
+    for (response, (words, cause)) in [
+        (plain[..500].to_vec(), cut_body),
+        (zipped[..200].to_vec(), cut_body),
+        (chunked("4\r\na 1\n\r\n"), cut_body),
+        (chunked("4\r\na 1\n\r\nzz\r\n"), bad_chunk),
+        (b"HTTP/1.1 200 OK\r\n".to_vec(), cut_head),
+        (b"220 smtp ready\r\n".to_vec(), not_http),
+        (cut_gzip, ("gzip: unexpected EOF", "gzip")),
+        (flipped, ("gzip: invalid length", "gzip")),
     ] {
         let server = Server::new(move |listener| {
             answer(&listener, &[response]);

@@ -1,7 +1,7 @@
 //! Tests the memory of idle connections, and which one is closed when descriptors run out.
 
-use super::scripted::{Act, Client, ok};
-use super::{exposition, gzip};
+use super::scripted::{Act, Client};
+use super::{GZIP, exposition, gzip, ok};
 use crate::*;
 
 #[test]
@@ -9,9 +9,7 @@ fn a_hundred_thousand_idle_connections() {
     const TARGETS: u32 = 100_000;
     let mut client = Client::new(FetcherLimits::default(), 0, 1000);
     for id in 0..TARGETS {
-        client.script(vec![Act::Bytes(ok(b"a 1\n", ""))]);
-        client.fetch(id);
-        client.sink.take(id).1.unwrap();
+        client.fetch_ok(id);
     }
     assert_eq!(client.fetcher.connections(), TARGETS as usize);
     let held = client.fetcher.memory_use();
@@ -35,7 +33,7 @@ fn scraped_in_turn_most_connections_are_kept() {
     for round in 0..10 {
         for id in 0..TARGETS {
             // Enough for as many scrapes as the connection may live to see.
-            let response = || [Act::Bytes(ok(b"a 1\n", "")), Act::Pause, Act::Pause];
+            let response = || [Act::Bytes(ok("", b"a 1\n")), Act::Pause, Act::Pause];
             client.script((0..10).flat_map(|_| response()).collect());
             client.fetch(id);
             let stats = client.sink.take(id).1.unwrap();
@@ -51,7 +49,7 @@ fn scraped_in_turn_most_connections_are_kept() {
 #[test]
 fn what_bodies_hold_is_counted() {
     let content = gzip(&exposition(20_000));
-    let response = ok(&content, "Content-Encoding: gzip\r\n");
+    let response = ok(GZIP, &content);
     let head_bytes = response.len() - content.len();
     let (part, rest) = response.split_at(head_bytes + 1000);
     for (whole_body_bytes_max, expected) in [(1 << 20, 1000..=1000), (0, 40_000..=100_000)] {

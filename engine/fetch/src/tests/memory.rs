@@ -1,8 +1,8 @@
 //! Tests the fetcher on a scripted driver, with random bodies, splits and limits and with rare
 //! faults.
 
-use super::scripted::{Act, Client, ok};
-use super::{exposition, gzip, parts};
+use super::scripted::{Act, Client, in_parts};
+use super::{Form, GZIP, exposition, framed, gzip, ok};
 use crate::*;
 use proptest::prelude::*;
 
@@ -26,8 +26,12 @@ proptest! {
         lengths in prop::collection::vec(prop_oneof![4 => 0_usize..100, 1 => 0_usize..6000], 0..80),
         open_end in any::<bool>(),
         zipped in any::<bool>(),
-        form in 0_u8..3,
-        chunks in prop::collection::vec(prop_oneof![1_usize..20, 1_usize..5000], 1..5),
+        form in prop_oneof![
+            Just(Form::Length),
+            prop::collection::vec(prop_oneof![1_usize..20, 1_usize..5000], 1..5)
+                .prop_map(Form::Chunks),
+            Just(Form::Close),
+        ],
         cuts in prop::collection::vec(prop_oneof![1_usize..20, 1_usize..9000], 1..6),
         pauses in any::<u64>(),
         headroom in prop_oneof![Just(0_usize), 0_usize..300, Just(8192)],
@@ -38,36 +42,10 @@ proptest! {
         collected_bytes_max in prop_oneof![0_usize..2000, Just(16 << 20)],
     ) {
         let body = lines(&lengths, open_end);
-        let content = if zipped { gzip(&body) } else { body.clone() };
-        let mut data = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n".to_vec();
-        if zipped {
-            data.extend(b"Content-Encoding: gzip\r\n");
-        }
-        match form {
-            0 => data.extend(format!("Content-Length: {}\r\n\r\n", content.len()).bytes()),
-            1 => data.extend(b"Transfer-Encoding: chunked\r\n\r\n"),
-            _ => data.extend(b"\r\n"),
-        }
-        if form == 1 {
-            for chunk in parts(&content, &chunks) {
-                data.extend(format!("{:x}\r\n", chunk.len()).bytes());
-                data.extend_from_slice(chunk);
-                data.extend(b"\r\n");
-            }
-            data.extend(b"0\r\n\r\n");
-        } else {
-            data.extend_from_slice(&content);
-        }
-        let mut acts = Vec::new();
-        for (n, part) in parts(&data, &cuts).into_iter().enumerate() {
-            acts.push(Act::Bytes(part.to_vec()));
-            if pauses >> (n % 64) & 1 == 1 {
-                acts.push(Act::Pause);
-            }
-        }
-        if form == 2 {
-            acts.push(Act::Close);
-        }
+        let data = match zipped {
+            true => framed(GZIP, &gzip(&body), &form),
+            false => framed("", &body, &form),
+        };
         let limits = FetcherLimits {
             poll_bytes_max,
             whole_body_bytes_max,
@@ -76,14 +54,14 @@ proptest! {
         };
         let mut client = Client::new(limits, headroom, room);
         client.sink.lines_left = lines_left;
-        client.script(acts);
+        client.script(in_parts(&data, &cuts, pauses, &form));
         client.fetch(3);
         let (given, result) = client.sink.take(3);
         let stats = result.unwrap();
         prop_assert_eq!(given.body, body);
         prop_assert_eq!(stats.wire_bytes, data.len() as u64);
         prop_assert!(client.fetcher.holds_nothing());
-        prop_assert_eq!(client.fetcher.driver_mut().open, usize::from(form != 2));
+        prop_assert_eq!(client.fetcher.driver_mut().open, usize::from(form != Form::Close));
     }
 }
 
@@ -97,8 +75,8 @@ fn limits_of_lines_and_bodies() {
     };
     for zipped in [false, true] {
         let respond = |body: Vec<u8>| match zipped {
-            true => ok(&gzip(&body), "Content-Encoding: gzip\r\n"),
-            false => ok(&body, ""),
+            true => ok(GZIP, &gzip(&body)),
+            false => ok("", &body),
         };
         let mut client = Client::new(limits, 100, 60_000);
         let keep = |data: Vec<u8>| vec![Act::Bytes(data)];
@@ -180,7 +158,7 @@ fn content_types_that_fail_do_so_at_the_end_unless_the_body_is_empty() {
     client.fetch(0);
     assert_eq!(client.sink.take(0).0.dialect, Some(Dialect::Text));
     client.fetcher.forget(0);
-    client.script(vec![Act::Bytes(ok(b"x", "Content-Encoding: br\r\n"))]);
+    client.script(vec![Act::Bytes(ok("Content-Encoding: br\r\n", b"x"))]);
     client.fetch(0);
     assert_eq!(client.sink.error(0).cause(), "content_encoding");
 }
@@ -189,24 +167,16 @@ fn content_types_that_fail_do_so_at_the_end_unless_the_body_is_empty() {
 fn addresses_are_tried_in_turn_and_the_one_that_works_is_kept() {
     let mut client = Client::new(FetcherLimits::default(), 0, 100);
     let addresses = ["10.0.0.1:1", "10.0.0.2:1", "[::2]:1"];
-    let driver = client.fetcher.driver_mut();
-    driver
-        .scripts
-        .push_back(Err(OpenError::Connect(libc::ENETUNREACH)));
-    driver
-        .scripts
-        .push_back(Ok(vec![Act::Fail(libc::ECONNREFUSED)]));
-    driver
-        .scripts
-        .push_back(Ok(vec![Act::Bytes(ok(b"a 1\n", ""))]));
+    client.fail_to_open(OpenError::Connect(libc::ENETUNREACH));
+    client.script(vec![Act::Fail(libc::ECONNREFUSED)]);
+    client.script(vec![Act::Bytes(ok("", b"a 1\n"))]);
     client.start(0, &addresses);
     client.settle();
     assert!(!client.sink.take(0).1.unwrap().connection_reused);
     // All fail: the error is the first one's, which is now the one that worked.
     client.fetcher.forget(0);
     for errno in [libc::ECONNREFUSED, libc::EHOSTUNREACH, libc::ETIMEDOUT] {
-        let acts = Ok(vec![Act::Fail(errno)]);
-        client.fetcher.driver_mut().scripts.push_back(acts);
+        client.script(vec![Act::Fail(errno)]);
     }
     client.start(0, &addresses);
     client.settle();
@@ -225,7 +195,7 @@ fn addresses_are_tried_in_turn_and_the_one_that_works_is_kept() {
 
 #[test]
 fn a_lost_connection_is_replaced_once() {
-    let again = |how: Act| vec![Act::Bytes(ok(b"a 1\n", "")), how];
+    let again = |how: Act| vec![Act::Bytes(ok("", b"a 1\n")), how];
     for lost in [
         Act::Close,
         Act::Fail(libc::ECONNRESET),
@@ -252,7 +222,7 @@ fn a_lost_connection_is_replaced_once() {
     // There is no retry after the first byte of a response.
     let mut client = Client::new(FetcherLimits::default(), 0, 100);
     client.script(vec![
-        Act::Bytes(ok(b"a 1\n", "")),
+        Act::Bytes(ok("", b"a 1\n")),
         Act::Pause,
         Act::Pause,
         Act::Bytes(b"HTT".to_vec()),
@@ -260,8 +230,7 @@ fn a_lost_connection_is_replaced_once() {
     ]);
     client.fetch(0);
     client.sink.take(0).1.unwrap();
-    client.start(0, &["10.0.0.1:1"]);
-    client.settle();
+    client.fetch(0);
     let error = client.sink.error(0).to_string();
     assert!(error.contains("inside the response head"), "{error}");
 }
@@ -269,32 +238,18 @@ fn a_lost_connection_is_replaced_once() {
 #[test]
 fn out_of_descriptors_an_idle_connection_makes_room() {
     let mut client = Client::new(FetcherLimits::default(), 0, 100);
-    client.script(vec![Act::Bytes(ok(b"a 1\n", ""))]);
-    client.fetch(0);
-    client.sink.take(0).1.unwrap();
-    let driver = client.fetcher.driver_mut();
-    driver
-        .scripts
-        .push_back(Err(OpenError::Socket(libc::EMFILE)));
-    driver
-        .scripts
-        .push_back(Ok(vec![Act::Bytes(ok(b"a 1\n", ""))]));
-    client.fetch(1);
-    client.sink.take(1).1.unwrap();
+    client.fetch_ok(0);
+    client.fail_to_open(OpenError::Socket(libc::EMFILE));
+    client.fetch_ok(1);
     assert_eq!(client.fetcher.connections(), 1);
     client.fetcher.forget(1);
-    client
-        .fetcher
-        .driver_mut()
-        .scripts
-        .push_back(Err(OpenError::Socket(libc::EMFILE)));
+    client.fail_to_open(OpenError::Socket(libc::EMFILE));
     client.fetch(2);
     let error = client.sink.error(2);
     assert_eq!(error.cause(), "no_file_descriptor");
     assert!(error.to_string().contains("too many open files"), "{error}");
     for (errno, cause) in [(libc::ENOBUFS, "no_memory"), (libc::EACCES, "socket")] {
-        let script = Err(OpenError::Socket(errno));
-        client.fetcher.driver_mut().scripts.push_back(script);
+        client.fail_to_open(OpenError::Socket(errno));
         client.fetch(2);
         assert_eq!(client.sink.error(2).cause(), cause);
     }
@@ -309,13 +264,13 @@ fn responses_over_the_bound_wait_their_turn() {
     let mut client = Client::new(limits, 0, 1000);
     let body = exposition(300);
     for id in 0..2 {
-        let data = ok(&body, "");
+        let data = ok("", &body);
         client.script(vec![Act::Bytes(data[..data.len() - 1].to_vec())]);
         client.start(id, &["10.0.0.1:1"]);
     }
     client.settle();
     for id in 2..6 {
-        client.script(vec![Act::Bytes(ok(&body, ""))]);
+        client.script(vec![Act::Bytes(ok("", &body))]);
         client.start(id, &["10.0.0.1:1"]);
     }
     client.settle();
@@ -344,82 +299,54 @@ fn an_event_without_data_takes_no_slot() {
     let mut client = Client::new(limits, 0, 1000);
     client.script(vec![Act::Pause]);
     client.fetch(0);
-    client.script(vec![Act::Bytes(ok(b"a 1\n", ""))]);
-    client.fetch(1);
-    client.sink.take(1).1.unwrap();
+    client.fetch_ok(1);
     assert_eq!(client.fetcher.phase(0), Some(Phase::Wait));
 }
 
 #[test]
 fn bytes_that_nobody_asked_for_end_a_connection() {
-    // The extra bytes arrive with the response.
+    let response = ok("", b"a 1\n");
+    let extra = b"HTTP/1.1 408 Request Timeout\r\n\r\n";
+    let with_it = vec![Act::Bytes([&response[..], extra].concat())];
+    let after_it = vec![Act::Bytes(response), Act::Pause, Act::Bytes(b"x".to_vec())];
     let mut client = Client::new(FetcherLimits::default(), 0, 1000);
-    let data = [
-        ok(b"a 1\n", ""),
-        b"HTTP/1.1 408 Request Timeout\r\n\r\n".to_vec(),
-    ]
-    .concat();
-    client.script(vec![Act::Bytes(data)]);
-    client.fetch(0);
-    client.sink.take(0).1.unwrap();
-    assert_eq!(client.fetcher.connections(), 0);
-    // The extra bytes arrive after the response.
-    client.script(vec![
-        Act::Bytes(ok(b"a 1\n", "")),
-        Act::Pause,
-        Act::Bytes(b"x".to_vec()),
-    ]);
-    client.fetch(0);
-    client.sink.take(0).1.unwrap();
-    assert_eq!(client.fetcher.connections(), 0);
+    for acts in [with_it, after_it] {
+        client.script(acts);
+        client.fetch(0);
+        client.sink.take(0).1.unwrap();
+        assert_eq!(client.fetcher.connections(), 0);
+    }
 }
 
 #[test]
 fn events_of_a_former_connection_are_not_those_of_the_present_one() {
     let mut client = Client::new(FetcherLimits::default(), 0, 1000);
-    client.script(vec![Act::Bytes(ok(b"a 1\n", "Connection: close\r\n"))]);
+    client.script(vec![Act::Bytes(ok("Connection: close\r\n", b"a 1\n"))]);
     client.start(0, &["10.0.0.1:1"]);
     let token = client.fetcher.driver_mut().events[0].token;
     client.settle();
     client.sink.take(0).1.unwrap();
-    client.script(vec![Act::Bytes(ok(b"a 1\n", ""))]);
-    client.fetch(0);
-    client.sink.take(0).1.unwrap();
-    let closed = |token| Event {
-        token,
-        closed: true,
-        readable: true,
-    };
-    client.fetcher.driver_mut().events.push(closed(token));
-    client.settle();
-    assert_eq!(client.fetcher.connections(), 1);
-    client
-        .fetcher
-        .driver_mut()
-        .events
-        .push(closed(token + (1 << 32)));
-    client.settle();
-    assert_eq!(client.fetcher.connections(), 0);
+    client.fetch_ok(0);
+    for (token, connections) in [(token, 1), (token + (1 << 32), 0)] {
+        client.fetcher.driver_mut().events.push(Event {
+            token,
+            closed: true,
+            readable: true,
+        });
+        client.settle();
+        assert_eq!(client.fetcher.connections(), connections);
+    }
 }
 
 #[test]
 fn only_progress_counts_as_activity() {
     let mut client = Client::new(FetcherLimits::default(), 0, 1000);
-    let response = ok(b"a 1\nb 2\n", "");
+    let response = ok("", b"a 1\nb 2\n");
     let (first, rest) = response.split_at(10);
     let (second, last) = rest.split_at(rest.len() - 1);
-    let parts = [first, second, last].map(|part| Act::Bytes(part.to_vec()));
-    let [first, second, last] = parts;
-    let refused = vec![Act::Fail(libc::ECONNREFUSED)];
-    client.script(refused);
-    client.script(vec![
-        Act::Pause,
-        first,
-        Act::Pause,
-        second,
-        Act::Pause,
-        last,
-    ]);
+    let paused = |part: &[u8]| [Act::Pause, Act::Bytes(part.to_vec())];
+    client.script(vec![Act::Fail(libc::ECONNREFUSED)]);
+    client.script([first, second, last].map(paused).concat());
     let mut activity = 0;
     let mut grown = |client: &Client| {
         let before = std::mem::replace(&mut activity, client.fetcher.activity());

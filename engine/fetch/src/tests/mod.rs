@@ -50,6 +50,43 @@ pub(super) fn gzip(content: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
+const GZIP: &str = "Content-Encoding: gzip\r\n";
+
+/// The framing of a body.
+#[derive(Debug, Clone, PartialEq)]
+enum Form {
+    Length,
+    Chunks(Vec<usize>),
+    Close,
+}
+
+/// A whole response with status 200. Each header line in `fields` has its line end.
+fn ok(fields: &str, body: &[u8]) -> Vec<u8> {
+    framed(fields, body, &Form::Length)
+}
+
+fn framed(fields: &str, content: &[u8], form: &Form) -> Vec<u8> {
+    let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n{fields}");
+    let length = content.len();
+    match form {
+        Form::Length => {
+            let head = format!("{head}Content-Length: {length}\r\n\r\n");
+            [head.as_bytes(), content].concat()
+        }
+        Form::Close => [head.as_bytes(), b"\r\n", content].concat(),
+        Form::Chunks(sizes) => {
+            let mut data = format!("{head}Transfer-Encoding: chunked\r\n\r\n").into_bytes();
+            for chunk in parts(content, sizes) {
+                data.extend(format!("{:x}\r\n", chunk.len()).bytes());
+                data.extend_from_slice(chunk);
+                data.extend(b"\r\n");
+            }
+            data.extend(b"0\r\n\r\n");
+            data
+        }
+    }
+}
+
 /// Cuts `data` into parts: lengths from `cuts`, in turn, at least 1.
 pub(super) fn parts<'a>(data: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
     let mut parts = Vec::new();

@@ -48,83 +48,47 @@ fn whole(data: &str) -> Result<Read, ResponseError> {
 
 #[test]
 fn framings_and_keep_alive() {
-    for (response, body, keep_alive) in [
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc",
-            "abc",
-            true,
-        ),
-        ("HTTP/1.1 200 OK\nContent-Length: 3\n\nabc", "abc", true),
-        ("HTTP/1.1 200\r\nContent-Length: 0\r\n\r\n", "", true),
-        (
-            "HTTP/1.1 200 OK\r\ncontent-length:3\r\nCONNECTION: Close\r\n\r\nabc",
-            "abc",
-            false,
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: 3, 3\r\nContent-Length: 3\r\n\r\nabc",
-            "abc",
-            true,
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nConnection: a, close ,b\r\nContent-Length: 1\r\n\r\na",
-            "a",
-            false,
-        ),
-        (
-            "HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\nabc",
-            "abc",
-            false,
-        ),
-        (
-            "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: 3\r\n\r\nabc",
-            "abc",
-            true,
-        ),
-        ("HTTP/1.1 200 OK\r\n\r\nabc", "abc", false),
-        (
-            "HTTP/1.1 204 No Content\r\nContent-Length: 3\r\n\r\n",
-            "",
-            true,
-        ),
-        ("HTTP/1.1 304 Not Modified\r\n\r\n", "", true),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
-            "abc",
-            true,
-        ),
-        (
-            "HTTP/1.1 200 OK\r\ntransfer-encoding: Chunked\r\n\r\n\
-             0a ; x=\"y\"\r\n0123456789\r\n1;\nx\r\n000\r\nT: 1\r\nU: 2\r\n\r\n",
-            "0123456789x",
-            true,
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 3\r\n\r\n\
-             1\r\nx\r\n0\r\n\r\n",
-            "x",
-            false,
-        ),
-        (
-            "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n\
-             1\r\nx\r\n0\r\n\r\n",
-            "x",
-            false,
-        ),
-        (
-            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n\
-             HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx",
-            "x",
-            true,
-        ),
-    ] {
+    let check = |response: &str, body: &str, keep_alive: bool| {
         for cuts in [&[usize::MAX][..], &[1], &[2, 3]] {
             let read = read(response.as_bytes(), cuts).unwrap();
             let head = read.head.unwrap();
             assert_eq!(read.body, body.as_bytes(), "{response:?}");
             assert_eq!(head.keep_alive, keep_alive, "{response:?}");
         }
+    };
+    for kept_alive in [
+        "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc",
+        "HTTP/1.1 200 OK\nContent-Length: 3\n\nabc",
+        "HTTP/1.1 200 OK\r\nContent-Length: 3, 3\r\nContent-Length: 3\r\n\r\nabc",
+        "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: 3\r\n\r\nabc",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
+        "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n\
+         HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc",
+    ] {
+        check(kept_alive, "abc", true);
     }
+    for closed in [
+        "HTTP/1.1 200 OK\r\ncontent-length:3\r\nCONNECTION: Close\r\n\r\nabc",
+        "HTTP/1.1 200 OK\r\nConnection: a, close ,b\r\nContent-Length: 3\r\n\r\nabc",
+        "HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\nabc",
+        "HTTP/1.1 200 OK\r\n\r\nabc",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n\
+         3\r\nabc\r\n0\r\n\r\n",
+        "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n\
+         3\r\nabc\r\n0\r\n\r\n",
+    ] {
+        check(closed, "abc", false);
+    }
+    for empty in [
+        "HTTP/1.1 200\r\nContent-Length: 0\r\n\r\n",
+        "HTTP/1.1 204 No Content\r\nContent-Length: 3\r\n\r\n",
+        "HTTP/1.1 304 Not Modified\r\n\r\n",
+    ] {
+        check(empty, "", true);
+    }
+    let with_extensions = "HTTP/1.1 200 OK\r\ntransfer-encoding: Chunked\r\n\r\n\
+        0a ; x=\"y\"\r\n0123456789\r\n1;\nx\r\n000\r\nT: 1\r\nU: 2\r\n\r\n";
+    check(with_extensions, "0123456789x", true);
 }
 
 #[test]
@@ -160,10 +124,9 @@ fn content_encodings() {
 
 #[test]
 fn refused() {
-    let long_field = format!(
-        "HTTP/1.1 200 OK\r\nX: {}\r\n\r\n",
-        "x".repeat(HEAD_BYTES_MAX)
-    );
+    let head = |lines: &str| format!("{lines}\r\n\r\n");
+    let field = |line: &str| format!("HTTP/1.1 200 OK\r\n{line}\r\n\r\n");
+    let long_field = field(&format!("X: {}", "x".repeat(HEAD_BYTES_MAX)));
     let fields = format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(129));
     let interim = "HTTP/1.1 102 Processing\r\n\r\n".repeat(17);
     let chunked =
@@ -171,32 +134,14 @@ fn refused() {
     let length = |value: &str| format!("HTTP/1.1 200 OK\r\nContent-Length: {value}\r\n\r\nabc");
     for (response, words) in [
         ("SSH-2.0-OpenSSH_9.9\r\n".to_owned(), "it begins with \"S\""),
-        (
-            "HTTQ/1.1 200 OK\r\n\r\n".to_owned(),
-            "it begins with \"HTTQ\"",
-        ),
-        (
-            "\r\nHTTP/1.1 200 OK\r\n\r\n".to_owned(),
-            "it begins with \"\\r\"",
-        ),
-        ("HTTP/2 200\r\n\r\n".to_owned(), "not HTTP/1.0 or HTTP/1.1"),
-        ("HTTP/1.1 20 OK\r\n\r\n".to_owned(), "invalid status code"),
-        (
-            "HTTP/1.1 099 OK\r\n\r\n".to_owned(),
-            "status code out of range",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nA b: c\r\n\r\n".to_owned(),
-            "invalid header field name",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nA: \0\r\n\r\n".to_owned(),
-            "invalid header field value",
-        ),
-        (
-            "HTTP/1.1 101 Switching Protocols\r\n\r\n".to_owned(),
-            "101 Switching",
-        ),
+        (head("HTTQ/1.1 200 OK"), "it begins with \"HTTQ\""),
+        (head("\r\nHTTP/1.1 200 OK"), "it begins with \"\\r\""),
+        (head("HTTP/2 200"), "not HTTP/1.0 or HTTP/1.1"),
+        (head("HTTP/1.1 20 OK"), "invalid status code"),
+        (head("HTTP/1.1 099 OK"), "status code out of range"),
+        (field("A b: c"), "invalid header field name"),
+        (field("A: \0"), "invalid header field value"),
+        (head("HTTP/1.1 101 Switching Protocols"), "101 Switching"),
         (fields, "more than 128 header fields"),
         (long_field, "longer than 65536 bytes"),
         (interim, "more than 16 interim"),
@@ -207,7 +152,7 @@ fn refused() {
         (length("3, 4"), "bad Content-Length"),
         (length("99999999999999999999"), "bad Content-Length"),
         (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n".to_owned(),
+            field("Transfer-Encoding: gzip, chunked"),
             "unsupported Transfer-Encoding \"gzip, chunked\"",
         ),
         (chunked("x\r\n"), "chunk size missing"),

@@ -1,7 +1,7 @@
 //! Tests the io_uring driver when buffers run out and when operations outlive their connection.
 
-use super::exposition;
 use super::server::*;
+use super::{exposition, ok};
 use crate::*;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -169,10 +169,7 @@ fn the_driver_ends_with_operations_under_way() {
     }
     let (accepted, wait_accepted) = channel();
     let server = Server::new(move |listener| {
-        let mut streams: Vec<_> = (0..20).map(|_| accept_one(&listener)).collect();
-        for stream in &mut streams {
-            read_request(stream);
-        }
+        let mut streams = answer_all(&listener, 20, b"");
         accepted.send(()).unwrap();
         for stream in &mut streams {
             assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);

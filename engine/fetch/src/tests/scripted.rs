@@ -1,7 +1,7 @@
 //! Simulates sockets in memory by playing a script for each connection.
 
-use super::rules;
 use super::sink::Lines;
+use super::{Form, ok, parts, rules};
 use crate::*;
 use ringscrape_model::settings::ScrapeRules;
 use std::collections::VecDeque;
@@ -165,6 +165,17 @@ impl Client {
         self.fetcher.driver_mut().scripts.push_back(Ok(acts));
     }
 
+    pub(super) fn fail_to_open(&mut self, error: OpenError) {
+        self.fetcher.driver_mut().scripts.push_back(Err(error));
+    }
+
+    /// Fetches a small body on a new connection.
+    pub(super) fn fetch_ok(&mut self, id: u32) {
+        self.script(vec![Act::Bytes(ok("", b"a 1\n"))]);
+        self.fetch(id);
+        self.sink.take(id).1.unwrap();
+    }
+
     /// Takes back a script that no connection was made for.
     pub(super) fn unscript(&mut self) {
         self.fetcher.driver_mut().scripts.clear();
@@ -195,11 +206,17 @@ impl Client {
     }
 }
 
-/// A whole response with this body, and these header lines before its length.
-pub(super) fn ok(body: &[u8], fields: &str) -> Vec<u8> {
-    let head = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n{fields}Content-Length: {}\r\n\r\n",
-        body.len()
-    );
-    [head.as_bytes(), body].concat()
+/// Delivers a response in parts. Bit N of `pauses` puts a pause after part N.
+pub(super) fn in_parts(data: &[u8], cuts: &[usize], pauses: u64, form: &Form) -> Vec<Act> {
+    let mut acts = Vec::new();
+    for (n, part) in parts(data, cuts).into_iter().enumerate() {
+        acts.push(Act::Bytes(part.to_vec()));
+        if pauses >> (n % 64) & 1 == 1 {
+            acts.push(Act::Pause);
+        }
+    }
+    if matches!(form, Form::Close) {
+        acts.push(Act::Close);
+    }
+    acts
 }

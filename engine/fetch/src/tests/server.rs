@@ -13,10 +13,10 @@ use std::time::{Duration, Instant, SystemTime};
 /// The timeout of every wait in a test.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A server whose script runs in a thread; dropping it waits for the script's end.
+/// A server whose script runs in a thread.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    thread: Option<JoinHandle<()>>,
+    thread: JoinHandle<()>,
 }
 
 impl Server {
@@ -32,14 +32,13 @@ impl Server {
         let listener = TcpListener::bind(address)?;
         Ok(Server {
             address: listener.local_addr()?,
-            thread: Some(std::thread::spawn(move || script(listener))),
+            thread: std::thread::spawn(move || script(listener)),
         })
     }
 
     /// Waits for the script and propagates its panic.
-    pub(crate) fn join(mut self) {
-        let thread = self.thread.take().expect("joined once");
-        thread.join().expect("the server's script succeeds");
+    pub(crate) fn join(self) {
+        self.thread.join().expect("the server's script succeeds");
     }
 }
 
@@ -63,16 +62,6 @@ pub(crate) fn read_request(stream: &mut TcpStream) -> String {
         }
     }
     String::from_utf8(request).expect("a request in ASCII")
-}
-
-/// A whole response with status 200 and `fields` (each with its line end).
-pub(crate) fn ok(fields: &str, body: &[u8]) -> Vec<u8> {
-    let head = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\n{fields}\
-         Content-Length: {}\r\n\r\n",
-        body.len()
-    );
-    [head.as_bytes(), body].concat()
 }
 
 /// Accepts one connection and answers each of `responses` to a request on it, then closes.
@@ -152,6 +141,11 @@ impl<D: Loopback> Client<D> {
         let now = self.now();
         self.fetcher
             .start(id, request, addresses.into(), now, &mut self.sink);
+    }
+
+    pub(crate) fn resolved(&mut self, id: u32, host: &str, reply: Result<Vec<SocketAddr>, String>) {
+        let now = self.now();
+        self.fetcher.resolved(id, host, reply, now, &mut self.sink);
     }
 
     /// Drives until `happened`, asked once after each turn; waits for sockets meanwhile.

@@ -1,9 +1,8 @@
 //! Fetches through TLS and proxies whose bytes come in any pieces, truncated and damaged.
 
-use super::scripted::ok;
 use super::sink::Lines;
 use super::tls_peers::{Damage, Layer, Line, Peers, client_config, server_config, suites};
-use super::{exposition, gzip, request};
+use super::{GZIP, exposition, gzip, ok, request};
 use crate::*;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -77,7 +76,7 @@ impl Client {
                 Some(ProxyKind::Https) => vec![tls.clone(), Layer::Dialogue(CONNECT), tls],
                 Some(ProxyKind::Socks5) => vec![Layer::Dialogue(SOCKS), tls],
             },
-            response: ok(b"a 1\n", ""),
+            response: ok("", b"a 1\n"),
             cuts: vec![usize::MAX],
             ..Peers::default()
         };
@@ -164,9 +163,9 @@ proptest! {
         let peers = client.peers();
         (peers.cuts, peers.updates_keys, peers.closes) = (cuts, updates_keys, closes);
         peers.response = match (is_gzip, closes) {
-            (true, _) => ok(&gzip(&body), "Content-Encoding: gzip\r\n"),
+            (true, _) => ok(GZIP, &gzip(&body)),
             (_, true) => [b"HTTP/1.0 200 OK\nContent-Type: text/plain\n\n", &body[..]].concat(),
-            _ => ok(&body, ""),
+            _ => ok("", &body),
         };
         for round in 0..3 {
             prop_assert_eq!(client.fetch(), Ok((body.clone(), round > 0 && !closes)));
@@ -182,7 +181,7 @@ proptest! {
         let server = server_config(suite, record_bytes);
         let mut client = Client::new(server, proxy, FetcherLimits::default());
         let body = exposition(2000);
-        (client.peers().cuts, client.peers().response) = (cuts, ok(&body, ""));
+        (client.peers().cuts, client.peers().response) = (cuts, ok("", &body));
         client.fetch().unwrap();
         client.fetcher.forget(0);
         let all_bytes = client.peers().received_bytes;
@@ -333,7 +332,7 @@ unsafe impl GlobalAlloc for Counting {
 #[test]
 fn an_idle_connection_with_its_session_takes_less_than_8_kib() {
     let mut client = Client::usual(None);
-    (client.peers().cuts, client.peers().response) = (vec![5000], ok(&exposition(100_000), ""));
+    (client.peers().cuts, client.peers().response) = (vec![5000], ok("", &exposition(100_000)));
     client.fetch().unwrap();
     assert_eq!(client.fetcher.connections(), 1);
     client.peers().servers.clear();

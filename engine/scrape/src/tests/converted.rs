@@ -5,8 +5,7 @@ use super::generate::{Ending, lines, render};
 use super::*;
 use proptest::prelude::*;
 use ringscrape_model::settings::StartTimestamps;
-use ringscrape_wal::definition::Route;
-use ringscrape_wal::scrape::{OptionalColumns, Scrape};
+use ringscrape_wal::scrape::OptionalColumns;
 
 fn converting(keeps_classic: bool) -> Harness {
     let rules = ScrapeRules {
@@ -30,8 +29,8 @@ fn in_windows(
     windows: &[u16],
 ) -> (Record, OptionalColumns, Option<ScrapeError>) {
     let report = h.report(body);
-    let walk = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
-    let outcome = run(walk, &mut h.tables, &mut h.state, body, &report, windows);
+    let reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
+    let outcome = run(reader, &mut h.tables, &mut h.state, body, &report, windows);
     let (sides, error) = (outcome.sides.clone().unwrap_or_default(), place(&outcome));
     (h.record(outcome), *sides, error)
 }
@@ -71,20 +70,11 @@ fn lines_become_histograms_and_start_timestamps_in_any_windows() {
     );
     assert_eq!(record.samples[1].2, 900_000);
     assert!(sides.histograms.iter().map(|one| one.index).eq([0, 1, 3]));
-    assert!(
-        sides
-            .exemplars
-            .iter()
-            .map(|one| one.timestamp_ms)
-            .eq([10_000, 20_000])
-    );
-    assert!(
-        sides
-            .start_timestamps
-            .iter()
-            .map(|one| (one.index, one.timestamp_ms))
-            .eq([(0, 5_000), (4, 6_500)])
-    );
+    let exemplars = sides.exemplars.iter().map(|one| one.timestamp_ms);
+    assert!(exemplars.eq([10_000, 20_000]));
+    let starts = sides.start_timestamps.iter();
+    let starts = starts.map(|one| (one.index, one.timestamp_ms));
+    assert!(starts.eq([(0, 5_000), (4, 6_500)]));
     for size in 1..60 {
         let mut h = converting(false);
         assert_eq!(in_windows(&mut h, BODY.as_bytes(), &[size; 500]), whole);
@@ -141,23 +131,11 @@ fn a_zero_lies_between_the_last_sample_and_the_next() {
     h.fail();
     assert!(!zeros(&mut h) && !scrape(&mut h, before_marker_ms));
 
-    let last = h.last.take().unwrap();
     let mut restarted = Harness {
         now_ms: h.now_ms,
         ..converting(false)
     };
-    restarted.state.restore(&Scrape {
-        target: h.state.target().clone(),
-        route: Arc::new(Route {
-            id: next_id(),
-            endpoints: Box::default(),
-        }),
-        timestamp_ms: last.timestamp_ms,
-        layout: last.layout,
-        values: last.values,
-        stale: last.stale,
-        sides: last.sides,
-    });
+    restarted.state.restore(&h.take_scrape());
     assert!(!scrape(&mut restarted, before_marker_ms));
 }
 

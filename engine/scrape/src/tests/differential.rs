@@ -1,5 +1,5 @@
-//! Matched, fully parsed and the plain model come to the same record, for random bodies, edits,
-//! rules, failures and windows, and two targets that share their blocks.
+//! Checks that matching, full parsing and the plain model give the same record, for random bodies,
+//! edits, rules, failures and windows, and for targets that share their blocks.
 
 use super::generate::{Ending, Line, Step, apply, lines, render, scrape_rules, step};
 use super::{STEP_MS, regroup_everything, target};
@@ -11,7 +11,7 @@ use ringscrape_exposition::Dialect;
 use ringscrape_model::settings::ScrapeRules;
 use std::sync::Arc;
 
-/// One target, three ways.
+/// The state of one target in each of the three implementations.
 struct Trio {
     matched: TargetState,
     parsed: TargetState,
@@ -46,10 +46,10 @@ impl Trio {
         windows: &[u16],
     ) -> Result<(), TestCaseError> {
         let expected = self.model.scrape(dialect, body, report);
-        let walk = BodyReader::begin(tables, &self.matched, dialect);
-        let matched = run(walk, tables, &mut self.matched, body, report, windows);
-        let walk = BodyReader::begin_unmatched(tables, dialect);
-        let parsed = run(walk, tables, &mut self.parsed, body, report, &[]);
+        let reader = BodyReader::begin(tables, &self.matched, dialect);
+        let matched = run(reader, tables, &mut self.matched, body, report, windows);
+        let reader = BodyReader::begin_unmatched(tables, dialect);
+        let parsed = run(reader, tables, &mut self.parsed, body, report, &[]);
         prop_assert_eq!(place(&matched), place(&parsed));
         check_error(body, &matched)?;
         self.compare("parsed", &parsed, &expected)?;
@@ -132,7 +132,7 @@ impl Trio {
     }
 }
 
-/// What went wrong where; how much of the line is quoted depends on the windows.
+/// The error without its quote of the line, whose length depends on the windows.
 pub(super) fn place(outcome: &Outcome) -> Option<ScrapeError> {
     let mut error = outcome.error.clone();
     if let Some(ScrapeError::Parse { near, .. }) = &mut error {
@@ -141,7 +141,7 @@ pub(super) fn place(outcome: &Outcome) -> Option<ScrapeError> {
     error
 }
 
-/// The error's line is where the model text has it.
+/// Checks that a parse error's position is in the body, and not after the broken line.
 fn check_error(body: &[u8], outcome: &Outcome) -> Result<(), TestCaseError> {
     if let Some(ScrapeError::Parse { line, column, .. }) = &outcome.error {
         let at = body.split(|&byte| byte == b'\n').nth(*line as usize - 1);
@@ -160,7 +160,7 @@ fn check_error(body: &[u8], outcome: &Outcome) -> Result<(), TestCaseError> {
 }
 
 pub(super) fn run(
-    mut walk: BodyReader,
+    mut reader: BodyReader,
     tables: &mut Tables,
     state: &mut TargetState,
     body: &[u8],
@@ -173,7 +173,7 @@ pub(super) fn run(
     loop {
         let grow = sizes.next().map_or(usize::MAX, |&size| usize::from(size));
         to = body.len().min(to.saturating_add(grow));
-        match walk.feed(&body[from..to], to == body.len()) {
+        match reader.feed(&body[from..to], to == body.len()) {
             Err(_) => break,
             Ok(used) => from += used,
         }
@@ -182,22 +182,17 @@ pub(super) fn run(
             break;
         }
     }
-    walk.finish(tables, state, report)
+    reader.finish(tables, state, report)
 }
 
 fn case(
     rules: ScrapeRules,
     mut lines: Vec<Line>,
     steps: Vec<Step>,
-    openmetrics: bool,
+    dialect: Dialect,
     windows: Vec<u16>,
     (hashed, regrouped): (bool, bool),
 ) -> Result<(), TestCaseError> {
-    let dialect = if openmetrics {
-        Dialect::OpenMetrics
-    } else {
-        Dialect::Text
-    };
     let rules = Arc::new(rules);
     let mut tables = Tables::new();
     let mut trios = [
@@ -237,20 +232,10 @@ fn case(
             Step::Same => render(&lines, dialect, now_ms, Ending::Whole, None),
             Step::OnlyComments => render(&[], dialect, now_ms, Ending::Comment, None),
             Step::Empty => Vec::new(),
-            Step::Fail => {
+            Step::Fail(failure) => {
                 story.push_str(&format!("--- {number} fails\n"));
                 for trio in &mut trios {
-                    trio.fail(&mut tables, &Failure::Other("refused".into()), &report)?;
-                }
-                continue;
-            }
-            Step::BodyLimit => {
-                for trio in &mut trios {
-                    trio.fail(
-                        &mut tables,
-                        &Failure::BodySizeLimit { limit_bytes: 1 },
-                        &report,
-                    )?;
+                    trio.fail(&mut tables, failure, &report)?;
                 }
                 continue;
             }
@@ -264,15 +249,15 @@ fn case(
         report.body_bytes = body.len() as u64;
         let text = String::from_utf8_lossy(&body).replace('\0', "\\0");
         story.push_str(&format!("--- {number} at {now_ms}\n{text}"));
-        // New targets may take it for one of theirs.
+        // A new target may guess that this similar body's layout is its own.
         let mut other = lines.clone();
         other.truncate(lines.len() - lines.len() / 4);
         other.extend_from_slice(&lines[lines.len() / 2..]);
         let other = render(&other, dialect, now_ms, Ending::Whole, None);
         let mut stranger =
             TargetState::new(target(9, &[("instance", "x"), ("job", "j")]), rules.clone());
-        let walk = BodyReader::begin(&mut tables, &stranger, dialect);
-        run(walk, &mut tables, &mut stranger, &other, &report, &[]);
+        let reader = BodyReader::begin(&mut tables, &stranger, dialect);
+        run(reader, &mut tables, &mut stranger, &other, &report, &[]);
         for trio in &mut trios {
             trio.body(&mut tables, dialect, &body, &report, &windows)
                 .map_err(|error| TestCaseError::fail(format!("{error}\n{story}")))?;
@@ -303,7 +288,7 @@ proptest! {
         rules in scrape_rules(),
         lines in lines(),
         steps in prop::collection::vec(step(), 3..9),
-        openmetrics in any::<bool>(),
+        dialect in prop::sample::select(&[Dialect::Text, Dialect::OpenMetrics][..]),
         windows in prop_oneof![
             Just(Vec::new()),
             prop::collection::vec(1u16..40, 0..200),
@@ -311,6 +296,6 @@ proptest! {
         ],
         storage in any::<(bool, bool)>(),
     ) {
-        case(rules, lines, steps, openmetrics, windows, storage)?;
+        case(rules, lines, steps, dialect, windows, storage)?;
     }
 }

@@ -1,6 +1,7 @@
-//! Random bodies, edits of them, rules and steps.
+//! Generates random bodies, edits, rules and steps.
 
 use super::relabel;
+use crate::Failure;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use ringscrape_exposition::Dialect;
@@ -15,7 +16,7 @@ pub(super) struct Line {
     /// Which comments come before; 0: none.
     pub(super) comments: u8,
     pub(super) name: &'static str,
-    pub(super) labels: Vec<(&'static str, &'static str)>,
+    pub(super) labels: Vec<(&'static str, String)>,
     pub(super) value: u8,
     /// Milliseconds relative to the scrape.
     pub(super) time: Option<i64>,
@@ -64,8 +65,7 @@ pub(super) enum Step {
     Same,
     Empty,
     OnlyComments,
-    Fail,
-    BodyLimit,
+    Fail(Failure),
     Rules(Box<ScrapeRules>),
 }
 
@@ -81,15 +81,6 @@ const LABELS: [&str; 8] = [
     "exported_instance",
 ];
 const VALUES: [&str; 6] = ["1", "j", "", "i1", "0.50", "vé"];
-const NUMBERS: [&str; 100] = [
-    "0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16",
-    "17", "18", "19", "20", "21", "22", "23", "24", "25", "26", "27", "28", "29", "30", "31", "32",
-    "33", "34", "35", "36", "37", "38", "39", "40", "41", "42", "43", "44", "45", "46", "47", "48",
-    "49", "50", "51", "52", "53", "54", "55", "56", "57", "58", "59", "60", "61", "62", "63", "64",
-    "65", "66", "67", "68", "69", "70", "71", "72", "73", "74", "75", "76", "77", "78", "79", "80",
-    "81", "82", "83", "84", "85", "86", "87", "88", "89", "90", "91", "92", "93", "94", "95", "96",
-    "97", "98", "99",
-];
 /// Relative to a scrape: the last two are too far ahead and just not.
 const TIMES: [i64; 8] = [-40_000, -16_000, -15_000, -7_000, -1, 0, 600_001, 599_000];
 
@@ -108,10 +99,10 @@ prop_compose! {
         exemplar in prop_oneof![3 => Just(0u8), 1 => 1u8..8],
         style in prop_oneof![4 => Just(0u8), 1 => 1u8..6],
     ) -> Line {
-        let mut unique: Vec<(&'static str, &'static str)> = Vec::new();
+        let mut unique: Vec<(&'static str, String)> = Vec::new();
         for (label, value) in labels {
             if unique.iter().all(|(have, _)| *have != label) {
-                unique.push((label, value));
+                unique.push((label, value.to_owned()));
             }
         }
         Line { family, comments, name, labels: unique, value, time, exemplar, style }
@@ -123,7 +114,7 @@ pub(super) fn lines() -> impl Strategy<Value = Vec<Line>> {
         6 => prop::collection::vec(line(), 0..12),
         1 => (prop::collection::vec(line(), 0..12), 1u8..4).prop_map(|(mut lines, n)| {
             for i in 0..n * 25 {
-                let labels = vec![("l", NUMBERS[usize::from(i) % 100])];
+                let labels = vec![("l", i.to_string())];
                 let (family, name) = (n, NAMES[usize::from(n)]);
                 let (comments, value) = (u8::from(i % 30 == 0), i);
                 let (time, exemplar, style) = (None, 0, 0);
@@ -176,21 +167,13 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Same),
         1 => Just(Step::Empty),
         1 => Just(Step::OnlyComments),
-        1 => Just(Step::Fail),
-        1 => Just(Step::BodyLimit),
+        1 => Just(Step::Fail(Failure::Other("refused".into()))),
+        1 => Just(Step::Fail(Failure::BodySizeLimit { limit_bytes: 1 })),
         1 => scrape_rules().prop_map(|rules| Step::Rules(Box::new(rules))),
     ]
 }
 
-type Rule = (
-    Action,
-    &'static [&'static str],
-    &'static str,
-    &'static str,
-    &'static str,
-);
-
-const RULES: [Rule; 18] = [
+const RULES: [super::Rule<'static>; 18] = [
     (Action::Replace, &["env"], "(.+)", "l", "$1"),
     (
         Action::Replace,
@@ -238,7 +221,7 @@ pub(super) fn scrape_rules() -> impl Strategy<Value = ScrapeRules> {
                     honor_labels,
                     honor_timestamps,
                     track_timestamps_staleness: track,
-                    metric_relabel_configs: hashmod_relabel(&configs),
+                    metric_relabel_configs: relabel(&configs),
                     sample_limit: limits.0,
                     label_limit: limits.1,
                     label_name_length_limit: limits.2,
@@ -254,24 +237,6 @@ pub(super) fn scrape_rules() -> impl Strategy<Value = ScrapeRules> {
                 }
             },
         )
-}
-
-fn hashmod_relabel(configs: &[Rule]) -> ringscrape_model::relabel::Rules {
-    use ringscrape_model::relabel::{RuleConfig, Rules};
-    if configs.iter().all(|config| config.0 != Action::HashMod) {
-        return relabel(configs);
-    }
-    let configs = configs.iter().map(|config| {
-        let plain = relabel(&[(Action::Replace, config.1, config.2, "x", config.4)]);
-        let base = plain.configs().next().cloned().unwrap_or_default();
-        RuleConfig {
-            action: config.0,
-            target_label: config.3.into(),
-            modulus: u64::from(config.0 == Action::HashMod) * 3,
-            ..base
-        }
-    });
-    Rules::new(configs.collect()).unwrap()
 }
 
 /// Changes a body.
@@ -318,7 +283,7 @@ pub(super) fn apply(lines: &mut Vec<Line>, edit: &Edit) {
         Edit::Style(at, style) => lines[at.index(len)].style = *style,
         Edit::Relabel(at, value) => {
             if let Some(label) = lines[at.index(len)].labels.first_mut() {
-                label.1 = value;
+                label.1 = (*value).to_owned();
             }
         }
         Edit::Values(by) => {
@@ -394,11 +359,8 @@ fn write_line(text: &mut String, line: &Line, dialect: Dialect, timestamp_ms: i6
         _ if !openmetrics => text.push_str("#\r\n"),
         _ => {}
     }
-    let space = if line.style == 1 && !openmetrics {
-        "  \t"
-    } else {
-        " "
-    };
+    let is_text_style = |style| line.style == style && !openmetrics;
+    let space = if is_text_style(1) { "  \t" } else { " " };
     if line.style == 2 {
         write!(text, "{{\"{name}\"").unwrap();
         for (label, value) in &line.labels {
@@ -413,11 +375,7 @@ fn write_line(text: &mut String, line: &Line, dialect: Dialect, timestamp_ms: i6
                 .iter()
                 .map(|(label, value)| format!("{label}=\"{value}\""));
             let pairs: Vec<_> = pairs.collect();
-            let comma = if line.style == 3 && !openmetrics {
-                " , "
-            } else {
-                ","
-            };
+            let comma = if is_text_style(3) { " , " } else { "," };
             write!(text, "{{{}}}", pairs.join(comma)).unwrap();
         }
     }
@@ -447,9 +405,5 @@ fn write_line(text: &mut String, line: &Line, dialect: Dialect, timestamp_ms: i6
             write!(text, " {}", timestamp_ms / 1000 - i64::from(line.exemplar)).unwrap();
         }
     }
-    text.push_str(if line.style == 4 && !openmetrics {
-        " \n"
-    } else {
-        "\n"
-    });
+    text.push_str(if is_text_style(4) { " \n" } else { "\n" });
 }

@@ -1,4 +1,4 @@
-//! A target that moves between nodes looks to a receiver as one that stays.
+//! Checks that a target gives the same records whether or not it moves between nodes.
 
 use super::*;
 use proptest::prelude::*;
@@ -25,10 +25,8 @@ fn nothing_ends_and_nothing_is_added_by_a_move() {
     let record = b.scrape("x 2\ny{k=\"v\"} 2\n");
     assert!(record.stale.is_empty());
     assert_eq!(b.stats().series_added, 0);
-    assert!(
-        !b.state.take_over(&state_of(&mut a)),
-        "too late: it was scraped"
-    );
+    let again = a.state.hand_over(&mut a.tables, a.now_ms).unwrap();
+    assert!(!b.state.take_over(&again), "too late: it was scraped");
 }
 
 #[test]
@@ -57,14 +55,7 @@ fn a_target_that_was_not_scraped_goes_on_to_the_next_node() {
     assert_eq!(c.stats().series_added, 0);
 }
 
-fn state_of(harness: &mut Harness) -> ringscrape_wal::scrape::Scrape {
-    harness
-        .state
-        .hand_over(&mut harness.tables, harness.now_ms)
-        .unwrap()
-}
-
-/// What a scrape comes to.
+/// One event in a target's life.
 #[derive(Debug, Clone)]
 enum Step {
     /// These series, and whether the body breaks off behind them.

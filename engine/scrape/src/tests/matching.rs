@@ -1,10 +1,12 @@
-//! The fast path runs: how many lines are matched, what replicas share, what a layout costs.
+//! Checks how many lines take the fast path, what replicas share and what a layout costs.
 
 use super::*;
 use crate::matcher::Tables;
 
-fn body(lines: &[String]) -> String {
-    lines.concat()
+fn scrape_at(tables: &mut Tables, state: &mut TargetState, body: &str, now_ms: i64) -> Outcome {
+    let mut reader = BodyReader::begin(tables, state, Dialect::Text);
+    reader.feed(body.as_bytes(), true).unwrap();
+    reader.finish(tables, state, &report_at(now_ms, body.as_bytes()))
 }
 
 fn lines(count: usize) -> Vec<String> {
@@ -17,7 +19,7 @@ fn lines(count: usize) -> Vec<String> {
 
 /// How many lines were matched and parsed.
 fn counts(h: &mut Harness, lines: &[String]) -> (u32, u32) {
-    let record = h.scrape(&body(lines));
+    let record = h.scrape(&lines.concat());
     assert_eq!(record.error, None);
     (h.stats().matched, h.stats().parsed)
 }
@@ -83,7 +85,7 @@ fn only_changed_lines_are_parsed() {
     h.fail();
     assert_eq!(counts(&mut h, &lines), (875, 0));
     // Nor does a body that was cut.
-    let cut = body(&lines[..400]) + "broken{";
+    let cut = lines[..400].concat() + "broken{";
     h.scrape(&cut);
     assert_eq!(counts(&mut h, &lines), (875, 0));
 }
@@ -114,7 +116,7 @@ fn churn_does_not_slow_down_over_time() {
         }
         let (_, parsed) = counts(&mut h, &lines);
         assert!(parsed <= 51 + 32, "{parsed}");
-        assert_eq!(stale(&h.scrape(&body(&lines))).len(), 0);
+        assert_eq!(stale(&h.scrape(&lines.concat())).len(), 0);
         assert_eq!(h.stats().parsed, 0);
         h.tables.sweep();
     }
@@ -131,36 +133,18 @@ fn replicas_share_everything() {
     let mut tables = Tables::new();
     let mut one = None;
     let mut states = Vec::new();
-    let body = body(&lines(500));
+    let body = lines(500).concat();
     for id in 0..20 {
-        let target = target(
-            id,
-            &[("instance", &format!("host-{id}:9100")), ("job", "j")],
-        );
+        let instance = format!("host-{id}:9100");
+        let target = target(id, &[("instance", &instance), ("job", "j")]);
         let mut state = TargetState::new(target, rules.clone());
         for timestamp_ms in [1000, 2000] {
-            let report = Report {
-                timestamp_ms,
-                now_ms: timestamp_ms,
-                duration_s: 0.0,
-                timeout_s: 1.0,
-                body_bytes: 0,
-            };
-            let mut walk = BodyReader::begin(&mut tables, &state, Dialect::Text);
-            walk.feed(body.as_bytes(), true).unwrap();
-            let outcome = walk.finish(&mut tables, &mut state, &report);
+            let outcome = scrape_at(&mut tables, &mut state, &body, timestamp_ms);
             assert_eq!(outcome.stats.samples_post_relabel, 450);
-            let parsed = if id == 0 && timestamp_ms == 1000 {
-                500
-            } else {
-                0
-            };
+            let parsed = if one.is_none() { 500 } else { 0 };
             assert_eq!(outcome.stats.parsed, parsed, "a replica is matched at once");
             let record = Record::of(&outcome, state.target()).unwrap();
-            assert_eq!(
-                record.samples[0].0.get("instance"),
-                format!("host-{id}:9100")
-            );
+            assert_eq!(record.samples[0].0.get("instance"), instance);
             let layout = one.get_or_insert_with(|| outcome.layout.clone());
             assert!(Arc::ptr_eq(layout, &outcome.layout));
         }
@@ -200,24 +184,14 @@ fn own_body(target: usize) -> String {
 }
 
 #[test]
-fn text_of_one_target_alone_is_given_up() {
+fn text_that_only_one_target_uses_is_replaced_by_hashes() {
     let mut tables = Tables::new();
     let rules = Arc::new(ScrapeRules::default());
     let mut states: Vec<_> = (0..4)
         .map(|id| TargetState::new(target(id, &[("instance", "i")]), rules.clone()))
         .collect();
     let mut scrape = |tables: &mut Tables, number: usize, body: &str, timestamp_ms: i64| {
-        let report = Report {
-            timestamp_ms,
-            now_ms: timestamp_ms,
-            duration_s: 0.0,
-            timeout_s: 1.0,
-            body_bytes: 0,
-        };
-        let state = &mut states[number];
-        let mut walk = BodyReader::begin(tables, state, Dialect::Text);
-        walk.feed(body.as_bytes(), true).unwrap();
-        let outcome = walk.finish(tables, state, &report);
+        let outcome = scrape_at(tables, &mut states[number], body, timestamp_ms);
         assert_eq!(outcome.error, None);
         outcome.stats
     };

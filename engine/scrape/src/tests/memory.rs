@@ -31,8 +31,7 @@ fn a_large_target_is_regrouped_and_compacted_and_says_what_the_model_says() {
     let mut model = Model::new(h.state.target().clone(), Arc::default());
     for first in [0, 3] {
         let body = pods(first..first + 1_000);
-        let report = h.report(body.as_bytes());
-        h.now_ms -= STEP_MS;
+        let report = report_at(h.now_ms + STEP_MS, body.as_bytes());
         let mut want = model.scrape(Dialect::Text, body.as_bytes(), &report);
         let mut have = h.scrape(&body);
         let objects = have

@@ -19,14 +19,18 @@ use ringscrape_exposition::Dialect;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 use ringscrape_model::settings::ScrapeRules;
-use ringscrape_wal::definition::{Target, next_id};
+use ringscrape_wal::definition::{Route, Target};
+use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Time between two scrapes of a test.
 const STEP_MS: i64 = 15_000;
 
-fn relabel(configs: &[(Action, &[&str], &str, &str, &str)]) -> Rules {
+/// Action, source labels, regex, target label and replacement.
+type Rule<'a> = (Action, &'a [&'a str], &'a str, &'a str, &'a str);
+
+fn relabel(configs: &[Rule<'_>]) -> Rules {
     let configs = configs
         .iter()
         .map(|(action, source, regex, target, replacement)| RuleConfig {
@@ -36,18 +40,24 @@ fn relabel(configs: &[(Action, &[&str], &str, &str, &str)]) -> Rules {
             target_label: target.to_string(),
             replacement: replacement.to_string(),
             action: *action,
+            modulus: if *action == Action::HashMod { 3 } else { 0 },
             ..RuleConfig::default()
         });
     Rules::new(configs.collect()).unwrap()
 }
 
-fn target(key: u64, labels: &[(&str, &str)]) -> Arc<Target> {
-    let labels = Labels::from_pairs(labels.iter().copied());
-    Arc::new(Target {
-        id: next_id(),
-        key,
-        labels: labels.as_slice().into(),
-    })
+fn target(key: u64, pairs: &[(&str, &str)]) -> Arc<Target> {
+    Target::new(key, labels(pairs).as_slice().into())
+}
+
+fn report_at(now_ms: i64, body: &[u8]) -> Report {
+    Report {
+        timestamp_ms: now_ms,
+        now_ms,
+        duration_s: 0.25,
+        timeout_s: 10.0,
+        body_bytes: body.len() as u64,
+    }
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
@@ -82,15 +92,16 @@ impl Harness {
         }
     }
 
+    /// A harness whose rules differ from the defaults by `change`.
+    fn with(change: impl FnOnce(&mut ScrapeRules)) -> Self {
+        let mut rules = ScrapeRules::default();
+        change(&mut rules);
+        Self::new(rules)
+    }
+
     fn report(&mut self, body: &[u8]) -> Report {
         self.now_ms += STEP_MS;
-        Report {
-            timestamp_ms: self.now_ms,
-            now_ms: self.now_ms,
-            duration_s: 0.25,
-            timeout_s: 10.0,
-            body_bytes: body.len() as u64,
-        }
+        report_at(self.now_ms, body)
     }
 
     fn scrape(&mut self, body: &str) -> Record {
@@ -100,11 +111,11 @@ impl Harness {
     fn scrape_bytes(&mut self, body: impl AsRef<[u8]>) -> Record {
         let body = body.as_ref();
         let report = self.report(body);
-        let mut walk = BodyReader::begin(&mut self.tables, &self.state, self.dialect);
-        if let Ok(used) = walk.feed(body, true) {
+        let mut reader = BodyReader::begin(&mut self.tables, &self.state, self.dialect);
+        if let Ok(used) = reader.feed(body, true) {
             assert_eq!(used, body.len());
         }
-        let outcome = walk.finish(&mut self.tables, &mut self.state, &report);
+        let outcome = reader.finish(&mut self.tables, &mut self.state, &report);
         self.record(outcome)
     }
 
@@ -119,6 +130,20 @@ impl Harness {
         let record = Record::of(&outcome, self.state.target()).expect("a record");
         self.last = Some(outcome);
         record
+    }
+
+    /// Takes the last outcome as a record of the log.
+    fn take_scrape(&mut self) -> Scrape {
+        let outcome = self.last.take().expect("a scrape");
+        Scrape {
+            target: self.state.target().clone(),
+            route: Route::new([]),
+            timestamp_ms: outcome.timestamp_ms,
+            layout: outcome.layout,
+            values: outcome.values,
+            stale: outcome.stale,
+            sides: outcome.sides,
+        }
     }
 
     fn stats(&self) -> Stats {

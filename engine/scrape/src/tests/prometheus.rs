@@ -1,7 +1,6 @@
 //! Cases of Prometheus' own scrape/scrape_test.go, under their names.
 
 use super::*;
-use ringscrape_wal::scrape::Scrape;
 
 #[test]
 fn test_scrape_loop_run_creates_stale_markers_on_failed_scrape() {
@@ -41,10 +40,7 @@ fn what_stood_before_a_parse_error_counts_as_seen() {
 
 #[test]
 fn test_scrape_loop_run_creates_stale_markers_on_sample_limit() {
-    let mut h = Harness::new(ScrapeRules {
-        sample_limit: 4,
-        ..ScrapeRules::default()
-    });
+    let mut h = Harness::with(|rules| rules.sample_limit = 4);
     let first = h.scrape("a 1\nb 1\nc 1\nd 1\n");
     assert_eq!(automatic(&first), [1.0, 4.0, 4.0, 4.0]);
     let over = h.scrape("a 1\nb 1\nc 1\nd 1\ne 1\n");
@@ -58,10 +54,7 @@ fn test_scrape_loop_run_creates_stale_markers_on_sample_limit() {
 
 #[test]
 fn test_scrape_loop_run_creates_stale_markers_on_sample_limit_with_disappearing_series() {
-    let mut h = Harness::new(ScrapeRules {
-        sample_limit: 3,
-        ..ScrapeRules::default()
-    });
+    let mut h = Harness::with(|rules| rules.sample_limit = 3);
     h.scrape("a 1\nb 1\nc 1\n");
     // `x` is first seen in a scrape that is rolled back; `c` is beyond the limit now.
     let over = h.scrape("x 1\na 1\nb 1\nc 1\n");
@@ -106,10 +99,7 @@ fn test_scrape_loop_append_no_staleness_if_timestamp() {
 
 #[test]
 fn test_scrape_loop_append_staleness_if_track_timestamp_staleness() {
-    let mut h = Harness::new(ScrapeRules {
-        track_timestamps_staleness: true,
-        ..ScrapeRules::default()
-    });
+    let mut h = Harness::with(|rules| rules.track_timestamps_staleness = true);
     let at = h.now_ms + STEP_MS;
     h.scrape(&format!("metric_a 42 {at}\n"));
     assert_eq!(stale(&h.scrape("")), ["metric_a"]);
@@ -117,10 +107,7 @@ fn test_scrape_loop_append_staleness_if_track_timestamp_staleness() {
 
 #[test]
 fn test_scrape_loop_discard_timestamp() {
-    let mut h = Harness::new(ScrapeRules {
-        honor_timestamps: false,
-        ..ScrapeRules::default()
-    });
+    let mut h = Harness::with(|rules| rules.honor_timestamps = false);
     let record = h.scrape("metric_a 1 0\n");
     assert_eq!(record.samples[0].2, h.now_ms);
     assert_eq!(stale(&h.scrape("b 1\n")), ["metric_a"]);
@@ -128,10 +115,7 @@ fn test_scrape_loop_discard_timestamp() {
 
 #[test]
 fn test_scrape_loop_run_creates_stale_markers_on_ooo_append() {
-    let mut h = Harness::new(ScrapeRules {
-        track_timestamps_staleness: true,
-        ..ScrapeRules::default()
-    });
+    let mut h = Harness::with(|rules| rules.track_timestamps_staleness = true);
     let at = h.now_ms + STEP_MS;
     h.scrape(&format!("a 1 {at}\nb 1\n"));
     let record = h.scrape(&format!("a 2 {at}\nb 2\n"));
@@ -177,30 +161,23 @@ fn test_scrape_loop_series_added_duplicates() {
 #[test]
 fn test_scrape_loop_series_added_counts_what_was_not_there() {
     let mut h = Harness::new(ScrapeRules::default());
-    assert_eq!(automatic(&h.scrape("a 1\nb 1\n"))[3], 2.0);
-    assert_eq!(automatic(&h.scrape("a 1\nb 1\n"))[3], 0.0);
-    assert_eq!(automatic(&h.scrape("a 1\nc 1\n"))[3], 1.0);
-    assert_eq!(
-        automatic(&h.scrape("# HELP a now with help\na 1\nc 1\n"))[3],
-        0.0
-    );
-    assert_eq!(
-        automatic(&h.scrape("a 1\nb 1\nc 1\n"))[3],
-        1.0,
-        "b was forgotten"
-    );
+    for (body, added) in [
+        ("a 1\nb 1\n", 2.0),
+        ("a 1\nb 1\n", 0.0),
+        ("a 1\nc 1\n", 1.0),
+        ("# HELP a now with help\na 1\nc 1\n", 0.0),
+        // `b` was forgotten.
+        ("a 1\nb 1\nc 1\n", 1.0),
+    ] {
+        assert_eq!(automatic(&h.scrape(body))[3], added, "{body}");
+    }
 }
 
 #[test]
 fn test_scrape_loop_run_reports_empty_body_as_success() {
-    for dialect in [Dialect::Text, Dialect::OpenMetrics] {
+    for (dialect, end) in [(Dialect::Text, ""), (Dialect::OpenMetrics, "# EOF\n")] {
         let mut h = Harness::new(ScrapeRules::default());
         h.dialect = dialect;
-        let end = if dialect == Dialect::Text {
-            ""
-        } else {
-            "# EOF\n"
-        };
         h.scrape(&format!("a 1\n{end}"));
         let empty = h.scrape("");
         assert_eq!(automatic(&empty), [1.0, 0.0, 0.0, 0.0]);
@@ -221,54 +198,37 @@ fn openmetrics_without_eof_fails() {
 
 #[test]
 fn test_label_limits() {
-    let exceeded = |rules: ScrapeRules, body: &str| {
-        let mut h = Harness::new(rules);
+    // The limits are on the number of labels, the length of names and the length of values.
+    for (limits, instance, body, is_exceeded) in [
+        // __name__, instance and job count.
+        ((4, 0, 0), "i", "m{a=\"1\"} 1\n", false),
+        ((4, 0, 0), "i", "m{a=\"1\",b=\"2\"} 1\n", true),
+        ((0, 8, 0), "i", "m{name=\"value\"} 1\n", false),
+        ((0, 8, 0), "i", "m{longer_one=\"value\"} 1\n", true),
+        // Lengths are in bytes, not characters.
+        ((0, 0, 2), "i", "m{n=\"é\"} 1\n", false),
+        ((0, 0, 2), "i", "m{n=\"é.\"} 1\n", true),
+        // The target's labels are checked too.
+        ((0, 7, 0), "i", "m 1\n", true),
+        ((0, 0, 5), "long one", "m 1\n", true),
+    ] {
+        let mut h = Harness::with(|rules| {
+            rules.label_limit = limits.0;
+            rules.label_name_length_limit = limits.1;
+            rules.label_value_length_limit = limits.2;
+        });
+        let target = target(1, &[("instance", instance), ("job", "j")]);
+        h.state = TargetState::new(target, h.state.rules.clone());
         let record = h.scrape(body);
-        assert_eq!(
-            automatic(&record)[0],
-            f64::from(u8::from(record.error.is_none()))
-        );
-        record.error == Some("label limit")
-    };
-    let limit = |limit| ScrapeRules {
-        label_limit: limit,
-        ..ScrapeRules::default()
-    };
-    // __name__, instance and job count.
-    assert!(!exceeded(limit(4), "m{a=\"1\"} 1\n"));
-    assert!(exceeded(limit(4), "m{a=\"1\",b=\"2\"} 1\n"));
-    let names = |limit| ScrapeRules {
-        label_name_length_limit: limit,
-        ..ScrapeRules::default()
-    };
-    assert!(!exceeded(names(8), "m{name=\"value\"} 1\n"));
-    assert!(exceeded(names(8), "m{longer_one=\"value\"} 1\n"));
-    assert!(exceeded(names(7), "m 1\n"), "instance has 8 bytes");
-    let values = |limit| ScrapeRules {
-        label_value_length_limit: limit,
-        ..ScrapeRules::default()
-    };
-    assert!(
-        !exceeded(values(2), "m{n=\"é\"} 1\n"),
-        "bytes, not characters"
-    );
-    assert!(exceeded(values(2), "m{n=\"é.\"} 1\n"));
-    let target = target(9, &[("instance", "long one"), ("job", "j")]);
-    let mut h = Harness::new(ScrapeRules::default());
-    h.state = TargetState::new(target, Arc::new(values(5)));
-    assert_eq!(
-        h.scrape("m 1\n").error,
-        Some("label limit"),
-        "the target's own value"
-    );
+        let error = is_exceeded.then_some("label limit");
+        assert_eq!(record.error, error, "{limits:?} {body}");
+        assert_eq!(automatic(&record)[0], f64::from(!is_exceeded));
+    }
 }
 
 #[test]
 fn a_label_limit_stops_the_scrape_where_it_is_exceeded() {
-    let mut h = Harness::new(ScrapeRules {
-        label_limit: 4,
-        ..ScrapeRules::default()
-    });
+    let mut h = Harness::with(|rules| rules.label_limit = 4);
     h.scrape("a 1\nb 1\nc 1\n");
     let record = h.scrape("a 1\nbad{x=\"1\",y=\"1\"} 1\nb 1\nc 1\nnot a line\n");
     assert_eq!(
@@ -282,19 +242,16 @@ fn a_label_limit_stops_the_scrape_where_it_is_exceeded() {
 
 #[test]
 fn test_scrape_loop_append_honor_labels() {
-    let with = |honor_labels, instance: &str, body: &str| {
-        let mut h = Harness::new(ScrapeRules {
-            honor_labels,
-            ..ScrapeRules::default()
-        });
-        let target = target(2, &[("instance", instance), ("job", "j"), ("n", "2")]);
+    let with = |honor_labels, body: &str| {
+        let mut h = Harness::with(|rules| rules.honor_labels = honor_labels);
+        let target = target(2, &[("instance", "i"), ("job", "j"), ("n", "2")]);
         h.state = TargetState::new(target, h.state.rules.clone());
         let record = h.scrape(body);
         record.samples[0].0.clone()
     };
     // The target's label wins, the exposed one is renamed.
     assert_eq!(
-        with(false, "i", "m{n=\"1\"} 1\n"),
+        with(false, "m{n=\"1\"} 1\n"),
         labels(&[
             ("__name__", "m"),
             ("exported_n", "1"),
@@ -303,21 +260,14 @@ fn test_scrape_loop_append_honor_labels() {
             ("n", "2")
         ])
     );
-    assert_eq!(
-        with(false, "i", "m{n=\"1\",exported_n=\"x\"} 1\n").get("exported_exported_n"),
-        "1"
-    );
+    let twice = with(false, "m{n=\"1\",exported_n=\"x\"} 1\n");
+    assert_eq!(twice.get("exported_exported_n"), "1");
     // The exposed label wins.
-    assert_eq!(with(true, "i", "m{n=\"1\"} 1\n").get("n"), "1");
+    assert_eq!(with(true, "m{n=\"1\"} 1\n").get("n"), "1");
     // An exposed empty one hides the target's.
-    assert_eq!(
-        with(true, "i", "m{n=\"1\",instance=\"\"} 1\n").get("instance"),
-        ""
-    );
-    assert_eq!(
-        with(false, "i", "m{n=\"1\",instance=\"\"} 1\n").get("instance"),
-        "i"
-    );
+    let empty = "m{n=\"1\",instance=\"\"} 1\n";
+    assert_eq!(with(true, empty).get("instance"), "");
+    assert_eq!(with(false, empty).get("instance"), "i");
 }
 
 #[test]
@@ -380,19 +330,7 @@ fn test_scrape_loop_end_of_run_staleness() {
 fn a_restart_ends_what_vanished_meanwhile() {
     let mut h = Harness::new(ScrapeRules::default());
     h.scrape(&format!("a 1\nb 1\nc 1\nd 1 {}\n", h.now_ms));
-    let outcome = h.last.take().unwrap();
-    let scrape = Scrape {
-        target: h.state.target().clone(),
-        route: Arc::new(ringscrape_wal::definition::Route {
-            id: ringscrape_wal::definition::next_id(),
-            endpoints: Box::default(),
-        }),
-        timestamp_ms: outcome.timestamp_ms,
-        layout: outcome.layout,
-        values: outcome.values,
-        stale: outcome.stale,
-        sides: outcome.sides,
-    };
+    let scrape = h.take_scrape();
     let mut after = Harness::new(ScrapeRules::default());
     after.now_ms = h.now_ms;
     assert!(after.state.restore(&scrape));

@@ -1,4 +1,4 @@
-//! Protobuf bodies: what becomes of each kind of metric, of native histograms, of faults.
+//! Tests protobuf bodies with each type of metric, with native histograms and with faults.
 
 use super::super::protobuf::tests::logged;
 use super::families::*;
@@ -31,6 +31,10 @@ fn all(exposed: &[(&str, f64)]) -> Vec<(String, f64)> {
         .iter()
         .map(|(name, value)| (name.to_string(), *value));
     owned.collect()
+}
+
+fn histogram_family(histogram: Message) -> Vec<u8> {
+    family("h", HISTOGRAM, &[new().inner(7, histogram)])
 }
 
 /// A histogram that is both classic and native.
@@ -87,7 +91,6 @@ fn each_type_has_the_series_of_its_text_form() {
         ("g", f64::NEG_INFINITY),
         ("g{le=1}", 1.0),
         ("u", 3.0),
-        ("u", 0.0),
         ("s_count", 4.0),
         ("s_sum", 9.5),
         ("s{quantile=0.5}", 2.0),
@@ -105,10 +108,7 @@ fn each_type_has_the_series_of_its_text_form() {
         ("j.k_bucket{le=1e+21}", 1.5),
         ("j.k_bucket{le=+Inf}", 2.5),
     ];
-    let wanted: Vec<_> = all(&wanted)
-        .into_iter()
-        .filter(|(n, v)| n != "u" || *v > 0.0)
-        .collect();
+    let wanted = all(&wanted);
     assert_eq!(exposed(&record), wanted);
     assert_eq!(record.error, None);
     assert_eq!(record.dropped, [1, 0, 0], "the series u is there twice");
@@ -151,7 +151,7 @@ fn families_are_logged_with_their_metadata() {
 
 #[test]
 fn native_buckets_are_read_if_they_are_wanted() {
-    let body = family("h", HISTOGRAM, &[new().inner(7, both())]);
+    let body = histogram_family(both());
     let classic = [
         ("h_count", 6.0),
         ("h_sum", 7.5),
@@ -192,7 +192,7 @@ fn native_buckets_are_read_if_they_are_wanted() {
     assert_eq!(record.exemplars.len(), 3);
     // Nothing native: the series vanishes, with a marker as any other.
     let classic_only = new().number(1, 6).inner(3, bucket(1.0, 2));
-    let record = on.scrape_bytes(family("h", HISTOGRAM, &[new().inner(7, classic_only)]));
+    let record = on.scrape_bytes(histogram_family(classic_only));
     assert_eq!(stale(&record), ["h"]);
 }
 
@@ -225,8 +225,7 @@ fn an_exemplar_of_a_native_histogram_is_sent_once() {
         let histogram = shown.iter().fold(both(), |histogram, (name, at_s)| {
             histogram.inner(16, exemplar(name, 1.0, Some(*at_s)))
         });
-        let body = family("h", HISTOGRAM, &[new().inner(7, histogram)]);
-        let record = harness.scrape_bytes(body);
+        let record = harness.scrape_bytes(histogram_family(histogram));
         let labels = record.exemplars.iter().map(|one| one.1[0].1.clone());
         labels.collect()
     };
@@ -276,11 +275,7 @@ fn limits_make_histograms_coarser_or_fail_the_scrape() {
         .number(1, 7);
     let body = |histogram: &Message| {
         let other = family("a", GAUGE, &[metric(&[], 2, 1.0)]);
-        [
-            other,
-            family("h", HISTOGRAM, &[new().inner(7, histogram.clone())]),
-        ]
-        .concat()
+        [other, histogram_family(histogram.clone())].concat()
     };
     let rules = |limit, schema| ScrapeRules {
         native_histogram_bucket_limit: limit,
@@ -304,15 +299,12 @@ fn limits_make_histograms_coarser_or_fail_the_scrape() {
     assert_eq!(automatic(&record), [0.0, 2.0, 2.0, 0.0]);
     let error = harness.last.as_ref().unwrap().error.clone();
     assert_eq!(error, Some(ScrapeError::BucketLimit { limit: 1 }));
-    // Where a rule drops it, it does not matter; nor if it is dropped while it is not valid.
+    // A histogram that relabelling drops is not checked.
     let drop = relabel(&[(Action::Drop, &["__name__"], "h", "", "")]);
-    let mut dropping = Harness {
-        dialect: Dialect::Protobuf,
-        ..Harness::new(ScrapeRules {
-            metric_relabel_configs: drop,
-            ..rules(1, 8)
-        })
-    };
+    let mut dropping = self::harness(ScrapeRules {
+        metric_relabel_configs: drop,
+        ..rules(1, 8)
+    });
     for histogram in [wide, native().number(1, 100)] {
         let record = dropping.scrape_bytes(body(&histogram));
         assert_eq!((record.error, exposed(&record)), (None, all(&[("a", 1.0)])));
@@ -345,11 +337,7 @@ fn a_histogram_that_contradicts_itself_fails_the_scrape() {
 fn a_body_cut_anywhere_fails_or_is_empty() {
     let body = [
         family("g", GAUGE, &[metric(&[("a", "b")], 2, 1.0)]),
-        family(
-            "h",
-            HISTOGRAM,
-            &[new().inner(7, both().inner(16, exemplar("x", 1.0, Some(3))))],
-        ),
+        histogram_family(both().inner(16, exemplar("x", 1.0, Some(3)))),
     ];
     let whole = body.concat();
     for cut in 0..=whole.len() {
@@ -363,6 +351,10 @@ fn a_body_cut_anywhere_fails_or_is_empty() {
 #[test]
 fn names_and_texts_that_are_not_valid_fail_the_scrape() {
     let gauge = || metric(&[], 2, 1.0);
+    let labelled = |name: &[u8], value: &[u8]| {
+        let label = new().bytes(1, name).bytes(2, value);
+        family("g", GAUGE, &[new().inner(1, label)])
+    };
     let not_utf8 = new().bytes(1, "g").bytes(2, [0xff]).number(3, GAUGE);
     for body in [
         family("", GAUGE, &[gauge()]),
@@ -370,16 +362,8 @@ fn names_and_texts_that_are_not_valid_fail_the_scrape() {
         family("g", 6, &[gauge()]),
         family("g", GAUGE, &[metric(&[("", "x")], 2, 1.0)]),
         family("g", GAUGE, &[metric(&[("a\0", "x")], 2, 1.0)]),
-        family(
-            "g",
-            GAUGE,
-            &[new().inner(1, new().bytes(1, "a").bytes(2, [0xff]))],
-        ),
-        family(
-            "g",
-            GAUGE,
-            &[new().inner(1, new().bytes(1, [0xff]).bytes(2, "a"))],
-        ),
+        labelled(b"a", b"\xff"),
+        labelled(b"\xff", b"a"),
         delimited(not_utf8.inner(4, gauge())),
         delimited(new().bytes(1, "g").number(4, 1)),
         vec![0xff; 6],
@@ -419,19 +403,19 @@ fn values_stay_with_their_series_where_texts_are_known_by_hash_only() {
         harness.tables.sweep();
     }
     let report = harness.report(&after);
-    let mut walk = BodyReader::begin(&mut harness.tables, &harness.state, Dialect::Protobuf);
+    let mut reader = BodyReader::begin(&mut harness.tables, &harness.state, Dialect::Protobuf);
     // Each family is handed on by itself.
     let first = after.len() - family("g", GAUGE, &[metric(&[], 2, 9.0)]).len();
-    assert_eq!(walk.feed(&after[..first], false), Ok(first));
-    assert_eq!(walk.feed(&after[first..], true), Ok(after.len() - first));
-    let outcome = walk.finish(&mut harness.tables, &mut harness.state, &report);
+    assert_eq!(reader.feed(&after[..first], false), Ok(first));
+    assert_eq!(reader.feed(&after[first..], true), Ok(after.len() - first));
+    let outcome = reader.finish(&mut harness.tables, &mut harness.state, &report);
     assert_eq!(outcome.stats.samples_scraped, 3);
     let record = harness.record(outcome);
     let wanted = all(&[("f{path=/x}", 4.0), ("f{path=/a}", 5.0), ("g", 9.0)]);
     assert_eq!(exposed(&record), wanted);
 }
 
-/// What a small message says once must not be repeated without end.
+/// A long name in a small message must not be expanded without limit.
 #[test]
 fn lines_that_come_to_much_more_than_was_received_fail_the_scrape() {
     let name = "n".repeat(100_000);

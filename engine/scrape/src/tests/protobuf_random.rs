@@ -1,4 +1,4 @@
-//! Random protobuf bodies against the same ones in text, and damaged ones.
+//! Compares random protobuf bodies with the same metrics in text, and reads damaged ones.
 
 use super::families::*;
 use super::protobuf::{both, harness, with_native};
@@ -140,16 +140,16 @@ proptest! {
             }
             let report = harness.report(&body);
             let wanted = model.scrape(Dialect::OpenMetrics, text.as_bytes(), &report);
-            let mut walk =
+            let mut reader =
                 BodyReader::begin(&mut harness.tables, &harness.state, Dialect::Protobuf);
             let mut rest = &body[..];
             for cut in &cuts {
                 let (window, after) = rest.split_at((*cut).min(rest.len()));
-                prop_assert_eq!(walk.feed(window, false), Ok(window.len()));
+                prop_assert_eq!(reader.feed(window, false), Ok(window.len()));
                 rest = after;
             }
-            prop_assert_eq!(walk.feed(rest, true), Ok(rest.len()));
-            let outcome = walk.finish(&mut harness.tables, &mut harness.state, &report);
+            prop_assert_eq!(reader.feed(rest, true), Ok(rest.len()));
+            let outcome = reader.finish(&mut harness.tables, &mut harness.state, &report);
             let found = harness.record(outcome);
             prop_assert_eq!(found, wanted);
             if hashed {
@@ -158,9 +158,7 @@ proptest! {
             harness.tables.sweep();
         }
     }
-}
 
-proptest! {
     #[test]
     fn damaged_bodies_break_no_promise(
         choice: u8,

@@ -1,4 +1,4 @@
-//! What a record says, beyond Prometheus' own cases.
+//! Tests the content of records in cases that Prometheus' own tests lack.
 
 use super::*;
 
@@ -9,10 +9,9 @@ fn changed_help_moved_lines_and_new_rules_end_no_series() {
     for body in [
         "# HELP a two\na 1\nb{x=\"1\",y=\"2\"} 1\nc 1\n",
         "c 1\na 1\nb{y=\"2\",x=\"1\"} 1\n",
-        "c 1\n\n\na 1\r\nb{y=\"2\",x=\"1\"}   1\n",
+        "c 1\n\n\na 1\nb{y=\"2\",x=\"1\"}   1\n",
     ] {
-        let body = body.replace("\r\n", "\n");
-        assert_eq!(stale(&h.scrape(&body)), <[&str; 0]>::default(), "{body}");
+        assert_eq!(stale(&h.scrape(body)), <[&str; 0]>::default(), "{body}");
     }
     h.state.set_rules(Arc::new(ScrapeRules {
         metric_relabel_configs: relabel(&[(Action::Drop, &["__name__"], "c", "", "$1")]),
@@ -130,13 +129,13 @@ fn errors_name_line_and_column() {
 }
 
 #[test]
-fn a_walk_that_is_not_fed_to_its_end_fails() {
+fn a_body_that_is_not_fed_to_its_end_fails() {
     let mut h = Harness::new(ScrapeRules::default());
     h.scrape("a 1\nb 1\n");
     let report = h.report(b"");
-    let mut walk = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
-    assert_eq!(walk.feed(b"a 1\nb", false).unwrap(), 4);
-    let outcome = walk.finish(&mut h.tables, &mut h.state, &report);
+    let mut reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
+    assert_eq!(reader.feed(b"a 1\nb", false).unwrap(), 4);
+    let outcome = reader.finish(&mut h.tables, &mut h.state, &report);
     assert_eq!(outcome.error, Some(ScrapeError::Incomplete));
     let record = h.record(outcome);
     assert_eq!(stale(&record), ["b"]);

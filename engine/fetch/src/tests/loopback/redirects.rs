@@ -32,20 +32,11 @@ fn redirects_are_followed<D: Loopback>() {
     let port = target.address.port();
     assert_eq!(client.sink.wanted, [(0, "localhost".to_owned(), port)]);
     assert_eq!(client.fetcher.in_flight(), 1);
-    let now = client.now();
-    let addresses = || Ok(vec![target.address]);
-    client
-        .fetcher
-        .resolved(0, "other", addresses(), now, &mut client.sink);
-    client
-        .fetcher
-        .resolved(9, "localhost", addresses(), now, &mut client.sink);
-    client
-        .fetcher
-        .resolved(0, "localhost", addresses(), now, &mut client.sink);
-    client
-        .fetcher
-        .resolved(0, "localhost", addresses(), now, &mut client.sink);
+    // Answers for another host or target are ignored, and so is a repeated one.
+    client.resolved(0, "other", Ok(vec![target.address]));
+    for id in [9, 0, 0] {
+        client.resolved(id, "localhost", Ok(vec![target.address]));
+    }
     client.finish();
     assert_eq!(take_ok(&mut client, 0).0, b"a 1\n");
     server.join();
@@ -53,30 +44,16 @@ fn redirects_are_followed<D: Loopback>() {
 }
 
 fn redirects_that_end_in_failure<D: Loopback>() {
-    for (response, follow, words) in [
-        (
-            redirect("302 Found", "/again"),
-            true,
-            "stopped after 10 redirects",
-        ),
-        (redirect("302 Found", "/again"), false, "status 302 Found"),
-        (redirect("302 Found", ""), true, "status 302 Found"),
-        (
-            redirect("304 Not Modified", "/x")[..].to_vec(),
-            true,
-            "status 304",
-        ),
-        (
-            redirect("308 Permanent Redirect", "ftp://h/"),
-            true,
-            "unsupported scheme",
-        ),
-        (
-            redirect("303 See Other", "http://h.invalid/"),
-            true,
-            "lookup h.invalid: no such host",
-        ),
+    let no_host = "lookup h.invalid: no such host";
+    for (status, location, follow, words) in [
+        ("302 Found", "/again", true, "stopped after 10 redirects"),
+        ("302 Found", "/again", false, "status 302 Found"),
+        ("302 Found", "", true, "status 302 Found"),
+        ("304 Not Modified", "/x", true, "status 304"),
+        ("308 Moved", "ftp://h/", true, "unsupported scheme"),
+        ("303 See Other", "http://h.invalid/", true, no_host),
     ] {
+        let response = redirect(status, location);
         let (finished, wait_finished) = channel();
         let server = Server::new(move |listener| {
             let mut stream = accept_one(&listener);
@@ -92,10 +69,7 @@ fn redirects_that_end_in_failure<D: Loopback>() {
         client.start(0, &[server.address]);
         client.run_until(|c| c.fetcher.in_flight() == 0 || !c.sink.wanted.is_empty());
         for (id, host, _) in std::mem::take(&mut client.sink.wanted) {
-            let (now, reply) = (client.now(), Err("no such host".to_owned()));
-            client
-                .fetcher
-                .resolved(id, &host, reply, now, &mut client.sink);
+            client.resolved(id, &host, Err("no such host".to_owned()));
         }
         let error = client.sink.error(0).to_string();
         assert!(error.contains(words), "{error}");
