@@ -252,17 +252,17 @@ impl Ownership<'_> {
         let is_unowned = |ring: &JobRing| ring.is_refused(placement) || ring.is_spare(placement);
         let is_unowned = window.after.is_none() && agreed.is_some_and(is_unowned);
         let series = match (next, window.after) {
-            _ if is_unowned => Ending::End,
+            _ if is_unowned => Ending::Stale,
             // By the settings that are in force then there is no such target.
             (Some(next), _) if next.placement(key).is_none() => {
                 match next.continues_series(&job.versions[version], key) {
                     true => Ending::Replaced,
-                    false => Ending::End,
+                    false => Ending::Stale,
                 }
             }
-            (_, Some(node)) => Ending::Move(Some(node)),
-            (None, None) if agreed.is_none() => Ending::End,
-            (_, None) => Ending::Move(None),
+            (_, Some(node)) => Ending::HandOverTo(node),
+            (None, None) if agreed.is_none() => Ending::Stale,
+            (_, None) => Ending::ContinuedElsewhere,
         };
         Some(Until { at_ms, series })
     }

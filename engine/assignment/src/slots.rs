@@ -27,10 +27,13 @@ pub struct Until {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
     /// They get staleness markers two slots later, unless the target comes back until then.
-    End,
+    Stale,
     /// A target with the same labels and another URL takes its place: its series go on there, and
     /// staleness markers would come between their samples.
     Replaced,
-    /// Another node continues them. If it is named, it is sent the target's last scrape.
-    Move(Option<Arc<str>>),
+    /// The named node continues them, and is sent the target's last scrape.
+    HandOverTo(Arc<str>),
+    /// They continue under another assignment whose node is not named. No staleness markers are
+    /// written, and nothing is handed over.
+    ContinuedElsewhere,
 }

@@ -29,22 +29,22 @@ impl Scrapes {
             self.targets.replace(index, *replacement, until.at_ms);
             return self.schedule(index);
         }
-        match until.series {
-            Ending::End => self.mark_removed(index, false),
-            Ending::Replaced => self.mark_removed(index, true),
-            Ending::Move(to) => {
-                self.handovers.needs_flush = true;
-                if to.is_some() {
-                    self.handovers.leaving.push_back(entry.target.key.0);
-                }
-                entry.lifecycle = Lifecycle::Leaving {
-                    until_ms: until.at_ms,
-                    next_owner: to,
-                    is_handed_over: false,
-                };
-                self.set_timer(index, until.at_ms);
+        let next_owner = match until.series {
+            Ending::Stale => return self.mark_removed(index, false),
+            Ending::Replaced => return self.mark_removed(index, true),
+            Ending::ContinuedElsewhere => None,
+            Ending::HandOverTo(node) => {
+                self.handovers.leaving.push_back(entry.target.key.0);
+                Some(node)
             }
-        }
+        };
+        self.handovers.needs_flush = true;
+        entry.lifecycle = Lifecycle::Leaving {
+            until_ms: until.at_ms,
+            next_owner,
+            is_handed_over: false,
+        };
+        self.set_timer(index, until.at_ms);
     }
 
     /// Stops scraping a target.
@@ -55,16 +55,13 @@ impl Scrapes {
         fetcher.forget(index as u32);
         self.targets.slab[index].running = None;
         match &removal.series {
-            Ending::End => self.mark_removed(index, false),
-            Ending::Replaced => self.mark_removed(index, true),
-            Ending::Move(to) => {
-                self.handovers.needs_flush = true;
-                if let Some(to) = to {
-                    self.hand_over(index, to);
-                }
-                self.leave(index);
-            }
+            Ending::Stale => return self.mark_removed(index, false),
+            Ending::Replaced => return self.mark_removed(index, true),
+            Ending::ContinuedElsewhere => {}
+            Ending::HandOverTo(node) => self.hand_over(index, node),
         }
+        self.handovers.needs_flush = true;
+        self.leave(index);
     }
 
     /// Schedules a removed target's staleness markers, which are written unless it comes back.
@@ -159,8 +156,9 @@ impl Scrapes {
         }
     }
 
-    /// Accepts handovers from other nodes.
-    pub(super) fn restore(&mut self, scrapes: Vec<Arc<Scrape>>) {
+    /// Takes the last scrapes that other nodes made of targets that move here. They tell the first
+    /// scrape on this node which series have vanished.
+    pub(super) fn receive_handovers(&mut self, scrapes: Vec<Arc<Scrape>>) {
         for scrape in scrapes {
             let key = scrape.target.key;
             let entry = self
@@ -216,12 +214,12 @@ impl Scrapes {
     /// Resumes scraping after a pause.
     pub(super) fn resume(&mut self) {
         self.is_paused = false;
-        let held = |(index, entry): (usize, &TargetEntry)| {
+        let paused = |(index, entry): (usize, &TargetEntry)| {
             let idle = entry.running.is_none() && entry.timer.is_none();
             (entry.was_paused && idle).then_some(index)
         };
-        let held: Vec<usize> = self.targets.slab.iter().filter_map(held).collect();
-        for index in held {
+        let paused: Vec<usize> = self.targets.slab.iter().filter_map(paused).collect();
+        for index in paused {
             self.schedule(index);
         }
     }

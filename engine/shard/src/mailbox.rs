@@ -46,7 +46,7 @@ pub enum ToShard {
     /// Stop scraping these targets.
     Remove(Vec<Removal>),
     /// The series of targets, as handed over by their previous owners.
-    Restore(Vec<Arc<Scrape>>),
+    TakeOver(Vec<Arc<Scrape>>),
     /// The last scrapes of this shard's targets, from the logs of an earlier shard count.
     OldLogScrapes(Vec<Arc<Scrape>>),
     /// All shards have sent one generation of old logs to an endpoint.

@@ -37,7 +37,7 @@ impl Shard {
                     self.scrapes.remove(&mut self.fetcher, removal);
                 }
             }
-            ToShard::Restore(scrapes) => self.scrapes.restore(scrapes),
+            ToShard::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
             ToShard::OldLogScrapes(scrapes) => {
                 let restored = &mut *self.restored.borrow_mut();
                 restored.extend(

@@ -52,22 +52,14 @@ impl HostCache {
         now_ms: u64,
     ) -> Option<Addresses> {
         let known = self.by_name.entry(name.clone()).or_default();
-        let old = now_ms.saturating_sub(known.looked_up_at_ms) > ADDRESS_AGE_MS_MAX;
-        match &known.addresses {
-            Some(addresses) if !old => {
-                known.used_at_ms = now_ms;
-                Some(addresses.clone())
-            }
-            Some(addresses) => {
-                let addresses = addresses.clone();
-                self.request_lookup(name, now_ms);
-                Some(addresses)
-            }
-            None => {
-                self.look_up_for(name, index, now_ms);
-                None
-            }
+        let is_old = now_ms.saturating_sub(known.looked_up_at_ms) > ADDRESS_AGE_MS_MAX;
+        let addresses = known.addresses.clone();
+        match addresses {
+            None => self.look_up_for(name, index, now_ms),
+            Some(_) if is_old => self.request_lookup(name, now_ms),
+            Some(_) => known.used_at_ms = now_ms,
         }
+        addresses
     }
 
     /// Requests a lookup of `name` and makes target `index` wait for it.
@@ -178,11 +170,7 @@ mod tests {
         let (reports, mut asked) = mpsc::channel(1);
         let mut names = HostCache::new(0, reports);
         for port in 1..=3 {
-            let name = HostPort {
-                host: "a".into(),
-                port,
-            };
-            names.look_up_for(&name, 0, 0);
+            names.look_up_for(&HostPort { port, ..name() }, 0, 0);
         }
         assert!(names.has_pending());
         let mut ports = Vec::new();

@@ -325,10 +325,10 @@ impl OldShardLogs {
         }
     }
 
-    fn finish_maintenance(&mut self, index: usize, worked: &mut Maintained, now_ms: u64) {
+    fn finish_maintenance(&mut self, index: usize, maintained: &mut Maintained, now_ms: u64) {
         self.working -= 1;
         let dir = &mut self.dirs[index];
-        match (worked.error.take(), &worked.log) {
+        match (maintained.error.take(), &maintained.log) {
             (Some(error), Some(_)) => {
                 warn!(%error, "cannot see to the log of a former number of shards; trying again");
                 dir.retry_at_ms = now_ms + RETRY_MS;
@@ -340,8 +340,8 @@ impl OldShardLogs {
                 dir.report_skipped(unreadable);
             }
         }
-        if worked.is_done {
-            let as_far = match worked.log.as_ref().is_some_and(Backlog::lacks_segments) {
+        if maintained.is_done {
+            let as_far = match maintained.log.as_ref().is_some_and(Backlog::lacks_segments) {
                 true => " as far as it can be read",
                 false => "",
             };
@@ -350,12 +350,12 @@ impl OldShardLogs {
                 "a log of a former number of shards is sent{as_far}"
             );
         }
-        dir.is_done = worked.is_done;
-        dir.log = worked.log.take().filter(|_| !worked.is_done);
+        dir.is_done = maintained.is_done;
+        dir.log = maintained.log.take().filter(|_| !maintained.is_done);
         if let Some(log) = &mut dir.log {
             dir.marks = configure(log, &self.endpoints);
         }
-        self.last.append(&mut worked.last);
+        self.last.append(&mut maintained.last);
     }
 
     /// Saves the cursors of all open directories at shutdown. Blocks on the disk.
@@ -412,14 +412,14 @@ pub(super) fn maintain(
                 Some(backlog) => maintenance::maintain(backlog, unix_ms, bytes_max, oldest_ms),
                 None => maintenance::open_dir(&path, last_ms, without_unreadable),
             };
-            let mut worked = executor::blocking(work).await;
+            let mut maintained = executor::blocking(work).await;
             let now_ms = clock::monotonic_ms();
             old_logs
                 .borrow_mut()
-                .finish_maintenance(index, &mut worked, now_ms);
+                .finish_maintenance(index, &mut maintained, now_ms);
             let mut log = log.borrow_mut();
-            log.count_damage(&worked.damage);
-            for (cause, samples) in worked.lost {
+            log.count_damage(&maintained.damage);
+            for (cause, samples) in maintained.lost {
                 log.count_lost(cause, samples);
             }
         })

@@ -215,7 +215,7 @@ impl Scrapes {
         entry.running = Some(Box::new(RunningScrape {
             timestamp_ms: begun.timestamp_ms,
             started_us,
-            walk: None,
+            reader: None,
             waits_for: None,
         }));
         if let Some(reason) = entry.forced_error.clone() {
@@ -259,7 +259,7 @@ impl Scrapes {
             self.figures.body_bytes += stats.body_bytes;
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
-        let (mut outcome, cause) = outcome(&mut self.tables, entry, running.walk, result, report);
+        let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
         entry.health = if is_up {
@@ -334,7 +334,7 @@ impl BodySink for Scrapes {
         if let Some(entry) = self.targets.slab.get_mut(id as usize)
             && let Some(mut running) = entry.running.take()
         {
-            running.walk = Some(BodyReader::begin(&mut self.tables, entry.state(), dialect));
+            running.reader = Some(BodyReader::begin(&mut self.tables, entry.state(), dialect));
             entry.running = Some(running);
         }
         Ok(())
@@ -342,13 +342,13 @@ impl BodySink for Scrapes {
 
     fn window(&mut self, id: u32, bytes: &[u8], last: bool) -> Result<usize, FetchError> {
         let entry = self.targets.slab.get_mut(id as usize);
-        let walk = entry
+        let reader = entry
             .and_then(|entry| entry.running.as_mut())
-            .and_then(|f| f.walk.as_mut());
+            .and_then(|f| f.reader.as_mut());
         // An invalid body is still read to its end. That keeps the connection usable, and tells a
         // parse error from a truncated response.
-        Ok(walk
-            .and_then(|walk| walk.feed(bytes, last).ok())
+        Ok(reader
+            .and_then(|reader| reader.feed(bytes, last).ok())
             .unwrap_or(bytes.len()))
     }
 
@@ -373,13 +373,13 @@ impl BodySink for Scrapes {
 fn outcome(
     tables: &mut Tables,
     entry: &mut TargetEntry,
-    walk: Option<BodyReader>,
+    reader: Option<BodyReader>,
     result: Result<FetchStats, FetchError>,
     report: Report,
 ) -> (Outcome, &'static str) {
     let is_stored = entry.target.scrape_config.rules.is_stored();
-    let outcome = match (result, walk) {
-        (Ok(_), Some(walk)) => walk.finish(tables, entry.state(), &report),
+    let outcome = match (result, reader) {
+        (Ok(_), Some(reader)) => reader.finish(tables, entry.state(), &report),
         (Ok(_), None) => {
             let failure = Failure::Other("BUG: a body without a head".to_owned());
             fail(tables, entry.state(), failure, &report)

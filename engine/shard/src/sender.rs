@@ -2,6 +2,7 @@
 //! responses on.
 
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
+use crate::mailbox::EndpointChannel;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::from_log::EndpointReader;
 use ringscrape_remote_write::post::{PosterReply, ShardRequest};
@@ -33,7 +34,7 @@ pub(super) struct Sender {
     /// The limit of requests in flight for all shards together.
     pub(super) bound: u32,
     /// Requests that did not fit into the channel. The next poll sends them first.
-    pub(super) held: Vec<ShardRequest>,
+    pub(super) unsent: Vec<ShardRequest>,
     pub(super) read_error_quiet_until_ms: u64,
     /// The position at which reading fails, and since when.
     pub(super) stuck: Option<(Position, u64)>,
@@ -47,6 +48,32 @@ pub(super) struct Sender {
 }
 
 impl Sender {
+    pub(super) fn new(
+        endpoint: Arc<Endpoint>,
+        queue: ShardQueue,
+        stage: Stage,
+        dir: &Path,
+        channel: EndpointChannel,
+    ) -> Self {
+        Self {
+            queue,
+            reader: reader(&endpoint.identity, dir),
+            stage,
+            requests: channel.requests,
+            answers: vec![channel.answers],
+            allowance: 1,
+            bound: endpoint.queue.requests_in_flight_min,
+            unsent: Vec::new(),
+            read_error_quiet_until_ms: 0,
+            stuck: None,
+            progress: Progress::default(),
+            at_end: false,
+            backfill_until: None,
+            former: Vec::new(),
+            endpoint,
+        }
+    }
+
     /// The endpoint's backlog in all logs.
     pub(super) fn left(&self, log: &ShardLog, old_logs: &OldShardLogs) -> Left {
         let endpoint = &self.endpoint.identity;
@@ -106,11 +133,7 @@ impl Sender {
                 self.queue
                     .poll(&mut self.reader.over_files(&nothing), now, free, out)
             }
-            _ => Polled {
-                more: false,
-                at_end: false,
-                wake_at_ms: None,
-            },
+            _ => Polled::default(),
         }
     }
 
@@ -145,7 +168,7 @@ impl Sender {
             Stage::Opening(_) | Stage::Waiting(_) => true,
         };
         let reads = matches!(self.stage, Stage::Reading(_) | Stage::Live);
-        if !is_read || (reads && !(self.queue.is_drained() && self.held.is_empty())) {
+        if !is_read || (reads && !(self.queue.is_drained() && self.unsent.is_empty())) {
             return false;
         }
         let endpoint = &self.endpoint.identity;
@@ -157,10 +180,7 @@ impl Sender {
             // The run that wrote an old log may have sent any of its records.
             Stage::Reading(dir) => (
                 old_logs.cursor(dir, endpoint),
-                Position {
-                    segment: u64::MAX,
-                    offset: 0,
-                },
+                Position::new(u64::MAX, 0),
                 old_logs.path(dir),
             ),
             Stage::Live => {
@@ -261,13 +281,13 @@ impl Sender {
         any
     }
 
-    pub(super) fn send_held(&mut self) {
-        while !self.held.is_empty() {
-            let request = self.held.remove(0);
+    pub(super) fn send_unsent(&mut self) {
+        while !self.unsent.is_empty() {
+            let request = self.unsent.remove(0);
             match self.requests.try_send(request) {
                 Ok(()) => {}
                 Err(TrySendError::Full(request) | TrySendError::Closed(request)) => {
-                    self.held.insert(0, request);
+                    self.unsent.insert(0, request);
                     return;
                 }
             }

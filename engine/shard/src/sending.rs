@@ -9,7 +9,6 @@ use crate::figures::EndpointFigures;
 use crate::mailbox::EndpointLink;
 use ringscrape_config::StartAt;
 use ringscrape_remote_write::post::ShardRequest;
-use ringscrape_remote_write::progress::Progress;
 use ringscrape_remote_write::{DropCause, Now, QueueOptions, Request, ShardQueue};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::log::{EndpointCap, ShardLog};
@@ -26,7 +25,7 @@ use tracing::{error, info, warn};
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 
 /// The pause before requests that did not fit into the channel are offered again.
-const HELD_RETRY_MS: u64 = 10;
+const UNSENT_RETRY_MS: u64 = 10;
 
 /// The queues of one log: one per endpoint.
 pub(crate) struct Sending {
@@ -146,23 +145,7 @@ impl Sending {
                     for (handover, (targets, from)) in &self.held_back {
                         queue.hold(*handover, targets, *from);
                     }
-                    Sender {
-                        queue,
-                        reader: reader(identity, &self.dir),
-                        stage,
-                        requests: channel.requests,
-                        answers: vec![channel.answers],
-                        allowance: 1,
-                        bound: link.endpoint.queue.requests_in_flight_min,
-                        held: Vec::new(),
-                        read_error_quiet_until_ms: 0,
-                        stuck: None,
-                        progress: Progress::default(),
-                        at_end: false,
-                        backfill_until: None,
-                        former: Vec::new(),
-                        endpoint: link.endpoint,
-                    }
+                    Sender::new(link.endpoint, queue, stage, &self.dir, channel)
                 }
             };
             let identity = sender.endpoint.identity.as_str();
@@ -237,23 +220,23 @@ impl Sending {
         let old_logs = &mut *self.old_logs.borrow_mut();
         for sender in &mut self.queues {
             sender.take_answers(now);
-            sender.send_held();
+            sender.send_unsent();
             sender.queue.expect_none_before(next_record_ms);
             let in_flight = sender.queue.stats().requests_in_flight;
-            let free = match sender.held.is_empty() {
+            let free = match sender.unsent.is_empty() {
                 true => sender.allowance.saturating_sub(in_flight),
                 false => 0,
             };
             let polled = sender.read(log, old_logs, now, free, &mut self.polled);
             for request in self.polled.drain(..) {
                 let backlog_samples = sender.queue.stats().samples_pending;
-                sender.held.push(ShardRequest {
+                sender.unsent.push(ShardRequest {
                     shard: self.shard,
                     request,
                     backlog_samples,
                 });
             }
-            sender.send_held();
+            sender.send_unsent();
             sender.move_cursor(log, old_logs);
             let dir = match sender.stage {
                 Stage::Reading(dir) => old_logs.path(dir),
@@ -281,8 +264,8 @@ impl Sending {
                 self.skipped += missing;
                 wake_at_ms = now.monotonic_ms;
             }
-            if !sender.held.is_empty() {
-                wake_at_ms = wake_at_ms.min(now.monotonic_ms + HELD_RETRY_MS);
+            if !sender.unsent.is_empty() {
+                wake_at_ms = wake_at_ms.min(now.monotonic_ms + UNSENT_RETRY_MS);
             } else if polled.more {
                 wake_at_ms = now.monotonic_ms;
             }

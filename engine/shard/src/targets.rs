@@ -124,7 +124,7 @@ pub(super) struct RunningScrape {
     /// When it was started, on the monotonic clock.
     pub(super) started_us: u64,
     /// Reads the body. Set when the response head arrives.
-    pub(super) walk: Option<ringscrape_scrape::BodyReader>,
+    pub(super) reader: Option<ringscrape_scrape::BodyReader>,
     /// Set while the fetch cannot start for lack of credentials or an address.
     pub(super) waits_for: Option<Phase>,
 }
@@ -132,12 +132,8 @@ pub(super) struct RunningScrape {
 impl TargetEntry {
     pub(super) fn state(&mut self) -> &mut TargetState {
         self.state.get_or_insert_with(|| {
-            let log_target = wal::Target {
-                id: wal::next_id(),
-                key: self.target.key.0,
-                labels: self.target.labels.to_pairs(),
-            };
-            Box::new(TargetState::new(Arc::new(log_target), self.target.rules()))
+            let logged = wal::Target::new(self.target.key.0, self.target.labels.to_pairs());
+            Box::new(TargetState::new(logged, self.target.rules()))
         })
     }
 
@@ -223,12 +219,7 @@ impl Targets {
 
     /// Applies a new assignment to a target. If its slot times change, it starts at `now_ms`.
     pub(super) fn replace(&mut self, index: usize, assignment: Assignment, now_ms: i64) {
-        let Assignment {
-            target,
-            route,
-            forced_error,
-            slots: own,
-        } = assignment;
+        let (target, own) = (assignment.target, assignment.slots);
         let entry = &mut self.slab[index];
         let slots = target.slots();
         let rescheduled = entry.slots != slots;
@@ -250,8 +241,8 @@ impl Targets {
         entry.host = None;
         entry.client = self.clients.of(&target, false);
         entry.target = target;
-        entry.route = route;
-        entry.forced_error = forced_error;
+        entry.route = assignment.route;
+        entry.forced_error = assignment.forced_error;
         entry.request = None;
         entry.from_ms = own.from_ms;
         entry.lifecycle = Lifecycle::assigned_until(own.until);
@@ -262,12 +253,7 @@ impl Targets {
     }
 
     fn insert(&mut self, assignment: Assignment) -> usize {
-        let Assignment {
-            target,
-            route,
-            forced_error,
-            slots: own,
-        } = assignment;
+        let (target, own) = (assignment.target, assignment.slots);
         let key = target.key.0;
         let slots = target.slots();
         let index = self.slab.insert(TargetEntry {
@@ -283,8 +269,8 @@ impl Targets {
             client: self.clients.of(&target, false),
             request: None,
             target,
-            route,
-            forced_error,
+            route: assignment.route,
+            forced_error: assignment.forced_error,
             running: None,
             health: Health::Unknown,
             last_error: String::new(),

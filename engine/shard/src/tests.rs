@@ -12,7 +12,7 @@ use ringscrape_config::Config;
 use ringscrape_fetch::{Epoll, FetcherLimits, Now, Sockets};
 use ringscrape_model::labels::Labels;
 use ringscrape_target::TargetGroup;
-use ringscrape_wal::definition::{Route, next_id};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
@@ -50,7 +50,8 @@ impl Shard {
         self.start.unix_ns / 1_000_000
     }
 
-    fn add(&mut self, assignment: Assignment) {
+    fn assign(&mut self, interval: &str, slots: OwnSlots) {
+        let assignment = assignment(interval, slots);
         let now_ms = self.now_ms();
         let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
         if to_schedule {
@@ -71,6 +72,14 @@ impl Shard {
 
     fn at_once(&mut self) {
         self.at(self.now_ms());
+    }
+
+    /// Assigns an hourly target for the current slot only, and returns the end of that slot.
+    fn assign_last_slot(&mut self, ending: Ending) -> i64 {
+        let current_ms = current_ms(self);
+        let until_ms = current_ms + HOUR_MS;
+        self.assign("1h", slots(current_ms, Some((until_ms, ending))));
+        until_ms
     }
 
     fn entry(&self) -> &TargetEntry {
@@ -106,7 +115,7 @@ fn slots(from_ms: i64, until: Option<(i64, Ending)>) -> OwnSlots {
 }
 
 fn move_to(node: &str) -> Ending {
-    Ending::Move(Some(node.into()))
+    Ending::HandOverTo(node.into())
 }
 
 fn assignment(interval: &str, slots: OwnSlots) -> Assignment {
@@ -121,10 +130,7 @@ fn assignment(interval: &str, slots: OwnSlots) -> Assignment {
     let built = ringscrape_target::targets(&config.scrape_configs[0], &[Arc::new(group)]);
     Assignment {
         target: built.targets[0].clone(),
-        route: Arc::new(Route {
-            id: next_id(),
-            endpoints: Box::default(),
-        }),
+        route: Route::new([]),
         forced_error: Some(ForcedError {
             cause: "test",
             message: "as told".into(),
@@ -146,7 +152,7 @@ fn a_takeover_scrapes_the_current_slot_and_counts_those_before() {
     let current_ms = current_ms(&shard);
     let mut own = slots(current_ms - 3 * HOUR_MS, None);
     own.after_crash = true;
-    shard.add(assignment("1h", own));
+    shard.assign("1h", own);
     shard.at_once();
     assert_eq!(shard.scraped(), 1);
     let figures = &shard.scrapes.figures;
@@ -167,7 +173,7 @@ fn a_returning_target_catches_up_only_after_a_crash() {
     for after_crash in [false, true] {
         let mut shard = Shard::new(0);
         let (now_ms, current_ms) = (shard.now_ms(), current_ms(&shard));
-        shard.add(assignment("1h", slots(now_ms, None)));
+        shard.assign("1h", slots(now_ms, None));
         shard.at_once();
         assert_eq!(shard.scraped(), 0, "the current slot is another node's");
         let index = shard.scrapes.targets.find(shard.entry().target.key.0);
@@ -176,21 +182,16 @@ fn a_returning_target_catches_up_only_after_a_crash() {
         };
         let mut own = slots(current_ms, None);
         own.after_crash = after_crash;
-        shard.add(assignment("1h", own));
+        shard.assign("1h", own);
         shard.at(now_ms + 5);
         assert_eq!(shard.scraped(), u64::from(after_crash));
     }
 }
 
 #[test]
-fn a_target_is_handed_over_after_its_last_slot_and_goes_when_it_is_anothers() {
+fn a_target_is_handed_over_after_its_last_slot_and_dropped_when_ownership_ends() {
     let mut shard = Shard::new(0);
-    let current_ms = current_ms(&shard);
-    let until_ms = current_ms + HOUR_MS;
-    shard.add(assignment(
-        "1h",
-        slots(current_ms, Some((until_ms, move_to("b")))),
-    ));
+    let until_ms = shard.assign_last_slot(move_to("b"));
     assert!(shard.handed_over().is_none());
     shard.at_once();
     assert_eq!(shard.scraped(), 1);
@@ -215,12 +216,10 @@ fn a_target_is_handed_over_after_its_last_slot_and_goes_when_it_is_anothers() {
 fn a_leaving_target_resumes_when_reassigned() {
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
-    let until_ms = current_ms + HOUR_MS;
-    let ending = slots(current_ms, Some((until_ms, move_to("b"))));
-    shard.add(assignment("1h", ending));
+    let until_ms = shard.assign_last_slot(move_to("b"));
     shard.at_once();
     assert!(shard.entry().lifecycle.is_past_last_slot());
-    shard.add(assignment("1h", slots(current_ms, None)));
+    shard.assign("1h", slots(current_ms, None));
     assert!(!shard.entry().lifecycle.is_past_last_slot());
     shard.at_once();
     assert_eq!(shard.scraped(), 1, "its slot was scraped");
@@ -232,11 +231,8 @@ fn a_leaving_target_resumes_when_reassigned() {
 #[test]
 fn a_replacement_goes_on_with_the_series_at_its_time() {
     let mut shard = Shard::new(0);
-    let current_ms = current_ms(&shard);
-    let until_ms = current_ms + HOUR_MS;
-    let ending = slots(current_ms, Some((until_ms, Ending::Move(None))));
-    shard.add(assignment("1h", ending));
-    shard.add(assignment("10m", slots(until_ms, None)));
+    let until_ms = shard.assign_last_slot(Ending::ContinuedElsewhere);
+    shard.assign("10m", slots(until_ms, None));
     assert!(shard.replacement().is_some());
     shard.at_once();
     // The previous assignment has no slots left.
@@ -258,10 +254,10 @@ fn a_replacement_of_a_target_without_another_slot_goes_on_at_its_time() {
     let now_ms = shard.now_ms();
     let until_ms = now_ms + 1_000;
     // Its next slot lies beyond the end, so it starts leaving at once.
-    let ending = slots(now_ms, Some((until_ms, Ending::Move(None))));
-    shard.add(assignment("1h", ending));
+    let ending = slots(now_ms, Some((until_ms, Ending::ContinuedElsewhere)));
+    shard.assign("1h", ending);
     assert!(shard.entry().lifecycle.is_past_last_slot());
-    shard.add(assignment("10m", slots(until_ms, None)));
+    shard.assign("10m", slots(until_ms, None));
     shard.at(until_ms + 600_000);
     assert_eq!(shard.scraped(), 1);
     assert!(shard.handed_over().is_none());
@@ -271,28 +267,22 @@ fn a_replacement_of_a_target_without_another_slot_goes_on_at_its_time() {
 fn a_replacement_that_is_due_is_not_lost_to_the_one_after_it() {
     let mut shard = Shard::new(0);
     let (now_ms, current_ms) = (shard.now_ms(), current_ms(&shard));
-    let until = |at_ms| Some((at_ms, Ending::Move(None)));
-    shard.add(assignment("1h", slots(current_ms, until(now_ms))));
-    let next = assignment("10m", slots(now_ms, until(now_ms + HOUR_MS)));
+    let until = |at_ms| Some((at_ms, Ending::ContinuedElsewhere));
+    shard.assign("1h", slots(current_ms, until(now_ms)));
     // This is the state while a scrape is still running.
-    shard.add(next);
+    shard.assign("10m", slots(now_ms, until(now_ms + HOUR_MS)));
     assert!(shard.replacement().is_some());
-    shard.add(assignment("20m", slots(now_ms + HOUR_MS, None)));
+    shard.assign("20m", slots(now_ms + HOUR_MS, None));
     assert_eq!(shard.entry().target.interval_ms, 600_000);
     let after = shard.replacement().unwrap();
     assert_eq!(after.target.interval_ms, 1_200_000);
 }
 
 #[test]
-fn series_end_with_the_slots_of_a_target_that_nobody_goes_on_with() {
-    for (series, markers) in [(Ending::End, 5), (Ending::Replaced, 0)] {
+fn a_target_without_a_next_owner_gets_staleness_markers_unless_it_is_replaced() {
+    for (series, markers) in [(Ending::Stale, 5), (Ending::Replaced, 0)] {
         let mut shard = Shard::new(0);
-        let current_ms = current_ms(&shard);
-        let until_ms = current_ms + HOUR_MS;
-        shard.add(assignment(
-            "1h",
-            slots(current_ms, Some((until_ms, series))),
-        ));
+        let until_ms = shard.assign_last_slot(series);
         shard.at_once();
         let Lifecycle::Removed { stale_at_ms } = shard.entry().lifecycle else {
             panic!("the target is not removed")
@@ -308,11 +298,11 @@ fn series_end_with_the_slots_of_a_target_that_nobody_goes_on_with() {
 }
 
 #[test]
-fn nothing_begins_while_held() {
+fn no_scrape_starts_while_paused() {
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
     shard.scrapes.is_paused = true;
-    shard.add(assignment("1h", slots(current_ms - 2 * HOUR_MS, None)));
+    shard.assign("1h", slots(current_ms - 2 * HOUR_MS, None));
     shard.at_once();
     assert_eq!(shard.scraped(), 0);
     shard.scrapes.resume();
@@ -326,15 +316,15 @@ fn nothing_begins_while_held() {
 }
 
 #[test]
-fn slots_that_end_while_held_are_counted() {
+fn slots_that_end_while_paused_are_counted() {
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
     shard.scrapes.is_paused = true;
     let own = slots(
         current_ms,
-        Some((current_ms + 2 * HOUR_MS, Ending::Move(None))),
+        Some((current_ms + 2 * HOUR_MS, Ending::ContinuedElsewhere)),
     );
-    shard.add(assignment("1h", own));
+    shard.assign("1h", own);
     shard.at_once();
     shard.at(current_ms + 3 * HOUR_MS);
     shard.scrapes.resume();
@@ -352,7 +342,7 @@ fn a_stalled_shard_pauses_and_reports_it() {
     let current_ms = current_ms(&shard);
     shard.scrapes.wheel = crate::schedule::Wheel::new(shard.start.monotonic_ns / 1_000_000);
     shard.scrapes.now = shard.start;
-    shard.add(assignment("1h", slots(current_ms, None)));
+    shard.assign("1h", slots(current_ms, None));
     shard.at_once();
     assert_eq!(shard.scraped(), 0);
     assert!(shard.scrapes.is_paused);
@@ -369,9 +359,7 @@ fn a_stalled_shard_pauses_and_reports_it() {
 /// A handover of the target from another node.
 fn handed(stamp_ms: i64) -> Arc<Scrape> {
     let mut other = Shard::new(0);
-    let current_ms = current_ms(&other);
-    let ending = slots(current_ms, Some((current_ms + HOUR_MS, move_to("here"))));
-    other.add(assignment("1h", ending));
+    other.assign_last_slot(move_to("here"));
     other.at_once();
     let scrape = &other.handed_over().unwrap().1[0];
     Arc::new(Scrape {
@@ -381,23 +369,23 @@ fn handed(stamp_ms: i64) -> Arc<Scrape> {
 }
 
 #[test]
-fn what_comes_in_time_is_used_and_what_comes_late_is_counted() {
+fn a_handover_is_used_if_in_time_and_counted_if_late() {
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
     let scrape = handed(current_ms);
-    shard.scrapes.restore(vec![scrape.clone()]);
-    shard.add(assignment("1h", slots(current_ms, None)));
+    shard.scrapes.receive_handovers(vec![scrape.clone()]);
+    shard.assign("1h", slots(current_ms, None));
     let figures = &shard.scrapes.figures;
     assert_eq!((figures.handovers_used, figures.handovers_late), (0, 0));
     // The handover is kept until the first slot.
     shard.scrapes.expire_handovers(u64::MAX);
     shard.at_once();
     assert_eq!(shard.scrapes.figures.handovers_used, 1);
-    shard.scrapes.restore(vec![scrape.clone()]);
+    shard.scrapes.receive_handovers(vec![scrape.clone()]);
     assert_eq!(shard.scrapes.figures.handovers_late, 1);
     // Without its target, a handover is kept for ten minutes.
     let mut idle = Shard::new(0);
-    idle.scrapes.restore(vec![scrape]);
+    idle.scrapes.receive_handovers(vec![scrape]);
     let came_ms = idle.scrapes.now.monotonic_ns / 1_000_000;
     idle.scrapes.expire_handovers(came_ms + 599_999);
     assert_eq!(idle.scrapes.figures.handovers_unused, 0);
@@ -410,9 +398,9 @@ fn a_target_that_moves_on_before_its_first_slot_takes_its_series_along() {
     let mut shard = Shard::new(0);
     let next_ms = current_ms(&shard) + HOUR_MS;
     let scrape = handed(next_ms - HOUR_MS);
-    shard.scrapes.restore(vec![scrape.clone()]);
+    shard.scrapes.receive_handovers(vec![scrape.clone()]);
     let none = slots(next_ms - 2_000, Some((next_ms - 1_000, move_to("c"))));
-    shard.add(assignment("1h", none));
+    shard.assign("1h", none);
     shard.at_once();
     let (to, scrapes) = shard.handed_over().unwrap();
     assert_eq!(&*to, "c");
@@ -423,11 +411,11 @@ fn a_target_that_moves_on_before_its_first_slot_takes_its_series_along() {
 fn a_target_that_was_taken_away_goes_at_once() {
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
-    shard.add(assignment("1h", slots(current_ms, None)));
+    shard.assign("1h", slots(current_ms, None));
     shard.at_once();
     let removal = Removal {
         key: shard.entry().target.key.0,
-        series: Ending::Move(None),
+        series: Ending::ContinuedElsewhere,
     };
     let (scrapes, fetcher) = (&mut shard.scrapes, &mut shard.fetcher);
     scrapes.remove(fetcher, &removal);
@@ -440,15 +428,12 @@ fn a_target_that_was_taken_away_goes_at_once() {
 #[test]
 fn a_full_mailbox_keeps_handovers_waiting() {
     let mut shard = Shard::new(0);
-    let current_ms = current_ms(&shard);
     shard.scrapes.pause_after_stall();
     shard.scrapes.hand_over_some();
     shard.scrapes.pause_after_stall();
     shard.scrapes.hand_over_some();
     shard.scrapes.resume();
-    let until_ms = current_ms + HOUR_MS;
-    let ending = slots(current_ms, Some((until_ms, move_to("b"))));
-    shard.add(assignment("1h", ending));
+    shard.assign_last_slot(move_to("b"));
     shard.at_once();
     assert!(shard.scrapes.handovers.is_waiting());
     assert!(!shard.scrapes.hand_over_some());

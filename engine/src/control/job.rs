@@ -375,10 +375,12 @@ impl Job {
             let mut versions = self.versions.iter();
             let is_found = versions.any(|version| version.found.contains_key(key));
             let series = match newest {
-                _ if has_no_owner => Ending::End,
-                _ if others || (is_found && ownership.timeline.is_some()) => Ending::Move(None),
+                _ if has_no_owner => Ending::Stale,
+                _ if others || (is_found && ownership.timeline.is_some()) => {
+                    Ending::ContinuedElsewhere
+                }
                 Some(newest) if newest.has_labels(&known.target.labels) => Ending::Replaced,
-                _ => Ending::End,
+                _ => Ending::Stale,
             };
             let removal = Removal { key: *key, series };
             let shard = shard_of(*key, change.len());

@@ -302,7 +302,7 @@ fn a_join_moves_its_share_and_tells_no_more() {
     for (_, message, _) in a.messages.iter().chain(&b.messages) {
         let until = message.as_ref().unwrap().slots.until.clone().unwrap();
         assert_eq!(until.at_ms, 10_000);
-        assert_eq!(until.series, Ending::Move(Some("c".into())));
+        assert_eq!(until.series, Ending::HandOverTo("c".into()));
     }
     assert!(
         c.told
@@ -369,7 +369,7 @@ fn a_node_that_is_dead_for_the_others_lets_go_without_markers() {
     assert!(
         a.messages
             .iter()
-            .all(|(_, _, ending)| *ending == Some(Ending::Move(None)))
+            .all(|(_, _, ending)| *ending == Some(Ending::ContinuedElsewhere))
     );
     assert!(a.told.is_empty());
 }
@@ -382,7 +382,7 @@ fn what_discovery_loses_ends_where_it_is_scraped() {
         assert!(
             node.messages
                 .iter()
-                .all(|(_, _, ending)| *ending == Some(Ending::End))
+                .all(|(_, _, ending)| *ending == Some(Ending::Stale))
         );
     }
     assert_eq!(a.messages.len() + b.messages.len(), TARGETS / 2);
@@ -411,7 +411,7 @@ fn targets_that_new_settings_lack_end_when_they_take_effect() {
         for (key, (first, second)) in &node.told {
             let until = first.slots.until.clone().unwrap();
             assert_eq!(until.at_ms, 9_000);
-            if until.series == Ending::End {
+            if until.series == Ending::Stale {
                 assert!(second.is_none());
                 ended.insert(*key);
             } else {
@@ -442,10 +442,10 @@ fn a_job_that_is_removed_everywhere_ends_and_one_that_stays_elsewhere_moves() {
         told.map(|(told, _)| told.slots.until.clone().unwrap().series)
             .collect()
     };
-    assert_eq!(series(&a), vec![Ending::Move(Some("b".into())); scraped]);
+    assert_eq!(series(&a), vec![Ending::HandOverTo("b".into()); scraped]);
     views.push((9_000, view(&[("a", &[]), ("b", &[])])));
     a.timeline(views.clone(), 7_000);
-    assert_eq!(series(&a), vec![Ending::End; scraped]);
+    assert_eq!(series(&a), vec![Ending::Stale; scraped]);
     a.messages.clear();
     a.timeline(views, 9_001);
     assert!(a.messages.is_empty());

@@ -86,6 +86,12 @@ struct OpenFile<F> {
     written: u32,
 }
 
+impl<F> OpenFile<F> {
+    fn end(&self) -> Position {
+        Position::new(self.segment, self.written)
+    }
+}
+
 impl<F> Clone for OpenFile<F> {
     fn clone(&self) -> Self {
         Self {
@@ -254,11 +260,7 @@ impl<D: Disk> Shared<D> {
     }
 
     fn is_unsynced(&self) -> bool {
-        let current = self.current.borrow();
-        let end = current.as_ref().map(|open| Position {
-            segment: open.segment,
-            offset: open.written,
-        });
+        let end = self.current.borrow().as_ref().map(OpenFile::end);
         !self.closing.borrow().is_empty() || end > Some(self.log.borrow().synced_end())
     }
 
@@ -386,10 +388,7 @@ impl<D: Disk> Shared<D> {
                 if let Some(current) = &mut *self.current.borrow_mut() {
                     current.written = end;
                 }
-                let end = Position {
-                    segment,
-                    offset: end,
-                };
+                let end = Position::new(segment, end);
                 self.log.borrow_mut().written(end);
             }
             Write::Close { segment } => {
@@ -426,10 +425,7 @@ impl<D: Disk> Shared<D> {
     }
 
     async fn sync_one(&self, open: &OpenFile<D::File>) -> bool {
-        let end = Position {
-            segment: open.segment,
-            offset: open.written,
-        };
+        let end = open.end();
         if self.log.borrow().synced_end() >= end {
             return true;
         }

@@ -1,20 +1,20 @@
 //! Tests the order in which old logs are sent, and what happens to unreadable ones.
 
 use super::*;
-use crate::sender::{Sender, reader};
+use crate::mailbox::EndpointChannel;
+use crate::sender::Sender;
 use ringscrape_config::{Config, Endpoint};
-use ringscrape_remote_write::progress::Progress;
 use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};
-use ringscrape_wal::definition::{Layout, Route, Target, next_id};
+use ringscrape_wal::definition::{Layout, Route, Target};
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-fn former(shard: usize, shard_count: usize, generations: &[u64]) -> OldShardLogs {
-    former_in(Path::new("/nowhere"), shard, shard_count, generations)
+fn old_logs(shard: usize, shard_count: usize, generations: &[u64]) -> OldShardLogs {
+    old_logs_in(Path::new("/nowhere"), shard, shard_count, generations)
 }
 
-fn former_in(dir: &Path, shard: usize, shard_count: usize, generations: &[u64]) -> OldShardLogs {
+fn old_logs_in(dir: &Path, shard: usize, shard_count: usize, generations: &[u64]) -> OldShardLogs {
     let logs: Vec<OldShardLog> = generations
         .iter()
         .map(|generation| OldShardLog {
@@ -33,25 +33,11 @@ fn former_in(dir: &Path, shard: usize, shard_count: usize, generations: &[u64]) 
 
 /// A record for `e`.
 fn record() -> Arc<Scrape> {
-    let layout = Layout {
-        id: next_id(),
-        runs: Box::default(),
-        len: 0,
-    };
-    let target = Target {
-        id: next_id(),
-        key: 1,
-        labels: Box::default(),
-    };
-    let route = Route {
-        id: next_id(),
-        endpoints: ["e".into()].into(),
-    };
     Arc::new(Scrape {
-        target: Arc::new(target),
-        route: Arc::new(route),
+        target: Target::new(1, [].into()),
+        route: Route::new(["e"]),
         timestamp_ms: 1,
-        layout: Arc::new(layout),
+        layout: Layout::new([].into()),
         values: Vec::new(),
         stale: Box::default(),
         sides: None,
@@ -75,7 +61,7 @@ fn log_in(dir: &Path) {
 
 /// One old log for endpoint `e`, with a simulated clock.
 struct Fixture {
-    former: OldShardLogs,
+    old_logs: OldShardLogs,
     dir: PathBuf,
     now_ms: u64,
     _temp: tempfile::TempDir,
@@ -86,13 +72,13 @@ impl Fixture {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("former-000001/shard-000");
         log_in(&dir);
-        let mut former = former_in(&dir, 0, 1, &[1]);
-        former.set_endpoints(vec![Identities {
+        let mut old_logs = old_logs_in(&dir, 0, 1, &[1]);
+        old_logs.set_endpoints(vec![Identities {
             identity: "e".into(),
             former: Vec::new(),
         }]);
         Self {
-            former,
+            old_logs,
             dir,
             now_ms: 5,
             _temp: temp,
@@ -102,7 +88,7 @@ impl Fixture {
     /// Advances the clock and runs the maintenance synchronously.
     fn maintain_after(&mut self, ms: u64) {
         self.now_ms += ms;
-        let dir = &mut self.former.dirs[0];
+        let dir = &mut self.old_logs.dirs[0];
         if self.now_ms < dir.retry_at_ms || dir.is_done {
             return;
         }
@@ -110,22 +96,23 @@ impl Fixture {
             Some(log) => maintenance::maintain(log, 0, None, None),
             None => maintenance::open_dir(&self.dir, None, dir.is_wait_over(self.now_ms)),
         };
-        self.former.working += 1;
-        self.former.finish_maintenance(0, &mut worked, self.now_ms);
+        self.old_logs.working += 1;
+        self.old_logs
+            .finish_maintenance(0, &mut worked, self.now_ms);
     }
 
     fn drain(&mut self) {
-        let end = self.former.dirs[0].log.as_ref().unwrap().end();
-        self.former.advance(0, "e", (end, end));
+        let end = self.old_logs.dirs[0].log.as_ref().unwrap().end();
+        self.old_logs.advance(0, "e", (end, end));
         self.maintain_after(1_000);
     }
 
     /// The endpoint's next stage, assuming that all other shards have finished.
     fn next(&mut self, stage: Stage) -> Stage {
         if let Stage::Waiting(generation) = stage {
-            self.former.mark_sent_by_all("e".into(), generation);
+            self.old_logs.mark_sent_by_all("e".into(), generation);
         }
-        self.former.next_stage(stage, "e")
+        self.old_logs.next_stage(stage, "e")
     }
 }
 
@@ -138,13 +125,13 @@ fn a_directory_that_can_be_read_in_time_comes_first() {
     for _ in 0..UNREADABLE_WAIT_MS / RETRY_MS {
         fixture.maintain_after(RETRY_MS);
         assert_eq!(fixture.next(Stage::Opening(0)), Stage::Opening(0));
-        assert_eq!(fixture.former.unreadable(), 1);
+        assert_eq!(fixture.old_logs.unreadable(), 1);
     }
     std::fs::remove_file(&fixture.dir).unwrap();
     std::fs::rename(&away, &fixture.dir).unwrap();
     fixture.maintain_after(RETRY_MS);
     assert_eq!(fixture.next(Stage::Opening(0)), Stage::Reading(0));
-    assert_eq!(fixture.former.unreadable(), 0);
+    assert_eq!(fixture.old_logs.unreadable(), 0);
 }
 
 #[test]
@@ -159,20 +146,20 @@ fn a_directory_that_cannot_be_read_is_passed_over_and_sent_when_it_can() {
     assert_eq!(fixture.next(Stage::Waiting(1)), Stage::Live);
     assert_eq!(fixture.next(Stage::Live), Stage::Live);
     assert_eq!(
-        (fixture.former.unreadable(), fixture.former.dirs_left()),
+        (fixture.old_logs.unreadable(), fixture.old_logs.dirs_left()),
         (1, 1)
     );
 
     std::fs::remove_file(&fixture.dir).unwrap();
     std::fs::rename(&away, &fixture.dir).unwrap();
     fixture.maintain_after(RETRY_MS);
-    assert_eq!(fixture.former.unreadable(), 0);
+    assert_eq!(fixture.old_logs.unreadable(), 0);
     assert_eq!(fixture.next(Stage::Live), Stage::Reading(0));
     fixture.drain();
     assert_eq!(fixture.next(Stage::Reading(0)), Stage::Waiting(1));
     assert_eq!(fixture.next(Stage::Waiting(1)), Stage::Live);
     assert_eq!(fixture.next(Stage::Live), Stage::Live);
-    assert!(fixture.former.is_deleted(0) && !fixture.dir.exists());
+    assert!(fixture.old_logs.is_deleted(0) && !fixture.dir.exists());
 }
 
 #[test]
@@ -184,24 +171,24 @@ fn the_readable_part_of_a_directory_is_sent_and_the_rest_stays() {
     assert_eq!(fixture.next(Stage::Opening(0)), Stage::Opening(0));
     fixture.maintain_after(UNREADABLE_WAIT_MS);
     assert_eq!(fixture.next(Stage::Opening(0)), Stage::Reading(0));
-    assert_eq!(fixture.former.unreadable(), 1);
+    assert_eq!(fixture.old_logs.unreadable(), 1);
     fixture.drain();
-    assert!(fixture.former.is_deleted(0));
-    assert_eq!(fixture.former.unreadable(), 1, "until somebody mends it");
+    assert!(fixture.old_logs.is_deleted(0));
+    assert_eq!(fixture.old_logs.unreadable(), 1, "until somebody mends it");
     let left: Vec<_> = std::fs::read_dir(&fixture.dir).unwrap().collect();
     assert_eq!(left.len(), 1);
     assert!(broken.symlink_metadata().is_ok());
 }
 
 /// A sender that reads the only old log for `e`.
-fn sender(former: &OldShardLogs) -> Sender {
+fn sender(old_logs: &OldShardLogs) -> Sender {
     let text = "remote_write: [{url: 'http://e/'}]";
     let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
     let endpoint = Arc::new(Endpoint {
         identity: "e".to_owned(),
         ..Endpoint::clone(&config.remote_write[0])
     });
-    let (low_water, highest_sent) = former.cursor(0, "e").unwrap();
+    let (low_water, highest_sent) = old_logs.cursor(0, "e").unwrap();
     let options = QueueOptions {
         endpoint: endpoint.clone(),
         low_water,
@@ -209,54 +196,52 @@ fn sender(former: &OldShardLogs) -> Sender {
         run_start: low_water,
         isolation_requests_per_s: 1.0,
     };
-    Sender {
-        endpoint,
-        queue: ShardQueue::new(options, Now::default()),
-        reader: reader("e", former.path(0)),
-        stage: Stage::Reading(0),
+    let queue = ShardQueue::new(options, Now::default());
+    let channel = EndpointChannel {
         requests: mpsc::channel(1).0,
-        answers: Vec::new(),
-        allowance: 1,
-        bound: 1,
-        held: Vec::new(),
-        read_error_quiet_until_ms: 0,
-        stuck: None,
-        progress: Progress::default(),
-        at_end: false,
-        backfill_until: None,
-        former: Vec::new(),
-    }
+        answers: mpsc::unbounded_channel().1,
+    };
+    Sender::new(
+        endpoint,
+        queue,
+        Stage::Reading(0),
+        old_logs.path(0),
+        channel,
+    )
 }
 
 #[test]
 fn a_segment_that_fails_is_given_up_though_the_log_is_worked_on_meanwhile() {
     let mut fixture = Fixture::new();
     fixture.maintain_after(0);
-    let mut sender = sender(&fixture.former);
+    let mut sender = sender(&fixture.old_logs);
     let broken = fixture.dir.join("00000000000000000001.wal");
     std::fs::remove_file(&broken).unwrap();
     symlink(&broken, &broken).unwrap();
     let live = ShardLog::new(LogOptions::default(), 1);
-    let mut turn = |former: &mut OldShardLogs, now_ms: u64| {
+    let mut turn = |old_logs: &mut OldShardLogs, now_ms: u64| {
         let now = Now {
             monotonic_ms: now_ms,
             unix_ms: 0,
         };
-        let polled = sender.read(&live, former, now, 1, &mut Vec::new());
+        let polled = sender.read(&live, old_logs, now, 1, &mut Vec::new());
         let error = sender.reader.take_error();
-        sender.note_read_error(error.as_ref(), former, now);
+        sender.note_read_error(error.as_ref(), old_logs, now);
         (polled.at_end, sender.reader.take_damage().len())
     };
     for at_ms in (0..UNREADABLE_WAIT_MS).step_by(MAINTENANCE_INTERVAL_MS as usize) {
-        assert_eq!(turn(&mut fixture.former, at_ms), (false, 0));
-        let log = fixture.former.dirs[0].log.take();
-        assert_eq!(turn(&mut fixture.former, at_ms + 1), (false, 0));
-        fixture.former.dirs[0].log = log;
+        assert_eq!(turn(&mut fixture.old_logs, at_ms), (false, 0));
+        let log = fixture.old_logs.dirs[0].log.take();
+        assert_eq!(turn(&mut fixture.old_logs, at_ms + 1), (false, 0));
+        fixture.old_logs.dirs[0].log = log;
     }
-    turn(&mut fixture.former, UNREADABLE_WAIT_MS);
-    assert_eq!(turn(&mut fixture.former, UNREADABLE_WAIT_MS + 1), (true, 1));
+    turn(&mut fixture.old_logs, UNREADABLE_WAIT_MS);
+    assert_eq!(
+        turn(&mut fixture.old_logs, UNREADABLE_WAIT_MS + 1),
+        (true, 1)
+    );
     fixture.drain();
-    assert!(fixture.former.is_deleted(0));
+    assert!(fixture.old_logs.is_deleted(0));
     let kept = fixture.dir.join("quarantine/00000000000000000001.wal");
     assert!(kept.symlink_metadata().is_ok());
 }
@@ -265,38 +250,42 @@ fn a_segment_that_fails_is_given_up_though_the_log_is_worked_on_meanwhile() {
 fn what_is_left_counts_all_logs_also_while_one_is_worked_on() {
     let mut fixture = Fixture::new();
     fixture.maintain_after(0);
-    let sender = sender(&fixture.former);
+    let sender = sender(&fixture.old_logs);
     let mut live = ShardLog::new(LogOptions::default(), 1);
     live.adopt(Default::default());
     let begin = live.begin();
     live.cursors_mut().configure(["e"], begin, 0);
-    let of_former = sender.left(&live, &fixture.former);
-    assert!(of_former.bytes > 0);
+    let of_old_logs = sender.left(&live, &fixture.old_logs);
+    assert!(of_old_logs.bytes > 0);
     live.append(record(), 0);
-    let of_both = sender.left(&live, &fixture.former);
-    assert!(of_both.bytes > of_former.bytes);
-    let log = fixture.former.dirs[0].take_log();
-    assert_eq!(sender.left(&live, &fixture.former), of_both);
-    fixture.former.dirs[0].log = log;
+    let of_both = sender.left(&live, &fixture.old_logs);
+    assert!(of_both.bytes > of_old_logs.bytes);
+    let log = fixture.old_logs.dirs[0].take_log();
+    assert_eq!(sender.left(&live, &fixture.old_logs), of_both);
+    fixture.old_logs.dirs[0].log = log;
     fixture.drain();
-    let of_live = sender.left(&live, &fixture.former);
-    assert_eq!(of_live.bytes, of_both.bytes - of_former.bytes);
+    let of_live = sender.left(&live, &fixture.old_logs);
+    assert_eq!(of_live.bytes, of_both.bytes - of_old_logs.bytes);
 }
 
 /// The stages of an endpoint when every shard finishes every stage at once.
-fn stages(former: &mut OldShardLogs) -> Vec<Stage> {
-    let mut stage = former.first_stage();
+fn stages(old_logs: &mut OldShardLogs) -> Vec<Stage> {
+    let mut stage = old_logs.first_stage();
     let mut stages = vec![stage];
     while stage != Stage::Live {
         match stage {
-            Stage::Opening(dir) => former.dirs[dir].is_done = true,
+            Stage::Opening(dir) => old_logs.dirs[dir].is_done = true,
             Stage::Waiting(generation) => {
-                assert_eq!(former.next_stage(stage, "e"), stage, "waits for the others");
-                former.mark_sent_by_all("e".into(), generation);
+                assert_eq!(
+                    old_logs.next_stage(stage, "e"),
+                    stage,
+                    "waits for the others"
+                );
+                old_logs.mark_sent_by_all("e".into(), generation);
             }
             _ => {}
         }
-        stage = former.next_stage(stage, "e");
+        stage = old_logs.next_stage(stage, "e");
         stages.push(stage);
     }
     stages
@@ -305,18 +294,18 @@ fn stages(former: &mut OldShardLogs) -> Vec<Stage> {
 #[test]
 fn older_logs_come_first_and_own_logs_last() {
     use Stage::{Live, Opening, Waiting};
-    assert_eq!(stages(&mut former(0, 2, &[])), [Live]);
+    assert_eq!(stages(&mut old_logs(0, 2, &[])), [Live]);
     assert_eq!(
-        stages(&mut former(0, 2, &[1, 1, 1, 1])),
+        stages(&mut old_logs(0, 2, &[1, 1, 1, 1])),
         [Opening(0), Opening(1), Waiting(1), Live]
     );
     assert_eq!(
-        stages(&mut former(1, 2, &[1, 1, 4, 4, 4])),
+        stages(&mut old_logs(1, 2, &[1, 1, 4, 4, 4])),
         [Opening(0), Waiting(1), Opening(1), Waiting(4), Live]
     );
     // A shard without directories waits for the shards that have some.
     assert_eq!(
-        stages(&mut former(5, 6, &[1, 1, 2])),
+        stages(&mut old_logs(5, 6, &[1, 1, 2])),
         [Waiting(1), Waiting(2), Live]
     );
 }

@@ -172,29 +172,23 @@ mod tests {
         let next = progress.next(&slots, 95_000);
         assert_eq!((next.number, next.at_ms), (10, 100_000));
         assert_eq!(progress.begin(&slots, 99_999), None);
-        let begun = |number, timestamp_ms, late_ms, missed| {
-            Some(Begun {
+        // The time of the wake-up, then the fields of `Begun`.
+        for (now_ms, number, timestamp_ms, late_ms, missed) in [
+            (100_001, 10, 100_000, 1, 0),
+            (111_000, 11, 110_000, 1_000, 0),
+            (121_001, 12, 121_001, 1_001, 0),
+            (159_999, 15, 159_999, 9_999, 2),
+        ] {
+            let begun = Begun {
                 number,
                 slot_ms: number * INTERVAL_MS,
                 timestamp_ms,
                 late_ms,
                 missed,
-            })
-        };
-        assert_eq!(progress.begin(&slots, 100_001), begun(10, 100_000, 1, 0));
-        assert_eq!(progress.begin(&slots, 100_002), None, "once only");
-        assert_eq!(
-            progress.begin(&slots, 111_000),
-            begun(11, 110_000, 1_000, 0)
-        );
-        assert_eq!(
-            progress.begin(&slots, 121_001),
-            begun(12, 121_001, 1_001, 0)
-        );
-        assert_eq!(
-            progress.begin(&slots, 159_999),
-            begun(15, 159_999, 9_999, 2)
-        );
+            };
+            assert_eq!(progress.begin(&slots, now_ms), Some(begun));
+            assert_eq!(progress.begin(&slots, begun.slot_ms + 9_999), None, "once");
+        }
         assert_eq!(progress.next(&slots, 159_999).at_ms, 160_000);
     }
 

@@ -276,52 +276,38 @@ impl Wheel {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use std::cmp::Reverse;
-    use std::collections::{BTreeSet, BinaryHeap};
+    use std::collections::BTreeMap;
 
-    /// The plain model: a heap of (effective deadline, order of setting).
+    /// The plain model of a wheel.
     #[derive(Default)]
     struct Model {
         now_ms: u64,
-        heap: BinaryHeap<Reverse<(u64, usize)>>,
-        cancelled: BTreeSet<usize>,
-        /// The id and deadline of every timer ever set.
-        set: Vec<(u32, u64)>,
-        pending: BTreeSet<usize>,
+        /// Id and deadline, by the time of firing and the order of setting.
+        pending: BTreeMap<(u64, usize), (u32, u64)>,
+        /// The key of every timer ever set.
+        keys: Vec<(u64, usize)>,
     }
 
     impl Model {
         fn set(&mut self, id: u32, deadline_ms: u64) {
-            let order = self.set.len();
-            self.set.push((id, deadline_ms));
-            self.pending.insert(order);
-            self.heap
-                .push(Reverse((deadline_ms.max(self.now_ms), order)));
+            let key = (deadline_ms.max(self.now_ms), self.keys.len());
+            self.keys.push(key);
+            self.pending.insert(key, (id, deadline_ms));
         }
 
         fn cancel(&mut self, order: usize) -> bool {
-            self.cancelled.insert(order);
-            self.pending.remove(&order)
+            self.pending.remove(&self.keys[order]).is_some()
         }
 
         fn advance(&mut self, now_ms: u64) -> Vec<(u32, u64)> {
             self.now_ms = self.now_ms.max(now_ms);
-            let mut due = Vec::new();
-            while let Some(&Reverse((deadline_ms, order))) = self.heap.peek()
-                && deadline_ms <= self.now_ms
-            {
-                self.heap.pop();
-                self.pending.remove(&order);
-                if !self.cancelled.contains(&order) {
-                    due.push(self.set[order]);
-                }
-            }
-            due
+            let later = self.pending.split_off(&(self.now_ms, usize::MAX));
+            let due = std::mem::replace(&mut self.pending, later);
+            due.into_values().collect()
         }
 
         fn earliest(&self) -> Option<u64> {
-            let effective = |order: &usize| self.set[*order].1.max(self.now_ms);
-            self.pending.iter().map(effective).min()
+            self.pending.keys().next().map(|key| key.0)
         }
     }
 
@@ -353,7 +339,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn as_a_heap(
+        fn fires_like_a_sorted_map(
             start_ms in prop_oneof![0_u64..100, any::<u64>()],
             ops in prop::collection::vec(op(), 1..400),
         ) {

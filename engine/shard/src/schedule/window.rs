@@ -60,64 +60,36 @@ mod tests {
     /// One period in which a node owns a target.
     struct Tenure {
         from_ms: i64,
-        until_ms: Option<i64>,
+        until_ms: i64,
         /// When the node learns of its assignment, which may be after `from_ms`.
         heard_ms: i64,
-        /// How late each wake-up is and how long each scrape takes.
-        paces: Vec<(i64, i64)>,
     }
 
-    /// The slots scraped, and how many were not.
-    fn run(slots: &Slots, tenure: &Tenure, end_ms: i64) -> (Vec<i64>, u64) {
+    /// Returns the slots scraped and the number missed. `paces` says how late each wake-up is and
+    /// how long each scrape takes.
+    fn run(slots: &Slots, tenure: &Tenure, paces: &[(i64, i64)]) -> (Vec<i64>, u64) {
+        let until_ms = Some(tenure.until_ms);
         let (mut scraped, mut missed) = (Vec::new(), 0);
         let mut progress = SlotProgress::starting_at(slots, tenure.from_ms);
         let mut now_ms = tenure.heard_ms;
-        let mut paces = tenure.paces.iter().cycle();
-        let mut next = progress.next_before(slots, now_ms, tenure.until_ms);
-        while let Some(slot) = next.filter(|slot| slot.at_ms < end_ms) {
+        let mut paces = paces.iter().cycle();
+        let mut next = progress.next_before(slots, now_ms, until_ms);
+        while let Some(slot) = next {
             let (late_ms, takes_ms) = paces.next().copied().unwrap_or_default();
             now_ms = now_ms.max(slot.at_ms) + late_ms;
-            if progress
-                .next_before(slots, now_ms, tenure.until_ms)
-                .is_none()
-            {
+            if progress.next_before(slots, now_ms, until_ms).is_none() {
                 break;
             }
             let begun = progress.begin(slots, now_ms).expect("its time has come");
             assert!(begun.slot_ms >= tenure.from_ms);
             scraped.push(begun.number);
             now_ms += takes_ms;
-            let finished = progress.finish_before(slots, now_ms, tenure.until_ms);
+            let finished = progress.finish_before(slots, now_ms, until_ms);
             missed += begun.missed + finished.overrun;
             next = finished.next;
         }
-        missed += progress.close(slots, tenure.until_ms.unwrap_or(end_ms));
+        missed += progress.close(slots, tenure.until_ms);
         (scraped, missed)
-    }
-
-    /// Turns the times of moves into assignments that alternate between two nodes.
-    fn tenures(moves: &[(i64, i64)], paces: &[(i64, i64)], end_ms: i64) -> Vec<Tenure> {
-        let mut from_ms = 0;
-        let mut tenures = Vec::new();
-        let mut heard_ms = 0;
-        for (stays_ms, heard_after_ms) in moves {
-            let until_ms = from_ms + stays_ms;
-            tenures.push(Tenure {
-                from_ms,
-                until_ms: Some(until_ms),
-                heard_ms,
-                paces: paces.to_vec(),
-            });
-            from_ms = until_ms;
-            heard_ms = (until_ms + heard_after_ms).max(0);
-        }
-        tenures.push(Tenure {
-            from_ms,
-            until_ms: (from_ms < end_ms).then_some(end_ms),
-            heard_ms,
-            paces: paces.to_vec(),
-        });
-        tenures
     }
 
     #[test]
@@ -146,17 +118,13 @@ mod tests {
             calm in any::<bool>(),
         ) {
             let slots = Slots::new(TargetKey(key), interval_ms);
-            let end_ms = moves.iter().map(|(stays_ms, _)| stays_ms).sum::<i64>() + 50_000;
             let paces = if calm { vec![(0, 0)] } else { paces };
-            let moves: Vec<_> = moves
-                .into_iter()
-                .map(|(stays, heard)| (stays, if calm { heard.min(0) } else { heard }))
-                .collect();
-            let mut by = BTreeMap::new();
-            for (index, tenure) in tenures(&moves, &paces, end_ms).iter().enumerate() {
-                let (scraped, missed) = run(&slots, tenure, end_ms);
-                let until_ms = tenure.until_ms.unwrap_or(end_ms);
-                let owned = slots.number_from(tenure.from_ms)..slots.number_from(until_ms);
+            let (mut by, mut from_ms, mut heard_ms) = (BTreeMap::new(), 0, 0);
+            for (index, (stays_ms, late_ms)) in moves.into_iter().chain([(50_000, 0)]).enumerate() {
+                let until_ms = from_ms + stays_ms;
+                let tenure = Tenure { from_ms, until_ms, heard_ms };
+                let (scraped, missed) = run(&slots, &tenure, &paces);
+                let owned = slots.number_from(from_ms)..slots.number_from(until_ms);
                 prop_assert!(scraped.iter().all(|slot| owned.contains(slot)));
                 prop_assert_eq!(
                     scraped.len() as i64 + missed as i64,
@@ -166,6 +134,8 @@ mod tests {
                 for slot in scraped {
                     prop_assert_eq!(by.insert(slot, index), None, "scraped twice");
                 }
+                from_ms = until_ms;
+                heard_ms = (until_ms + if calm { late_ms.min(0) } else { late_ms }).max(0);
             }
         }
     }

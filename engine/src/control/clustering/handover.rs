@@ -164,7 +164,7 @@ pub(super) fn restore(
     let messages = of_shards.iter().enumerate().flat_map(|(shard, scrapes)| {
         scrapes
             .chunks(TARGETS_PER_MESSAGE_MAX)
-            .map(move |some| (shard, ToShard::Restore(some.to_vec())))
+            .map(move |some| (shard, ToShard::TakeOver(some.to_vec())))
     });
     Ok(messages.collect())
 }
@@ -173,7 +173,7 @@ pub(super) fn restore(
 pub(super) fn targets(messages: &[(ShardIndex, ToShard)], shard_count: usize) -> Vec<Arc<[u64]>> {
     let mut targets = vec![Vec::new(); shard_count];
     for (shard, message) in messages {
-        if let ToShard::Restore(scrapes) = message {
+        if let ToShard::TakeOver(scrapes) = message {
             targets[*shard].extend(scrapes.iter().map(|scrape| scrape.target.key));
         }
     }
@@ -213,7 +213,7 @@ mod tests {
         let bytes = handover::encode(&scrapes);
         let mut came = 0;
         for (shard, message) in restore(&bytes, 3).unwrap() {
-            let ToShard::Restore(scrapes) = message else {
+            let ToShard::TakeOver(scrapes) = message else {
                 panic!("{message:?}");
             };
             assert!(scrapes.len() <= TARGETS_PER_MESSAGE_MAX);

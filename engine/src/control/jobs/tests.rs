@@ -72,7 +72,7 @@ fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     );
     assert_eq!(jobs.keys_of("x").count(), 3);
     let (added, removed) = told(jobs.apply(&[a.clone(), c.clone()], 0, 4));
-    assert_eq!((added.len(), removed), (0, vec![Ending::End; 3]));
+    assert_eq!((added.len(), removed), (0, vec![Ending::Stale; 3]));
     assert_eq!(jobs.keys_of("x").count(), 0);
     // Another route concerns the job that has it.
     let other = Configured {

@@ -55,11 +55,11 @@ fn no_node_has_both_replicas_and_each_has_one_owner() {
             }
         }
     }
-    assert!(endings[&1].iter().all(|ending| **ending == Ending::End));
+    assert!(endings[&1].iter().all(|ending| **ending == Ending::Stale));
     assert!(
         endings[&0]
             .iter()
-            .all(|ending| **ending == Ending::Move(Some("c".into())))
+            .all(|ending| **ending == Ending::HandOverTo("c".into()))
     );
 }
 

@@ -5,6 +5,7 @@
 use super::Shared;
 use crate::log::disk::Disk;
 use crate::log::gate::Gate;
+use ringscrape_wal::error::ReadError;
 use ringscrape_wal::storage::Storage;
 use ringscrape_wal::thin::{Step, Thinned, Thinning};
 use std::cell::{Cell, RefCell};
@@ -95,10 +96,7 @@ impl<D: Disk> Shared<D> {
             }
             Ok(Step::Leave) => self.discard(thinning).await,
             Ok(Step::Ready(thinned)) => self.install(thinning, thinned).await,
-            Err(error) => {
-                warn!(%error, "cannot make a segment of the log smaller: it stays as it is");
-                self.fail(thinning).await;
-            }
+            Err(error) => self.fail(thinning, &error).await,
         }
         self.thin.is_busy.set(false);
     }
@@ -123,14 +121,12 @@ impl<D: Disk> Shared<D> {
                 bytes = thinned.bytes,
                 "a segment holds only what some endpoints wait for"
             ),
-            Err(error) => {
-                warn!(%error, "cannot make a segment of the log smaller: it stays as it is");
-                self.fail(thinning).await;
-            }
+            Err(error) => self.fail(thinning, &error).await,
         }
     }
 
-    async fn fail(&self, thinning: Thinning) {
+    async fn fail(&self, thinning: Thinning, error: &ReadError) {
+        warn!(%error, "cannot make a segment of the log smaller: it stays as it is");
         let at = self.disk.now() + PAUSE_FAILED;
         self.thin.retry_at.set(Some(at));
         let segment = thinning.segment();

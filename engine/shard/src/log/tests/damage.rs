@@ -32,12 +32,9 @@ fn log() -> (TestDisk, Model, Vec<(u64, usize)>) {
         salt: 9,
         ..LogOptions::default()
     };
-    let mut run = Run::start(&disk, SyncPolicy::Always, options).unwrap();
-    run.until("recovered", |run| run.log.borrow().adopted());
+    let mut run = Run::recovered(&disk, SyncPolicy::Always, options);
     run.receive(&mut model, 0, true);
-    for _ in 0..RECORDS {
-        run.append(&mut model);
-    }
+    run.append(&mut model, RECORDS);
     let places = run.places();
     run.until("written", |run| run.stats().written_bytes > 20_000);
     run.stop(&mut model);
@@ -131,12 +128,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         name: "a torn index: its records are all there",
-        harm: |disk, _| {
-            change(disk, 3, |bytes| {
-                let len = bytes.len();
-                bytes.truncate(len - 3);
-            });
-        },
+        harm: |disk, _| change(disk, 3, |bytes| bytes.truncate(bytes.len() - 3)),
         tools: &[DamageKind::TornTail],
         ..NO_ROW
     },
@@ -159,10 +151,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         name: "a segment under another one's name",
-        harm: |disk, _| {
-            let other = disk.get(&path(1)).unwrap();
-            disk.set(&path(2), other);
-        },
+        harm: |disk, _| disk.set(&path(2), disk.get(&path(1)).unwrap()),
         start: &[DamageKind::SegmentHeader],
         tools: &[DamageKind::SegmentHeader],
         lost: |number| (15..30).contains(&number),
@@ -235,36 +224,16 @@ fn damage_is_reported_and_loses_only_affected_records() {
         assert_eq!(reported, row.start, "{name}: start");
         assert_eq!(found.cursor_slots_damaged, row.slots, "{name}: slots");
         assert_eq!(found.missing, row.missing, "{name}: missing");
-        assert!(
-            found.unrepaired.is_empty(),
-            "{name}: {:?}",
-            found.unrepaired
-        );
+        assert!(found.unrepaired.is_empty(), "{name}: {found:?}");
 
         // Writing continues after the damage, and a second start finds it repaired.
-        let mut run = Run::start(&disk, SyncPolicy::Always, LogOptions::default()).unwrap();
-        run.until("recovered", |run| run.log.borrow().adopted());
-        assert_eq!(run.stats().damaged_places, row.start.len() as u64, "{name}");
-        for kind in DamageKind::ALL {
-            let reported = row
-                .start
-                .iter()
-                .filter(|reported| **reported == kind)
-                .count();
-            assert_eq!(
-                run.stats().damage[kind as usize],
-                reported as u64,
-                "{name}: {kind:?}"
-            );
-        }
-        assert_eq!(
-            run.stats().segments_missing,
-            row.missing.len() as u64,
-            "{name}"
-        );
-        for _ in 0..5 {
-            run.append(&mut model);
-        }
+        let mut run = Run::recovered(&disk, SyncPolicy::Always, LogOptions::default());
+        let stats = run.stats();
+        assert_eq!(stats.damaged_places, row.start.len() as u64, "{name}");
+        let count = |kind| row.start.iter().filter(|one| **one == kind).count() as u64;
+        assert_eq!(stats.damage, DamageKind::ALL.map(count), "{name}");
+        assert_eq!(stats.segments_missing, row.missing.len() as u64, "{name}");
+        run.append(&mut model, 5);
         run.receive(&mut model, 100, false);
         assert_eq!(run.passed_over(), row.passed_over, "{name}: passed over");
         run.stop(&mut model);

@@ -142,19 +142,7 @@ impl TestDisk {
     /// Runs one operation between two waits. The power may be cut before or after it.
     async fn operate<T>(&self, effect: impl FnOnce(&mut State) -> T) -> T {
         self.pass().await;
-        let result = {
-            let mut state = self.state();
-            state.operations += 1;
-            let cuts = state.cut_at == Some(state.operations);
-            if cuts && state.random.one_in(2) {
-                state.cut = true;
-                None
-            } else {
-                let result = effect(&mut state);
-                state.cut = cuts;
-                Some(result)
-            }
-        };
+        let result = self.now_or_never(|state| Ok(effect(state)));
         self.pass().await;
         result.expect("BUG: nothing completes without power")
     }

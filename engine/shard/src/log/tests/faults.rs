@@ -9,16 +9,13 @@ use std::time::Duration;
 
 const EVERY: SyncPolicy = SyncPolicy::Every(Duration::from_millis(100));
 
-fn start(disk: &TestDisk, sync: SyncPolicy) -> Run {
-    let mut run = Run::start(disk, sync, LogOptions::default()).expect("power stays");
-    run.until("recovered", |run| run.log.borrow().adopted());
-    run
-}
-
-fn append(run: &mut Run, model: &mut Model, count: u32) {
-    for _ in 0..count {
-        run.append(model);
-    }
+/// A run with ten records on disk.
+fn synced_run(seed: u64, sync: SyncPolicy) -> (TestDisk, Model, Run) {
+    let (disk, mut model) = (TestDisk::new(seed), Model::new());
+    let mut run = Run::recovered(&disk, sync, LogOptions::default());
+    run.append(&mut model, 10);
+    run.until("synced", all_synced);
+    (disk, model, run)
 }
 
 fn all_synced(run: &Run) -> bool {
@@ -38,17 +35,14 @@ fn assert_whole(disk: &TestDisk, model: &mut Model) {
 #[test]
 fn after_a_failed_sync_records_are_written_again_and_none_is_synced_twice() {
     for sync in [EVERY, SyncPolicy::Always] {
-        let (disk, mut model) = (TestDisk::new(1), Model::new());
-        let mut run = start(&disk, sync);
-        append(&mut run, &mut model, 10);
-        run.until("synced", all_synced);
+        let (disk, mut model, mut run) = synced_run(1, sync);
         disk.set_faults(Faults {
             sync_fails_in: 1,
             ..Faults::default()
         });
-        append(&mut run, &mut model, 10);
+        run.append(&mut model, 10);
         run.until("failed", |run| run.stats().failures_sync > 0);
-        append(&mut run, &mut model, 5);
+        run.append(&mut model, 5);
         disk.set_faults(Faults::default());
         run.until("synced again", all_synced);
         let stats = run.stats();
@@ -66,17 +60,14 @@ fn after_a_failed_sync_records_are_written_again_and_none_is_synced_twice() {
 #[test]
 fn a_full_disk_costs_nothing_once_space_returns() {
     for at_stop in [false, true] {
-        let (disk, mut model) = (TestDisk::new(2), Model::new());
-        let mut run = start(&disk, EVERY);
-        append(&mut run, &mut model, 10);
-        run.until("synced", all_synced);
+        let (disk, mut model, mut run) = synced_run(2, EVERY);
         disk.set_faults(Faults {
             space_bytes: Some(disk.used_bytes() + 100),
             ..Faults::default()
         });
-        append(&mut run, &mut model, 10);
+        run.append(&mut model, 10);
         run.until("full", |run| run.stats().failures_no_space > 0);
-        append(&mut run, &mut model, 30);
+        run.append(&mut model, 30);
         // Retries must not create more and more segments.
         for _ in 0..100 {
             run.turn(Duration::from_secs(1), 20);
@@ -96,15 +87,12 @@ fn a_full_disk_costs_nothing_once_space_returns() {
 
 #[test]
 fn a_disk_that_stays_full_keeps_what_it_took() {
-    let (disk, mut model) = (TestDisk::new(3), Model::new());
-    let mut run = start(&disk, EVERY);
-    append(&mut run, &mut model, 10);
-    run.until("synced", all_synced);
+    let (disk, mut model, mut run) = synced_run(3, EVERY);
     disk.set_faults(Faults {
         space_bytes: Some(disk.used_bytes()),
         ..Faults::default()
     });
-    append(&mut run, &mut model, 10);
+    run.append(&mut model, 10);
     run.until("full", |run| run.stats().failures_no_space > 0);
     run.stop(&mut model);
     drain(&disk.after_power_cut(), &mut model, EVERY);
@@ -113,10 +101,7 @@ fn a_disk_that_stays_full_keeps_what_it_took() {
 
 #[test]
 fn a_directory_that_cannot_be_written_is_read_and_heals() {
-    let (disk, mut model) = (TestDisk::new(4), Model::new());
-    let mut run = start(&disk, EVERY);
-    append(&mut run, &mut model, 10);
-    run.until("synced", all_synced);
+    let (disk, mut model, run) = synced_run(4, EVERY);
     run.crash(&mut model);
     // The tail is torn and cannot be truncated.
     let torn = super::run::dir().join(format!("{:020}.wal", 1));
@@ -127,11 +112,10 @@ fn a_directory_that_cannot_be_written_is_read_and_heals() {
         read_only: true,
         ..Faults::default()
     });
-    let mut run = start(&disk, EVERY);
-    append(&mut run, &mut model, 10);
+    let mut run = Run::recovered(&disk, EVERY, LogOptions::default());
+    run.append(&mut model, 10);
     run.receive(&mut model, 100, false);
-    let received: Vec<u32> = model.received.iter().copied().collect();
-    assert_eq!(received, (0..9).chain(10..20).collect::<Vec<_>>());
+    assert_eq!(model.received, (0..9).chain(10..20).collect());
     assert_eq!(disk.get(&torn), Some(bytes));
     run.until("refused", |run| run.stats().failures_io > 0);
     disk.set_faults(Faults::default());
@@ -139,6 +123,5 @@ fn a_directory_that_cannot_be_written_is_read_and_heals() {
     run.stop(&mut model);
     model.received.clear();
     drain(&disk.after_power_cut(), &mut model, EVERY);
-    let received: Vec<u32> = model.received.iter().copied().collect();
-    assert_eq!(received, (0..9).chain(10..20).collect::<Vec<_>>());
+    assert_eq!(model.received, (0..9).chain(10..20).collect());
 }

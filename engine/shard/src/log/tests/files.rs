@@ -3,9 +3,7 @@
 use crate::executor::{self, Io, Task};
 use crate::log::driver::{Driver, DriverOptions};
 use crate::log::*;
-use ringscrape_wal::definition::{
-    Block, BlockEntry, BlockLabels, Layout, Route, Run, Target, next_id,
-};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Layout, Route, Run, Target};
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -29,47 +27,25 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(len: u32) -> Self {
-        Self::of("e", len)
-    }
-
-    /// Like `new`, for the given endpoint.
-    pub(super) fn of(endpoint: &str, len: u32) -> Self {
-        let block = Arc::new(Block {
-            id: next_id(),
-            labels: BlockLabels {
-                bytes: vec![7; len as usize].into(),
-                entries: (1..=len)
-                    .map(|end| BlockEntry {
-                        bytes_end: end,
-                        holes_end: 0,
-                    })
-                    .collect(),
-                holes: [].into(),
-            }
-            .into(),
-            families: [].into(),
-        });
+    pub(super) fn new(endpoint: &str, len: u32) -> Self {
+        let entry = |bytes_end| BlockEntry {
+            bytes_end,
+            holes_end: 0,
+        };
+        let labels = BlockLabels {
+            bytes: vec![7; len as usize].into(),
+            entries: (1..=len).map(entry).collect(),
+            holes: [].into(),
+        };
+        let run = Run {
+            block: Block::new(labels, [].into()),
+            from: 0,
+            to: len,
+        };
         Self {
-            target: Arc::new(Target {
-                id: next_id(),
-                key: 5,
-                labels: [("job".into(), "j".into())].into(),
-            }),
-            route: Arc::new(Route {
-                id: next_id(),
-                endpoints: [endpoint.into()].into(),
-            }),
-            layout: Arc::new(Layout {
-                id: next_id(),
-                runs: [Run {
-                    block,
-                    from: 0,
-                    to: len,
-                }]
-                .into(),
-                len,
-            }),
+            target: Target::new(5, [("job".into(), "j".into())].into()),
+            route: Route::new([endpoint]),
+            layout: Layout::new([run].into()),
         }
     }
 
@@ -104,7 +80,7 @@ fn on_executor<F: Future<Output = ()> + 'static>(
     assert!(ended.recv().is_ok(), "failed on {io:?}");
 }
 
-fn options(dir: &Path, first_segment: u64, sync: SyncPolicy) -> DriverOptions {
+pub(super) fn options(dir: &Path, first_segment: u64, sync: SyncPolicy) -> DriverOptions {
     DriverOptions {
         dir: dir.to_path_buf(),
         first_segment,
@@ -189,7 +165,7 @@ fn what_one_run_writes_the_next_one_reads() {
         let temp = tempfile::tempdir().unwrap();
         let dir = shard_dir(temp.path(), 0);
         on_executor(io, move || async move {
-            let source = Source::new(100);
+            let source = Source::new("e", 100);
             let small = LogOptions {
                 segment_bytes_max: 20_000,
                 ..LogOptions::default()
@@ -307,10 +283,8 @@ fn a_full_disk_is_survived_on(io: Io) {
     let path = temp.0.path().to_path_buf();
     let dir = shard_dir(&path, 0);
     let filler = path.join("filler");
-    let inside = dir.clone();
     on_executor(io, move || async move {
-        let dir = inside;
-        let source = Source::new(1000);
+        let source = Source::new("e", 1000);
         std::fs::write(&filler, vec![0; 900 << 10]).unwrap();
         let run = Running::start(&dir, SyncPolicy::Always, LogOptions::default());
         run.until("adopted", ShardLog::adopted).await;

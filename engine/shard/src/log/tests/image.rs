@@ -42,7 +42,7 @@ impl Random {
 }
 
 /// The faults to inject. A value of N fails one in N operations, and 0 none.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct Faults {
     pub(super) write_fails_in: u64,
     pub(super) sync_fails_in: u64,

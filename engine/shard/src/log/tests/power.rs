@@ -16,25 +16,29 @@ use std::time::Duration;
 /// Cases that are run unless told otherwise; about a hundred power cuts each.
 const CASES: u64 = 60;
 
-/// The counts of one case.
-struct Outcome {
-    /// Disk operations of its first run.
-    operations: u64,
-    cuts: u64,
-    appended: u32,
-    again: u32,
-    thinned: u64,
+/// The counts of all cases.
+#[derive(Debug, Default)]
+struct Totals {
+    cuts: AtomicU64,
+    appended: AtomicU64,
+    received_again: AtomicU64,
+    thinned: AtomicU64,
+}
+
+fn add(counter: &AtomicU64, amount: impl Into<u64>) {
+    counter.fetch_add(amount.into(), Ordering::Relaxed);
 }
 
 /// Runs the log twice with possible power cuts, then a third time to read what is left.
-fn case(seed: u64, cut_at: Option<u64>) -> Outcome {
+/// Returns the number of disk operations of the first run.
+fn case(seed: u64, cut_at: Option<u64>, totals: &Totals) -> u64 {
     let random = &mut Random::new(seed);
     let sync = match random.below(3) {
         0 => SyncPolicy::Always,
         1 => SyncPolicy::Every(Duration::from_millis(100)),
         _ => SyncPolicy::default(),
     };
-    let options = LogOptions {
+    let mut options = LogOptions {
         segment_bytes_max: [2_000, 9_000, 60_000][random.below(3) as usize],
         keyframe_every: 3,
         thin_bytes_min: 1,
@@ -42,39 +46,22 @@ fn case(seed: u64, cut_at: Option<u64>) -> Outcome {
         salt: seed,
         ..LogOptions::default()
     };
-    let faults = match random.below(8) {
-        0 => Some(Faults {
-            write_fails_in: 4,
-            ..Faults::default()
-        }),
-        1 | 2 => Some(Faults {
-            sync_fails_in: 3,
-            ..Faults::default()
-        }),
-        3 => Some(Faults {
-            space_bytes: Some(random.below(4_000)),
-            ..Faults::default()
-        }),
-        4 => Some(Faults {
-            read_only: true,
-            ..Faults::default()
-        }),
-        _ => None,
-    };
-    // With faults the tail needs room, or records would be dropped by design.
-    let options = match faults {
-        Some(_) => LogOptions {
-            tail_bytes_max: 1 << 20,
-            ..options
-        },
-        None => options,
-    };
+    let mut faults = Faults::default();
+    match random.below(8) {
+        0 => faults.write_fails_in = 4,
+        1 | 2 => faults.sync_fails_in = 3,
+        3 => faults.space_bytes = Some(random.below(4_000)),
+        4 => faults.read_only = true,
+        _ => {}
+    }
+    if faults != Faults::default() {
+        // The tail needs room, or records would be dropped by design.
+        options.tail_bytes_max = 1 << 20;
+    }
     let mut model = Model::new();
     // In half of the cases most records are for another endpoint.
     model.others_share = [0, 0, 6, 7][random.below(4) as usize];
     let mut disk = TestDisk::new(seed);
-    let mut cuts = 0;
-    let mut thinned = 0;
     let mut operations = 0;
     for number in 0..2 {
         match number {
@@ -83,7 +70,7 @@ fn case(seed: u64, cut_at: Option<u64>) -> Outcome {
         }
         if let Some(mut run) = Run::start(&disk, sync, options.clone()) {
             live(&mut run, &mut model, random, 40, faults);
-            thinned += run.stats().segments_thinned;
+            add(&totals.thinned, run.stats().segments_thinned);
             if !disk.is_cut() {
                 run.stop(&mut model);
             } else {
@@ -94,7 +81,7 @@ fn case(seed: u64, cut_at: Option<u64>) -> Outcome {
             operations = disk.operations();
         }
         if disk.is_cut() {
-            cuts += 1;
+            add(&totals.cuts, 1_u64);
             disk = disk.after_power_cut();
         } else {
             disk = disk.after_kill();
@@ -102,17 +89,13 @@ fn case(seed: u64, cut_at: Option<u64>) -> Outcome {
     }
     drain(&disk, &mut model, sync);
     assert_eq!(model.lost(), [0; 0], "promised, and lost");
-    Outcome {
-        operations,
-        cuts,
-        appended: model.appended,
-        again: model.again,
-        thinned,
-    }
+    add(&totals.appended, model.appended);
+    add(&totals.received_again, model.again);
+    operations
 }
 
-fn checked(seed: u64, cut_at: Option<u64>) -> Outcome {
-    catch_unwind(AssertUnwindSafe(|| case(seed, cut_at))).unwrap_or_else(|panic| {
+fn checked(seed: u64, cut_at: Option<u64>, totals: &Totals) -> u64 {
+    catch_unwind(AssertUnwindSafe(|| case(seed, cut_at, totals))).unwrap_or_else(|panic| {
         let message = panic
             .downcast_ref::<String>()
             .map_or("see above", |text| text.as_str());
@@ -127,10 +110,11 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn no_power_cut_loses_invents_or_reorders_anything() {
+    let totals = Totals::default();
     if let Ok(one) = std::env::var("RINGSCRAPE_POWER_CASE") {
         let (seed, cut) = one.split_once(':').expect("CASE:CUT");
         let cut = cut.parse::<u64>().unwrap();
-        checked(seed.parse().unwrap(), Some(cut).filter(|cut| *cut > 0));
+        checked(seed.parse().unwrap(), (cut > 0).then_some(cut), &totals);
         return;
     }
     let cases = number("RINGSCRAPE_POWER_CASES").unwrap_or(CASES);
@@ -138,42 +122,20 @@ fn no_power_cut_loses_invents_or_reorders_anything() {
     let next = AtomicU64::new(first);
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let work = || {
-        let (mut cuts, mut appended, mut again, mut thinned) = (0, 0, 0, 0);
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + cases {
-                return (cuts, appended, again, thinned);
-            }
-            let mut add = |outcome: &Outcome| {
-                cuts += outcome.cuts;
-                appended += u64::from(outcome.appended);
-                again += u64::from(outcome.again);
-                thinned += outcome.thinned;
-            };
-            let whole = checked(seed, None);
-            add(&whole);
-            for cut in 1..=whole.operations {
-                add(&checked(seed, Some(cut)));
+        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in seeds.take_while(|seed| *seed < first + cases) {
+            for cut in 1..=checked(seed, None, &totals) {
+                checked(seed, Some(cut), &totals);
             }
         }
     };
-    let (mut cuts, mut appended, mut again, mut thinned) = (0, 0, 0, 0);
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
-        for thread in threads {
-            let done = thread
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            cuts += done.0;
-            appended += done.1;
-            again += done.2;
-            thinned += done.3;
+        for _ in 0..workers {
+            scope.spawn(work);
         }
     });
-    println!(
-        "{cases} cases, {cuts} power cuts, {appended} records, {again} received again, {thinned} \
-         segments made smaller"
-    );
+    println!("{cases} cases: {totals:?}");
+    let (cuts, thinned) = (totals.cuts.into_inner(), totals.thinned.into_inner());
     assert!(cuts > 20 * cases, "{cuts} power cuts only");
     assert!(thinned > cases, "{thinned} segments made smaller only");
 }

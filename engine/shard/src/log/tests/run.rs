@@ -4,7 +4,7 @@
 use super::disk::TestDisk;
 use super::files::{Source, now_ms};
 use super::image::{Faults, Random};
-use crate::log::driver::{Driver, DriverOptions};
+use crate::log::driver::Driver;
 use crate::log::{SyncPolicy, prepare_in, shard_dir};
 use ringscrape_remote_write::from_log::EndpointReader;
 use ringscrape_remote_write::source::{LogSource, Next};
@@ -50,10 +50,8 @@ pub(super) struct Model {
 impl Model {
     pub(super) fn new() -> Self {
         Self {
-            sources: (0..3).map(|index| Source::new(40 + index * 30)).collect(),
-            others: (0..3)
-                .map(|index| Source::of("o", 50 + index * 30))
-                .collect(),
+            sources: [40, 70, 100].map(|len| Source::new("e", len)).into(),
+            others: [50, 80, 110].map(|len| Source::new("o", len)).into(),
             others_share: 0,
             appended: 0,
             promised: BTreeSet::new(),
@@ -110,13 +108,7 @@ impl Run {
             Err(error) => panic!("{error}"),
         };
         let log = Rc::new(RefCell::new(ShardLog::new(options, first_segment)));
-        let driver_options = DriverOptions {
-            dir: dir.clone(),
-            first_segment,
-            sync,
-            cursor_keep_ms: 1_000,
-            now_ms,
-        };
+        let driver_options = super::files::options(&dir, first_segment, sync);
         let driver = Driver::over(disk.clone(), log.clone(), driver_options);
         let task = driver.clone();
         Some(Self {
@@ -134,15 +126,24 @@ impl Run {
         })
     }
 
-    pub(super) fn append(&mut self, model: &mut Model) {
-        let number = model.appended;
-        model.appended += 1;
-        let scrape = model.source(number).scrape(number);
-        let position = self.log.borrow_mut().append(scrape, now_ms());
-        if let Some((_, before)) = self.places.last() {
-            assert!(*before < position, "places rise");
+    /// Starts a run and waits for its recovery.
+    pub(super) fn recovered(disk: &TestDisk, sync: SyncPolicy, options: LogOptions) -> Self {
+        let mut run = Run::start(disk, sync, options).expect("power stays");
+        run.until("recovered", |run| run.log.borrow().adopted());
+        run
+    }
+
+    pub(super) fn append(&mut self, model: &mut Model, count: u32) {
+        for _ in 0..count {
+            let number = model.appended;
+            model.appended += 1;
+            let scrape = model.source(number).scrape(number);
+            let position = self.log.borrow_mut().append(scrape, now_ms());
+            if let Some((_, before)) = self.places.last() {
+                assert!(*before < position, "places rise");
+            }
+            self.places.push((number, position));
         }
-        self.places.push((number, position));
     }
 
     /// Reads up to `count` records and optionally acknowledges them.
@@ -259,13 +260,8 @@ impl Run {
         self.reader.take_damage().len()
     }
 
-    /// Whether everything has been read.
-    pub(super) fn is_drained(&self) -> bool {
-        self.at_end
-    }
-
-    /// Records in the model which records are synced.
-    fn remember(&mut self, model: &mut Model) {
+    /// Ends the run as a crash would, and notes in the model which records are synced.
+    pub(super) fn crash(self, model: &mut Model) {
         let log = self.log.borrow();
         let synced = log.synced_end();
         let promised = self
@@ -283,16 +279,10 @@ impl Run {
         for _ in 0..TURNS_MAX {
             self.turn(Duration::from_millis(20), 8);
             if self.ended || self.disk.is_cut() {
-                self.remember(model);
-                return;
+                return self.crash(model);
             }
         }
         panic!("never stopped: {:?}", self.stats());
-    }
-
-    /// Ends the run as a crash would.
-    pub(super) fn crash(mut self, model: &mut Model) {
-        self.remember(model);
     }
 }
 
@@ -302,22 +292,18 @@ pub(super) fn live(
     model: &mut Model,
     random: &mut Random,
     turns: usize,
-    faults: Option<Faults>,
+    mut faults: Faults,
 ) {
     let deaf_until = random.below(2) * random.below(turns as u64);
     let (fails_from, fails_until) = (turns / 5, turns * 3 / 4);
     for turn in 0..turns {
-        if let Some(mut faults) = faults {
-            if turn == fails_from {
-                faults.space_bytes = faults.space_bytes.map(|more| run.disk.used_bytes() + more);
-                run.disk.set_faults(faults);
-            } else if turn == fails_until {
-                run.disk.set_faults(Faults::default());
-            }
+        if turn == fails_from {
+            faults.space_bytes = faults.space_bytes.map(|more| run.disk.used_bytes() + more);
+            run.disk.set_faults(faults);
+        } else if turn == fails_until {
+            run.disk.set_faults(Faults::default());
         }
-        for _ in 0..random.below(4) {
-            run.append(model);
-        }
+        run.append(model, random.below(4) as u32);
         if turn as u64 >= deaf_until {
             let (count, acknowledges) = (random.below(6), !random.one_in(3));
             run.receive(model, count, acknowledges);
@@ -337,21 +323,16 @@ pub(super) fn live(
 }
 
 /// Runs without faults until the endpoint has everything.
-pub(super) fn drain(disk: &TestDisk, model: &mut Model, sync: SyncPolicy) -> LogStats {
+pub(super) fn drain(disk: &TestDisk, model: &mut Model, sync: SyncPolicy) {
     disk.set_faults(Faults::default());
-    let options = LogOptions::default();
-    let mut run = Run::start(disk, sync, options).expect("power stays");
-    run.until("recovered", |run| run.log.borrow().adopted());
+    let mut run = Run::recovered(disk, sync, LogOptions::default());
     for _ in 0..TURNS_MAX {
         run.receive(model, 100, true);
-        if run.is_drained() {
-            break;
+        if run.at_end {
+            return run.stop(model);
         }
     }
-    assert!(run.is_drained());
-    let stats = run.stats();
-    run.stop(model);
-    stats
+    panic!("never drained: {:?}", run.stats());
 }
 
 /// The number of segments in the directory.
