@@ -96,7 +96,7 @@ async fn send_all(
     let mut polled_requests = Vec::new();
     loop {
         let stats = queue.stats();
-        let free = allowance_left(allowance, &stats);
+        let free = u32::saturating_sub(allowance, stats.requests_in_flight);
         let polled = queue.poll(&mut source, now(), free, &mut polled_requests);
         if let Some(error) = source.error.take() {
             return Err(error.into());
@@ -151,10 +151,6 @@ fn take(queue: &mut ShardQueue, allowance: &mut u32, message: PosterReply) {
         } => queue.on_result(id, &result, elapsed_us, now()),
         PosterReply::Allowance { requests, .. } => *allowance = requests,
     }
-}
-
-fn allowance_left(allowance: u32, stats: &QueueStats) -> u32 {
-    allowance.saturating_sub(stats.requests_in_flight)
 }
 
 fn wait(wake_at_ms: Option<u64>) -> Duration {
@@ -237,37 +233,39 @@ impl LogSource for Source<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use ringscrape_wal::definition::{Layout, Route, Target, next_id};
 
-    struct Three(u32);
+    pub(crate) fn empty_scrape(key: u64, timestamp_ms: i64) -> Arc<Scrape> {
+        Arc::new(Scrape {
+            target: Arc::new(Target {
+                id: next_id(),
+                key,
+                labels: [].into(),
+            }),
+            route: Arc::new(Route {
+                id: next_id(),
+                endpoints: [].into(),
+            }),
+            timestamp_ms,
+            layout: Arc::new(Layout {
+                id: next_id(),
+                runs: [].into(),
+                len: 0,
+            }),
+            values: vec![],
+            stale: [].into(),
+            sides: None,
+        })
+    }
+
+    struct Three(i64);
 
     impl Supply for Three {
         fn next_scrape(&mut self) -> Result<Option<Arc<Scrape>>, ReadError> {
             self.0 += 1;
-            Ok((self.0 <= 3).then(|| {
-                Arc::new(Scrape {
-                    target: Arc::new(Target {
-                        id: next_id(),
-                        key: 1,
-                        labels: [].into(),
-                    }),
-                    route: Arc::new(Route {
-                        id: next_id(),
-                        endpoints: [].into(),
-                    }),
-                    timestamp_ms: i64::from(self.0),
-                    layout: Arc::new(Layout {
-                        id: next_id(),
-                        runs: [].into(),
-                        len: 0,
-                    }),
-                    values: vec![],
-                    stale: [].into(),
-                    sides: None,
-                })
-            }))
+            Ok((self.0 <= 3).then(|| empty_scrape(1, self.0)))
         }
 
         fn watch(&mut self, _: &QueueStats, _: &[Notice]) {}

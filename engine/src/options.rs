@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Open files that are left for the API, remote write, discovery and the log.
 pub(crate) const FILES_RESERVED: u64 = 192;
 
-/// What `ringscrape run` is told on its command line.
+/// The command line options of `ringscrape run`.
 #[derive(Debug, Clone)]
 pub struct RunOptions {
     /// Configuration file.
@@ -45,21 +45,20 @@ pub struct RunOptions {
     pub cluster: Option<ClusterOptions>,
 }
 
-/// What it may be told besides; the default changes nothing.
+/// Further options, whose defaults give the behaviour of [`crate::run`].
 #[derive(Debug, Clone, Default)]
 pub struct MoreOptions {
-    /// How shards reach the kernel, whatever it allows; `None`: by io_uring where it is allowed.
+    /// The shards' I/O interface; `None` uses io_uring where the kernel allows it.
     pub io: Option<Io>,
     /// Where the API listens besides `listen_address`.
     pub more_listen_addresses: Vec<SocketAddr>,
     /// The path under which API and pages are served.
     pub mount: Mount,
-    /// Whether a configuration that asks for what only a server does is refused.
+    /// Whether to refuse keys that only a Prometheus server acts on.
     pub strict: bool,
     /// What `--enable-feature` has turned on.
     pub features: Features,
-    /// How often is looked whether the text of the configuration has changed, to reload it then;
-    /// `None`: never.
+    /// How often to check the configuration files for changes; `None` turns that off.
     pub reload_interval_ms: Option<u64>,
     /// How long a minority of a cluster waits before it takes over the targets of silent members;
     /// 0 = until an operator says so. `None`: 45 s.
@@ -100,21 +99,21 @@ pub enum RunError {
     /// The web configuration, or what it names, is wrong.
     #[error("{reason}")]
     WebConfig {
-        /// What, and where.
+        /// The problem and its file.
         reason: String,
     },
     /// The API's address cannot be listened on.
     #[error("cannot listen on {address} (--web.listen-address): {source}")]
     Listen {
-        /// The address.
+        /// The configured listen address.
         address: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// A thread or the runtime could not be started.
     #[error("cannot start {what}: {reason}")]
     Start {
-        /// What.
+        /// The component that did not start.
         what: String,
         /// Why, and what to do.
         reason: String,
@@ -128,9 +127,9 @@ pub enum RunError {
     /// A shard ended although nobody asked it to.
     #[error("shard {shard} has ended: {reason}")]
     Shard {
-        /// Which.
+        /// The shard's index.
         shard: ShardIndex,
-        /// Why.
+        /// The error that it ended with.
         reason: String,
     },
     /// Shards did not finish after they were told to.
@@ -139,7 +138,14 @@ pub enum RunError {
          scrapes may be missing; look for a disk that does not answer"
     )]
     Stop {
-        /// How many.
+        /// The number of shards that are still running.
         running: usize,
     },
+}
+
+impl RunError {
+    pub(crate) fn start(what: &str, reason: &dyn std::fmt::Display) -> Self {
+        let (what, reason) = (what.to_owned(), reason.to_string());
+        Self::Start { what, reason }
+    }
 }

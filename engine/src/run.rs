@@ -32,7 +32,7 @@ pub fn run(options: RunOptions) -> Result<(), RunError> {
     run_with(options, MoreOptions::default())
 }
 
-/// The same, told more.
+/// Like [`run`], with further options.
 ///
 /// # Errors
 /// As [`run`].
@@ -42,12 +42,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
     let (io, refused) = match more.io {
         Some(Io::Uring) => match executor::uring_refused() {
             None => (Io::Uring, None),
-            Some(reason) => {
-                return Err(RunError::Start {
-                    what: "on io_uring".to_owned(),
-                    reason,
-                });
-            }
+            Some(reason) => return Err(RunError::start("on io_uring", &reason)),
         },
         Some(Io::Epoll) => (Io::Epoll, None),
         None => Io::find(),
@@ -60,9 +55,9 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| start_error("the control thread", &error))?;
+        .map_err(|error| RunError::start("the control thread", &error))?;
     let network = Background::start("network");
-    let network = network.map_err(|error| start_error("the network thread", &error))?;
+    let network = network.map_err(|error| RunError::start("the network thread", &error))?;
     let result = runtime.block_on(async {
         let mut listeners = vec![listen(options.listen_address, &network)?];
         for address in &more.more_listen_addresses {
@@ -112,12 +107,9 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
                 connections_max,
                 standstill_ms,
             };
-            let thread =
-                ShardThread::start(options, reports.clone()).map_err(|reason| RunError::Start {
-                    what: format!("shard {shard}"),
-                    reason,
-                })?;
-            shards.push(thread);
+            let thread = ShardThread::start(options, reports.clone());
+            let failed = |reason| RunError::start(&format!("shard {shard}"), &reason);
+            shards.push(thread.map_err(failed)?);
         }
         drop(reports);
         let scheme = if sites.current().has_tls() {
@@ -188,7 +180,11 @@ fn join(
         reason: error.to_string(),
     })?;
     info!(node = %thread.name, gossip = %thread.gossip_address, "part of a cluster");
-    Ok(Gossip::new(thread, options, messages))
+    Ok(Gossip {
+        thread,
+        options,
+        messages,
+    })
 }
 
 /// Starts the store of configurations.
@@ -202,22 +198,9 @@ fn serve(
         storage_path: storage.path().to_owned(),
     };
     let store = store::start_in_cluster(&settings.store, &place, links);
-    let store = store.map_err(|reason| RunError::Start {
-        what: "the store of configurations".to_owned(),
-        reason,
-    })?;
+    let store = store.map_err(|reason| RunError::start("the store of configurations", &reason))?;
     let service = Service::new(config, settings.clone(), store);
-    service.map_err(|reason| RunError::Start {
-        what: "the scraping service".to_owned(),
-        reason,
-    })
-}
-
-fn start_error(what: &str, error: &dyn std::error::Error) -> RunError {
-    RunError::Start {
-        what: what.to_owned(),
-        reason: error.to_string(),
-    }
+    service.map_err(|reason| RunError::start("the scraping service", &reason))
 }
 
 /// Open files that each shard needs besides its connections.

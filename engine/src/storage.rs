@@ -1,9 +1,9 @@
 //! Takes `--storage.path` and gives the locked folder, or an error that says who holds it.
 
 use ringscrape_shard::OldShardLog;
-use std::fs::{File, OpenOptions};
+use serde::de::DeserializeOwned;
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
@@ -94,10 +94,8 @@ impl Storage {
             .truncate(false)
             .open(&file)
             .map_err(io("open", &file))?;
-        // SAFETY: the descriptor is open for as long as `lock` lives.
-        if unsafe { libc::flock(lock.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
-            let source = std::io::Error::last_os_error();
-            if source.kind() != std::io::ErrorKind::WouldBlock {
+        if let Err(error) = lock.try_lock() {
+            if let TryLockError::Error(source) = error {
                 return Err(io("lock", &file)(source));
             }
             let mut pid = String::new();
@@ -135,13 +133,8 @@ impl Storage {
         let present = format!("{shard_count} {SHARING}");
         let mut is_same = false;
         let before = match std::fs::read_to_string(&file) {
-            Ok(text) => match text
-                .split_whitespace()
-                .next()
-                .unwrap_or("")
-                .parse::<usize>()
-            {
-                Ok(count) if (1..=SHARDS_MAX).contains(&count) => {
+            Ok(text) => match text.split_whitespace().next().map(str::parse::<usize>) {
+                Some(Ok(count)) if (1..=SHARDS_MAX).contains(&count) => {
                     is_same = text.trim() == present;
                     Some(count)
                 }
@@ -197,6 +190,19 @@ impl Storage {
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Reads a small state file. A missing or damaged one gives the default.
+pub(crate) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> T {
+    serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
+}
+
+/// Replaces a small state file atomically, on a blocking thread and without a sync.
+pub(crate) async fn replace_file(path: PathBuf, bytes: Vec<u8>) -> std::io::Result<()> {
+    let new = path.with_extension("new");
+    let write = move || std::fs::write(&new, bytes).and_then(|()| std::fs::rename(&new, path));
+    // The task is cancelled only while the process stops.
+    crate::task::blocking(write).await.unwrap_or(Ok(()))
 }
 
 fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> StorageError {

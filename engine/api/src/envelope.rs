@@ -18,16 +18,10 @@ pub(crate) fn bad_data(text: &str) -> Response {
 }
 
 /// Runs `work` on a thread for blocking work, so that it delays no other request.
-pub(crate) async fn aside<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
-    ringscrape_runtime::task::blocking(work)
-        .await
-        .map_err(|error| {
-            failure(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "internal",
-                &error.to_string(),
-            )
-        })
+    let internal = |text: String| failure(StatusCode::INTERNAL_SERVER_ERROR, "internal", &text);
+    let result = ringscrape_runtime::task::blocking(work).await;
+    result.map_err(|error| internal(error.to_string()))
 }

@@ -79,14 +79,18 @@ fn active_target(status: &TargetStatus) -> Value {
         "lastError": status.last_error,
         "lastScrape": timestamp(status.last_scrape_ms),
         "lastScrapeDuration": status.last_duration_s,
-        "health": match status.health {
-            Health::Unknown => "unknown",
-            Health::Up => "up",
-            Health::Down => "down",
-        },
+        "health": health_word(status.health),
         "scrapeInterval": format_duration(target.interval_ms),
         "scrapeTimeout": format_duration(target.timeout_ms),
     })
+}
+
+pub(super) fn health_word(health: Health) -> &'static str {
+    match health {
+        Health::Unknown => "unknown",
+        Health::Up => "up",
+        Health::Down => "down",
+    }
 }
 
 pub(super) fn labels_object<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> Value {
@@ -129,20 +133,9 @@ mod tests {
             dropped_count: 1,
         };
         let shown = |filter| targets(&[], std::slice::from_ref(&job), filter, None);
-        assert_eq!(
-            shown(StateFilter::Any)["droppedTargets"]
-                .as_array()
-                .unwrap()
-                .len(),
-            1
-        );
-        assert!(
-            shown(StateFilter::Neither)["droppedTargets"]
-                .as_array()
-                .unwrap()
-                .is_empty()
-        );
+        assert_eq!(shown(StateFilter::Neither)["droppedTargets"], json!([]));
         let all = shown(StateFilter::Any);
+        assert_eq!(all["droppedTargets"].as_array().unwrap().len(), 1);
         assert_eq!(all["droppedTargets"][0]["discoveredLabels"]["x"], "y");
         assert_eq!(all["droppedTargetCounts"]["a"], 1);
     }

@@ -58,7 +58,7 @@ pub enum Query {
         /// Receives the result.
         answer: oneshot::Sender<Vec<TargetStatus>>,
     },
-    /// How this node has stored configurations, and how its targets of them are.
+    /// This node's status of stored configurations.
     Configs {
         /// The selection; `None` selects all.
         names: Option<Vec<String>>,
@@ -169,28 +169,23 @@ struct Context {
     sites: Arc<Sites>,
 }
 
-/// Whether requests that change this node's state are refused.
-fn is_lifecycle_refused(context: &Context) -> bool {
-    !context.options.lifecycle
+const STOPPING: &str = "no answer: ringscrape is stopping, or a shard is stuck";
+
+/// Asks the control loop. Gives `None` if it does not answer.
+async fn query<T>(
+    queries: &mpsc::Sender<Query>,
+    question: impl FnOnce(oneshot::Sender<T>) -> Query,
+) -> Option<T> {
+    let (answer, answered) = oneshot::channel();
+    queries.send(question(answer)).await.ok()?;
+    answered.await.ok()
 }
 
-/// Asks the control loop; the error is a response that says that the process is stopping.
+/// Like [`query`], with the error response for a handler.
 async fn ask<T>(
     context: &Context,
-    query: impl FnOnce(oneshot::Sender<T>) -> Query,
+    question: impl FnOnce(oneshot::Sender<T>) -> Query,
 ) -> Result<T, Response> {
-    let (answer, answered) = oneshot::channel();
-    let stopping = || {
-        (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "no answer: ringscrape is stopping, or a shard is stuck\n",
-        )
-            .into_response()
-    };
-    context
-        .queries
-        .send(query(answer))
-        .await
-        .map_err(|_| stopping())?;
-    answered.await.map_err(|_| stopping())
+    let stopping = || (StatusCode::SERVICE_UNAVAILABLE, format!("{STOPPING}\n")).into_response();
+    query(&context.queries, question).await.ok_or_else(stopping)
 }

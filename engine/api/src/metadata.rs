@@ -2,7 +2,7 @@
 //! `/api/v1/metadata` and `/api/v1/targets/metadata`.
 
 use crate::cluster::Selector;
-use crate::envelope::{aside, bad_data, success};
+use crate::envelope::{bad_data, run_blocking, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
 use crate::{Context, Query, TargetMetadata, ask};
@@ -35,7 +35,7 @@ async fn respond(
     list: fn(&[TargetMetadata], &Parameters) -> Result<Value, String>,
 ) -> Result<Response, Response> {
     let targets = ask(context, Query::Metadata).await?;
-    aside(move || {
+    run_blocking(move || {
         list(&targets, &parameters).map_or_else(|text| bad_data(&text), |data| success(&data))
     })
     .await

@@ -2,10 +2,8 @@
 //! in [`router`].
 
 use super::gate::gate;
-use super::{
-    ApiOptions, Context, Query, StateFilter, ask, cluster, configs, is_lifecycle_refused, json,
-};
-use crate::envelope::{aside, success};
+use super::{ApiOptions, Context, Query, StateFilter, ask, cluster, configs, json};
+use crate::envelope::{run_blocking, success};
 use crate::{discovered, metadata, status, web};
 use axum::Router;
 use axum::extract::{Query as UrlQuery, Request, State};
@@ -66,11 +64,8 @@ async fn version() -> impl IntoResponse {
 async fn refuse_foreign_origin(request: Request, next: Next) -> Response {
     let changes = !matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS");
     if changes && is_foreign(request.headers()) {
-        return (
-            StatusCode::FORBIDDEN,
-            "requests from another site's page are refused\n",
-        )
-            .into_response();
+        let text = "requests from another site's page are refused\n";
+        return (StatusCode::FORBIDDEN, text).into_response();
     }
     next.run(request).await
 }
@@ -92,13 +87,8 @@ fn is_foreign(headers: &HeaderMap) -> bool {
 
 async fn metrics(State(context): State<Context>) -> Result<impl IntoResponse, Response> {
     let text = ask(&context, Query::Metrics).await?;
-    Ok((
-        [(
-            header::CONTENT_TYPE,
-            "text/plain; version=0.0.4; charset=utf-8",
-        )],
-        text,
-    ))
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    Ok(([(header::CONTENT_TYPE, content_type)], text))
 }
 
 async fn ready(State(context): State<Context>) -> Result<Response, Response> {
@@ -120,10 +110,10 @@ fn refusal(context: &Context, request: &Request, action: &str, signal: &str) -> 
     }
     let text =
         format!("{action} over HTTP is off: start with --web.enable-lifecycle, or send {signal}\n");
-    is_lifecycle_refused(context).then(|| (StatusCode::FORBIDDEN, text).into_response())
+    (!context.options.lifecycle).then(|| (StatusCode::FORBIDDEN, text).into_response())
 }
 
-async fn quit(State(context): State<Context>, request: Request) -> Response {
+async fn quit(context: State<Context>, request: Request) -> Response {
     refusal(&context, &request, "stopping", "SIGTERM").unwrap_or_else(|| {
         // In a task of its own, which runs when the answer has been written.
         ringscrape_runtime::task::spawn(async {
@@ -134,7 +124,7 @@ async fn quit(State(context): State<Context>, request: Request) -> Response {
     })
 }
 
-async fn reload(State(context): State<Context>, request: Request) -> Result<Response, Response> {
+async fn reload(context: State<Context>, request: Request) -> Result<Response, Response> {
     if let Some(refusal) = refusal(&context, &request, "reloading", "SIGHUP") {
         return Ok(refusal);
     }
@@ -155,7 +145,7 @@ async fn targets(
         .get("state")
         .map_or(StateFilter::Any, |text| StateFilter::parse(text));
     let view = ask(&context, Query::Targets).await?;
-    aside(move || {
+    run_blocking(move || {
         let pool = parameters.get("scrapePool").map(String::as_str);
         let pool = pool.filter(|pool| !pool.is_empty());
         let data = json::targets(&view.statuses, &view.jobs, filter, pool);

@@ -1,7 +1,7 @@
 //! Takes the process's flags, files and reload state and gives Prometheus' `/api/v1/status/*`.
 
 use crate::configs::without_secrets;
-use crate::envelope::{aside, success};
+use crate::envelope::{run_blocking, success};
 use crate::json::timestamp;
 use crate::{Context, Query, ask};
 use axum::extract::State;
@@ -56,7 +56,7 @@ pub(crate) async fn runtime_info(State(context): State<Context>) -> Result<Respo
 
 pub(crate) async fn config(State(context): State<Context>) -> Result<Response, Response> {
     let status = ask(&context, Query::Status).await?;
-    aside(move || {
+    run_blocking(move || {
         let mut files = status.files.iter().map(|(path, text)| {
             // A file in force is valid YAML.
             let yaml = without_secrets(text.expose()).unwrap_or_default();

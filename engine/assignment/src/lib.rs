@@ -7,7 +7,7 @@
 mod ownership;
 mod slots;
 
-pub use ownership::{JobVersions, Ownership, SettingsVersion, Share};
+pub use ownership::{JobVersions, Ownership, SettingsVersion, VersionSlots};
 pub use slots::{Ending, OwnSlots, Until};
 
 /// The shard that scrapes a target. A change of this function must raise `SHARING` in the engine's

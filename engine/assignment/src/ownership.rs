@@ -61,7 +61,7 @@ impl<V> Copy for JobVersions<'_, V> {}
 
 /// The slots in which this node scrapes a target with one version of the settings.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Share {
+pub struct VersionSlots {
     /// An index into [`JobVersions::versions`].
     pub version: usize,
     /// The range of slots.
@@ -71,12 +71,12 @@ pub struct Share {
 impl Ownership<'_> {
     /// This node's current or next slots of a target, and those that follow without a gap under
     /// another version. `sent_from_ms` is the start of the shard's present assignment, if any.
-    pub fn shares<V: SettingsVersion>(
+    pub fn own_slots<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,
         key: u64,
         sent_from_ms: Option<i64>,
-    ) -> (Option<Share>, Option<Share>) {
+    ) -> (Option<VersionSlots>, Option<VersionSlots>) {
         let (mut first, mut second) = (None::<(usize, Window)>, None::<(usize, Window)>);
         for (index, version) in job.versions.iter().enumerate() {
             let Some(placement) = version.placement(key) else {
@@ -96,18 +96,20 @@ impl Ownership<'_> {
             let first = first.as_ref();
             first.is_some_and(|(_, first)| first.until_ms == Some(next.1.from_ms))
         };
-        let second = second.filter(follows).map(|(version, window)| Share {
-            version,
-            slots: OwnSlots {
-                from_ms: window.from_ms,
-                after_crash: false,
-                until: self.until(job, version, key, window),
-            },
-        });
+        let second = second
+            .filter(follows)
+            .map(|(version, window)| VersionSlots {
+                version,
+                slots: OwnSlots {
+                    from_ms: window.from_ms,
+                    after_crash: false,
+                    until: self.until(job, version, key, window),
+                },
+            });
         let first = first.and_then(|(version, window)| {
             let placement = job.versions[version].placement(key)?;
             let (from_ms, after_crash) = self.first_slot(job, placement, &window, sent_from_ms);
-            Some(Share {
+            Some(VersionSlots {
                 version,
                 slots: OwnSlots {
                     from_ms,
@@ -126,9 +128,9 @@ impl Ownership<'_> {
         };
         match version.is_clustered() {
             true => self
-                .coming(timeline)
-                .any(|(_, view)| my_hash(timeline, view, job.id) == Some(version.hash())),
-            false => self.alone(timeline, job, version).is_some(),
+                .views_from_now(timeline)
+                .any(|(_, view)| announced_hash(timeline, view, job.id) == Some(version.hash())),
+            false => self.unclustered_window(timeline, job, version).is_some(),
         }
     }
 
@@ -147,33 +149,33 @@ impl Ownership<'_> {
             (Some(_), Some(of_job)) if version.is_clustered() => {
                 of_job.window_of(version.hash(), placement, self.now_ms)
             }
-            (Some(timeline), _) => self.alone(timeline, job, version),
+            (Some(timeline), _) => self.unclustered_window(timeline, job, version),
             (None, _) => self
                 .is_configured(job, version)
                 .then(|| window(i64::MIN, None)),
         }
     }
 
-    /// When this node scrapes all targets of a job that is not shared: as long as it does not say
-    /// in the cluster that it shares it.
-    fn alone<V: SettingsVersion>(
+    /// The window of a version with clustering off. This node scrapes all of its targets for as
+    /// long as it does not announce the job to the cluster.
+    fn unclustered_window<V: SettingsVersion>(
         &self,
         timeline: &Timeline,
         job: JobVersions<'_, V>,
         version: &V,
     ) -> Option<Window> {
-        let published = |view: &View| my_hash(timeline, view, job.id);
+        let published = |view: &View| announced_hash(timeline, view, job.id);
         let newest = job.versions.last()?;
         if self.is_configured(job, version) {
-            let mut coming = self.coming(timeline);
-            let (from_ms, _) = coming.find(|(_, view)| published(view).is_none())?;
+            let mut views_from_now = self.views_from_now(timeline);
+            let (from_ms, _) = views_from_now.find(|(_, view)| published(view).is_none())?;
             return Some(window(from_ms, None));
         }
         if job.is_removed || !newest.is_clustered() {
             return None;
         }
-        let mut coming = self.coming(timeline);
-        let until = coming.find(|(_, view)| published(view) == Some(newest.hash()));
+        let mut views_from_now = self.views_from_now(timeline);
+        let until = views_from_now.find(|(_, view)| published(view) == Some(newest.hash()));
         let until_ms = until.map(|(from_ms, _)| from_ms);
         let is_over = until_ms.is_some_and(|until_ms| until_ms <= self.now_ms);
         (!is_over).then(|| window(i64::MIN, until_ms))
@@ -186,14 +188,16 @@ impl Ownership<'_> {
     }
 
     /// The present view and those after it.
-    fn coming<'t>(&self, timeline: &'t Timeline) -> impl Iterator<Item = (i64, &'t View)> {
+    fn views_from_now<'t>(&self, timeline: &'t Timeline) -> impl Iterator<Item = (i64, &'t View)> {
         let views = timeline.views();
         let after = views.partition_point(|(from_ms, _)| *from_ms <= self.now_ms);
-        let coming = &views[after.saturating_sub(1)..];
-        coming.iter().map(|(from_ms, view)| (*from_ms, &**view))
+        let views_from_now = &views[after.saturating_sub(1)..];
+        views_from_now
+            .iter()
+            .map(|(from_ms, view)| (*from_ms, &**view))
     }
 
-    /// The first slot time that is scraped, and whether it came by a crash.
+    /// The first slot to scrape, and whether it is taken over from a crashed node.
     fn first_slot<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,
@@ -223,10 +227,10 @@ impl Ownership<'_> {
         job: JobVersions<'_, V>,
         placement: &PlacementKey,
     ) -> Option<i64> {
-        let me = |timeline: &&Timeline| is_active(timeline, timeline.view_at(self.now_ms));
-        self.before.filter(me)?;
-        let members = self.timeline?.view_at(self.now_ms).members();
-        let is_gone = |name: &str| members.iter().all(|one| *one.name != *name);
+        let before = self.before?;
+        before.view_at(self.now_ms).index_of(before.me())?;
+        let view = self.timeline?.view_at(self.now_ms);
+        let is_gone = |name: &str| view.index_of(name).is_none();
         job.before?.gone_since(placement, self.now_ms, is_gone)
     }
 
@@ -240,20 +244,19 @@ impl Ownership<'_> {
     ) -> Option<Until> {
         let at_ms = window.until_ms?;
         let agreed = self.timeline?.view_at(at_ms).job(job.id);
-        let alone = job.versions.last().filter(|newest| !newest.is_clustered());
         let next = match agreed {
             Some(ring) => job
                 .versions
                 .iter()
                 .find(|version| version.hash() == ring.config_hash),
-            None => alone,
+            None => job.versions.last().filter(|newest| !newest.is_clustered()),
         };
         let placement = job.versions[version].placement(key)?;
         let is_unowned = |ring: &JobRing| ring.is_refused(placement) || ring.is_spare(placement);
         let is_unowned = window.after.is_none() && agreed.is_some_and(is_unowned);
         let series = match (next, window.after) {
             _ if is_unowned => Ending::Stale,
-            // By the settings that are in force then there is no such target.
+            // The next version has no such target.
             (Some(next), _) if next.placement(key).is_none() => {
                 match next.continues_series(&job.versions[version], key) {
                     true => Ending::Replaced,
@@ -268,21 +271,10 @@ impl Ownership<'_> {
     }
 }
 
-/// The settings of a job that this node says it has.
-fn my_hash(timeline: &Timeline, view: &View, job: JobId) -> Option<u64> {
-    let me = timeline.me();
-    let members = view.members();
-    let index = members.binary_search_by(|member| member.name.cmp(me));
-    let version = members[index.ok()?].stage.job(job)?;
-    Some(version.config_hash)
-}
-
-fn is_active(timeline: &Timeline, view: &View) -> bool {
-    let me = timeline.me();
-    let found = view
-        .members()
-        .binary_search_by(|member| member.name.cmp(me));
-    found.is_ok()
+/// The hash of a job's settings that this node announces in `view`.
+fn announced_hash(timeline: &Timeline, view: &View, job: JobId) -> Option<u64> {
+    let me = &view.members()[view.index_of(timeline.me())? as usize];
+    Some(me.stage.job(job)?.config_hash)
 }
 
 fn window(from_ms: i64, until_ms: Option<i64>) -> Window {

@@ -2,10 +2,10 @@
 //! and to advertise.
 
 use super::options::{ClusterOptions, GOSSIP_PORT, GossipError};
-use std::ffi::CStr;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use nix::net::if_::InterfaceFlags;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-/// Where to listen: as told, else [`GOSSIP_PORT`] on the API's host.
+/// The configured listen address, or [`GOSSIP_PORT`] on the API's host.
 pub(super) fn listen_address(options: &ClusterOptions, api_address: SocketAddr) -> SocketAddr {
     let default = || SocketAddr::new(api_address.ip(), GOSSIP_PORT);
     options.listen_address.unwrap_or_else(default)
@@ -14,13 +14,13 @@ pub(super) fn listen_address(options: &ClusterOptions, api_address: SocketAddr) 
 /// The address to advertise. `bound` is the listen address with its real port.
 ///
 /// # Errors
-/// No address can be found, or it can only be reached from this host while others are told of it.
+/// There is no address that other nodes could reach.
 pub(super) fn advertise_address(
     options: &ClusterOptions,
     bound: SocketAddr,
 ) -> Result<SocketAddr, GossipError> {
     let address = match &options.advertise_address {
-        Some(text) => told(text, bound.port())?,
+        Some(text) => resolve(text, bound.port())?,
         None if !bound.ip().is_unspecified() => bound,
         None => {
             let ip = of_interfaces(&options.advertise_interfaces, bound, &interfaces()?)?;
@@ -58,7 +58,7 @@ pub(super) fn check_secrecy(
     Ok(())
 }
 
-fn told(text: &str, port: u16) -> Result<SocketAddr, GossipError> {
+fn resolve(text: &str, port: u16) -> Result<SocketAddr, GossipError> {
     if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, port));
     }
@@ -81,7 +81,7 @@ fn flag(reason: String) -> GossipError {
     }
 }
 
-/// The best address of the first interface that has a fit one.
+/// The best address of the named interfaces; the earlier name wins a tie.
 fn of_interfaces(
     names: &[String],
     bound: SocketAddr,
@@ -124,52 +124,19 @@ fn rank(ip: &IpAddr) -> Option<u8> {
 
 /// Names and addresses of the interfaces that are up.
 fn interfaces() -> Result<Vec<(String, IpAddr)>, GossipError> {
-    let mut first = std::ptr::null_mut();
-    // SAFETY: the call writes one pointer, to a list that is freed below.
-    if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
-        let error = std::io::Error::last_os_error();
-        return Err(flag(format!(
-            "not given, and interfaces cannot be listed: {error}"
-        )));
-    }
-    let mut found = Vec::new();
-    let mut next = first;
-    while !next.is_null() {
-        // SAFETY: `next` is an entry of the list, which is not freed yet.
-        let entry = unsafe { &*next };
-        next = entry.ifa_next;
-        let is_up = entry.ifa_flags & (libc::IFF_UP as libc::c_uint) != 0;
-        if entry.ifa_addr.is_null() || entry.ifa_name.is_null() || !is_up {
-            continue;
-        }
-        // SAFETY: the address is not null, and its family says which type it is.
-        let ip = unsafe { ip_of(entry.ifa_addr) };
-        // SAFETY: the name is a text with a zero at its end.
-        let name = unsafe { CStr::from_ptr(entry.ifa_name) };
-        found.extend(ip.map(|ip| (name.to_string_lossy().into_owned(), ip)));
-    }
-    // SAFETY: `first` came from `getifaddrs` and nothing of the list is used any more.
-    unsafe { libc::freeifaddrs(first) };
-    Ok(found)
-}
-
-/// # Safety
-/// `address` points to an address of the type that its family says.
-unsafe fn ip_of(address: *const libc::sockaddr) -> Option<IpAddr> {
-    // SAFETY: every address starts with its family.
-    match i32::from(unsafe { (*address).sa_family }) {
-        libc::AF_INET => {
-            // SAFETY: an address of this family is a `sockaddr_in`.
-            let v4 = unsafe { &*address.cast::<libc::sockaddr_in>() };
-            Some(Ipv4Addr::from(v4.sin_addr.s_addr.to_ne_bytes()).into())
-        }
-        libc::AF_INET6 => {
-            // SAFETY: an address of this family is a `sockaddr_in6`.
-            let v6 = unsafe { &*address.cast::<libc::sockaddr_in6>() };
-            Some(Ipv6Addr::from(v6.sin6_addr.s6_addr).into())
-        }
-        _ => None,
-    }
+    let all = nix::ifaddrs::getifaddrs().map_err(std::io::Error::from);
+    let unlisted = |error| format!("not given, and interfaces cannot be listed: {error}");
+    let all = all.map_err(unlisted).map_err(flag)?;
+    let up = all.filter(|entry| entry.flags.contains(InterfaceFlags::IFF_UP));
+    let found = up.filter_map(|entry| {
+        let address = entry.address?;
+        let ip = match address.as_sockaddr_in() {
+            Some(v4) => Ipv4Addr::from(v4.ip()).into(),
+            None => address.as_sockaddr_in6()?.ip().into(),
+        };
+        Some((entry.interface_name, ip))
+    });
+    Ok(found.collect())
 }
 
 #[cfg(test)]
@@ -208,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_counts() {
+    fn the_advertise_flag_wins() {
         let advertise = |text: &str, on: &str| {
             let options = ClusterOptions {
                 advertise_address: Some(text.to_owned()),

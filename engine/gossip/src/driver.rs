@@ -2,16 +2,14 @@
 
 use super::incarnation::Incarnation;
 use super::join::{self, Found, JoinAddress};
-use super::mailbox::{FromGossip, GossipStatus, StoreSlot, StreamCounters, ToGossip};
+use super::mailbox::{FromGossip, GossipStatus, ToGossip};
 use super::options::ClusterOptions;
 use super::shared::{Core, JoinRound, now};
 use super::sockets::Sockets;
 use super::streams::{self, Shared};
 use super::waiting::Waiting;
-use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use ringscrape_cluster::exchange::Purpose;
-use ringscrape_cluster::node::{Node, Outbox};
 use ringscrape_cluster::state::Event;
 use ringscrape_cluster::timeline::Timeline;
 use ringscrape_runtime::{clock, task};
@@ -26,48 +24,26 @@ use tracing::{debug, info, warn};
 /// Datagrams that are read in one go, before anything else has its turn.
 const DATAGRAMS_PER_TURN: usize = 64;
 /// How long a round of join addresses waits for those that do not answer.
-const JOIN_PATIENCE: Duration = Duration::from_millis(JOIN_PATIENCE_MS);
+const JOIN_TIMEOUT: Duration = Duration::from_millis(JOIN_TIMEOUT_MS);
 /// A node that has just started tries all join addresses again for as long.
-const JOIN_PATIENCE_MS: u64 = 2_000;
+const JOIN_TIMEOUT_MS: u64 = 2_000;
 /// The pause between two such tries.
 const JOIN_PAUSE_MS: u64 = 150;
 /// A node that knows nobody tries its join addresses at least this often.
 const LONELY_REJOIN_MS: u64 = 5_000;
 
-/// The loop of the gossip thread.
+/// What the gossip thread starts with.
 pub(super) struct Driver {
-    node: Node,
-    options: ClusterOptions,
-    incarnation: Incarnation,
-    join: Vec<JoinAddress>,
-    control: mpsc::Sender<FromGossip>,
-    rng: StdRng,
-    pub(super) store: StoreSlot,
+    pub(super) core: Core,
+    pub(super) options: ClusterOptions,
+    pub(super) incarnation: Incarnation,
+    pub(super) join: Vec<JoinAddress>,
 }
 
 impl Driver {
-    pub(super) fn new(
-        node: Node,
-        options: ClusterOptions,
-        incarnation: Incarnation,
-        join: Vec<JoinAddress>,
-        control: mpsc::Sender<FromGossip>,
-        rng: StdRng,
-    ) -> Self {
-        Self {
-            node,
-            options,
-            incarnation,
-            join,
-            control,
-            rng,
-            store: StoreSlot::default(),
-        }
-    }
-
     /// Runs until it is stopped. Blocks.
     pub(super) fn run(self, sockets: Sockets, messages: mpsc::Receiver<ToGossip>) {
-        let control = self.control.clone();
+        let control = self.core.control.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -96,20 +72,11 @@ impl Driver {
         let failed = |error: std::io::Error| format!("cannot use the gossip's socket: {error}");
         let udp = UdpSocket::from_std(sockets.udp).map_err(failed)?;
         let tcp = TcpListener::from_std(sockets.tcp).map_err(failed)?;
-        let core = Core {
-            node: self.node,
-            out: Outbox::default(),
-            streams: StreamCounters::default(),
-            rng: self.rng,
-            control: self.control.clone(),
-            drop_share: self.options.drop_exchanges,
-            store: self.store,
-            join: None,
-        };
+        let control = self.core.control.clone();
         let (found, joins) = mpsc::channel(1);
         let gossip_loop = GossipLoop {
             shared: Shared {
-                core: Rc::new(RefCell::new(core)),
+                core: Rc::new(RefCell::new(self.core)),
                 changed: Rc::default(),
                 open: Rc::default(),
             },
@@ -118,7 +85,7 @@ impl Driver {
             options: self.options,
             incarnation: self.incarnation,
             join_addresses: self.join.into(),
-            control: self.control,
+            control,
             waiting: Waiting::default(),
             rounds: 0,
             started_ms: clock::monotonic_ms(),
@@ -130,7 +97,7 @@ impl Driver {
     }
 }
 
-/// What comes of a round's look-ups.
+/// An event of a join round.
 enum Join {
     Found(Found),
     /// The round with this number has timed out.
@@ -149,7 +116,7 @@ struct GossipLoop {
     waiting: Waiting,
     rounds: u64,
     started_ms: u64,
-    /// The join addresses have had their chance before a cluster was founded.
+    /// Whether the first join round, with its retries, is over.
     has_tried: bool,
     found: mpsc::Sender<Join>,
     /// When to try the join addresses, in monotonic ms; `None`: not again, or a round is under way.
@@ -247,10 +214,9 @@ impl GossipLoop {
                 };
                 let _ = answer.send(status);
             }
-            ToGossip::ShardStoodStill(shard) => {
+            ToGossip::ShardPaused(shard) => {
                 if !core.node.is_standing_still() {
-                    let dropped = self.waiting.push(FromGossip::MayGoOn(shard));
-                    core.streams.events_dropped += u64::from(dropped);
+                    self.waiting.push(FromGossip::ResumeShard(shard));
                 }
             }
             ToGossip::HandOver { to, bytes, done } => {
@@ -311,19 +277,17 @@ impl GossipLoop {
         let timeline = core.node.timeline().clone();
         let events = core.node.take_events();
         let round_over = core.join.as_ref().is_some_and(|round| round.left == 0);
-        let mut dropped = 0;
         for event in events {
-            dropped += u64::from(self.take_event(event, &timeline)?);
+            self.take_event(event, &timeline)?;
         }
-        core.streams.events_dropped += dropped;
         if round_over {
             self.end_round(core)?;
         }
         Ok(())
     }
 
-    /// Queues an event for the control loop. Returns whether an older one was dropped.
-    fn take_event(&mut self, event: Event, timeline: &Arc<Timeline>) -> Result<bool, String> {
+    /// Queues an event for the control loop. Fails if the cluster refuses this node.
+    fn take_event(&mut self, event: Event, timeline: &Arc<Timeline>) -> Result<(), String> {
         let message = match event {
             Event::TimelineChanged => FromGossip::Timeline(timeline.clone()),
             Event::Refused(refusal) => return Err(refusal.to_string()),
@@ -339,10 +303,11 @@ impl GossipLoop {
                 FromGossip::Event(event)
             }
         };
-        Ok(self.waiting.push(message))
+        self.waiting.push(message);
+        Ok(())
     }
 
-    /// The join addresses were looked up.
+    /// Starts a join round with the resolved addresses.
     fn join(&mut self, found: Found) {
         let Found {
             mut addresses,
@@ -359,7 +324,6 @@ impl GossipLoop {
             max => addresses.truncate(max),
         }
         self.rounds += 1;
-        core.streams.join_rounds += 1;
         let before = core.out.exchanges.len();
         core.node.join(&addresses, now(), &mut core.out);
         let to_join = core.out.exchanges[before..].iter();
@@ -373,7 +337,7 @@ impl GossipLoop {
         });
         let (found, number) = (self.found.clone(), self.rounds);
         task::spawn_local(async move {
-            tokio::time::sleep(JOIN_PATIENCE).await;
+            tokio::time::sleep(JOIN_TIMEOUT).await;
             let _ = found.send(Join::TimedOut(number)).await;
         });
     }
@@ -385,7 +349,7 @@ impl GossipLoop {
         }
     }
 
-    /// All join addresses have answered, or will not.
+    /// Evaluates a finished join round, and schedules the next one.
     fn end_round(&mut self, core: &mut Core) -> Result<(), String> {
         let Some(round) = core.join.take() else {
             return Ok(());
@@ -393,7 +357,7 @@ impl GossipLoop {
         let is_first = !std::mem::replace(&mut self.has_tried, true);
         let in_vain = round.answered == 0 && round.refusals.is_empty();
         let waited_ms = clock::monotonic_ms() - self.started_ms;
-        if is_first && in_vain && !self.join_addresses.is_empty() && waited_ms < JOIN_PATIENCE_MS {
+        if is_first && in_vain && !self.join_addresses.is_empty() && waited_ms < JOIN_TIMEOUT_MS {
             self.has_tried = false;
             // Retry before founding a second cluster: a stream may have broken, or a peer may be
             // starting.

@@ -35,14 +35,14 @@ impl Incarnation {
     /// # Errors
     /// The file cannot be written.
     pub(super) fn store(&self, incarnation: u64) -> Result<(), GossipError> {
-        let io = |error: &std::io::Error| failed("write", &self.path, error);
         let new = self.path.with_extension("new");
-        let mut file = std::fs::File::create(&new).map_err(|error| io(&error))?;
-        let text = format!("{incarnation}\n");
-        file.write_all(text.as_bytes())
-            .map_err(|error| io(&error))?;
-        file.sync_all().map_err(|error| io(&error))?;
-        std::fs::rename(&new, &self.path).map_err(|error| io(&error))
+        let write = || {
+            let mut file = std::fs::File::create(&new)?;
+            writeln!(file, "{incarnation}")?;
+            file.sync_all()?;
+            std::fs::rename(&new, &self.path)
+        };
+        write().map_err(|error| failed("write", &self.path, &error))
     }
 }
 

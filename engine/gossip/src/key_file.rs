@@ -1,6 +1,7 @@
 //! Reads `--cluster.key-file` and gives the shared keys.
 
 use super::options::GossipError;
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use ringscrape_cluster::packet::Key;
 use std::path::Path;
 
@@ -8,11 +9,10 @@ use std::path::Path;
 const FILE_BYTES_MAX: u64 = 64 * 1_024;
 const KEY_BYTES: usize = 32;
 
-/// Reads the keys, the one that seals first.
+/// Reads the keys. The first one encrypts, and all decrypt.
 ///
 /// # Errors
-/// The file cannot be read, has no key, or a line of it is none. The error tells nothing of the
-/// keys.
+/// The file is unreadable, empty or has an invalid line. The error quotes no key.
 pub(super) fn load(path: &Path) -> Result<Vec<Key>, GossipError> {
     let error = |reason: String| GossipError::File {
         action: "use the key file (--cluster.key-file)",
@@ -62,31 +62,9 @@ fn from_hex(text: &str) -> Option<Key> {
 
 /// Base64 of RFC 4648, the alphabet of section 4 or 5, with padding or without.
 fn from_base64(text: &str) -> Option<Key> {
-    let text = text.trim_end_matches('=');
-    // 32 bytes are 43 characters, the last of which has two bits to spare.
-    if text.len() != 43 {
-        return None;
-    }
-    let mut key = Vec::with_capacity(KEY_BYTES);
-    let (mut bits, mut count) = (0_u32, 0);
-    for byte in text.bytes() {
-        let digit = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' | b'-' => 62,
-            b'/' | b'_' => 63,
-            _ => return None,
-        };
-        bits = (bits << 6 | u32::from(digit)) & 0xffff;
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            key.push((bits >> count) as u8);
-        }
-    }
-    let spare = bits & ((1 << count) - 1);
-    Key::try_from(key).ok().filter(|_| spare == 0)
+    let standard = text.replace('-', "+").replace('_', "/");
+    let bytes = BASE64_STANDARD_NO_PAD.decode(standard.trim_end_matches('='));
+    bytes.ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub use options::{ClusterOptions, GOSSIP_PORT, GossipError};
 
 pub use mailbox::{
     FromGossip, GOSSIP_MESSAGES_MAX, GossipStatus, StoreQuestion, StoreSlot, StreamCounters,
-    ToGossip,
+    ToGossip, ask_peer, request,
 };
 pub use thread::{GossipThread, Place};
 

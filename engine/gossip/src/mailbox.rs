@@ -1,11 +1,8 @@
 //! Defines the messages between the control loop and the gossip thread.
 //!
-//! Both mailboxes are bounded. Control to gossip: when it is full the control loop waits; the
-//! thread empties it at every turn and waits for nothing but the network. Gossip to control: the
-//! newest timeline and the events wait in the thread until there is room (see `waiting`); of events
-//! more than [`EVENTS_WAITING_MAX`] the oldest is dropped and counted.
-//! Handovers and questions find room at once or are refused, and their senders are told so.
-//! Questions of other nodes' stores of configurations have a mailbox of their own.
+//! Both mailboxes are bounded. The control loop waits if the thread's mailbox is full, but the
+//! thread never waits for the control loop. It queues timelines and events (see `waiting`), and
+//! refuses handovers and questions. Questions for the configuration store have their own mailbox.
 
 use ringscrape_cluster::node::Counters;
 use ringscrape_cluster::state::{DesiredState, Event, ForgetError, Snapshot};
@@ -30,8 +27,8 @@ pub enum ToGossip {
     Forget(String, oneshot::Sender<Result<(), ForgetError>>),
     /// Asks for all that a status page shows.
     Status(oneshot::Sender<GossipStatus>),
-    /// A shard stood still: it may go on, unless the whole process did.
-    ShardStoodStill(usize),
+    /// A shard was paused. It may resume unless the whole process was paused too.
+    ShardPaused(usize),
     /// Hands targets over to another node.
     HandOver {
         /// The name of the new owner.
@@ -50,8 +47,39 @@ pub enum ToGossip {
         /// What it answers; an error says why it did not.
         answer: oneshot::Sender<Result<Vec<u8>, String>>,
     },
-    /// Tell others that this node goes, then end. It has left by plan before, if there was time.
+    /// Announces that this node stops, and ends the thread.
     Stop,
+}
+
+/// Sends a message to the gossip thread and waits for its reply.
+///
+/// # Errors
+/// The thread has ended.
+pub async fn request<T>(
+    mailbox: &mpsc::Sender<ToGossip>,
+    message: impl FnOnce(oneshot::Sender<T>) -> ToGossip,
+) -> Result<T, String> {
+    let ended = || "the gossip thread has ended".to_owned();
+    let (reply, replied) = oneshot::channel();
+    mailbox.send(message(reply)).await.map_err(|_| ended())?;
+    replied.await.map_err(|_| ended())
+}
+
+/// Asks the node `to` through the gossip thread.
+///
+/// # Errors
+/// The node cannot be reached, or refuses the question.
+pub async fn ask_peer(
+    mailbox: mpsc::Sender<ToGossip>,
+    to: Arc<str>,
+    question: Vec<u8>,
+) -> Result<Vec<u8>, String> {
+    let message = |answer| ToGossip::Ask {
+        to,
+        question,
+        answer,
+    };
+    request(&mailbox, message).await?
 }
 
 /// What the gossip thread tells the control loop.
@@ -59,10 +87,10 @@ pub enum ToGossip {
 pub enum FromGossip {
     /// Who owns what from now on.
     Timeline(Arc<Timeline>),
-    /// Something happened. `TimelineChanged` is not among them: the timeline itself is sent.
+    /// Any event but `TimelineChanged`, for which the timeline itself is sent.
     Event(Event),
-    /// A shard that stood still may go on with what the timelines before this message give it.
-    MayGoOn(usize),
+    /// A paused shard may resume, with the timelines sent before this message.
+    ResumeShard(usize),
     /// Another node hands targets over, and waits for the acknowledgement.
     HandOver {
         /// The name of the previous owner.
@@ -115,20 +143,12 @@ pub struct GossipStatus {
 pub struct StreamCounters {
     /// Open now, of both directions.
     pub open: u64,
-    /// Opened by this node.
-    pub opened: u64,
-    /// Opened by others.
-    pub accepted: u64,
     /// Streams that ended with an error.
     pub failed: u64,
     /// Not accepted or not opened, because there were too many.
     pub turned_away: u64,
     /// Datagrams that the system did not take.
     pub datagrams_unsent: u64,
-    /// Events that found no room in control's mailbox for too long.
-    pub events_dropped: u64,
-    /// Rounds of join addresses.
-    pub join_rounds: u64,
-    /// Rounds in which no address answered.
+    /// Join rounds in which no address answered.
     pub join_rounds_failed: u64,
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// The default port of gossip and streams.
 pub const GOSSIP_PORT: u16 = 7_946;
 
-/// What `ringscrape run` is told of its cluster. None of it changes while the process runs.
+/// The `--cluster.*` flags. They cannot be reloaded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterOptions {
     /// The cluster's name: nodes of another one are refused.
@@ -16,8 +16,8 @@ pub struct ClusterOptions {
     /// Where gossip (UDP) and streams (TCP) arrive; `None` = [`GOSSIP_PORT`] on the host of the
     /// API's address.
     pub listen_address: Option<SocketAddr>,
-    /// What others are told to reach this node at: `host` or `host:port`; `None` = the listen
-    /// address if it is of one host, else that of an interface.
+    /// The `host` or `host:port` for other nodes. The default is the listen address, or an
+    /// interface's address if that is a wildcard.
     pub advertise_address: Option<String>,
     /// Interfaces whose address may be advertised, in order; `all` = any.
     pub advertise_interfaces: Vec<String>,
@@ -42,7 +42,7 @@ pub struct ClusterOptions {
     pub zone: String,
     /// The shared keys, one per line in base64 or hex: the first seals, all open.
     pub key_file: Option<PathBuf>,
-    /// Go without a key on a network that others are on, too.
+    /// Allows running without a key on an address that other hosts can reach.
     pub insecure: bool,
     /// Share of streams that are dropped at random, 0 to 1: for tests of faults.
     pub drop_exchanges: f64,

@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a frame of up to 1 MiB, and as much again for each MiB more.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the control loop may take to answer a handover or a question.
-const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes allocated ahead, whatever length a frame claims.
 const READ_BYTES: usize = 64 * 1_024;
 
@@ -42,7 +42,7 @@ pub(super) enum StreamError {
     TooMany,
     /// The connection failed.
     #[error("{0}")]
-    Network(std::io::Error),
+    Network(#[from] std::io::Error),
     /// The other side is too slow.
     #[error("{0} took too long")]
     Timeout(&'static str),
@@ -52,12 +52,6 @@ pub(super) enum StreamError {
     /// The protocol failed.
     #[error(transparent)]
     Failure(#[from] Failure),
-}
-
-impl From<std::io::Error> for StreamError {
-    fn from(error: std::io::Error) -> Self {
-        Self::Network(error)
-    }
 }
 
 /// Streams that are open.
@@ -130,17 +124,14 @@ pub(super) async fn ask(
     purpose: Purpose,
 ) -> Result<Option<Vec<u8>>, StreamError> {
     let result = match Permit::find(shared, None) {
-        Some(_place) => {
-            shared.core.borrow_mut().streams.opened += 1;
-            ask_in_place(shared, address, purpose).await
-        }
+        Some(_permit) => run_outgoing(shared, address, purpose).await,
         None => Err(StreamError::TooMany),
     };
     count(shared, &result);
     result
 }
 
-async fn ask_in_place(
+async fn run_outgoing(
     shared: &Shared,
     address: SocketAddr,
     purpose: Purpose,
@@ -171,24 +162,23 @@ async fn ask_in_place(
 
 /// Serves an incoming stream.
 pub(super) fn answer(shared: &Shared, socket: TcpStream, from: SocketAddr) {
-    let Some(place) = Permit::find(shared, Some(from.ip())) else {
+    let Some(permit) = Permit::find(shared, Some(from.ip())) else {
         shared.core.borrow_mut().streams.turned_away += 1;
         return;
     };
-    shared.core.borrow_mut().streams.accepted += 1;
     let shared = shared.clone();
     task::spawn_local(async move {
-        let result = answer_in_place(&shared, socket).await;
+        let result = run_incoming(&shared, socket).await;
         if let Err(error) = &result {
             debug!(%from, %error, "a stream failed");
         }
         count(&shared, &result);
-        drop(place);
+        drop(permit);
         shared.changed.notify_one();
     });
 }
 
-async fn answer_in_place(shared: &Shared, mut socket: TcpStream) -> Result<(), StreamError> {
+async fn run_incoming(shared: &Shared, mut socket: TcpStream) -> Result<(), StreamError> {
     socket.set_nodelay(true)?;
     let mut frames_left = frames_until_drop(shared);
     let mut stream = Stream::answering();
@@ -207,21 +197,21 @@ async fn answer_in_place(shared: &Shared, mut socket: TcpStream) -> Result<(), S
             Then::Over(_) => return Ok(()),
             Then::Failed(failure) => return Err(failure.into()),
             Then::Handover { from, bytes } => {
-                let (taken, word) = oneshot::channel();
+                let (taken, reply) = oneshot::channel();
                 let message = FromGossip::HandOver { from, bytes, taken };
-                control_says(shared, message, word).await.map(|()| None)
+                ask_control(shared, message, reply).await.map(|()| None)
             }
             Then::Question { bytes, .. } if bytes.first() == Some(&store::TAG) => {
                 ask_store(shared, bytes).await.map(Some)
             }
             Then::Question { from, bytes } => {
-                let (answer, word) = oneshot::channel();
+                let (answer, reply) = oneshot::channel();
                 let message = FromGossip::Question {
                     from,
                     bytes,
                     answer,
                 };
-                control_says(shared, message, word).await.map(Some)
+                ask_control(shared, message, reply).await.map(Some)
             }
         };
         let last = shared
@@ -240,19 +230,19 @@ fn frames_until_drop(shared: &Shared) -> Option<u32> {
     is_dropped.then(|| core.rng.random_range(0..2))
 }
 
-async fn control_says<T>(
+async fn ask_control<T>(
     shared: &Shared,
     message: FromGossip,
-    word: oneshot::Receiver<Result<T, String>>,
+    reply: oneshot::Receiver<Result<T, String>>,
 ) -> Result<T, String> {
     let sent = shared.core.borrow().control.try_send(message);
     sent.map_err(|_| "the node is busy".to_owned())?;
-    await_word(word).await
+    await_reply(reply).await
 }
 
-async fn await_word<T>(word: oneshot::Receiver<Result<T, String>>) -> Result<T, String> {
-    match timeout(PROGRAM_TIMEOUT, word).await {
-        Ok(Ok(word)) => word,
+async fn await_reply<T>(reply: oneshot::Receiver<Result<T, String>>) -> Result<T, String> {
+    match timeout(CONTROL_TIMEOUT, reply).await {
+        Ok(Ok(reply)) => reply,
         Ok(Err(_)) => Err("the node has no answer".to_owned()),
         Err(_) => Err("the node took too long".to_owned()),
     }
@@ -260,12 +250,12 @@ async fn await_word<T>(word: oneshot::Receiver<Result<T, String>>) -> Result<T, 
 
 /// Questions of another node's store of configurations go to that of this node.
 async fn ask_store(shared: &Shared, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
-    let (answer, word) = oneshot::channel();
+    let (answer, reply) = oneshot::channel();
     let store = shared.core.borrow().store.get().cloned();
     let store = store.ok_or_else(|| "this node keeps no configurations".to_owned())?;
     let sent = store.try_send(StoreQuestion { bytes, answer });
     sent.map_err(|_| "the node is busy".to_owned())?;
-    await_word(word).await
+    await_reply(reply).await
 }
 
 fn step(shared: &Shared, stream: &mut Stream, frame: &[u8]) -> Taken {
@@ -296,12 +286,12 @@ async fn write_frame(socket: &mut TcpStream, frame: &[u8]) -> Result<(), StreamE
 
 async fn read_frame(socket: &mut TcpStream, stream: &Stream) -> Result<Vec<u8>, StreamError> {
     let mut len = [0; LENGTH_BYTES];
-    let patience = match stream.awaits_program() {
-        true => PROGRAM_TIMEOUT + FRAME_TIMEOUT,
+    let time_limit = match stream.awaits_program() {
+        true => CONTROL_TIMEOUT + FRAME_TIMEOUT,
         false => FRAME_TIMEOUT,
     };
     let late = |_| StreamError::Timeout("reading a frame");
-    timeout(patience, socket.read_exact(&mut len))
+    timeout(time_limit, socket.read_exact(&mut len))
         .await
         .map_err(late)??;
     let len = u32::from_be_bytes(len) as usize;
@@ -310,11 +300,8 @@ async fn read_frame(socket: &mut TcpStream, stream: &Stream) -> Result<Vec<u8>, 
     }
     // Allocate as bytes arrive: the claimed length is not trusted.
     let mut frame = Vec::with_capacity(len.min(READ_BYTES));
-    let reading = async {
-        let mut rest = socket.take(len as u64);
-        while rest.read_buf(&mut frame).await? > 0 {}
-        Ok::<_, std::io::Error>(())
-    };
+    let mut rest = socket.take(len as u64);
+    let reading = rest.read_to_end(&mut frame);
     timeout(frame_timeout(len), reading).await.map_err(late)??;
     if frame.len() < len {
         return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -326,7 +313,7 @@ fn frame_timeout(len: usize) -> Duration {
     FRAME_TIMEOUT * (1 + (len >> 20) as u32)
 }
 
-/// Tells or asks another node something, by its name.
+/// Runs an outgoing stream to the node `to`, whose name goes into any error.
 pub(super) async fn ask_node(
     shared: &Shared,
     to: &Arc<str>,

@@ -10,9 +10,9 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const DETECTION_MS: u64 = 2_000;
 
 /// A thread, and what the control loop would know.
@@ -42,15 +42,18 @@ fn key_file(folder: &TempDir, key: &str) -> Option<std::path::PathBuf> {
     Some(path)
 }
 
+fn place(folder: &TempDir) -> Place {
+    Place {
+        storage_path: folder.path().to_owned(),
+        api_address: ([127, 0, 0, 1], 9_090).into(),
+    }
+}
+
 impl Member {
     fn start(options: ClusterOptions) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place {
-            storage_path: folder.path().to_owned(),
-            api_address: ([127, 0, 0, 1], 9_090).into(),
-        };
         let (control, from) = mpsc::channel(GOSSIP_MESSAGES_MAX);
-        let thread = GossipThread::start(options, &place, control).unwrap();
+        let thread = GossipThread::start(options, &place(&folder), control).unwrap();
         let member = Self {
             thread,
             from,
@@ -82,18 +85,18 @@ impl Member {
         self.thread.gossip_address
     }
 
-    /// The next message; handovers are taken unless they say no, questions answered with an echo.
+    /// Handles one message. Refuses the handover `no`, and echoes questions.
     async fn take(&mut self) {
         match self.from.recv().await {
             Some(FromGossip::Timeline(timeline)) => self.timeline = Some(timeline),
             Some(FromGossip::Event(event)) => self.events.push(event),
-            Some(FromGossip::MayGoOn(_)) => {}
+            Some(FromGossip::ResumeShard(_)) => {}
             Some(FromGossip::HandOver { from, bytes, taken }) => {
-                let word = match bytes == b"no" {
+                let reply = match bytes == b"no" {
                     true => Err(format!("not from {from}")),
                     false => Ok(()),
                 };
-                taken.send(word).unwrap();
+                taken.send(reply).unwrap();
             }
             Some(FromGossip::Question { bytes, answer, .. }) => answer.send(Ok(bytes)).unwrap(),
             Some(FromGossip::Failed(reason)) => self.failed = Some(reason),
@@ -109,19 +112,23 @@ impl Member {
     }
 
     async fn status(&mut self) -> GossipStatus {
-        let (answer, answered) = oneshot::channel();
-        self.thread
-            .mailbox
-            .send(ToGossip::Status(answer))
+        request(&self.thread.mailbox, ToGossip::Status)
             .await
-            .unwrap();
-        answered.await.unwrap()
+            .unwrap()
+    }
+
+    async fn wait_until_ended(&self) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.thread.is_finished() {
+            assert!(Instant::now() < deadline, "the thread goes on");
+            tokio::task::yield_now().await;
+        }
     }
 }
 
-/// Hears all members until a condition holds.
+/// Handles the members' messages until a condition holds.
 async fn until(what: &str, members: &mut [&mut Member], holds: impl Fn(&[&mut Member]) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds(members) {
         let left = deadline.saturating_duration_since(Instant::now());
         let next = futures_util::future::select_all(members.iter_mut().map(|m| Box::pin(m.take())));
@@ -138,8 +145,11 @@ async fn until(what: &str, members: &mut [&mut Member], holds: impl Fn(&[&mut Me
     }
 }
 
-fn all_see(names: &'static [&'static str]) -> impl Fn(&[&mut Member]) -> bool {
-    move |members| members.iter().all(|member| member.active() == names)
+/// Waits until each of these members, sorted by name, sees exactly them as active.
+async fn converge(members: &mut [&mut Member]) {
+    let names = Vec::from_iter(members.iter().map(|one| one.thread.name.to_string()));
+    let agree = |all: &[&mut Member]| all.iter().all(|one| one.active() == names);
+    until(&format!("{names:?} are active"), members, agree).await;
 }
 
 #[tokio::test]
@@ -148,17 +158,12 @@ async fn three_join_and_one_dies() {
     let join = [a.address()];
     let mut b = Member::start(options("b", &join));
     let mut c = Member::start(options("c", &join));
-    until(
-        "three are active",
-        &mut [&mut a, &mut b, &mut c],
-        all_see(&["a", "b", "c"]),
-    )
-    .await;
+    converge(&mut [&mut a, &mut b, &mut c]).await;
 
-    // Dropped, it says nothing any more.
+    // Dropping the handle ends the thread without notice.
     let killed = Instant::now();
     drop(c);
-    until("it is dropped", &mut [&mut a, &mut b], all_see(&["a", "b"])).await;
+    converge(&mut [&mut a, &mut b]).await;
     // Twice the usual, for hosts that are busy with other tests.
     assert!(
         killed.elapsed() < Duration::from_millis(3 * DETECTION_MS),
@@ -168,23 +173,11 @@ async fn three_join_and_one_dies() {
 
     // It comes back under its name, at another address.
     let mut c = Member::start(options("c", &[b.address()]));
-    until(
-        "it is back",
-        &mut [&mut a, &mut b, &mut c],
-        all_see(&["a", "b", "c"]),
-    )
-    .await;
+    converge(&mut [&mut a, &mut b, &mut c]).await;
     let status = a.status().await;
     assert_eq!(status.snapshot.members.len(), 3);
     assert!(status.counters.datagrams_sent > 0 && status.counters.datagrams_received > 0);
-    assert_eq!(
-        status
-            .counters
-            .refusals()
-            .map(|(_, count)| count)
-            .sum::<u64>(),
-        0
-    );
+    assert!(status.counters.refusals().all(|(_, count)| count == 0));
 }
 
 #[tokio::test]
@@ -200,16 +193,11 @@ async fn a_third_of_all_streams_may_break() {
     let join = [a.address()];
     let mut b = drops("b", &join);
     let mut c = drops("c", &join);
-    until(
-        "three are active",
-        &mut [&mut a, &mut b, &mut c],
-        all_see(&["a", "b", "c"]),
-    )
-    .await;
+    converge(&mut [&mut a, &mut b, &mut c]).await;
 }
 
 #[tokio::test]
-async fn strangers_and_namesakes_are_told_why() {
+async fn wrong_keys_and_names_are_refused_with_a_reason() {
     let folder = tempfile::tempdir().unwrap();
     let key_a = key_file(&folder, &"0a".repeat(32));
     let with_key = |name: &str, join: &[SocketAddr], key_file: &Option<std::path::PathBuf>| {
@@ -222,12 +210,7 @@ async fn strangers_and_namesakes_are_told_why() {
     let mut a = with_key("a", &[], &key_a);
     let join = [a.address()];
     let mut b = with_key("b", &join, &key_a);
-    until(
-        "two are active",
-        &mut [&mut a, &mut b],
-        all_see(&["a", "b"]),
-    )
-    .await;
+    converge(&mut [&mut a, &mut b]).await;
 
     let other = tempfile::tempdir().unwrap();
     let mut wrong_key = with_key("x", &join, &key_file(&other, &"0b".repeat(32)));
@@ -251,11 +234,7 @@ async fn strangers_and_namesakes_are_told_why() {
         .await;
         let failed = member.failed.clone().unwrap_or_default();
         assert!(failed.contains(reason), "{failed}");
-        let ended = Instant::now();
-        while !member.thread.is_finished() && ended.elapsed() < PATIENCE {
-            tokio::task::yield_now().await;
-        }
-        assert!(member.thread.is_finished());
+        member.wait_until_ended().await;
     }
     assert_eq!(a.active(), ["a", "b"]);
     assert_eq!(b.active(), ["a", "b"]);
@@ -276,47 +255,31 @@ async fn strangers_and_namesakes_are_told_why() {
 async fn a_handover_and_a_question() {
     let mut a = Member::start(options("a", &[]));
     let mut b = Member::start(options("b", &[a.address()]));
-    until(
-        "two are active",
-        &mut [&mut a, &mut b],
-        all_see(&["a", "b"]),
-    )
-    .await;
-    let large = vec![7; 20 << 20];
-    let cases = [(large, Ok(())), (b"no".to_vec(), Err("not from a"))];
-    for (bytes, expected) in cases {
-        let (done, word) = oneshot::channel();
+    converge(&mut [&mut a, &mut b]).await;
+    let mailbox = &a.thread.mailbox;
+    let hand_over = |bytes| {
         let to = Arc::from("b");
-        let message = ToGossip::HandOver { to, bytes, done };
-        a.thread.mailbox.send(message).await.unwrap();
-        let word = answered(word, &mut b).await;
-        match expected {
-            Ok(()) => assert_eq!(word, Ok(())),
-            Err(part) => assert!(word.unwrap_err().contains(part)),
-        }
-    }
-    for (to, question) in [("b", &b"who?"[..]), ("nobody", b"who?")] {
-        let (answer, word) = oneshot::channel();
-        let message = ToGossip::Ask {
-            to: to.into(),
-            question: question.to_vec(),
-            answer,
-        };
-        a.thread.mailbox.send(message).await.unwrap();
-        let word = answered(word, &mut b).await;
-        match to {
-            "b" => assert_eq!(word.as_deref(), Ok(question)),
-            _ => assert!(word.unwrap_err().contains("nobody")),
-        }
-    }
+        request(mailbox, |done| ToGossip::HandOver { to, bytes, done })
+    };
+    let large = answered(hand_over(vec![7; 20 << 20]), &mut b).await;
+    assert_eq!(large, Ok(Ok(())));
+    let refused = answered(hand_over(b"no".to_vec()), &mut b).await;
+    assert!(refused.unwrap().unwrap_err().contains("not from a"));
+
+    let ask = |to: &str| ask_peer(mailbox.clone(), to.into(), b"who?".to_vec());
+    assert_eq!(answered(ask("b"), &mut b).await.unwrap(), b"who?");
+    let unknown = answered(ask("nobody"), &mut b).await;
+    assert!(unknown.unwrap_err().contains("nobody"));
 }
 
-async fn answered<T>(mut word: oneshot::Receiver<T>, by: &mut Member) -> T {
+/// Waits for a reply while the member `by` handles its messages.
+async fn answered<T>(reply: impl Future<Output = T>, by: &mut Member) -> T {
+    let mut reply = std::pin::pin!(reply);
     loop {
         tokio::select! {
-            word = &mut word => return word.unwrap(),
+            reply = &mut reply => return reply,
             () = by.take() => {}
-            () = tokio::time::sleep(PATIENCE) => panic!("no answer"),
+            () = tokio::time::sleep(TIMEOUT) => panic!("no answer"),
         }
     }
 }
@@ -346,12 +309,7 @@ async fn garbage_on_both_sockets_does_no_harm() {
     });
     assert_eq!(sent.await.unwrap(), 200);
     let mut b = Member::start(options("b", &[to]));
-    until(
-        "two are active",
-        &mut [&mut a, &mut b],
-        all_see(&["a", "b"]),
-    )
-    .await;
+    converge(&mut [&mut a, &mut b]).await;
     let status = a.status().await;
     let refused = status.counters.refusals();
     assert!(refused.map(|(_, count)| count).sum::<u64>() > 0);
@@ -366,93 +324,36 @@ async fn garbage_on_both_sockets_does_no_harm() {
 async fn a_stop_is_told_to_others() {
     let mut a = Member::start(options("a", &[]));
     let mut b = Member::start(options("b", &[a.address()]));
-    until(
-        "two are active",
-        &mut [&mut a, &mut b],
-        all_see(&["a", "b"]),
-    )
-    .await;
+    converge(&mut [&mut a, &mut b]).await;
     b.thread.mailbox.send(ToGossip::Stop).await.unwrap();
-    let ended = Instant::now();
-    while !b.thread.is_finished() && ended.elapsed() < PATIENCE {
-        tokio::task::yield_now().await;
-    }
-    assert!(b.thread.is_finished());
-    until("it is gone", &mut [&mut a], all_see(&["a"])).await;
+    b.wait_until_ended().await;
+    converge(&mut [&mut a]).await;
 }
 
 #[test]
 fn flags_that_make_no_sense_are_named() {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place {
-        storage_path: folder.path().to_owned(),
-        api_address: ([127, 0, 0, 1], 9_090).into(),
-    };
-    let plain = || options("a", &[]);
-    let open = Some(([0, 0, 0, 0], 0).into());
-    let cases = [
-        (
-            ClusterOptions {
-                node_name: Some("a b".into()),
-                ..plain()
-            },
-            "--cluster.node-name",
-        ),
-        (
-            ClusterOptions {
-                detection_time_ms: 5,
-                ..plain()
-            },
-            "--cluster.detection-time",
-        ),
-        (
-            ClusterOptions {
-                weight: 0,
-                ..plain()
-            },
-            "--cluster.weight",
-        ),
-        (
-            ClusterOptions {
-                weight: 1 << 30,
-                ..plain()
-            },
-            "--cluster.weight",
-        ),
-        (
-            ClusterOptions {
-                zone: "z".repeat(200),
-                ..plain()
-            },
-            "--cluster.zone",
-        ),
-        (
-            ClusterOptions {
-                join_addresses: vec!["http://a".into()],
-                ..plain()
-            },
-            "--cluster.join-addresses",
-        ),
-        (
-            ClusterOptions {
-                listen_address: open,
-                advertise_address: Some("127.0.0.1".into()),
-                ..plain()
-            },
-            "--cluster.key-file",
-        ),
-        (
-            ClusterOptions {
-                listen_address: open,
-                advertise_interfaces: vec!["none".into()],
-                ..plain()
-            },
-            "--cluster.advertise-address",
-        ),
-    ];
-    for (options, flag) in cases {
+    let refused = |flag: &str, spoil: fn(&mut ClusterOptions)| {
+        let mut options = options("a", &[]);
+        spoil(&mut options);
         let (control, _from) = mpsc::channel(GOSSIP_MESSAGES_MAX);
-        let error = GossipThread::start(options, &place, control).unwrap_err();
+        let error = GossipThread::start(options, &place(&folder), control).unwrap_err();
         assert!(error.to_string().contains(flag), "{error}");
-    }
+    };
+    refused("--cluster.node-name", |o| o.node_name = Some("a b".into()));
+    refused("--cluster.detection-time", |o| o.detection_time_ms = 5);
+    refused("--cluster.weight", |o| o.weight = 0);
+    refused("--cluster.weight", |o| o.weight = 1 << 30);
+    refused("--cluster.zone", |o| o.zone = "z".repeat(200));
+    refused("--cluster.join-addresses", |o| {
+        o.join_addresses = vec!["http://a".into()]
+    });
+    refused("--cluster.key-file", |o| {
+        o.listen_address = Some(([0, 0, 0, 0], 0).into());
+        o.advertise_address = Some("127.0.0.1".into());
+    });
+    refused("--cluster.advertise-address", |o| {
+        o.listen_address = Some(([0, 0, 0, 0], 0).into());
+        o.advertise_interfaces = vec!["none".into()];
+    });
 }

@@ -7,7 +7,7 @@ use super::join::JoinAddress;
 use super::key_file;
 use super::mailbox::{FromGossip, GOSSIP_MESSAGES_MAX, StoreSlot, ToGossip};
 use super::options::{ClusterOptions, GossipError};
-use super::shared::now;
+use super::shared::{Core, now};
 use super::sockets::Sockets;
 use rand::rngs::SysRng;
 use rand::{SeedableRng, TryRng};
@@ -96,10 +96,23 @@ impl GossipThread {
             reason: error.to_string(),
         })?;
         let (mailbox, messages) = mpsc::channel(GOSSIP_MESSAGES_MAX);
-        let rng = rand::rngs::StdRng::from_seed(random()?);
         let store = StoreSlot::default();
-        let mut driver = Driver::new(node, options, incarnation, join, control, rng);
-        driver.store = store.clone();
+        let core = Core {
+            node,
+            out: Default::default(),
+            streams: Default::default(),
+            rng: rand::rngs::StdRng::from_seed(random()?),
+            control,
+            drop_share: options.drop_exchanges,
+            store: store.clone(),
+            join: None,
+        };
+        let driver = Driver {
+            core,
+            options,
+            incarnation,
+            join,
+        };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())
             .spawn(move || driver.run(sockets, messages));
@@ -153,7 +166,7 @@ fn join_addresses(options: &ClusterOptions, port: u16) -> Result<Vec<JoinAddress
     })
 }
 
-/// Where others reach the API: as told if that is one host, else where they reach the gossip.
+/// The API's address for other nodes. A wildcard is replaced by the advertised gossip address.
 fn http_address(api: SocketAddr, gossip: SocketAddr) -> Arc<str> {
     let ip = match api.ip() {
         ip if ip.is_unspecified() => gossip.ip(),

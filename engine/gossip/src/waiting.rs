@@ -12,11 +12,10 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// Appends a message. Returns whether an event was dropped.
-    pub(super) fn push(&mut self, message: FromGossip) -> bool {
+    pub(super) fn push(&mut self, message: FromGossip) {
         if matches!(message, FromGossip::Timeline(_)) {
             // Keep a timeline that precedes a resume: it may take targets from the paused shards.
-            let last = self.messages.iter().rposition(lets_go_on);
+            let last = self.messages.iter().rposition(resumes_shards);
             let newer = last.map_or(0, |index| index + 1);
             let is_timeline = |message: &FromGossip| matches!(message, FromGossip::Timeline(_));
             if let Some(index) = self.messages.iter().skip(newer).position(is_timeline) {
@@ -24,17 +23,16 @@ impl Waiting {
             }
         }
         let is_full = self.messages.len() >= EVENTS_WAITING_MAX;
-        let may_drop =
-            |message: &FromGossip| matches!(message, FromGossip::Event(_)) && !lets_go_on(message);
+        let may_drop = |message: &FromGossip| {
+            matches!(message, FromGossip::Event(_)) && !resumes_shards(message)
+        };
         let oldest = self.messages.iter().position(may_drop);
         if let Some(index) = oldest.filter(|_| is_full) {
             self.messages.remove(index);
         }
         self.messages.push_back(message);
-        is_full
     }
 
-    /// Takes the first one.
     pub(super) fn pop(&mut self) -> Option<FromGossip> {
         self.messages.pop_front()
     }
@@ -44,10 +42,10 @@ impl Waiting {
     }
 }
 
-fn lets_go_on(message: &FromGossip) -> bool {
+fn resumes_shards(message: &FromGossip) -> bool {
     matches!(
         message,
-        FromGossip::Event(Event::GoOn) | FromGossip::MayGoOn(_)
+        FromGossip::Event(Event::GoOn) | FromGossip::ResumeShard(_)
     )
 }
 
@@ -65,7 +63,7 @@ mod tests {
     fn all(mut waiting: Waiting) -> Vec<String> {
         let name = |message| match message {
             FromGossip::Timeline(timeline) => timeline.views()[0].0.to_string(),
-            FromGossip::MayGoOn(shard) => format!("shard {shard}"),
+            FromGossip::ResumeShard(shard) => format!("shard {shard}"),
             FromGossip::Event(event) => format!("{event:?}"),
             other => format!("{other:?}"),
         };
@@ -82,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_on_before_the_timeline_is_there_that_says_with_what() {
+    fn a_timeline_before_a_resume_is_kept() {
         for (go_on, name) in [
             (FromGossip::Event(Event::GoOn), "GoOn"),
-            (FromGossip::MayGoOn(3), "shard 3"),
+            (FromGossip::ResumeShard(3), "shard 3"),
         ] {
             let mut waiting = Waiting::default();
             waiting.push(timeline(1));
@@ -97,13 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_events_the_oldest_go_but_never_the_word_to_go_on() {
+    fn a_full_queue_drops_the_oldest_event_but_no_resume() {
         let mut waiting = Waiting::default();
-        assert!(!waiting.push(FromGossip::Event(Event::GoOn)));
+        waiting.push(FromGossip::Event(Event::GoOn));
         for number in 1..EVENTS_WAITING_MAX as u64 {
-            assert!(!waiting.push(FromGossip::Event(Event::IncarnationRaised(number))));
+            waiting.push(FromGossip::Event(Event::IncarnationRaised(number)));
         }
-        assert!(waiting.push(FromGossip::Event(Event::Isolated(true))));
+        waiting.push(FromGossip::Event(Event::Isolated(true)));
         let left = all(waiting);
         assert_eq!(left.len(), EVENTS_WAITING_MAX);
         assert_eq!(left[..2], ["GoOn", "IncarnationRaised(2)"]);

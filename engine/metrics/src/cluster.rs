@@ -61,9 +61,9 @@ pub enum MemberState {
     Draining,
     /// Owns nothing any more; it is going, or was drained.
     Terminating,
-    /// Does not answer, and was not given up yet.
+    /// Does not answer, but is not yet declared dead.
     Suspect,
-    /// Was given up: others own its targets.
+    /// Was declared dead; others own its targets.
     Dead,
 }
 
@@ -77,6 +77,11 @@ impl MemberState {
         Self::Suspect,
         Self::Dead,
     ];
+
+    /// Whether the member answers and has not left.
+    pub fn is_alive(self) -> bool {
+        matches!(self, Self::Viewer | Self::Participant | Self::Draining)
+    }
 
     /// As in JSON.
     pub fn as_str(self) -> &'static str {
@@ -115,7 +120,7 @@ pub struct MemberView {
     pub gossip_address: String,
     /// Where its API is.
     pub http_address: String,
-    /// Rises with each start and each false death.
+    /// Rises with each start, and when the member was wrongly declared dead.
     pub incarnation: u64,
     /// `--cluster.zone`.
     pub zone: String,
@@ -123,7 +128,7 @@ pub struct MemberView {
     pub weight: u32,
     /// `--cluster.samples-per-second-max`.
     pub samples_per_second_max: Option<u32>,
-    /// Targets that cost much, as it tells the others.
+    /// The number of heavy targets that it publishes.
     pub heavy_targets: u64,
     /// The version of the program.
     pub software: String,
@@ -141,7 +146,7 @@ pub struct MemberView {
     pub clock_skew_ms: Option<i64>,
     /// Since when it is dead.
     pub dead_since_ms: Option<i64>,
-    /// Who gave it up.
+    /// The node that declared it dead.
     pub accused_by: String,
 }
 
@@ -153,7 +158,7 @@ pub struct NextChange {
     pub at_ms: i64,
     /// `join`, `leave`, `weight`, `jobs` or `heavy`, joined by `, `.
     pub what: String,
-    /// Whether all have said in time that they know it; if not, it does not happen.
+    /// Whether all members have confirmed it in time; otherwise it does not take effect.
     pub is_agreed: bool,
 }
 

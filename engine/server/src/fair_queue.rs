@@ -108,12 +108,9 @@ mod tests {
     }
 
     #[test]
-    fn who_logs_in_overtakes_who_guesses() {
-        let (mut queue, guesser, user) = (
-            FairQueue::default(),
-            network("10.0.0.1"),
-            network("10.0.0.2"),
-        );
+    fn a_login_overtakes_guesses() {
+        let mut queue = FairQueue::default();
+        let (guesser, user) = (network("10.0.0.1"), network("10.0.0.2"));
         for guess in 0..WAITING_MAX {
             assert_eq!(queue.enter(guesser, guess), Admission::Queued);
         }
@@ -129,11 +126,8 @@ mod tests {
 
     #[test]
     fn wrong_answers_count_until_a_right_one() {
-        let (mut queue, a, b) = (
-            FairQueue::default(),
-            network("10.0.0.1"),
-            network("10.0.0.2"),
-        );
+        let mut queue = FairQueue::default();
+        let (a, b) = (network("10.0.0.1"), network("10.0.0.2"));
         queue.note(a, false);
         for is_first in [false, true] {
             queue.enter(a, "a");

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Counts of the web server.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Figures {
     pub(super) connections: AtomicU64,
     pub(super) evicted: AtomicU64,
@@ -39,16 +39,9 @@ pub struct FiguresNow {
 impl Figures {
     pub(super) fn new(now_ms: i64) -> Self {
         Self {
-            connections: AtomicU64::new(0),
-            evicted: AtomicU64::new(0),
-            handshakes: AtomicU64::new(0),
-            handshakes_refused: AtomicU64::new(0),
-            handshakes_timed_out: AtomicU64::new(0),
-            handshakes_plain: AtomicU64::new(0),
             is_loaded: AtomicBool::new(true),
             loaded_ms: AtomicI64::new(now_ms),
-            passwords_wrong: AtomicU64::new(0),
-            passwords_busy: AtomicU64::new(0),
+            ..Self::default()
         }
     }
 

@@ -48,7 +48,7 @@ pub(super) async fn accept(
     acceptor: &TlsAcceptor,
     figures: &Figures,
 ) -> Option<TlsConnection> {
-    let shaking = async {
+    let handshake = async {
         let mut first = [0];
         match socket.peek(&mut first).await {
             Ok(0) => return Err(Refused::Nothing),
@@ -71,10 +71,10 @@ pub(super) async fn accept(
             stream,
         })
     };
-    let reason = match timeout(HANDSHAKE_TIMEOUT, shaking).await {
-        Ok(Ok(shaken)) => {
+    let reason = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(connection)) => {
             Figures::add(&figures.handshakes);
-            return Some(shaken);
+            return Some(connection);
         }
         Ok(Err(Refused::Nothing)) => return None,
         Ok(Err(Refused::Plain)) => {
@@ -100,7 +100,7 @@ pub(super) async fn accept(
 
 /// Tells a client that speaks plain HTTP to use HTTPS.
 async fn answer_plain(socket: &mut TcpStream) {
-    let saying = async {
+    let reply = async {
         socket.write_all(PLAIN_ANSWER).await?;
         socket.shutdown().await?;
         // Closing with unread bytes would reset the connection and discard the answer.
@@ -108,16 +108,16 @@ async fn answer_plain(socket: &mut TcpStream) {
         while socket.read(&mut rest).await? > 0 {}
         Ok::<(), std::io::Error>(())
     };
-    let _ = timeout(DRAIN_TIMEOUT, saying).await;
+    let _ = timeout(DRAIN_TIMEOUT, reply).await;
 }
 
 fn is_worth_a_warning() -> bool {
-    static SAID_MS: AtomicU64 = AtomicU64::new(0);
+    static WARNED_MS: AtomicU64 = AtomicU64::new(0);
     let now_ms = clock::monotonic_ms().max(1);
-    let said_ms = SAID_MS.load(Ordering::Relaxed);
-    let is_due = said_ms == 0 || now_ms >= said_ms.saturating_add(WARN_EVERY_MS);
+    let warned_ms = WARNED_MS.load(Ordering::Relaxed);
+    let is_due = warned_ms == 0 || now_ms >= warned_ms.saturating_add(WARN_EVERY_MS);
     if is_due {
-        SAID_MS.store(now_ms, Ordering::Relaxed);
+        WARNED_MS.store(now_ms, Ordering::Relaxed);
     }
     is_due
 }

@@ -3,7 +3,7 @@
 //! At the limit, a new connection evicts the one that has been idle longest.
 
 use super::figures::Figures;
-use super::handshake::{self, TlsConnection};
+use super::handshake;
 use super::{Peer, Site, Sites};
 use axum::Router;
 use axum::http::Request;
@@ -126,7 +126,7 @@ impl Connections {
             let idle =
                 idle.filter_map(|(index, (activity, _))| Some((activity.idle_since_ms()?, index)));
             if let Some((_, index)) = idle.min() {
-                // In order of age: of those that are idle since the same moment the oldest goes.
+                // `remove` keeps the order, so that the oldest connection loses a tie.
                 let (_, task) = self.taken.remove(index);
                 task.abort();
                 Figures::add(&figures.evicted);
@@ -160,38 +160,18 @@ async fn connection(
     let _ = socket.set_nodelay(true);
     let mut changes = sites.watch();
     let site = changes.borrow_and_update().clone();
-    let mut peer = Peer {
+    let (stream, certificate): (Box<dyn Stream>, _) = match &site.tls {
+        None => (Box::new(socket), None),
+        Some(tls) => match handshake::accept(socket, address, tls, &sites.figures).await {
+            Some(accepted) => (Box::new(accepted.stream), accepted.certificate),
+            None => return,
+        },
+    };
+    let peer = Peer {
         address,
-        certificate: None,
-    };
-    let Some(acceptor) = &site.tls else {
-        return serve_requests(
-            Box::new(socket),
-            peer,
-            router,
-            &activity,
-            changes,
-            GRACE_PERIOD,
-        )
-        .await;
-    };
-    let accepted = handshake::accept(socket, address, acceptor, &sites.figures).await;
-    if let Some(TlsConnection {
-        stream,
         certificate,
-    }) = accepted
-    {
-        peer.certificate = certificate;
-        serve_requests(
-            Box::new(stream),
-            peer,
-            router,
-            &activity,
-            changes,
-            GRACE_PERIOD,
-        )
-        .await;
-    }
+    };
+    serve_requests(stream, peer, router, &activity, changes, GRACE_PERIOD).await;
 }
 
 /// Bytes of a client, plain or decrypted: one type, so that HTTP is compiled once.
@@ -258,7 +238,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     #[tokio::test]
-    async fn an_answer_without_end_does_not_outlive_what_let_it_in() {
+    async fn a_reload_ends_a_stuck_request_after_the_grace_period() {
         let (mut client, server) = tokio::io::duplex(1_024);
         let (asked, mut is_asked) = mpsc::channel(1);
         let answer = || async move {

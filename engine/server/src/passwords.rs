@@ -8,7 +8,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use ringscrape_config::cost;
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,11 +44,9 @@ pub(crate) struct Passwords {
     known: Mutex<LoginCache>,
 }
 
+/// The keys of recent correct logins, oldest first.
 #[derive(Default)]
-struct LoginCache {
-    all: HashSet<[u8; 32]>,
-    by_age: VecDeque<[u8; 32]>,
-}
+struct LoginCache(VecDeque<[u8; 32]>);
 
 impl Passwords {
     /// Starts the thread that runs bcrypt.
@@ -85,7 +83,7 @@ impl Passwords {
             return Verdict::Wrong;
         };
         let key = self.key(hash, password);
-        if is_user && self.known().all.contains(&key) {
+        if is_user && locked(&self.known).0.contains(&key) {
             return Verdict::Right;
         }
         let (answer, answered) = oneshot::channel();
@@ -104,17 +102,13 @@ impl Passwords {
         }
         match answered.await {
             Ok(true) => {
-                self.known().remember(key);
+                locked(&self.known).remember(key);
                 Verdict::Right
             }
             Ok(false) => Verdict::Wrong,
             // The check was evicted.
             Err(_) => Verdict::Busy,
         }
-    }
-
-    fn known(&self) -> MutexGuard<'_, LoginCache> {
-        locked(&self.known)
     }
 
     /// The key includes the hash, so a changed password invalidates it.
@@ -140,14 +134,11 @@ fn slowest(users: &BTreeMap<String, String>) -> Option<&String> {
 
 impl LoginCache {
     fn remember(&mut self, key: [u8; 32]) {
-        if !self.all.insert(key) {
-            return;
+        if !self.0.contains(&key) {
+            self.0.push_back(key);
         }
-        self.by_age.push_back(key);
-        if self.by_age.len() > CACHED_LOGINS_MAX
-            && let Some(oldest) = self.by_age.pop_front()
-        {
-            self.all.remove(&oldest);
+        if self.0.len() > CACHED_LOGINS_MAX {
+            self.0.pop_front();
         }
     }
 }
@@ -208,19 +199,15 @@ mod tests {
         }
         let bob = users["bob"].clone();
         users.insert("ann".to_owned(), bob);
-        assert_eq!(
-            passwords.check(NEAR, &users, "ann", b"one").await,
-            Verdict::Wrong
-        );
         users.remove("bob");
-        assert_eq!(
-            passwords.check(NEAR, &users, "bob", b"two").await,
-            Verdict::Wrong
-        );
-        assert_eq!(
-            passwords.check(NEAR, &BTreeMap::new(), "ann", b"one").await,
-            Verdict::Wrong
-        );
+        for (users, name, cached) in [
+            (&users, "ann", b"one"),
+            (&users, "bob", b"two"),
+            (&BTreeMap::new(), "ann", b"one"),
+        ] {
+            let found = passwords.check(NEAR, users, name, cached).await;
+            assert_eq!(found, Verdict::Wrong, "{name}");
+        }
     }
 
     #[tokio::test]
@@ -294,11 +281,8 @@ mod tests {
             known.remember(key);
             known.remember(key);
         }
-        assert_eq!(
-            (known.all.len(), known.by_age.len()),
-            (CACHED_LOGINS_MAX, CACHED_LOGINS_MAX)
-        );
-        assert!(!known.all.contains(&[0; 32]));
+        assert_eq!(known.0.len(), CACHED_LOGINS_MAX);
+        assert!(!known.0.contains(&[0; 32]));
     }
 
     #[test]

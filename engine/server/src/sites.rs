@@ -40,7 +40,7 @@ pub struct Sites {
     /// `None`: plain HTTP for everybody.
     path: Option<PathBuf>,
     current: watch::Sender<Arc<Site>>,
-    looks: Mutex<Looks>,
+    polls: Mutex<PollState>,
     pub(super) figures: Figures,
     /// `None`: there is no file that could have users.
     passwords: Option<Passwords>,
@@ -49,7 +49,7 @@ pub struct Sites {
 /// A hash of the content of all files.
 type Fingerprint = [u8; 32];
 
-struct Looks {
+struct PollState {
     /// The content that was last loaded, successfully or not.
     tried: Fingerprint,
     result: Result<(), String>,
@@ -58,32 +58,20 @@ struct Looks {
 }
 
 /// The file and what it names.
-struct Read {
+struct WebFiles {
     settings: WebSettings,
     pem_files: Option<PemFiles>,
-    fingerprint: Fingerprint,
 }
 
-impl Read {
-    /// Blocks on the disk. An error comes with a fingerprint, so that it is logged once.
-    fn new(path: &Path) -> Result<Self, (String, Fingerprint)> {
+impl WebFiles {
+    /// Blocks on the disk. An error has a fingerprint too, so that it is logged once.
+    fn new(path: &Path) -> (Result<Self, String>, Fingerprint) {
         let mut digest = Sha256::new();
-        let read = Self::read(path, &mut digest);
-        if let Err(reason) = &read {
-            digest.update(reason);
-        }
-        let fingerprint = digest.finalize().into();
-        match read {
-            Ok((settings, pem_files)) => Ok(Self {
-                settings,
-                pem_files,
-                fingerprint,
-            }),
-            Err(reason) => Err((reason, fingerprint)),
-        }
+        let files = Self::read(path, &mut digest).inspect_err(|reason| digest.update(reason));
+        (files, digest.finalize().into())
     }
 
-    fn read(path: &Path, digest: &mut Sha256) -> Result<(WebSettings, Option<PemFiles>), String> {
+    fn read(path: &Path, digest: &mut Sha256) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).map_err(|error| {
             format!(
                 "cannot read the web configuration {}: {error}",
@@ -96,16 +84,16 @@ impl Read {
         };
         note(text.as_bytes());
         let settings = read_web(path, &text).map_err(|error| error.to_string())?;
-        let pem_files = match &settings.tls {
-            Some(tls) => Some(read_pem_files(tls)?),
-            None => None,
-        };
+        let pem_files = settings.tls.as_ref().map(read_pem_files).transpose()?;
         if let Some(pem_files) = &pem_files {
             note(&pem_files.certificate);
             note(&pem_files.key);
             note(pem_files.client_authorities.as_deref().unwrap_or_default());
         }
-        Ok((settings, pem_files))
+        Ok(Self {
+            settings,
+            pem_files,
+        })
     }
 
     fn into_site(self) -> Result<Site, String> {
@@ -168,9 +156,8 @@ impl Sites {
     pub fn load(path: Option<&Path>) -> Result<Arc<Self>, String> {
         let (site, fingerprint) = match path {
             Some(path) => {
-                let read = Read::new(path).map_err(|(reason, _)| reason)?;
-                let fingerprint = read.fingerprint;
-                (read.into_site()?, fingerprint)
+                let (files, fingerprint) = WebFiles::new(path);
+                (files?.into_site()?, fingerprint)
             }
             None => (Site::default(), Fingerprint::default()),
         };
@@ -178,7 +165,7 @@ impl Sites {
         Ok(Arc::new(Self {
             path: path.map(Path::to_owned),
             current: watch::Sender::new(Arc::new(site)),
-            looks: Mutex::new(Looks {
+            polls: Mutex::new(PollState {
                 tried: fingerprint,
                 result: Ok(()),
                 seen: fingerprint,
@@ -252,21 +239,17 @@ impl Sites {
         let Some(path) = &self.path else {
             return Ok(());
         };
-        let mut looks = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
-        let read = Read::new(path);
-        let fingerprint = match &read {
-            Ok(read) => read.fingerprint,
-            Err((_, fingerprint)) => *fingerprint,
-        };
-        let is_new = fingerprint != looks.tried;
-        let is_due = is_asked || fingerprint == looks.seen;
-        looks.seen = fingerprint;
-        if !is_due || (!is_new && looks.result.is_ok()) || (!is_new && !is_asked) {
-            return looks.result.clone();
+        let mut polls = self.polls.lock().unwrap_or_else(PoisonError::into_inner);
+        let (files, fingerprint) = WebFiles::new(path);
+        let is_new = fingerprint != polls.tried;
+        let is_due = is_asked || fingerprint == polls.seen;
+        polls.seen = fingerprint;
+        if !is_due || (!is_new && polls.result.is_ok()) || (!is_new && !is_asked) {
+            return polls.result.clone();
         }
-        let site = read.map_err(|(reason, _)| reason).and_then(Read::into_site);
-        looks.tried = fingerprint;
-        looks.result = site.map(|site| {
+        let site = files.and_then(WebFiles::into_site);
+        polls.tried = fingerprint;
+        polls.result = site.map(|site| {
             site.warn();
             self.current.send_replace(Arc::new(site));
             self.figures
@@ -274,15 +257,15 @@ impl Sites {
                 .store(clock::now_ms(), Ordering::Relaxed);
             info!(file = %path.display(), "web configuration and certificates loaded");
         });
-        if let Err(reason) = &looks.result {
+        if let Err(reason) = &polls.result {
             error!(
                 reason,
                 "cannot use the web configuration; the old one stays in force"
             );
         }
-        let is_loaded = looks.result.is_ok();
+        let is_loaded = polls.result.is_ok();
         self.figures.is_loaded.store(is_loaded, Ordering::Relaxed);
-        looks.result.clone()
+        polls.result.clone()
     }
 }
 
@@ -291,8 +274,7 @@ impl Sites {
 /// # Errors
 /// What is wrong with it.
 pub fn check_web_config(path: &Path) -> Result<String, String> {
-    let read = Read::new(path).map_err(|(reason, _)| reason)?;
-    let site = read.into_site()?;
+    let site = WebFiles::new(path).0?.into_site()?;
     let tls = if site.has_tls() { "TLS" } else { "no TLS" };
     Ok(format!(
         "{}: {tls}, {} users, {} headers",

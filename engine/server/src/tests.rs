@@ -20,7 +20,7 @@ fn read(text: &str) -> Result<WebSettings, String> {
 }
 
 #[test]
-fn whose_a_certificate_is() {
+fn names_and_expiry_of_a_certificate() {
     let der = CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap();
     let identity = Identity::read(&der).unwrap();
     assert_eq!(identity.subject, "CN=ci ünit,O=Example\\, Inc.,C=DE");
@@ -79,83 +79,52 @@ fn all_keys_are_read() {
 
 #[test]
 fn what_cannot_be_used_is_named_with_what_to_do() {
-    let pair = "cert_file: a, key_file: b";
-    for (text, wanted) in [
-        ("[", "not YAML"),
+    let refused = |text: &str, part: &str| {
+        let error = read(text).map(drop).unwrap_err();
+        assert!(error.contains(part), "{text}:\n{error}");
+        assert!(!error.contains("hush"), "{error}");
+    };
+    refused("[", "not YAML");
+    refused(
+        "rate_limit: {burst: 1}",
+        "`rate_limit` has no meaning here: requests",
+    );
+    refused("basic_auth_user: {}", "did you mean `basic_auth_users`");
+    refused("basic_auth_users: {ann: hush}", "htpasswd");
+    refused(
+        "basic_auth_users: {ann: $2y$31$X0h1gDsPszWURQaxFh.zoubFi6DXncSjhoQNJgRrnGs7EsimhC7zG}",
+        "takes too long",
+    );
+
+    let header = |name| format!("http_server_config: {{headers: {{{name}: x}}}}");
+    refused(&header("X-Powered-By"), "cannot be set");
+    refused(&header("X-Frame-Options"), "one of deny, sameorigin");
+
+    let tls = |keys: &str| format!("tls_server_config: {{{keys}}}");
+    refused(&tls("cert_file: a"), "`key_file` is missing");
+    refused(&tls("min_version: TLS12"), "`cert_file` is missing");
+    let verify = "client_auth_type: RequireAndVerifyClientCert";
+    for (keys, part) in [
+        ("cert: x", "`cert_file` or `cert`, not both"),
+        ("client_ca_file: c", "without a `client_auth_type`"),
+        (verify, "`client_ca_file` is missing"),
+        ("client_auth_type: RequireAnyClientCert", "verifies none"),
+        ("client_auth_type: x", "one of NoClientCert"),
+        ("client_allowed_sans: [a]", &format!("needs `{verify}`")),
+        ("min_version: TLS10", "give TLS12"),
+        ("min_version: TLS13, max_version: TLS12", "newer than"),
         (
-            "rate_limit: {burst: 1}",
-            "`rate_limit` has no meaning here: requests",
-        ),
-        ("basic_auth_user: {}", "did you mean `basic_auth_users`"),
-        ("tls_server_config: {cert_file: a}", "`key_file` is missing"),
-        (
-            "tls_server_config: {min_version: TLS12}",
-            "`cert_file` is missing",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, cert: x}}"),
-            "`cert_file` or `cert`, not both",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, client_ca_file: c}}"),
-            "without a `client_auth_type`",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, client_auth_type: RequireAndVerifyClientCert}}"),
-            "`client_ca_file` is missing",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, client_auth_type: RequireAnyClientCert}}"),
-            "verifies none",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, client_auth_type: x}}"),
-            "one of NoClientCert",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, client_allowed_sans: [a]}}"),
-            "needs `client_auth_type: RequireAndVerifyClientCert`",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, min_version: TLS10}}"),
-            "give TLS12",
-        ),
-        (
-            &format!("tls_server_config: {{{pair}, min_version: TLS13, max_version: TLS12}}"),
-            "newer than",
-        ),
-        (
-            &format!(
-                "tls_server_config: {{{pair}, cipher_suites: [TLS_RSA_WITH_AES_128_CBC_SHA]}}"
-            ),
+            "cipher_suites: [TLS_RSA_WITH_AES_128_CBC_SHA]",
             "only suites with ECDHE",
         ),
-        (
-            &format!("tls_server_config: {{{pair}, curve_preferences: [CurveP521]}}"),
-            "CurveP384",
-        ),
-        (
-            "http_server_config: {headers: {X-Powered-By: x}}",
-            "cannot be set",
-        ),
-        (
-            "http_server_config: {headers: {X-Frame-Options: x}}",
-            "one of deny, sameorigin",
-        ),
-        ("basic_auth_users: {ann: hush}", "htpasswd"),
-        (
-            "basic_auth_users: {ann: $2y$31$X0h1gDsPszWURQaxFh.zoubFi6DXncSjhoQNJgRrnGs7EsimhC7zG}",
-            "takes too long",
-        ),
+        ("curve_preferences: [CurveP521]", "CurveP384"),
     ] {
-        let error = read(text).map(drop).unwrap_err();
-        assert!(error.contains(wanted), "{text}:\n{error}");
-        assert!(!error.contains("hush"), "{error}");
+        refused(&tls(&format!("cert_file: a, key_file: b, {keys}")), part);
     }
 }
 
 #[tokio::test]
-async fn who_says_nothing_makes_room_for_who_asks() {
+async fn a_new_connection_evicts_the_oldest_idle_one() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let sites = Sites::load(None).unwrap();

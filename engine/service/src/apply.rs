@@ -6,7 +6,6 @@ use super::claims::{Claims, difference};
 use super::instance::{Instance, InstanceRules};
 use super::reader::{Read, Reader};
 use ringscrape_store::{Configs, StoredConfig};
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -44,13 +43,8 @@ impl Known {
 
     /// Why it does not run; empty: it does.
     pub fn refusals(&self) -> Vec<String> {
-        let conflict = self.conflict.clone();
-        let wrong = self.read.as_ref().err().map(|all| all.to_vec());
-        wrong
-            .unwrap_or_default()
-            .into_iter()
-            .chain(conflict)
-            .collect()
+        let errors = self.read.as_ref().err().map_or(&[][..], |errors| errors);
+        errors.iter().chain(&self.conflict).cloned().collect()
     }
 
     /// The names of its jobs, whether they run or not.
@@ -145,11 +139,8 @@ impl Catalog {
     /// changed.
     fn settle(&mut self) -> Vec<Arc<str>> {
         let contenders = self.claims.contenders();
-        let contenders = contenders.iter().filter_map(|name| {
-            let (name, known) = self.known.get_key_value(name)?;
-            Some((name, known))
-        });
-        let conflicts = conflicts(contenders);
+        let contenders = contenders.iter();
+        let conflicts = conflicts(contenders.filter_map(|name| self.known.get_key_value(name)));
         let before = std::mem::take(&mut self.refused);
         self.refused = conflicts.keys().cloned().collect();
         let mut changed = Vec::new();
@@ -190,11 +181,7 @@ fn conflicts<'a>(
             conflicts.insert(name.clone(), reason);
             continue;
         }
-        for job in instance.job_names() {
-            if let Entry::Vacant(vacant) = holders.entry(job) {
-                vacant.insert(name);
-            }
-        }
+        holders.extend(instance.job_names().map(|job| (job, name)));
     }
     conflicts
 }
@@ -233,20 +220,9 @@ mod tests {
     }
 
     fn configs(stored: &[(&str, u64, String)]) -> Configs {
-        let config = |(name, revision, text): &(&str, u64, String)| {
-            let name: Arc<str> = Arc::from(*name);
-            let stored = StoredConfig {
-                name: name.clone(),
-                text: text.as_str().into(),
-                revision: *revision,
-                origin: Default::default(),
-            };
-            (name, Arc::new(stored))
-        };
-        Configs {
-            revision: stored.iter().map(|one| one.1).max().unwrap_or(0),
-            by_name: stored.iter().map(config).collect(),
-        }
+        let config = |(name, at, text): &(&str, u64, String)| StoredConfig::new(name, text, *at);
+        let revision = stored.iter().map(|one| one.1).max().unwrap_or(0);
+        Configs::new(revision, stored.iter().map(config).collect())
     }
 
     fn names(all: &[Arc<str>]) -> Vec<&str> {
@@ -297,8 +273,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the way to a state of the store: all nodes run the same, no job runs twice, and
-        /// who is refused is what a look at all configurations says.
+        /// The result does not depend on the order of changes, and no job runs twice.
         #[test]
         fn what_runs_is_a_function_of_what_is_stored(
             steps in prop::collection::vec(

@@ -133,13 +133,7 @@ mod tests {
             stored in prop::collection::btree_map(0..8_u8, 0..2_u64, 0..8),
         ) {
             let config = |(index, revision): (&u8, &u64)| {
-                let stored = StoredConfig {
-                    name: name(*index),
-                    text: "".into(),
-                    revision: *revision,
-                    origin: Default::default(),
-                };
-                (name(*index), Arc::new(stored))
+                (name(*index), Arc::new(StoredConfig::new(&name(*index), "", *revision)))
             };
             let now: BTreeMap<Arc<str>, Arc<StoredConfig>> = stored.iter().map(config).collect();
             let before = known.iter().map(|(index, revision)| (name(*index), *revision)).collect();

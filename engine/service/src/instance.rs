@@ -87,7 +87,7 @@ impl Instance {
     /// All problems, with line and column where they have a place. They quote no secret.
     pub fn parse(name: &str, text: &str, rules: &InstanceRules) -> Result<Self, Vec<String>> {
         let limits = &rules.limits;
-        if over(limits.config_bytes_max, text.len()) {
+        if exceeds(limits.config_bytes_max, text.len()) {
             let (found, most) = (text.len(), limits.config_bytes_max);
             return Err(vec![format!(
                 "the configuration has {found} bytes; at most {most} are allowed"
@@ -95,8 +95,8 @@ impl Instance {
         }
         let config = read_instance(text, &rules.defaults, &rules.secrets)
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>())?;
-        let mut problems = beyond(&config, limits);
-        problems.extend(too_often(&config, rules.interval_min_ms()));
+        let mut problems = exceeded_limits(&config, limits);
+        problems.extend(short_intervals(&config, rules.interval_min_ms()));
         problems.extend(out_of_reach(&config, &rules.networks));
         for job in &config.scrape_configs {
             if rules.jobs.contains(&job.job_name) {
@@ -109,12 +109,12 @@ impl Instance {
         if !problems.is_empty() {
             return Err(problems);
         }
-        let unit = config
+        let placement = config
             .has_one_owner
-            .then(|| (unit_key(name), xxh3_64(text.as_bytes())));
+            .then(|| (ring_key(name), xxh3_64(text.as_bytes())));
         let mut jobs = Vec::<Arc<ScrapeConfig>>::with_capacity(config.scrape_configs.len());
         for job in &config.scrape_configs {
-            let mut job = bounded(job, rules, unit);
+            let mut job = bounded(job, rules, placement);
             // Jobs that treat samples equally share what is derived from them.
             if let Some(same) = jobs.iter().find(|have| have.rules == job.rules) {
                 job.rules = same.rules.clone();
@@ -133,17 +133,17 @@ impl Instance {
     }
 }
 
-/// The place on the ring of a configuration whose targets stay together.
-fn unit_key(name: &str) -> TargetKey {
+/// The ring position of all targets of a configuration with `distribute_by: config`.
+fn ring_key(name: &str) -> TargetKey {
     TargetKey(xxh3_64(name.as_bytes()))
 }
 
 /// Whether there are more than a limit allows; 0 = no limit.
-fn over(limit: u64, count: usize) -> bool {
+fn exceeds(limit: u64, count: usize) -> bool {
     limit > 0 && count as u64 > limit
 }
 
-fn beyond(config: &InstanceConfig, limits: &InstanceLimits) -> Vec<String> {
+fn exceeded_limits(config: &InstanceConfig, limits: &InstanceLimits) -> Vec<String> {
     let statics = config
         .scrape_configs
         .iter()
@@ -155,15 +155,15 @@ fn beyond(config: &InstanceConfig, limits: &InstanceLimits) -> Vec<String> {
         ("endpoints", endpoints, limits.endpoints_max),
         ("targets", targets, limits.targets_max),
     ];
-    let beyond = counts.into_iter().filter(|(_, n, most)| over(*most, *n));
+    let exceeded_limits = counts.into_iter().filter(|(_, n, most)| exceeds(*most, *n));
     let message = |(what, found, most)| {
         format!("the configuration has {found} {what}; at most {most} are allowed")
     };
-    beyond.map(message).collect()
+    exceeded_limits.map(message).collect()
 }
 
 /// Errors for intervals below the limit. Intervals set by labels are checked at discovery.
-fn too_often(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
+fn short_intervals(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
     let mut problems = Vec::new();
     for job in &config.scrape_configs {
         let sources = job.http_sd_configs.iter();
@@ -213,11 +213,12 @@ fn out_of_reach(config: &InstanceConfig, networks: &Networks) -> Vec<String> {
     urls.into_iter().filter_map(check).collect()
 }
 
-/// A job within the limits of stored configurations.
+/// Applies the limits of stored configurations to a job. With `distribute_by: config`, `placement`
+/// is the configuration's ring position and the hash of its text.
 fn bounded(
     job: &ScrapeConfig,
     rules: &InstanceRules,
-    unit: Option<(TargetKey, u64)>,
+    placement: Option<(TargetKey, u64)>,
 ) -> ScrapeConfig {
     let lower = |own: u64, limit: u64| match (own, limit) {
         (own, 0) => own,
@@ -226,9 +227,9 @@ fn bounded(
     };
     let networks = Some(rules.networks.clone());
     let mut bounded = job.clone();
-    bounded.unit = unit.map(|(place, _)| place);
+    bounded.unit = placement.map(|(key, _)| key);
     bounded.interval_min_ms = rules.interval_min_ms();
-    bounded.unit_version = unit.map_or(0, |(_, version)| version);
+    bounded.unit_version = placement.map_or(0, |(_, hash)| hash);
     bounded.rules = Arc::new(ScrapeRules {
         sample_limit: lower(job.rules.sample_limit, rules.limits.series_max),
         body_size_limit_bytes: lower(job.rules.body_size_limit_bytes, rules.limits.bytes_max),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What one node says.
+/// One node's status of stored configurations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeConfigs {
     /// Whether its store answers.
@@ -81,21 +81,20 @@ pub struct Applied {
     pub error: String,
 }
 
-/// Puts together what the nodes say, sorted by name. A node without an answer is among those that
-/// `applied` names.
+/// Merges the nodes' reports, sorted by name. `applied` also lists the nodes that did not answer.
 pub fn across(nodes: &BTreeMap<String, Result<NodeConfigs, String>>) -> Vec<ConfigStatus> {
     let mut all = BTreeMap::<&str, ConfigStatus>::new();
-    for (node, said) in nodes {
-        for (name, config) in said.iter().flat_map(|said| &said.configs) {
+    for (node, report) in nodes {
+        for (name, config) in report.iter().flat_map(|report| &report.configs) {
             let status = all.entry(name).or_default();
             status.name.clone_from(name);
             status.add(node, config);
         }
     }
     for status in all.values_mut() {
-        for (node, said) in nodes {
-            let error = match said {
-                Ok(said) => said.store_error.clone(),
+        for (node, report) in nodes {
+            let error = match report {
+                Ok(report) => report.store_error.clone(),
                 Err(reason) => reason.clone(),
             };
             status.applied.entry(node.clone()).or_default().error = error;
@@ -168,21 +167,14 @@ mod tests {
                 ..NodeConfigs::default()
             })
         };
+        let first = vec![
+            ("a", config(7, 3, &[], Some(5))),
+            ("b", config(4, 0, &["taken"], None)),
+        ];
+        let second = vec![("a", config(6, 2, &[], Some(9)))];
         let nodes = BTreeMap::from([
-            (
-                "n1".to_owned(),
-                node(
-                    vec![
-                        ("a", config(7, 3, &[], Some(5))),
-                        ("b", config(4, 0, &["taken"], None)),
-                    ],
-                    "",
-                ),
-            ),
-            (
-                "n2".to_owned(),
-                node(vec![("a", config(6, 2, &[], Some(9)))], "etcd is away"),
-            ),
+            ("n1".to_owned(), node(first, "")),
+            ("n2".to_owned(), node(second, "etcd is away")),
             ("n3".to_owned(), Err("no answer".to_owned())),
         ]);
         let all = across(&nodes);

@@ -46,7 +46,7 @@ mod tests {
 
     const JOBS: [&str; 4] = ["a", "b", "c", "d"];
 
-    /// What a shard has after these changes: by key, which of all additions.
+    /// Applies changes as a shard does, keeping the last assignment of each key.
     fn apply_to(shard: &mut BTreeMap<u64, (i64, bool)>, changes: &[Change]) {
         for (removed, added) in changes.iter().flatten() {
             for one in removed {
@@ -77,8 +77,7 @@ mod tests {
     }
 
     proptest! {
-        /// Two jobs are of one configuration, which has too many targets at times: then an update
-        /// of one tells of the other, too.
+        /// Two jobs share a target limit, so an update of one can change the other's assignments.
         #[test]
         fn merged_changes_have_the_same_effect(
             steps in prop::collection::vec((0..JOBS.len(), 0..4_usize), 1..20)

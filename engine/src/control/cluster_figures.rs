@@ -3,15 +3,14 @@
 
 use crate::gossip::StreamCounters;
 use crate::metrics::Exposition;
-use crate::metrics::cluster::{ClusterView, MemberState, MemberView};
-use crate::metrics::table;
+use crate::metrics::cluster::{ClusterView, MemberState};
+use crate::metrics::table::*;
 use ringscrape_cluster::node::Counters;
 use std::collections::BTreeMap;
 
 /// All that the metrics of a cluster are made of.
 #[derive(Debug)]
 pub(super) struct ClusterFigures {
-    /// The members, with their targets counted.
     pub(super) view: ClusterView,
     /// Targets moved since the start, by cause.
     pub(super) moved: BTreeMap<String, u64>,
@@ -34,124 +33,70 @@ pub(super) struct EventCounts {
 pub(super) fn render(out: &mut Exposition, figures: &ClusterFigures) {
     let view = &figures.view;
     let name = [("cluster_name", view.name.as_str())];
-    let flag = |is_set: bool| f64::from(u8::from(is_set));
     let own = view.members.iter().find(|member| member.is_self);
     let own_state = own.map_or(MemberState::Viewer, |own| own.state);
     let labels = [name[0], ("state", own_state.as_str())];
-    out.sample(&table::CLUSTER_INFO, &labels, 1.0);
-    let in_state = |state| {
-        view.members
-            .iter()
-            .filter(move |member| member.state == state)
-    };
+    out.sample(&CLUSTER_INFO, &labels, 1.0);
+    let members = || view.members.iter();
     for state in MemberState::ALL {
         let labels = [name[0], ("state", state.as_str())];
-        out.sample(
-            &table::CLUSTER_PEERS,
-            &labels,
-            in_state(state).count() as f64,
-        );
+        let count = members().filter(|member| member.state == state).count();
+        out.sample(&CLUSTER_PEERS, &labels, count as f64);
     }
-    let alive = view
-        .members
-        .iter()
-        .filter(|member| is_alive(member))
-        .count();
-    out.sample(&table::CLUSTER_ALIVE, &name, alive as f64);
-    out.sample(&table::CLUSTER_READY, &name, flag(view.is_ready));
-    out.sample(&table::CLUSTER_MINIMUM, &name, f64::from(view.minimum_size));
+    let alive = members().filter(|member| member.state.is_alive()).count();
+    out.sample(&CLUSTER_ALIVE, &name, alive as f64);
+    out.sample(&CLUSTER_READY, &name, view.is_ready.into());
+    out.sample(&CLUSTER_MINIMUM, &name, f64::from(view.minimum_size));
     let (packets, streams) = (&figures.packets, &figures.streams);
     for (metric, value) in [
-        (&table::CLUSTER_RX_PACKETS, packets.datagrams_received),
-        (&table::CLUSTER_TX_PACKETS, packets.datagrams_sent),
-        (&table::CLUSTER_TX_FAILED, streams.datagrams_unsent),
-        (&table::CLUSTER_RX_BYTES, packets.bytes_received),
-        (&table::CLUSTER_TX_BYTES, packets.bytes_sent),
-        (&table::CLUSTER_STREAMS, streams.open),
-        (&table::CLUSTER_OWNED, own.map_or(0, |own| own.targets)),
-        (&table::CLUSTER_UNSCRAPED, view.targets_unscraped),
-        (&table::CLUSTER_UNOWNED, view.targets_unowned),
-        (
-            &table::CLUSTER_HEAVY,
-            own.map_or(0, |own| own.heavy_targets),
-        ),
+        (&CLUSTER_RX_PACKETS, packets.datagrams_received),
+        (&CLUSTER_TX_PACKETS, packets.datagrams_sent),
+        (&CLUSTER_TX_FAILED, streams.datagrams_unsent),
+        (&CLUSTER_RX_BYTES, packets.bytes_received),
+        (&CLUSTER_TX_BYTES, packets.bytes_sent),
+        (&CLUSTER_STREAMS, streams.open),
+        (&CLUSTER_OWNED, own.map_or(0, |own| own.targets)),
+        (&CLUSTER_UNSCRAPED, view.targets_unscraped),
+        (&CLUSTER_UNOWNED, view.targets_unowned),
+        (&CLUSTER_ISOLATED, view.is_isolated.into()),
+        (&CLUSTER_STANDING_STILL, view.is_standing_still.into()),
+        (&CLUSTER_STANDSTILLS, figures.events.standstills),
+        (&CLUSTER_DEATHS, figures.events.deaths),
+        (&CLUSTER_JOINS_FAILED, streams.join_rounds_failed),
+        (&CLUSTER_DRIFT, view.drift.len() as u64),
+        (&CLUSTER_HEAVY, own.map_or(0, |own| own.heavy_targets)),
     ] {
         out.sample(metric, &[], value as f64);
     }
     let refused = view.targets_refused as f64;
-    out.sample(
-        &table::CLUSTER_REFUSED_TARGETS,
-        &[("cause", "budget")],
-        refused,
-    );
+    out.sample(&CLUSTER_REFUSED_TARGETS, &[("cause", "budget")], refused);
     let share = own.map_or(0.0, |own| own.ring_share);
-    out.sample(&table::CLUSTER_SHARE, &[], share);
+    out.sample(&CLUSTER_SHARE, &[], share);
     for (cause, targets) in &figures.moved {
-        out.sample(&table::CLUSTER_MOVED, &[("cause", cause)], *targets as f64);
+        out.sample(&CLUSTER_MOVED, &[("cause", cause)], *targets as f64);
     }
-    out.sample(&table::CLUSTER_ISOLATED, &[], flag(view.is_isolated));
-    out.sample(
-        &table::CLUSTER_STANDING_STILL,
-        &[],
-        flag(view.is_standing_still),
-    );
-    out.sample(
-        &table::CLUSTER_STANDSTILLS,
-        &[],
-        figures.events.standstills as f64,
-    );
-    out.sample(&table::CLUSTER_DEATHS, &[], figures.events.deaths as f64);
     for (cause, count) in packets.refusals() {
-        out.sample(
-            &table::CLUSTER_REFUSED,
-            &[("cause", cause.name())],
-            count as f64,
-        );
+        out.sample(&CLUSTER_REFUSED, &[("cause", cause.name())], count as f64);
     }
     for (result, count) in [
         ("done", packets.exchanges_done),
         ("failed", streams.failed),
         ("turned_away", streams.turned_away),
     ] {
-        out.sample(
-            &table::CLUSTER_EXCHANGES,
-            &[("result", result)],
-            count as f64,
-        );
+        out.sample(&CLUSTER_EXCHANGES, &[("result", result)], count as f64);
     }
-    out.sample(
-        &table::CLUSTER_JOINS_FAILED,
-        &[],
-        streams.join_rounds_failed as f64,
-    );
-    let others = || view.members.iter().filter(|member| !member.is_self);
-    for member in others() {
+    for member in members().filter(|member| !member.is_self) {
+        let node = [("node", member.name.as_str())];
         if let Some(skew_ms) = member.clock_skew_ms {
-            out.sample(
-                &table::CLUSTER_SKEW,
-                &[("node", &member.name)],
-                skew_ms as f64 / 1e3,
-            );
+            out.sample(&CLUSTER_SKEW, &node, skew_ms as f64 / 1e3);
         }
-    }
-    // Of a node that is gone for good the age would rise for ever.
-    for member in others().filter(|member| is_alive(member) || member.state == MemberState::Suspect)
-    {
-        if let Some(contact_ms) = member.last_contact_ms {
+        // The age would rise for ever for a node that is gone.
+        let is_expected = member.state.is_alive() || member.state == MemberState::Suspect;
+        if let Some(contact_ms) = member.last_contact_ms.filter(|_| is_expected) {
             let age_ms = view.now_ms.saturating_sub(contact_ms).max(0);
-            out.sample(
-                &table::CLUSTER_CONTACT,
-                &[("node", &member.name)],
-                age_ms as f64 / 1e3,
-            );
+            out.sample(&CLUSTER_CONTACT, &node, age_ms as f64 / 1e3);
         }
     }
-    out.sample(&table::CLUSTER_DRIFT, &[], view.drift.len() as f64);
-}
-
-fn is_alive(member: &MemberView) -> bool {
-    use MemberState::{Draining, Participant, Viewer};
-    matches!(member.state, Viewer | Participant | Draining)
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ mod leave;
 mod marks;
 mod predecessors;
 
-use super::cluster_figures::EventCounts;
+use super::cluster_figures::ClusterFigures;
 use super::jobs::{Change, Jobs};
 use super::shards::{ForCluster, Shards};
-use crate::api::cluster::{Fleet, MoveView, peers};
+use crate::api::cluster::{Fleet, peers, status};
 use crate::api::{Query, Readiness};
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
@@ -30,7 +30,6 @@ use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
 use ringscrape_shard::clock;
 use ringscrape_shard::mailbox::{CostReport, ToShard};
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -68,16 +67,6 @@ pub(super) enum ClusterEvent {
     Timer,
 }
 
-/// What the control loop knows of the cluster at one moment.
-pub(super) struct ClusterFacts {
-    pub(super) name: String,
-    pub(super) minimum_size: u32,
-    pub(super) moves: Vec<MoveView>,
-    pub(super) moved: BTreeMap<String, u64>,
-    pub(super) timeline: Arc<Timeline>,
-    pub(super) events: EventCounts,
-}
-
 impl Clustering {
     pub(super) fn new(gossip: Gossip, storage_path: &Path, shards: &Shards) -> Self {
         let nobody = vec![(i64::MIN, Arc::default())];
@@ -91,7 +80,7 @@ impl Clustering {
             leaving: None,
             outgoing: Outgoing::new(gossip.thread.mailbox.clone()),
             marks: OpenMarks::default(),
-            predecessors: Predecessors::new(storage_path, shards.mailboxes()),
+            predecessors: Predecessors::new(storage_path, shards.mailboxes(), gossip.peers()),
             costs: CostWatch::new(gossip.options.budget_samples_per_s),
             history: History::default(),
             gossip,
@@ -102,7 +91,7 @@ impl Clustering {
     pub(super) async fn start(&mut self, forget_after_ms: Option<u64>) {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
-        self.predecessors.resume(&self.gossip.peers()).await;
+        self.predecessors.resume().await;
     }
 
     /// Waits for the next event; for ever without a cluster. Cancel safe.
@@ -173,7 +162,7 @@ impl Clustering {
                 }
                 self.history.record(event);
             }
-            FromGossip::MayGoOn(shard) => shards.send(shard, ToShard::Resume).await,
+            FromGossip::ResumeShard(shard) => shards.send(shard, ToShard::Resume).await,
             FromGossip::HandOver { from, bytes, taken } => {
                 let _ = taken.send(self.receive_handover(&from, bytes, shards).await);
             }
@@ -197,7 +186,7 @@ impl Clustering {
         match report {
             // If the whole process was paused, others may have its targets by now. The gossip
             // thread knows, and its permission to resume arrives after the new timeline.
-            ForCluster::Paused(shard) => self.gossip.send(ToGossip::ShardStoodStill(shard)).await,
+            ForCluster::Paused(shard) => self.gossip.send(ToGossip::ShardPaused(shard)).await,
             ForCluster::HandOver(to, scrapes) => self.outgoing.send(to, scrapes),
         }
     }
@@ -220,9 +209,7 @@ impl Clustering {
             Err(_) => return Err("this node is stopping".to_owned()),
         };
         let targets = handover::targets(&messages, shard_count);
-        self.predecessors
-            .follow(from, targets, &self.gossip.peers())
-            .await;
+        self.predecessors.follow(from, targets).await;
         for (shard, message) in messages {
             shards.send(shard, message).await;
         }
@@ -269,39 +256,27 @@ impl Clustering {
     }
 
     /// Begins a planned leave. Returns false if one is already under way.
-    pub(super) fn begin_leave(&mut self) -> bool {
+    pub(super) fn begin_leave(&mut self, flush_ms: u64, stops_early: bool) -> bool {
         let is_first = self.leaving.is_none();
-        self.leaving.get_or_insert_with(Leaving::new);
+        self.leaving
+            .get_or_insert(Leaving::new(flush_ms, stops_early));
         is_first
     }
 
     /// Whether a planned leave is complete, so that the process may stop.
-    pub(super) async fn has_left(
-        &mut self,
-        shards: &Shards,
-        flush_ms: u64,
-        stops_early: bool,
-    ) -> bool {
+    pub(super) async fn has_left(&mut self, shards: &Shards) -> bool {
         let Some(leaving) = &mut self.leaving else {
             return false;
         };
         leaving
-            .is_over(
-                &self.timeline,
-                shards,
-                &self.outgoing,
-                &self.marks,
-                flush_ms,
-                stops_early,
-            )
+            .is_over(&self.timeline, shards, &self.outgoing, &self.marks)
             .await
     }
 
     /// Ends the gossip thread. Returns the part of `flush_ms` that the leave has not used up.
     pub(super) async fn stop(self, flush_ms: u64) -> u64 {
         self.gossip.send(ToGossip::Stop).await;
-        self.leaving
-            .map_or(flush_ms, |leaving| leaving.flush_left_ms(flush_ms))
+        self.leaving.map_or(flush_ms, Leaving::flush_left_ms)
     }
 
     /// A node is ready once it has its share of the targets.
@@ -326,14 +301,31 @@ impl Clustering {
         }
     }
 
-    pub(super) fn facts(&self) -> ClusterFacts {
-        ClusterFacts {
-            name: self.gossip.options.cluster_name.clone(),
-            minimum_size: self.gossip.options.wait_for_size,
-            moves: self.history.moves.moves(),
-            moved: self.history.moves.totals().clone(),
-            timeline: self.timeline.clone(),
-            events: self.history.counts,
+    /// The members, without their counts of targets, and the gossip counters. Gives `None` if the
+    /// gossip thread does not answer.
+    pub(super) fn figures(
+        &self,
+        jobs: &Jobs,
+    ) -> impl Future<Output = Option<ClusterFigures>> + Send + use<> {
+        let (options, timeline) = (self.gossip.options.clone(), self.timeline.clone());
+        let (log, events) = (&self.history.moves, self.history.counts);
+        let (moves, moved) = (log.moves(), log.totals().clone());
+        let (jobs, asked) = (jobs.names(), self.gossip.status());
+        async move {
+            let gossip = asked.await?;
+            let setup = status::Setup {
+                name: &options.cluster_name,
+                minimum_size: options.wait_for_size,
+                jobs: &Vec::from_iter(jobs.iter().map(String::as_str)),
+            };
+            let view = timeline.view_at(gossip.now_ms);
+            Some(ClusterFigures {
+                view: status::of_snapshot(&gossip.snapshot, view, setup, moves, gossip.now_ms),
+                moved,
+                packets: gossip.counters,
+                streams: gossip.streams,
+                events,
+            })
         }
     }
 }

@@ -31,7 +31,7 @@ impl Desired {
         desired
     }
 
-    /// The jobs of these stored configurations, as far as they are there and run.
+    /// The jobs of the named stored configurations that are running.
     pub(super) fn of_stored(catalog: &Catalog, names: &[Arc<str>], routes: &mut Routes) -> Self {
         let mut desired = Self::default();
         for name in names {
@@ -55,7 +55,7 @@ impl Desired {
             self.jobs.push(Configured {
                 config: config.clone(),
                 route: route.clone(),
-                of: of.cloned(),
+                stored_in: of.cloned(),
                 nth,
             });
             self.scrape_configs.push(config.clone());
@@ -68,13 +68,12 @@ impl Desired {
 mod tests {
     use super::super::jobs::tests::found;
     use super::super::jobs::{Change, Jobs};
+    use super::super::trial::view_of;
     use super::*;
     use crate::service::instance::InstanceRules;
     use crate::service::store::{Configs, StoredConfig};
     use proptest::prelude::*;
-    use ringscrape_cluster::member::Stage;
-    use ringscrape_cluster::view::Active;
-    use ringscrape_cluster::{Timeline, View};
+    use ringscrape_cluster::Timeline;
     use std::collections::BTreeMap;
     use std::path::Path;
 
@@ -118,12 +117,7 @@ mod tests {
         let text = format!(
             "scrape_configs: [{jobs}]\nremote_write: [{{url: 'http://r/', headers: {header}}}]"
         );
-        StoredConfig {
-            name: format!("c{name}").into(),
-            text: text.into(),
-            revision,
-            origin: Default::default(),
-        }
+        StoredConfig::new(&format!("c{name}"), &text, revision)
     }
 
     /// What the shards are told, in no order.
@@ -147,27 +141,15 @@ mod tests {
     }
 
     fn timeline(nodes: usize, jobs: &Jobs, now_ms: i64) -> Option<Arc<Timeline>> {
-        let active = |node: usize| Active {
-            name: format!("n{node}").into(),
-            zone: "".into(),
-            stage: Stage {
-                from_ms: 0,
-                is_active: true,
-                weight: 1,
-                jobs: jobs.job_versions(),
-                heavy: [].into(),
-            },
-        };
-        let view = Arc::new(View::new((0..nodes).map(active).collect()));
+        let view = view_of(nodes, jobs);
         let views = vec![(now_ms - 1_000, Arc::default()), (now_ms + 1_000, view)];
-        (nodes > 0).then(|| Arc::new(Timeline::new("n0".into(), views)))
+        (nodes > 0).then(|| Arc::new(Timeline::new("node-0".into(), views)))
     }
 
     proptest! {
-        /// A node that plans what changed tells its shards what one tells that plans all anew each
-        /// time, looks for the same targets, and shows the same.
+        /// Applying only the changed configurations has the same effect as applying all.
         #[test]
-        fn a_part_makes_what_a_rebuild_makes(steps in prop::collection::vec(step(), 1..25)) {
+        fn an_update_equals_a_rebuild(steps in prop::collection::vec(step(), 1..25)) {
             let file = "scraping_service: {enabled: true, kvstore: {store: local}}\n\
                         scrape_configs: [{job_name: own}, {job_name: too}]\n\
                         remote_write: [{url: 'http://f/'}]";

@@ -11,27 +11,26 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::error;
 
-/// Requests of all shards that may wait for one endpoint's network side.
+/// The capacity of the channel from all shards to one endpoint's poster.
 const REQUESTS_WAITING_MAX: usize = 16;
 
-/// How long an endpoint of stored configurations goes on after the last of them is gone or has
-/// other settings: what it has not sent yet, and the end of its series, is sent meanwhile.
+/// How long an endpoint goes on sending its backlog and staleness markers after the last stored
+/// configuration has stopped using it.
 const LINGER_MS: i64 = 10 * 60_000;
 
-/// The network sides in force.
+/// The endpoints that have a running poster.
 #[derive(Debug, Default)]
 pub(super) struct Endpoints {
     in_force: Vec<Arc<Endpoint>>,
-    /// Those of stored configurations, by identity, and until when they stay; `None`: as long as
-    /// they are wanted.
+    /// The endpoints of stored configurations by identity, with an expiry if they are unused.
     stored: HashMap<String, (Arc<Endpoint>, Option<i64>)>,
-    /// The shards have been told once.
-    is_told: bool,
+    /// Whether the shards have had their first links.
+    has_sent_links: bool,
     forms: Forms,
 }
 
 impl Endpoints {
-    /// None yet. What their answers tell is kept in this folder.
+    /// The protocol that each endpoint accepts is saved in `storage_path`.
     pub(super) fn new(storage_path: &Path) -> Self {
         Self {
             forms: Forms::open(storage_path),
@@ -39,13 +38,12 @@ impl Endpoints {
         }
     }
 
-    /// Starts a network side for each endpoint that is new or has changed. A former one sends what
-    /// it has been given and then ends. Per shard: what it has to be told; `None`: nothing has
-    /// changed. `stored`: those of stored configurations, of which one that cannot be used is left
-    /// out and logged; `file`: those of the file, identities differing from all others'.
+    /// Starts a poster for each new or changed endpoint; a replaced one finishes its requests.
+    /// Returns each shard's links, or `None` if nothing has changed. An unusable endpoint in
+    /// `stored` is logged and skipped.
     ///
     /// # Errors
-    /// Settings of the file that no request can be made of; then nothing has changed.
+    /// An endpoint in `file` is unusable. Nothing has changed.
     pub(super) fn apply(
         &mut self,
         file: &[Arc<Endpoint>],
@@ -53,7 +51,7 @@ impl Endpoints {
         shard_count: usize,
         now_ms: i64,
     ) -> Result<Option<Vec<Vec<EndpointLink>>>, PostError> {
-        let before = std::mem::take(&mut self.in_force);
+        let before = self.in_force.clone();
         let known: HashMap<&str, &Arc<Endpoint>> = before
             .iter()
             .map(|endpoint| (endpoint.identity.as_str(), endpoint))
@@ -64,13 +62,7 @@ impl Endpoints {
         };
         let mut wanted = Vec::with_capacity(file.len() + stored.len());
         for endpoint in file {
-            match poster(endpoint) {
-                Ok(poster) => wanted.push((endpoint.clone(), poster)),
-                Err(error) => {
-                    self.in_force = before;
-                    return Err(error);
-                }
-            }
+            wanted.push((endpoint.clone(), poster(endpoint)?));
         }
         let of_file: HashSet<&str> = file.iter().map(|one| one.identity.as_str()).collect();
         self.keep(stored, &of_file, now_ms);
@@ -83,15 +75,15 @@ impl Endpoints {
             }
         }
         let is_same = wanted.iter().all(|(_, poster)| poster.is_none());
-        if is_same && wanted.len() == before.len() && self.is_told {
-            self.in_force = before;
+        if is_same && wanted.len() == before.len() && self.has_sent_links {
             return Ok(None);
         }
-        self.is_told = true;
+        self.has_sent_links = true;
+        self.in_force.clear();
         let mut links: Vec<Vec<EndpointLink>> = (0..shard_count).map(|_| Vec::new()).collect();
         for (endpoint, poster) in wanted {
             let channels = poster.map(|mut poster| {
-                self.forms.ask(&endpoint, &mut poster);
+                self.forms.subscribe(&endpoint, &mut poster);
                 start(poster, shard_count)
             });
             let mut channels = channels.map(Vec::into_iter);
@@ -108,8 +100,7 @@ impl Endpoints {
         Ok(Some(links))
     }
 
-    /// Which endpoints of stored configurations are there: those wanted, and for a while those that
-    /// were.
+    /// Adds the `wanted` endpoints to `stored`, and lets the others expire.
     fn keep(&mut self, wanted: &[Arc<Endpoint>], of_file: &HashSet<&str>, now_ms: i64) {
         for (_, until_ms) in self.stored.values_mut() {
             until_ms.get_or_insert(now_ms + LINGER_MS);
@@ -124,7 +115,7 @@ impl Endpoints {
     }
 }
 
-/// Runs a network side; it ends when all shards have dropped their sender.
+/// Runs a poster, which ends when all shards have dropped their sender.
 fn start(poster: Poster, shard_count: usize) -> Vec<EndpointChannel> {
     let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
     let mut answer_senders = Vec::with_capacity(shard_count);

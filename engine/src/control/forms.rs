@@ -7,6 +7,7 @@ use crate::config::Endpoint;
 use crate::remote_write::post::Poster;
 use crate::remote_write::request::Form;
 use crate::remote_write::{Compression, Message};
+use crate::storage::{read_json, replace_file};
 use crate::task;
 use ringscrape_shard::clock;
 use serde::{Deserialize, Serialize};
@@ -15,92 +16,89 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 use tracing::warn;
 
-/// Its name in the storage folder.
+/// The file's name in the storage folder.
 const FILE: &str = "endpoints.json";
-/// After that time an endpoint is asked anew: it may have learned more.
+/// After this time the protocol is negotiated again, in case the receiver was upgraded.
 const KEPT_MS: i64 = 30 * 24 * 3_600_000;
 
-/// What one endpoint takes.
+/// The protocol that one endpoint accepts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Learned {
+struct Accepted {
     remote_write_2: bool,
     zstd: bool,
     since_ms: i64,
 }
 
-/// By identity and the settings that decide.
-type All = BTreeMap<String, Learned>;
+/// The content of the file, by [`key`].
+type Saved = BTreeMap<String, Accepted>;
 
 /// What is known of all endpoints.
 #[derive(Debug, Default)]
 pub(super) struct Forms {
-    known: All,
-    told: Option<mpsc::UnboundedSender<(String, Form)>>,
+    known: Saved,
+    updates: Option<mpsc::UnboundedSender<(String, Form)>>,
 }
 
 impl Forms {
-    /// Reads the file of a storage folder, and keeps it up to date from then on. One that cannot be
-    /// read is as good as none.
+    /// Reads the file and starts the task that updates it.
     pub(super) fn open(storage_path: &Path) -> Self {
         let path = storage_path.join(FILE);
-        let text = std::fs::read(&path).unwrap_or_default();
-        let mut known: All = serde_json::from_slice(&text).unwrap_or_default();
+        let mut known: Saved = read_json(&path);
         let oldest_ms = clock::now_ms() - KEPT_MS;
-        known.retain(|_, learned| learned.since_ms > oldest_ms);
-        let (told, learned) = mpsc::unbounded_channel();
-        task::spawn(keep(path, known.clone(), learned));
+        known.retain(|_, accepted| accepted.since_ms > oldest_ms);
+        let (updates, accepted) = mpsc::unbounded_channel();
+        task::spawn(save_updates(path, known.clone(), accepted));
         Self {
             known,
-            told: Some(told),
+            updates: Some(updates),
         }
     }
 
-    /// What an endpoint took before this start.
+    /// The protocol that an endpoint accepted before this start.
     pub(super) fn of(&self, endpoint: &Endpoint) -> Option<Form> {
-        let learned = self.known.get(&key(endpoint))?;
+        let accepted = self.known.get(&key(endpoint))?;
         Some(Form {
-            message: match learned.remote_write_2 {
+            message: match accepted.remote_write_2 {
                 true => Message::V2,
                 false => Message::V1,
             },
-            compression: match learned.zstd {
+            compression: match accepted.zstd {
                 true => Compression::Zstd,
                 false => Compression::Snappy,
             },
         })
     }
 
-    /// Has the endpoint's network side say more.
-    pub(super) fn ask(&self, endpoint: &Endpoint, poster: &mut Poster) {
-        if let Some(told) = &self.told {
-            poster.tell_form(key(endpoint), self.of(endpoint), told.clone());
+    /// Subscribes to the results of the poster's negotiation.
+    pub(super) fn subscribe(&self, endpoint: &Endpoint, poster: &mut Poster) {
+        if let Some(updates) = &self.updates {
+            poster.tell_form(key(endpoint), self.of(endpoint), updates.clone());
         }
     }
 }
 
-/// What decides about the form, without credentials.
+/// The settings that affect the negotiation, without credentials.
 fn key(endpoint: &Endpoint) -> String {
     let (message, compression) = (endpoint.protobuf_message, endpoint.compression);
     let (identity, url) = (&endpoint.identity, endpoint.display_url());
     format!("{identity} {url} {message:?} {compression:?}")
 }
 
-async fn keep(path: PathBuf, mut all: All, mut told: mpsc::UnboundedReceiver<(String, Form)>) {
-    while let Some((key, form)) = told.recv().await {
-        let learned = Learned {
+async fn save_updates(
+    path: PathBuf,
+    mut all: Saved,
+    mut updates: mpsc::UnboundedReceiver<(String, Form)>,
+) {
+    while let Some((key, form)) = updates.recv().await {
+        let accepted = Accepted {
             remote_write_2: form.message == Message::V2,
             zstd: form.compression == Compression::Zstd,
             since_ms: clock::now_ms(),
         };
-        all.insert(key, learned);
+        all.insert(key, accepted);
         // A map of texts is always JSON.
         let text = serde_json::to_vec_pretty(&all).unwrap_or_default();
-        let path = path.clone();
-        let writing = crate::task::blocking(move || {
-            let new = path.with_extension("new");
-            std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path))
-        });
-        if let Ok(Err(error)) = writing.await {
+        if let Err(error) = replace_file(path.clone(), text).await {
             warn!(
                 %error,
                 "cannot keep what endpoints take: after a restart they are asked again"
@@ -128,8 +126,8 @@ mod tests {
         let same = endpoint("");
         assert_eq!(forms.of(&same), None);
         let form = Form::v1(Compression::Snappy);
-        let told = forms.told.as_ref().unwrap();
-        told.send((key(&same), form)).unwrap();
+        let updates = forms.updates.as_ref().unwrap();
+        updates.send((key(&same), form)).unwrap();
         let file = dir.path().join(FILE);
         while !file.exists() {
             tokio::task::yield_now().await;

@@ -6,11 +6,11 @@ use crate::config::ScrapeConfig;
 use crate::discovery::TargetGroup;
 use crate::target::{Progress, Target, TargetCache};
 use ahash::AHashMap;
-use ringscrape_assignment::{JobVersions, Ownership, Share, shard_of};
+use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
 use ringscrape_shard::mailbox::{Assignment, Ending, ForcedError, OwnSlots, Removal, Until};
-use ringscrape_wal::definition::{Route, next_id};
+use ringscrape_wal::definition::Route;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub(super) struct Configured {
     /// Where its samples go; the same `Arc` as long as the endpoints are the same.
     pub(super) route: Arc<Route>,
     /// The stored configuration that it comes from; `None`: the file.
-    pub(super) of: Option<Arc<str>>,
+    pub(super) stored_in: Option<Arc<str>>,
     /// Its position in its stored configuration or in the file; jobs are shown in this order.
     pub(super) nth: usize,
 }
@@ -45,7 +45,7 @@ pub(super) struct Job {
     /// The assignments that the shards have, by target key.
     pub(super) sent: AHashMap<u64, SentAssignment>,
     /// The stored configuration that it comes from; `None`: the file.
-    pub(super) of: Option<Arc<str>>,
+    pub(super) stored_in: Option<Arc<str>>,
     /// Its position in its stored configuration or in the file.
     pub(super) nth: usize,
     /// Set while its stored configuration has too many targets; every scrape then fails.
@@ -93,7 +93,7 @@ struct DesiredAssignment<'a> {
 }
 
 impl Job {
-    pub(super) fn new(version: Version) -> Self {
+    pub(super) fn new(version: Version, route: Arc<Route>) -> Self {
         let name = version.config.job_name.clone();
         Self {
             id: JobId::new(&name),
@@ -103,14 +103,11 @@ impl Job {
             versions: vec![version],
             is_removed: false,
             sent: AHashMap::new(),
-            of: None,
+            stored_in: None,
             nth: 0,
             limit_error: None,
             resends_all: false,
-            route: Arc::new(Route {
-                id: next_id(),
-                endpoints: Box::default(),
-            }),
+            route,
             upcoming: TargetCache::default(),
             pass: 0,
             has_warned_loopback: false,
@@ -124,7 +121,7 @@ impl Job {
         !self.is_removed
             && newest.is_some_and(|newest| Arc::ptr_eq(&newest.config, &wanted.config))
             && Arc::ptr_eq(&self.route, &wanted.route)
-            && self.of == wanted.of
+            && self.stored_in == wanted.stored_in
     }
 
     /// The version that this node announces to the cluster; `None` if the job is not shared.
@@ -142,13 +139,13 @@ impl Job {
         self.nth = wanted.nth;
         self.resends_all |= !Arc::ptr_eq(&self.route, &wanted.route);
         self.route = wanted.route.clone();
-        if self.of != wanted.of {
+        if self.stored_in != wanted.stored_in {
             self.resends_all |= self.limit_error.take().is_some();
-            self.of.clone_from(&wanted.of);
+            self.stored_in.clone_from(&wanted.stored_in);
         }
     }
 
-    /// Relabels targets of an update ahead of it, while `has_time`. True: all are done.
+    /// Relabels the targets of a coming update while `has_time`. Returns whether all are done.
     pub(super) fn prepare_groups(
         &mut self,
         groups: &[Arc<TargetGroup>],
@@ -158,7 +155,7 @@ impl Job {
         let mut caches: Vec<_> = self
             .versions
             .iter_mut()
-            .map(|one| (&mut one.known, &one.config))
+            .map(|one| (&mut one.cache, &one.config))
             .collect();
         let started = Instant::now();
         let is_done = progress.advance(groups, has_time, &mut caches);
@@ -166,8 +163,7 @@ impl Job {
         is_done
     }
 
-    /// Relabels the targets by the settings of a reload ahead of it, while `has_time`. True: all
-    /// are done.
+    /// Relabels the targets for a coming reload while `has_time`. Returns whether all are done.
     pub(super) fn prepare_config(
         &mut self,
         config: &Arc<ScrapeConfig>,
@@ -184,7 +180,7 @@ impl Job {
     }
 
     fn cache_for(&self, config: &Arc<ScrapeConfig>) -> Option<&TargetCache> {
-        let mut caches = self.versions.iter().rev().map(|version| &version.known);
+        let mut caches = self.versions.iter().rev().map(|version| &version.cache);
         caches.find(|known| known.holds_for(config))
     }
 
@@ -193,7 +189,7 @@ impl Job {
         let upcoming = std::mem::take(&mut self.upcoming);
         let same = |version: &Version| version.hash == fresh.hash;
         let Some(index) = self.versions.iter().position(same) else {
-            fresh.known = self.cache_for(&fresh.config).cloned().unwrap_or(upcoming);
+            fresh.cache = self.cache_for(&fresh.config).cloned().unwrap_or(upcoming);
             return self.versions.push(fresh);
         };
         let mut known = self.versions.remove(index);
@@ -202,7 +198,7 @@ impl Job {
             known.since_ms = fresh.since_ms;
         }
         if upcoming.holds_for(&fresh.config) {
-            known.known = upcoming;
+            known.cache = upcoming;
         }
         known.config = fresh.config;
         self.versions.push(known);
@@ -244,8 +240,8 @@ impl Job {
                     continue;
                 }
                 let from_ms = sent.get(key).map(|known| known.from_ms);
-                let (first, second) = ownership.shares(job, *key, from_ms);
-                let wanted = |share| self.wanted(*key, share);
+                let (first, second) = ownership.own_slots(job, *key, from_ms);
+                let wanted = |own| self.wanted(*key, own);
                 if let Some(first) = first.and_then(wanted) {
                     let second = second.and_then(wanted);
                     let shard = shard_of(*key, change.len());
@@ -279,13 +275,13 @@ impl Job {
         }
     }
 
-    fn wanted(&self, key: u64, share: Share) -> Option<DesiredAssignment<'_>> {
-        let version = &self.versions[share.version];
+    fn wanted(&self, key: u64, own: VersionSlots) -> Option<DesiredAssignment<'_>> {
+        let version = &self.versions[own.version];
         let target = version.found.get(&key)?;
         Some(DesiredAssignment {
             version,
             target,
-            slots: share.slots,
+            slots: own.slots,
         })
     }
 
@@ -315,13 +311,10 @@ impl Job {
         let known = sent.get_mut(&first.target.key.0);
         let known_next = known.as_ref().and_then(|known| known.next.as_deref());
         // A new first assignment makes the shard forget the second.
-        let sends_first = match &known {
-            None => true,
-            Some(known) => {
-                !unchanged(&first, &known.target, &known.slots())
-                    || (second.is_none() && known_next.is_some())
-            }
-        };
+        let sends_first = known.as_ref().is_none_or(|known| {
+            !unchanged(&first, &known.target, &known.slots())
+                || (second.is_none() && known_next.is_some())
+        });
         let sends_second = match (&second, known_next) {
             (None, _) => false,
             (Some(second), Some((target, slots))) => {
@@ -360,25 +353,21 @@ impl Job {
         change: &mut Change,
     ) {
         let newest = self.versions.last().filter(|_| !self.is_removed);
-        let others = ownership.timeline.is_some_and(|timeline| {
-            let view = timeline.view_at(ownership.now_ms);
-            self.is_removed && view.job(self.id).is_some()
-        });
         let view = ownership.timeline.map(|one| one.view_at(ownership.now_ms));
         let ring = view.and_then(|view| view.job(self.id));
+        let stays_elsewhere = self.is_removed && ring.is_some();
         sent.retain(|key, known| {
             if known.pass == self.pass {
                 return true;
             }
-            let spot = &known.target.spot;
-            let has_no_owner = ring.is_some_and(|one| one.is_refused(spot) || one.is_spare(spot));
+            let placement = &known.target.spot;
+            let has_no_owner =
+                ring.is_some_and(|one| one.is_refused(placement) || one.is_spare(placement));
             let mut versions = self.versions.iter();
             let is_found = versions.any(|version| version.found.contains_key(key));
             let series = match newest {
                 _ if has_no_owner => Ending::Stale,
-                _ if others || (is_found && ownership.timeline.is_some()) => {
-                    Ending::ContinuedElsewhere
-                }
+                _ if stays_elsewhere || (is_found && view.is_some()) => Ending::ContinuedElsewhere,
                 Some(newest) if newest.has_labels(&known.target.labels) => Ending::Replaced,
                 _ => Ending::Stale,
             };
@@ -438,11 +427,7 @@ impl Job {
 }
 
 fn is_loopback(target: &Target) -> bool {
-    let host = target
-        .url
-        .host
-        .trim_start_matches('[')
-        .trim_end_matches(']');
+    let host = target.url.host.trim_matches(['[', ']']);
     match host.parse::<IpAddr>() {
         Ok(address) => address.is_loopback(),
         Err(_) => host == "localhost" || host.ends_with(".localhost"),

@@ -72,7 +72,7 @@ impl Jobs {
         let mut configs = BTreeSet::new();
         if self.targets_max != targets_max {
             self.targets_max = targets_max;
-            let stored = configured.iter().filter_map(|job| job.of.clone());
+            let stored = configured.iter().filter_map(|job| job.stored_in.clone());
             configs.extend(stored);
         }
         let before = (0..self.jobs.len()).collect();
@@ -115,19 +115,20 @@ impl Jobs {
                     *index
                 }
                 None => {
-                    let job = Job::new(Version::new(wanted.config.clone(), now_ms));
+                    let version = Version::new(wanted.config.clone(), now_ms);
+                    let job = Job::new(version, wanted.route.clone());
                     let index = self.jobs.len();
                     self.index.insert(job.name.clone(), index);
                     self.jobs.push(job);
                     index
                 }
             };
-            configs.extend(self.jobs[index].of.clone());
+            configs.extend(self.jobs[index].stored_in.clone());
             self.leave_config(index);
             let job = &mut self.jobs[index];
             job.is_removed = false;
             job.configure(wanted);
-            if let Some(config) = &job.of {
+            if let Some(config) = &job.stored_in {
                 let of_config = self.of_config.entry(config.clone()).or_default();
                 of_config.insert(index);
                 configs.insert(config.clone());
@@ -136,7 +137,7 @@ impl Jobs {
         }
         for index in before {
             if !self.jobs[index].is_removed {
-                configs.extend(self.jobs[index].of.clone());
+                configs.extend(self.jobs[index].stored_in.clone());
                 self.leave_config(index);
                 self.jobs[index].is_removed = true;
                 touched.push(index);
@@ -178,7 +179,7 @@ impl Jobs {
         job.groups = update.groups;
         job.has_answered |= update.complete;
         job.build();
-        let config = job.of.clone();
+        let config = job.stored_in.clone();
         let mut touched = vec![index];
         if let Some(config) = config {
             touched.extend(self.limit(&config).into_iter().filter(|one| *one != index));
@@ -186,8 +187,7 @@ impl Jobs {
         touched
     }
 
-    /// Whether a stored configuration has more targets than it may. Returns its jobs for which the
-    /// answer has changed.
+    /// Checks a stored configuration's target limit. Returns the jobs whose state has changed.
     fn limit(&mut self, config: &Arc<str>) -> Vec<usize> {
         let Some(of_config) = self.of_config.get(config) else {
             return Vec::new();
@@ -230,7 +230,7 @@ impl Jobs {
     /// Removes the job from `of_config`.
     fn leave_config(&mut self, index: usize) {
         let job = &self.jobs[index];
-        let Some(config) = job.of.as_ref().filter(|_| !job.is_removed) else {
+        let Some(config) = job.stored_in.as_ref().filter(|_| !job.is_removed) else {
             return;
         };
         if let Some(of_config) = self.of_config.get_mut(config) {
@@ -257,7 +257,7 @@ impl Jobs {
             if let Some(place) = self.index.get_mut(&moved.name) {
                 *place = index;
             }
-            let of = moved.of.as_ref().filter(|_| !moved.is_removed);
+            let of = moved.stored_in.as_ref().filter(|_| !moved.is_removed);
             if let Some(of_config) = of.and_then(|config| self.of_config.get_mut(config)) {
                 of_config.remove(&last);
                 of_config.insert(index);
@@ -273,7 +273,10 @@ impl Jobs {
         now_ms: i64,
     ) -> Vec<Change> {
         let before = std::mem::replace(&mut self.timeline, timeline);
-        self.reconcile_all(before.as_deref(), now_ms)
+        let all = Vec::from_iter(0..self.jobs.len());
+        let changes = self.reconcile_after(before.as_deref(), &all, now_ms);
+        self.drop_ended(all.into_iter());
+        changes
     }
 
     /// The settings that this node has of the jobs that it shares, sorted by job.
@@ -310,7 +313,7 @@ impl Jobs {
 
     fn open(&self, with_stored: bool) -> impl Iterator<Item = &Job> {
         let is_open = move |job: &&Job| {
-            let is_asked = with_stored || job.of.is_none();
+            let is_asked = with_stored || job.stored_in.is_none();
             is_asked && !job.has_answered && job.shared_version().is_some()
         };
         self.jobs.iter().filter(is_open)
@@ -384,7 +387,9 @@ impl Jobs {
     /// The file's jobs, then those of stored configurations by name, then removed ones.
     fn in_order(&self) -> Vec<&Job> {
         let mut jobs: Vec<&Job> = self.jobs.iter().collect();
-        jobs.sort_by(|a, b| (a.is_removed, &a.of, a.nth).cmp(&(b.is_removed, &b.of, b.nth)));
+        jobs.sort_by(|a, b| {
+            (a.is_removed, &a.stored_in, a.nth).cmp(&(b.is_removed, &b.stored_in, b.nth))
+        });
         jobs
     }
 
@@ -405,7 +410,7 @@ impl Jobs {
             let version = job.versions.last().filter(|_| !job.is_removed)?;
             Some(DiscoveredJob {
                 config: version.config.clone(),
-                stored_in: job.of.clone(),
+                stored_in: job.stored_in.clone(),
                 groups: job.groups.clone(),
                 active: version.found.len() / usize::from(version.config.replication_factor),
                 dropped: version.dropped_count,
@@ -429,45 +434,31 @@ impl Jobs {
         self.in_order().into_iter().filter_map(newest).collect()
     }
 
-    fn reconcile_all(&mut self, before: Option<&Timeline>, now_ms: i64) -> Vec<Change> {
+    /// The changes that the shards need for these jobs.
+    pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
+        self.reconcile_after(None, touched, now_ms)
+    }
+
+    /// `before` is the timeline that has just been replaced, if any.
+    fn reconcile_after(
+        &mut self,
+        before: Option<&Timeline>,
+        touched: &[usize],
+        now_ms: i64,
+    ) -> Vec<Change> {
         let ownership = Ownership {
             timeline: self.timeline.as_deref(),
             before,
             now_ms,
         };
-        let mut changes = Vec::new();
-        for job in &mut self.jobs {
-            changes.extend(reconcile(job, ownership, self.shard_count));
-        }
-        self.drop_ended(0..self.jobs.len());
-        changes
+        let is_empty = |(removed, added): &(Vec<_>, Vec<_>)| removed.is_empty() && added.is_empty();
+        let changes = touched.iter().filter_map(|index| {
+            let mut change: Change = vec![Default::default(); self.shard_count];
+            self.jobs[*index].reconcile(ownership, &mut change);
+            (!change.iter().all(is_empty)).then_some(change)
+        });
+        changes.collect()
     }
-
-    /// The changes that the shards need for these jobs.
-    pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
-        let ownership = Ownership {
-            timeline: self.timeline.as_deref(),
-            before: None,
-            now_ms,
-        };
-        let mut changes = Vec::new();
-        for index in touched {
-            changes.extend(reconcile(
-                &mut self.jobs[*index],
-                ownership,
-                self.shard_count,
-            ));
-        }
-        changes
-    }
-}
-
-/// The changes that the shards need for one job, if any.
-fn reconcile(job: &mut Job, ownership: Ownership<'_>, shard_count: usize) -> Option<Change> {
-    let mut change: Change = (0..shard_count).map(|_| (Vec::new(), Vec::new())).collect();
-    job.reconcile(ownership, &mut change);
-    let is_empty = |(removed, added): &(Vec<_>, Vec<_>)| removed.is_empty() && added.is_empty();
-    (!change.iter().all(is_empty)).then_some(change)
 }
 
 #[cfg(test)]

@@ -50,12 +50,11 @@ use reconcile::Changed;
 use relabelling::Relabelling;
 use reloading::{Loaded, Reloader};
 use ringscrape_runtime::background::Background;
-use ringscrape_shard::executor::Io;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_shard::{ShardThread, clock};
 use routes::Routes;
 pub(crate) use service::Service;
-use service::Stored;
+use service::StoreUpdate;
 pub(crate) use shards::Shards;
 use shards::{ForCluster, ShardEvent};
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -117,7 +116,7 @@ enum Event {
     Discovered(JobUpdate),
     /// Targets wait to be relabelled, and other tasks have had their turn.
     Relabel,
-    Stored(Stored),
+    Stored(StoreUpdate),
     /// `kubernetes_monitors` has found other jobs.
     Monitors,
     Query(Query),
@@ -139,10 +138,6 @@ impl Control {
             shards,
             gossip,
         } = threads;
-        let io = shards
-            .threads()
-            .first()
-            .map_or(Io::default(), ShardThread::io);
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         Self {
             config,
@@ -156,7 +151,7 @@ impl Control {
             jobs: Jobs::new(shards.len()),
             routes: Routes::default(),
             endpoints: Endpoints::new(&options.storage_path),
-            figures: ControlFigures::new(shards.len(), io),
+            figures: ControlFigures::new(),
             pages: Pages::new(clock::now_ms()),
             config_changes: Arc::default(),
             shards,
@@ -170,10 +165,7 @@ impl Control {
     /// Serves until a signal asks to stop. `Ok`: all shards have stopped as asked.
     pub(crate) async fn run(mut self, listeners: Vec<TcpListener>) -> Result<(), RunError> {
         // Install the handlers first: whoever sees the API alive may send a signal.
-        let signal_error = |error: std::io::Error| RunError::Start {
-            what: "signal handling".to_owned(),
-            reason: error.to_string(),
-        };
+        let signal_error = |error| RunError::start("signal handling", &error);
         let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
@@ -243,10 +235,7 @@ impl Control {
             clustering.start(self.more.forget_after_ms).await;
         }
         let applied = self.reconcile(Changed::Everything).await;
-        applied.map_err(|error| RunError::Start {
-            what: "remote write".to_owned(),
-            reason: error.to_string(),
-        })
+        applied.map_err(|error| RunError::start("remote write", &error))
     }
 
     /// Passes an event to its component. Returns what has changed, or `Break` to stop.
@@ -270,14 +259,7 @@ impl Control {
                     clustering
                         .handle(event, &self.shards, &self.jobs, queries)
                         .await?;
-                    if clustering
-                        .has_left(
-                            &self.shards,
-                            self.options.flush_deadline_ms,
-                            self.more.stops_early,
-                        )
-                        .await
-                    {
+                    if clustering.has_left(&self.shards).await {
                         return Ok(Break(()));
                     }
                 }
@@ -303,11 +285,10 @@ impl Control {
             Event::Hangup => self.reloader.request(self.service.as_ref(), None),
             Event::Loaded(loaded) => self.relabelling.add_reload(*loaded),
             Event::Stop(signal) => {
-                if !self
-                    .clustering
-                    .as_mut()
-                    .is_some_and(Clustering::begin_leave)
-                {
+                let (flush_ms, stops_early) =
+                    (self.options.flush_deadline_ms, self.more.stops_early);
+                let clustering = self.clustering.as_mut();
+                if !clustering.is_some_and(|one| one.begin_leave(flush_ms, stops_early)) {
                     info!(
                         signal,
                         "stopping: sending what is logged, the rest stays in the log"

@@ -23,7 +23,7 @@ pub(super) fn add_jobs(desired: &mut Desired, config: &Config, monitors: &Monito
     desired.jobs.extend(jobs.map(|(job, nth)| Configured {
         config: job.clone(),
         route: desired.routes[0].clone(),
-        of: None,
+        stored_in: None,
         nth,
     }));
     desired.scrape_configs.extend(found);

@@ -1,22 +1,17 @@
 //! Takes the queries of the pages and answers them from the control loop's and the shards' state.
 
 use super::Control;
-use super::cluster_figures::ClusterFigures;
-use super::clustering::Clustering;
 use super::rate::Rate;
-use super::shards::collect;
+use super::shards::reply_with;
+use crate::api::ProcessStatus;
 use crate::api::cluster::{
     AnswerView, ClusterView, EndpointView, Fleet, OverviewView, RefusedView, status,
 };
-use crate::api::{ProcessStatus, TargetMetadata, TargetStatus};
-use crate::discovery::Discovery;
-use crate::gossip::StreamCounters;
 use crate::metrics::ShardFigures;
 use crate::metrics::endpoints::{EndpointParts, by_identity};
 use crate::metrics::shards::sum_by_name;
 use crate::remote_write::LastAnswer;
 use crate::task;
-use ringscrape_cluster::node::Counters;
 use ringscrape_shard::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -67,87 +62,14 @@ impl Control {
     /// The members, without counts of targets, and what these are counted from.
     pub(super) fn cluster(&self, answer: oneshot::Sender<(ClusterView, Fleet)>) {
         let fleet = self.fleet();
-        if self.clustering.is_none() {
-            let _ = answer.send((status::alone(&fleet), fleet));
+        let Some(clustering) = &self.clustering else {
+            let _ = answer.send((status::unclustered(&fleet), fleet));
             return;
-        }
-        let found = self.cluster_view();
-        task::spawn(async move {
-            // Without an answer the one who asked is told that none came.
-            if let Some((view, _, _)) = found.await {
-                let _ = answer.send((view, fleet));
-            }
-        });
-    }
-
-    /// The cluster's metrics; `None`: no cluster, or no answer of the gossip thread.
-    pub(super) fn cluster_figures(
-        &self,
-    ) -> impl Future<Output = Option<Box<ClusterFigures>>> + Send + use<> {
-        let facts = self.clustering.as_ref().map(Clustering::facts);
-        let fleet = facts.as_ref().map(|_| self.fleet());
-        let found = self.cluster_view();
-        async move {
-            let (facts, fleet) = (facts?, fleet?);
-            let (mut view, packets, streams) = found.await?;
-            let count = move || {
-                status::count_targets(&mut view, &fleet);
-                view
-            };
-            Some(Box::new(ClusterFigures {
-                view: crate::task::blocking(count).await.ok()?,
-                moved: facts.moved,
-                packets,
-                streams,
-                events: facts.events,
-            }))
-        }
-    }
-
-    /// The members, and what the gossip thread counted.
-    fn cluster_view(
-        &self,
-    ) -> impl Future<Output = Option<(ClusterView, Counters, StreamCounters)>> + Send + use<> {
-        let facts = self.clustering.as_ref().map(Clustering::facts);
-        let jobs = self.jobs.names();
-        let asked = self.clustering.as_ref().map(|one| one.gossip.status());
-        async move {
-            let (facts, found) = (facts?, asked?.await?);
-            let jobs: Vec<&str> = jobs.iter().map(String::as_str).collect();
-            let setup = status::Setup {
-                name: &facts.name,
-                minimum_size: facts.minimum_size,
-                jobs: &jobs,
-            };
-            let now_ms = found.now_ms;
-            let view = facts.timeline.view_at(now_ms);
-            let page = status::of_snapshot(&found.snapshot, view, setup, facts.moves, now_ms);
-            Some((page, found.counters, found.streams))
-        }
-    }
-
-    /// The state of this node's targets.
-    pub(super) async fn health(
-        &self,
-        keys: Option<Vec<u64>>,
-        answer: oneshot::Sender<Vec<TargetStatus>>,
-    ) {
-        let asked = match keys {
-            None => self.shards.ask(ToShard::Statuses).await,
-            Some(keys) => self.shards.ask_statuses(keys).await,
         };
+        let figures = clustering.figures(&self.jobs);
         task::spawn(async move {
-            if let Some(answers) = collect(asked).await {
-                let _ = answer.send(answers.into_iter().flatten().collect());
-            }
-        });
-    }
-
-    pub(super) async fn metadata(&self, answer: oneshot::Sender<Vec<TargetMetadata>>) {
-        let asked = self.shards.ask(ToShard::Metadata).await;
-        task::spawn(async move {
-            if let Some(answers) = collect(asked).await {
-                let _ = answer.send(answers.into_iter().flatten().collect());
+            if let Some(figures) = figures.await {
+                let _ = answer.send((figures.view, fleet));
             }
         });
     }
@@ -163,28 +85,19 @@ impl Control {
         }
     }
 
-    /// How this process is doing.
-    pub(super) async fn overview(
-        &self,
-        discovery: &Discovery,
-        answer: oneshot::Sender<OverviewView>,
-    ) {
-        let control = self.figures.snapshot(&self.jobs, discovery);
+    pub(super) async fn overview(&self, answer: oneshot::Sender<OverviewView>) {
+        let (started_ms, targets) = (self.figures.started_ms, self.jobs.active_count() as u64);
         let samples = self.pages.samples.clone();
         let not_done = self.config.not_done.clone();
         let asked = self.shards.ask(ToShard::Figures).await;
-        task::spawn(async move {
-            let Some(shards) = collect(asked).await else {
-                return;
-            };
-            let targets = control.jobs.iter().map(|job| job.active as u64).sum();
+        reply_with(asked, answer, move |shards| {
             let mut view = overview(&shards);
-            (view.started_ms, view.targets) = (control.started_ms, targets);
+            (view.started_ms, view.targets) = (started_ms, targets);
             view.now_ms = clock::now_ms();
             view.not_done = not_done;
             let mut rate = samples.lock().unwrap_or_else(PoisonError::into_inner);
             view.samples_per_second = rate.reading(view.now_ms, view.samples_total);
-            let _ = answer.send(view);
+            view
         });
     }
 }

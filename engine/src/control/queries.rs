@@ -3,10 +3,9 @@
 //! An answer that needs the shards or the gossip thread is completed in a task. If they do not
 //! reply, the sender is dropped, and the API reports that.
 
-use super::shards::collect;
-use super::{Control, Service, figures};
+use super::shards::reply_with;
+use super::{Control, Service};
 use crate::api::{self, Query, Readiness, TargetsView};
-use crate::task;
 use ringscrape_shard::mailbox::ToShard;
 
 impl Control {
@@ -30,20 +29,26 @@ impl Control {
                 }
             }
             Query::Reload(answer) => self.reloader.request(self.service.as_ref(), Some(answer)),
-            Query::Fleet(answer) => {
-                let _ = answer.send(self.fleet());
-            }
+            Query::Fleet(answer) => drop(answer.send(self.fleet())),
             Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
-            Query::Metadata(answer) => self.metadata(answer).await,
+            Query::Metadata(answer) => {
+                reply_with(self.shards.ask(ToShard::Metadata).await, answer, flatten)
+            }
             Query::Status(answer) => drop(answer.send(self.process_status())),
             Query::Cluster(answer) => self.cluster(answer),
             Query::Discovery(answer) => drop(answer.send(self.discovery.status())),
             Query::Service(answer) => {
                 let _ = answer.send(self.service.as_ref().map(Service::for_api));
             }
-            Query::Health { keys, answer } => self.health(keys, answer).await,
+            Query::Health { keys, answer } => {
+                let asked = match keys {
+                    None => self.shards.ask(ToShard::Statuses).await,
+                    Some(keys) => self.shards.ask_statuses(keys).await,
+                };
+                reply_with(asked, answer, flatten);
+            }
             Query::Configs { names, answer } => self.configs(names, answer).await,
-            Query::Overview(answer) => self.overview(&self.discovery, answer).await,
+            Query::Overview(answer) => self.overview(answer).await,
             Query::Drain { is_drained, answer } => {
                 let _ = answer.send(match &mut self.clustering {
                     Some(clustering) => clustering.drain(is_drained),
@@ -55,41 +60,24 @@ impl Control {
                 Some(clustering) => clustering.gossip.forget(node, answer),
                 None => drop(answer.send(Err(no_cluster("it has no members to forget")))),
             },
-            Query::Metrics(answer) => {
-                let mut control = self.figures.snapshot(&self.jobs, &self.discovery);
-                control.handovers_failed = self
-                    .clustering
-                    .as_ref()
-                    .map_or(0, |one| one.outgoing.failed());
-                control.config_changes = self.config_changes.counters.read();
-                let service = self.service.as_ref();
-                control.store = service.map(|service| service.store.figures());
-                control.web = self.sites.figures_now();
-                let cluster = self.cluster_figures();
-                let asked = self.shards.ask(ToShard::Figures).await;
-                task::spawn(async move {
-                    control.cluster = cluster.await;
-                    if let Some(shards) = collect(asked).await {
-                        let _ = answer.send(figures::render(&control, &shards));
-                    }
-                });
-            }
+            Query::Metrics(answer) => self.metrics(answer).await,
             Query::Targets(answer) => {
                 let jobs = self.jobs.views();
                 let asked = self.shards.ask(ToShard::Statuses).await;
-                task::spawn(async move {
-                    let Some(answers) = collect(asked).await else {
-                        return;
-                    };
-                    let mut statuses: Vec<_> = answers.into_iter().flatten().collect();
+                reply_with(asked, answer, |answers| {
+                    let mut statuses = flatten(answers);
                     statuses.sort_by(|a: &api::TargetStatus, b| {
                         (a.job(), &a.target.scrape_url).cmp(&(b.job(), &b.target.scrape_url))
                     });
-                    let _ = answer.send(TargetsView { statuses, jobs });
+                    TargetsView { statuses, jobs }
                 });
             }
         }
     }
+}
+
+fn flatten<T>(by_shard: Vec<Vec<T>>) -> Vec<T> {
+    by_shard.into_iter().flatten().collect()
 }
 
 fn no_cluster(consequence: &str) -> String {

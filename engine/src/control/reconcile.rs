@@ -9,7 +9,7 @@ use super::desired::Desired;
 use super::jobs::Change;
 use super::relabelling::slice;
 use super::reloading::Loaded;
-use super::service::{Fresh, Service};
+use super::service::{ReloadedService, Service};
 use crate::config::{Config, remote_write};
 use crate::discovery::JobUpdate;
 use crate::remote_write::post::PostError;
@@ -85,15 +85,15 @@ impl Control {
     async fn replace_config(
         &mut self,
         mut config: Config,
-        fresh: Option<Fresh>,
+        fresh: Option<ReloadedService>,
     ) -> Result<(), String> {
         remote_write::succeed(&self.config.remote_write, &mut config.remote_write);
-        let former = Fresh::put_in_force(fresh, self.service.as_mut())?;
+        let former = ReloadedService::apply(fresh, self.service.as_mut())?;
         let before = std::mem::replace(&mut self.config, config);
         if let Err(error) = self.apply_all().await {
             self.config = before;
             // These settings were in force until now, so they cannot be refused.
-            let _ = Fresh::put_in_force(former, self.service.as_mut());
+            let _ = ReloadedService::apply(former, self.service.as_mut());
             return Err(error.to_string());
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Takes requests to reload, reads the files on a blocking thread, and gives the new configuration.
 
-use super::service::{Fresh, Service, Texts};
+use super::service::{ReloadedService, Service, Texts};
 use crate::config::{Config, ScrapeConfig};
 use crate::options::{MoreOptions, RunOptions};
 use crate::server::Sites;
@@ -11,12 +11,12 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info};
 
 /// How long the files of the web configuration may take to be read.
-const DISK_PATIENCE: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Answer = oneshot::Sender<Result<(), String>>;
 
 /// A request to reload.
-struct Asked {
+struct ReloadRequest {
     texts: Option<Texts>,
     /// `None` for a signal, which gets only a log line.
     answer: Option<Answer>,
@@ -25,13 +25,13 @@ struct Asked {
 /// The control loop's handle of the task that reads the files.
 pub(super) struct Reloader {
     /// Unbounded, because the loop must not wait for a task that waits for the loop.
-    requests: mpsc::UnboundedSender<Asked>,
+    requests: mpsc::UnboundedSender<ReloadRequest>,
     loaded: mpsc::Receiver<Loaded>,
 }
 
 /// The result of reading the files.
 pub(super) struct Loaded {
-    pub(super) config: Result<(Config, Option<Fresh>), String>,
+    pub(super) config: Result<(Config, Option<ReloadedService>), String>,
     pub(super) reply: Reply,
 }
 
@@ -56,7 +56,7 @@ impl Loaded {
 async fn read_all(
     options: (RunOptions, MoreOptions),
     sites: Arc<Sites>,
-    mut asked: mpsc::UnboundedReceiver<Asked>,
+    mut asked: mpsc::UnboundedReceiver<ReloadRequest>,
     loaded: mpsc::Sender<Loaded>,
 ) {
     while let Some(mut last) = asked.recv().await {
@@ -79,12 +79,12 @@ async fn read_all(
     }
 }
 
-/// Somebody else may be reading the files already, and wait for a disk that does not answer.
+/// Has a timeout, because the periodic poll may hold the lock while it waits for a stuck disk.
 async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
     let sites = sites.clone();
     let reading = crate::task::blocking(move || sites.reload());
-    let Ok(read) = tokio::time::timeout(DISK_PATIENCE, reading).await else {
-        let reason = format!("the web configuration was not read within {DISK_PATIENCE:?}");
+    let Ok(read) = tokio::time::timeout(DISK_TIMEOUT, reading).await else {
+        let reason = format!("the web configuration was not read within {DISK_TIMEOUT:?}");
         error!(reason, "it is in force as soon as it is read");
         return Err(reason);
     };
@@ -94,12 +94,12 @@ async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
 fn read(
     options: &(RunOptions, MoreOptions),
     texts: Option<Texts>,
-) -> Result<(Config, Option<Fresh>), String> {
+) -> Result<(Config, Option<ReloadedService>), String> {
     let (options, more) = options;
     let config = options
         .load_config(more)
         .map_err(|error| error.to_string())?;
-    let fresh = Fresh::read(&config, texts)?;
+    let fresh = ReloadedService::read(&config, texts)?;
     Ok((config, fresh))
 }
 
@@ -116,7 +116,7 @@ impl Reloader {
     pub(super) fn request(&self, service: Option<&Service>, answer: Option<Answer>) {
         let texts = service.map(Service::texts);
         // The task is gone only while the process stops; the dropped answer tells the caller.
-        let _ = self.requests.send(Asked { texts, answer });
+        let _ = self.requests.send(ReloadRequest { texts, answer });
     }
 
     /// Waits until the files have been read. Cancel safe.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     by_endpoints: HashMap<Box<[Box<str>]>, Arc<Route>>,
-    /// Those whose endpoints are in force, by their ids.
+    /// The ids of the routes whose endpoints the shards have.
     linked: HashSet<Id>,
 }
 
@@ -32,19 +32,19 @@ impl Routes {
         route
     }
 
-    /// Forgets those that are not in use.
+    /// Drops unused routes.
     pub(super) fn sweep(&mut self) {
         self.by_endpoints
             .retain(|_, route| Arc::strong_count(route) > 1);
     }
 
-    /// The endpoints of these are in force now, and no others.
+    /// Records that the shards have the endpoints of exactly these routes.
     pub(super) fn link(&mut self, routes: &[Arc<Route>]) {
         self.linked = routes.iter().map(|route| route.id).collect();
     }
 
-    /// Whether the endpoints of all of these are in force. Equal identities are equal settings, as
-    /// endpoints of stored configurations have their settings in them.
+    /// Whether the shards have the endpoints of all these routes. Comparing ids is enough, because
+    /// the identity of a stored endpoint includes a hash of its settings.
     pub(super) fn are_linked(&self, routes: &[Arc<Route>]) -> bool {
         routes.iter().all(|route| self.linked.contains(&route.id))
     }

@@ -1,8 +1,8 @@
 //! Takes the store's changes, and gives the stored jobs and endpoints that run and their status.
 
 use super::Control;
-use super::shards::collect;
-use crate::api::configs::{self, Access, Validate};
+use super::shards::reply_with;
+use crate::api::configs::{self, Access};
 use crate::api::{Health, TargetStatus};
 use crate::config::Config;
 use crate::service::apply::{Catalog, Known};
@@ -10,23 +10,22 @@ use crate::service::instance::InstanceRules;
 use crate::service::settings::{ServiceSettings, StoreKind};
 use crate::service::status::{NodeConfig, NodeConfigs};
 use crate::service::store::StoreHandle;
-use crate::task;
-use news::News;
 use ringscrape_shard::clock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
+use watcher::StoreWatcher;
 
-mod fresh;
-mod news;
 mod order;
+mod reloaded;
 #[cfg(test)]
 mod tests;
+mod watcher;
 
-pub(super) use fresh::{Fresh, Texts};
-pub(super) use news::Stored;
+pub(super) use reloaded::{ReloadedService, Texts};
+pub(super) use watcher::StoreUpdate;
 
 /// Refused configurations that are logged one by one after a change; the rest is counted.
 const REFUSED_LOGGED_MAX: usize = 5;
@@ -37,18 +36,16 @@ pub(crate) struct Service {
     pub(super) settings: Arc<ServiceSettings>,
     pub(super) store: StoreHandle,
     pub(super) catalog: Catalog,
-    /// The catalog's reader, for the API.
-    validate: Arc<dyn Validate>,
     access: Arc<Access>,
-    /// Since when each text that runs does, in ms since the Unix epoch.
+    /// When each running configuration was applied, in ms since the Unix epoch.
     since_ms: HashMap<Arc<str>, i64>,
-    news: News,
-    /// The store has said what it holds, once for all.
+    watcher: StoreWatcher,
+    /// Whether the store has answered at least once.
     has_answered: bool,
 }
 
 impl Service {
-    /// Nothing of the store runs yet. Reads the files of secrets.
+    /// Starts without stored configurations. Reads the secret files.
     ///
     /// # Errors
     /// A secret cannot be read.
@@ -59,9 +56,8 @@ impl Service {
     ) -> Result<Self, String> {
         let catalog = Catalog::new(rules(config, &settings)?);
         Ok(Self {
-            news: News::new(interval(&settings)),
+            watcher: StoreWatcher::new(interval(&settings)),
             access: Arc::new(access(&settings)?),
-            validate: catalog.reader().clone(),
             settings,
             store,
             catalog,
@@ -70,14 +66,14 @@ impl Service {
         })
     }
 
-    /// Takes over what is stored. Returns the names of those that have changed for this node.
-    pub(super) fn take(&mut self, stored: &Stored) -> Vec<Arc<str>> {
+    /// Applies the store's content. Returns the names of the changed configurations.
+    pub(super) fn take(&mut self, stored: &StoreUpdate) -> Vec<Arc<str>> {
         self.has_answered |= stored.is_answer;
         let Some(configs) = &stored.configs else {
             return Vec::new();
         };
         let changed = self.catalog.take(configs);
-        self.news.in_force = configs.clone();
+        self.watcher.in_force = configs.clone();
         self.note(&changed);
         changed
     }
@@ -91,7 +87,7 @@ impl Service {
     pub(super) fn for_api(&self) -> configs::Service {
         configs::Service {
             store: self.store.clone(),
-            rules: self.validate.clone(),
+            rules: self.catalog.reader().clone(),
             access: self.access.clone(),
             is_readable: self.settings.enable_read_api,
             is_embedded: self.settings.store.kind == StoreKind::Gossip,
@@ -103,7 +99,7 @@ impl Service {
         }
     }
 
-    /// Notes since when what runs does, and logs what is refused.
+    /// Restarts `since_ms` of the changed configurations, and logs those that are refused.
     fn note(&mut self, changed: &[Arc<str>]) {
         for name in changed {
             self.since_ms.remove(name);
@@ -147,7 +143,7 @@ impl Service {
         }
     }
 
-    /// What this node says of a configuration, without its targets.
+    /// This node's status of a configuration, without the counts of targets.
     fn describe(&self, name: &Arc<str>, known: &Known) -> NodeConfig {
         let running = known.running();
         let jobs = running.map(|one| one.job_names().map(str::to_owned).collect());
@@ -163,7 +159,7 @@ impl Service {
     }
 }
 
-/// Who may ask. Blocks on the disk for the file of tokens.
+/// Reads the tokens file, if there is one. Blocks on the disk.
 fn access(settings: &ServiceSettings) -> Result<Access, String> {
     let file = settings.tokens_file.as_ref();
     file.map_or_else(|| Ok(Access::default()), |file| Access::load(file))
@@ -195,8 +191,7 @@ impl Control {
         service.map_or(0, |service| service.settings.limits.targets_max)
     }
 
-    /// How this node has stored configurations, and how its targets of them are. `names`: of which;
-    /// `None`: all.
+    /// Answers with this node's status of the named stored configurations, or of all.
     pub(super) async fn configs(
         &self,
         names: Option<Vec<String>>,
@@ -232,18 +227,14 @@ impl Control {
             of_job.extend(config.jobs.iter().map(|job| (job.clone(), name.clone())));
         }
         let asked = self.shards.ask_statuses(keys).await;
-        task::spawn(async move {
-            // Without an answer the one who asked is told that none came.
-            let Some(answers) = collect(asked).await else {
-                return;
-            };
+        reply_with(asked, answer, move |answers| {
             for status in answers.iter().flatten() {
                 let name = of_job.get(status.job());
                 if let Some(config) = name.and_then(|name| view.configs.get_mut(name)) {
                     add_target(config, status);
                 }
             }
-            let _ = answer.send(view);
+            view
         });
     }
 }

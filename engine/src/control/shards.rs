@@ -272,3 +272,17 @@ pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T
     }
     Some(answers)
 }
+
+/// Collects the shards' answers in a task, and sends what `combine` makes of them. If a shard does
+/// not answer, `reply` is dropped.
+pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
+    asked: Vec<oneshot::Receiver<T>>,
+    reply: oneshot::Sender<R>,
+    combine: impl FnOnce(Vec<T>) -> R + Send + 'static,
+) {
+    crate::task::spawn(async move {
+        if let Some(answers) = collect(asked).await {
+            let _ = reply.send(combine(answers));
+        }
+    });
+}

@@ -1,29 +1,24 @@
 //! Takes the figures of the store of configurations and gives their part of `/metrics`.
 
 use crate::metrics::Exposition;
-use crate::metrics::table;
+use crate::metrics::table::*;
 use crate::service::store::StoreFigures;
 
 /// Adds the families of the store.
 pub(super) fn render(out: &mut Exposition, store: &StoreFigures) {
-    let flag = |is_set: bool| f64::from(u8::from(is_set));
     let labels = [("store", store.kind)];
-    out.sample(&table::CONFIG_STORE_UP, &labels, flag(store.is_connected));
-    out.sample(
-        &table::CONFIG_STORE_FROM_DISK,
-        &[],
-        flag(store.is_from_disk),
-    );
+    out.sample(&CONFIG_STORE_UP, &labels, store.is_connected.into());
+    out.sample(&CONFIG_STORE_FROM_DISK, &[], store.is_from_disk.into());
     if let Some(succeeded_ms) = store.succeeded_ms {
         let seconds = succeeded_ms as f64 / 1e3;
-        out.sample(&table::CONFIG_STORE_LAST_SUCCESS, &[], seconds);
+        out.sample(&CONFIG_STORE_LAST_SUCCESS, &[], seconds);
     }
-    out.sample(&table::CONFIG_STORE_ENTRIES, &[], store.entries as f64);
-    out.sample(&table::CONFIG_STORE_BYTES, &[], store.bytes as f64);
-    out.sample(&table::CONFIG_STORE_REVISION, &[], store.revision as f64);
+    out.sample(&CONFIG_STORE_ENTRIES, &[], store.entries as f64);
+    out.sample(&CONFIG_STORE_BYTES, &[], store.bytes as f64);
+    out.sample(&CONFIG_STORE_REVISION, &[], store.revision as f64);
     for (operation, result, count) in &store.operations {
         let labels = [("operation", *operation), ("result", *result)];
-        out.sample(&table::CONFIG_STORE_OPERATIONS, &labels, *count as f64);
+        out.sample(&CONFIG_STORE_OPERATIONS, &labels, *count as f64);
     }
 }
 

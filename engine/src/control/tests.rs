@@ -1,16 +1,15 @@
 //! Tests which assignments the shards get as timelines and settings change.
 
+use super::jobs::tests::{found, new_route};
 use super::jobs::{Change, Configured, Jobs};
 use crate::config::{Config, settings_hash};
-use crate::discovery::{JobUpdate, TargetGroup};
-use crate::labels::Labels;
 use proptest::prelude::*;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::{JobId, JobVersion, Stage};
 use ringscrape_cluster::view::Active;
 use ringscrape_cluster::{Timeline, View};
-use ringscrape_shard::mailbox::{Assignment, Ending};
-use ringscrape_wal::definition::{Route, next_id};
+use ringscrape_shard::mailbox::{Assignment, Ending, OwnSlots};
+use ringscrape_wal::definition::Route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,8 +19,9 @@ mod replicas;
 
 const SHARDS: usize = 2;
 const TARGETS: usize = 30;
-/// How long before it holds a change is known, and when nodes look again after it.
+/// How long before it takes effect a change is known.
 const LEAD_MS: i64 = 3_000;
+/// How long after that the nodes apply the timeline again.
 const LATE_MS: i64 = 7;
 
 /// The settings of the only job. 1: another interval, and some targets less; 2: one label more.
@@ -40,20 +40,6 @@ fn config(version: usize) -> Config {
 
 fn hash(version: usize) -> u64 {
     settings_hash(&config(version).scrape_configs[0])
-}
-
-fn groups(targets: usize) -> JobUpdate {
-    let address = |n| Labels::from_pairs([("__address__", format!("h{n}:1"))]);
-    JobUpdate {
-        job_name: "j".into(),
-        groups: vec![Arc::new(TargetGroup {
-            source: "0".into(),
-            targets: (0..targets).map(address).collect(),
-            labels: Labels::default(),
-            objects: None,
-        })],
-        complete: true,
-    }
 }
 
 fn view(members: &[(&str, &[JobVersion])]) -> Arc<View> {
@@ -76,9 +62,9 @@ struct Node {
     name: &'static str,
     jobs: Jobs,
     route: Arc<Route>,
-    /// What the shards were told last, by key, and what follows it.
-    told: BTreeMap<u64, (Assignment, Option<Assignment>)>,
-    /// Messages since this was last taken.
+    /// The shards' current and next assignment of each key.
+    assigned: BTreeMap<u64, (Assignment, Option<Assignment>)>,
+    /// The assignments and removals sent since the test last cleared them.
     messages: Vec<(u64, Option<Assignment>, Option<Ending>)>,
 }
 
@@ -87,11 +73,8 @@ impl Node {
         let mut node = Self {
             name,
             jobs: Jobs::new(SHARDS),
-            route: Arc::new(Route {
-                id: next_id(),
-                endpoints: Box::default(),
-            }),
-            told: BTreeMap::new(),
+            route: new_route(),
+            assigned: BTreeMap::new(),
             messages: Vec::new(),
         };
         node.timeline(vec![(0, view(&[]))], now_ms);
@@ -111,7 +94,7 @@ impl Node {
         let configured = |config| Configured {
             config,
             route: self.route.clone(),
-            of: None,
+            stored_in: None,
             nth: 0,
         };
         configs.into_iter().map(configured).collect()
@@ -124,7 +107,7 @@ impl Node {
     }
 
     fn discover(&mut self, targets: usize, now_ms: i64) {
-        let changes = self.jobs.update(groups(targets), now_ms);
+        let changes = self.jobs.update(found("j", targets), now_ms);
         self.take(changes, now_ms);
     }
 
@@ -134,13 +117,13 @@ impl Node {
         self.take(changes, now_ms);
     }
 
-    /// As a shard takes them.
+    /// Applies changes as the shards do.
     fn take(&mut self, changes: Vec<Change>, now_ms: i64) {
         for (shard, (removed, added)) in changes.into_iter().flat_map(|c| c.into_iter().enumerate())
         {
             for removal in removed {
                 assert_eq!(shard_of(removal.key, SHARDS), shard);
-                self.told.remove(&removal.key);
+                self.assigned.remove(&removal.key);
                 self.messages
                     .push((removal.key, None, Some(removal.series)));
             }
@@ -149,12 +132,12 @@ impl Node {
                 assert_eq!(shard_of(key, SHARDS), shard);
                 let message = (key, Some(assignment.clone()), None);
                 self.messages.push(message);
-                if let Some((first, second)) = self.told.get_mut(&key)
+                if let Some((first, second)) = self.assigned.get_mut(&key)
                     && let Some(due) = second.take_if(|next| next.slots.from_ms <= now_ms)
                 {
                     *first = due;
                 }
-                match self.told.get_mut(&key) {
+                match self.assigned.get_mut(&key) {
                     Some((first, second))
                         if first.slots.until.as_ref().map(|until| until.at_ms)
                             == Some(assignment.slots.from_ms) =>
@@ -162,7 +145,7 @@ impl Node {
                         *second = Some(assignment);
                     }
                     _ => {
-                        self.told.insert(key, (assignment, None));
+                        self.assigned.insert(key, (assignment, None));
                     }
                 }
             }
@@ -171,7 +154,7 @@ impl Node {
 
     /// The settings by which a target's slot is scraped here.
     fn scrapes(&self, key: u64, slot_ms: i64) -> Vec<u64> {
-        let Some((first, second)) = self.told.get(&key) else {
+        let Some((first, second)) = self.assigned.get(&key) else {
             return Vec::new();
         };
         let covers = |assignment: &&Assignment| {
@@ -184,6 +167,17 @@ impl Node {
             .collect()
     }
 
+    /// The slots of each message, all of which must be assignments.
+    fn sent_slots(&self) -> impl Iterator<Item = &OwnSlots> {
+        let messages = self.messages.iter();
+        messages.map(|(_, message, _)| &message.as_ref().unwrap().slots)
+    }
+
+    fn sent_only_removals(&self, ending: &Ending) -> bool {
+        let mut messages = self.messages.iter();
+        messages.all(|(.., sent)| sent.as_ref() == Some(ending))
+    }
+
     fn versions(&self) -> Vec<JobVersion> {
         self.jobs.job_versions().to_vec()
     }
@@ -191,7 +185,7 @@ impl Node {
 
 fn keys(version: usize) -> BTreeSet<u64> {
     let job = &config(version).scrape_configs[0];
-    let built = crate::target::targets(job, &groups(TARGETS).groups);
+    let built = crate::target::targets(job, &found("j", TARGETS).groups);
     built.targets.iter().map(|target| target.key.0).collect()
 }
 
@@ -279,17 +273,17 @@ fn two_nodes() -> (Node, Node, Vec<(i64, Arc<View>)>) {
     let views = vec![(0, view(&[("a", &a.versions()), ("b", &b.versions())]))];
     a.timeline(views.clone(), 2_000);
     b.timeline(views.clone(), 2_000);
-    assert_eq!(a.told.len() + b.told.len(), TARGETS);
+    assert_eq!(a.assigned.len() + b.assigned.len(), TARGETS);
     a.messages.clear();
     b.messages.clear();
     (a, b, views)
 }
 
 #[test]
-fn a_join_moves_its_share_and_tells_no_more() {
+fn a_join_reassigns_only_the_targets_that_move() {
     let (mut a, mut b, mut views) = two_nodes();
     let mut c = Node::new("c", 0, 3_000);
-    assert!(c.told.is_empty());
+    assert!(c.assigned.is_empty());
     let (of_a, of_b, of_c) = (a.versions(), b.versions(), c.versions());
     let joined = view(&[("a", &of_a), ("b", &of_b), ("c", &of_c)]);
     views.push((10_000, joined));
@@ -297,34 +291,29 @@ fn a_join_moves_its_share_and_tells_no_more() {
         node.timeline(views.clone(), 7_000);
     }
     let moved = a.messages.len() + b.messages.len();
-    assert_eq!(moved, c.told.len());
+    assert_eq!(moved, c.assigned.len());
     assert!(moved > 0 && moved < TARGETS * 2 / 3);
-    for (_, message, _) in a.messages.iter().chain(&b.messages) {
-        let until = message.as_ref().unwrap().slots.until.clone().unwrap();
+    for slots in a.sent_slots().chain(b.sent_slots()) {
+        let until = slots.until.clone().unwrap();
         assert_eq!(until.at_ms, 10_000);
         assert_eq!(until.series, Ending::HandOverTo("c".into()));
     }
-    assert!(
-        c.told
-            .values()
-            .all(|(told, _)| { told.slots.from_ms == 10_000 && !told.slots.after_crash })
-    );
-    // The shards let go by themselves.
+    for (first, _) in c.assigned.values() {
+        assert!(first.slots.from_ms == 10_000 && !first.slots.after_crash);
+    }
+
+    // The shards end the assignments without another message.
     let (had, moved) = (a.jobs.active_count(), a.messages.len());
     a.messages.clear();
     a.timeline(views.clone(), 10_001);
     assert!(a.messages.is_empty());
     assert_eq!(a.jobs.active_count(), had - moved);
-    // It does not come after all: what was to go stays.
+    // The join is called off, so the targets stay.
     let mut b_stays = views.clone();
     b_stays.pop();
     b.messages.clear();
     b.timeline(b_stays, 9_000);
-    assert!(
-        b.messages
-            .iter()
-            .all(|(_, message, _)| { message.as_ref().unwrap().slots.until.is_none() })
-    );
+    assert!(b.sent_slots().all(|slots| slots.until.is_none()));
 }
 
 #[test]
@@ -332,46 +321,33 @@ fn a_crash_is_taken_over_from_where_it_was() {
     let (mut a, b, mut views) = two_nodes();
     views.push((50_000, view(&[("a", &a.versions())])));
     a.timeline(views.clone(), 53_000);
-    assert_eq!(a.messages.len(), b.told.len());
-    for (_, message, _) in &a.messages {
-        let slots = &message.as_ref().unwrap().slots;
+    assert_eq!(a.messages.len(), b.assigned.len());
+    for slots in a.sent_slots() {
         assert_eq!((slots.from_ms, slots.after_crash), (50_000, true));
     }
-    // Told once: a change of something else does not count the missed slots again.
+    // A later change does not count the missed slots again.
     a.messages.clear();
-    a.route = Arc::new(Route {
-        id: next_id(),
-        endpoints: Box::default(),
-    });
+    a.route = new_route();
     a.configure(0, 54_000);
     assert_eq!(a.messages.len(), TARGETS);
-    for (_, message, _) in &a.messages {
-        assert!(!message.as_ref().unwrap().slots.after_crash);
-    }
+    assert!(a.sent_slots().all(|slots| !slots.after_crash));
     // A node that has just come takes its share from now on: it cannot tell what was missed.
     let mut fresh = Node::new("a", 0, 60_000);
     fresh.timeline(views, 60_000);
-    assert!(
-        fresh
-            .told
-            .values()
-            .all(|(told, _)| { (told.slots.from_ms, told.slots.after_crash) == (60_000, false) })
-    );
+    for (first, _) in fresh.assigned.values() {
+        assert!(first.slots.from_ms == 60_000 && !first.slots.after_crash);
+    }
 }
 
 #[test]
 fn a_node_that_is_dead_for_the_others_lets_go_without_markers() {
     let (mut a, b, mut views) = two_nodes();
-    let scraped = a.told.len();
+    let scraped = a.assigned.len();
     views.push((50_000, view(&[("b", &b.versions())])));
     a.timeline(views, 51_000);
     assert_eq!(a.messages.len(), scraped);
-    assert!(
-        a.messages
-            .iter()
-            .all(|(_, _, ending)| *ending == Some(Ending::ContinuedElsewhere))
-    );
-    assert!(a.told.is_empty());
+    assert!(a.sent_only_removals(&Ending::ContinuedElsewhere));
+    assert!(a.assigned.is_empty());
 }
 
 #[test]
@@ -379,21 +355,13 @@ fn what_discovery_loses_ends_where_it_is_scraped() {
     let (mut a, mut b, _) = two_nodes();
     for node in [&mut a, &mut b] {
         node.discover(TARGETS / 2, 3_000);
-        assert!(
-            node.messages
-                .iter()
-                .all(|(_, _, ending)| *ending == Some(Ending::Stale))
-        );
+        assert!(node.sent_only_removals(&Ending::Stale));
     }
     assert_eq!(a.messages.len() + b.messages.len(), TARGETS / 2);
     a.messages.clear();
     a.discover(TARGETS, 4_000);
-    let came: Vec<_> = a.messages.iter().collect();
-    assert!(!came.is_empty());
-    assert!(
-        came.iter()
-            .all(|(_, message, _)| message.as_ref().unwrap().slots.from_ms == 4_000)
-    );
+    assert!(!a.messages.is_empty());
+    assert!(a.sent_slots().all(|slots| slots.from_ms == 4_000));
 }
 
 #[test]
@@ -408,7 +376,7 @@ fn targets_that_new_settings_lack_end_when_they_take_effect() {
     let mut ended = BTreeSet::new();
     for node in [&mut a, &mut b] {
         node.timeline(views.clone(), 6_000);
-        for (key, (first, second)) in &node.told {
+        for (key, (first, second)) in &node.assigned {
             let until = first.slots.until.clone().unwrap();
             assert_eq!(until.at_ms, 9_000);
             if until.series == Ending::Stale {
@@ -436,10 +404,11 @@ fn a_job_that_is_removed_everywhere_ends_and_one_that_stays_elsewhere_moves() {
     let mut elsewhere = views.clone();
     elsewhere.push((9_000, view(&[("a", &[]), ("b", &b.versions())])));
     a.timeline(elsewhere, 6_000);
-    let scraped = a.told.len();
+    let scraped = a.assigned.len();
     let series = |node: &Node| -> Vec<_> {
-        let told = node.told.values();
-        told.map(|(told, _)| told.slots.until.clone().unwrap().series)
+        let assigned = node.assigned.values();
+        assigned
+            .map(|(assigned, _)| assigned.slots.until.clone().unwrap().series)
             .collect()
     };
     assert_eq!(series(&a), vec![Ending::HandOverTo("b".into()); scraped]);
@@ -456,34 +425,38 @@ fn a_job_that_is_removed_everywhere_ends_and_one_that_stays_elsewhere_moves() {
 fn a_job_that_is_not_shared_is_each_nodes_own() {
     let mut a = Node::new("a", 3, 1_000);
     assert!(a.versions().is_empty());
-    assert_eq!(a.told.len(), TARGETS);
+    assert_eq!(a.assigned.len(), TARGETS);
     // Sharing it begins when the cluster has agreed on it, without a gap.
     a.configure(0, 2_000);
     let views = vec![(0, view(&[])), (6_000, view(&[("a", &a.versions())]))];
-    assert_eq!(a.told.len(), TARGETS);
+    assert_eq!(a.assigned.len(), TARGETS);
     a.timeline(views.clone(), 3_000);
     for key in keys(0) {
         assert_eq!(a.scrapes(key, 5_999), [hash(3)]);
         assert_eq!(a.scrapes(key, 6_000), [hash(0)]);
     }
     a.timeline(views, 6_001);
-    assert!(a.told.values().all(|(told, _)| told.slots.until.is_some()));
+    assert!(
+        a.assigned
+            .values()
+            .all(|(assigned, _)| assigned.slots.until.is_some())
+    );
     assert_eq!(a.jobs.active_count(), TARGETS);
 }
 
 #[test]
 fn without_a_cluster_everything_is_scraped_from_now_on() {
     let mut a = Node::new("a", 0, 1_000);
-    assert!(a.told.is_empty());
+    assert!(a.assigned.is_empty());
     let changes = a.jobs.set_timeline(None, 2_000);
     a.take(changes, 2_000);
-    assert_eq!(a.told.len(), TARGETS);
+    assert_eq!(a.assigned.len(), TARGETS);
     a.messages.clear();
     a.configure(1, 3_000);
     let ended = a.messages.iter().filter(|(_, _, ending)| ending.is_some());
     assert_eq!(ended.count(), keys(0).len() - keys(1).len());
-    let changed = |(told, next): &(Assignment, Option<Assignment>)| {
-        told.target.interval_ms == 30_000 && told.slots.until.is_none() && next.is_none()
+    let changed = |(assigned, next): &(Assignment, Option<Assignment>)| {
+        assigned.target.interval_ms == 30_000 && assigned.slots.until.is_none() && next.is_none()
     };
-    assert!(a.told.values().all(changed));
+    assert!(a.assigned.values().all(changed));
 }

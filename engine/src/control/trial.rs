@@ -1,10 +1,9 @@
 //! Takes a number of stored configurations and applies them as the control loop does, for
 //! benchmarks.
 //!
-//! A put goes the whole way but for HTTP and the store's disk or network: validation, the check of
-//! job names, what the store makes of it, the catalog, discovery's tasks, the plan of jobs and what
-//! the shards are told. Of a change of the members it is all that the control loop does, when it is
-//! agreed and when it takes effect.
+//! A put covers everything from validation to the shards' messages, except HTTP and the store's
+//! I/O. A change of members covers the control loop's work when it is agreed and when it takes
+//! effect.
 
 use super::batching::merged;
 use super::desired::Desired;
@@ -18,7 +17,7 @@ use crate::labels::Labels;
 use crate::service::apply::Catalog;
 use crate::service::instance::InstanceRules;
 use crate::service::reader::Reader;
-use crate::service::store::{self, Configs, StoredConfig};
+use crate::service::store::{Configs, StoredConfig};
 use ringscrape_cluster::member::Stage;
 use ringscrape_cluster::view::Active;
 use ringscrape_cluster::{Timeline, View};
@@ -61,7 +60,7 @@ impl std::fmt::Debug for ConfigTrial {
 }
 
 impl ConfigTrial {
-    /// All of it applied, and its targets found, on one of `nodes` nodes.
+    /// One of `nodes` nodes, with all configurations applied and their targets discovered.
     pub fn new(configs: usize, targets_of_each: usize, nodes: usize) -> Self {
         let mut trial = Self::stored(configs);
         trial.rebuild();
@@ -84,7 +83,7 @@ impl ConfigTrial {
         trial
     }
 
-    /// All of it stored at once: this node has read the texts and applied nothing.
+    /// A node that has parsed the configurations but not applied them.
     ///
     /// # Panics
     /// BUG: the texts are no configurations.
@@ -95,10 +94,11 @@ impl ConfigTrial {
         let rules = InstanceRules::new(&config, &settings, BTreeMap::new());
         let catalog = Catalog::new(rules);
         let runtime = tokio::runtime::Builder::new_current_thread();
-        let mut trial = Self {
+        let stored = (0..configs).map(|index| StoredConfig::new(&name(index), &text(index, 0), 1));
+        let trial = Self {
             runtime: { runtime }.build().expect("BUG: no runtime"),
             config,
-            configs: Arc::default(),
+            configs: Arc::new(Configs::new(1, stored.collect())),
             requests: Requests::new(catalog.reader().clone()),
             catalog,
             routes: Routes::default(),
@@ -108,31 +108,17 @@ impl ConfigTrial {
             moves: MoveLog::default(),
             now_ms: 0,
         };
-        let mut all = Configs {
-            revision: 1,
-            ..Configs::default()
-        };
-        for index in 0..configs {
-            let stored = StoredConfig {
-                name: name(index).into(),
-                text: text(index, 0).into(),
-                revision: 1,
-                origin: Default::default(),
-            };
-            all.by_name.insert(stored.name.clone(), Arc::new(stored));
-        }
-        trial.configs = Arc::new(all);
         read(trial.catalog.reader(), &trial.configs);
         trial
     }
 
-    /// Reads all texts anew, as when they come. Returns how many are good.
+    /// Parses all texts without the cache. Returns how many are valid.
     pub fn read(&self) -> usize {
         let reader = Reader::new(self.catalog.reader().rules().clone());
         read(&reader, &self.configs)
     }
 
-    /// All is planned anew, as on a reload. Returns how many targets the shards are told of.
+    /// Applies all configurations, as a reload does. Returns the number of changed targets.
     pub fn rebuild(&mut self) -> usize {
         let _entered = self.runtime.enter();
         self.now_ms += 1;
@@ -143,11 +129,10 @@ impl ConfigTrial {
         let changes = self.jobs.apply(&desired.jobs, 0, self.now_ms);
         drop(desired);
         self.routes.sweep();
-        told(changes)
+        changed_targets(changes)
     }
 
-    /// Somebody puts another text of a configuration. Returns how many targets the shards are told
-    /// of.
+    /// Replaces one configuration. Returns the number of changed targets.
     ///
     /// # Panics
     /// BUG: it is refused.
@@ -158,7 +143,8 @@ impl ConfigTrial {
         let text = text(index, self.configs.revision);
         let changes = self.requests.put(&self.configs, &name(index), text);
         let changes = changes.expect("BUG: a good text is refused");
-        let stored = store::made(&self.configs, &changes).expect("BUG: no condition");
+        let mut stored = Configs::clone(&self.configs);
+        stored.apply(&changes).expect("BUG: no condition");
         self.configs = Arc::new(stored);
         let changed = self.catalog.take(&self.configs);
         let desired = Desired::of_stored(&self.catalog, &changed, &mut self.routes);
@@ -171,7 +157,7 @@ impl ConfigTrial {
         let changes = (self.jobs).apply_stored(&changed, &desired.jobs, self.now_ms);
         drop(desired);
         self.routes.sweep();
-        told(changes)
+        changed_targets(changes)
     }
 
     /// The answer with the names of all configurations, in bytes.
@@ -184,22 +170,10 @@ impl ConfigTrial {
         trial::page(&self.configs, limit, has_contents)
     }
 
-    /// All agree that there are `nodes` nodes soon; then there are. Returns how long the control
-    /// loop is busy with it, each time. The members' table is made by the gossip thread.
+    /// Changes the number of nodes. Returns the control loop's time when the change is agreed,
+    /// and when it takes effect.
     pub fn reshard(&mut self, nodes: usize) -> [Duration; 2] {
-        let versions = self.jobs.job_versions();
-        let active = |node| Active {
-            name: format!("node-{node}").into(),
-            zone: "".into(),
-            stage: Stage {
-                from_ms: 0,
-                is_active: true,
-                weight: 1,
-                jobs: versions.clone(),
-                heavy: [].into(),
-            },
-        };
-        let view = Arc::new(View::new((0..nodes).map(active).collect()));
+        let view = view_of(nodes, &self.jobs);
         let before = std::mem::replace(&mut self.view, view.clone());
         let at_ms = self.now_ms + AHEAD_MS;
         let views = vec![(self.now_ms, before), (at_ms, view)];
@@ -216,7 +190,23 @@ impl ConfigTrial {
     }
 }
 
-/// Returns how many are good.
+/// A cluster of `nodes` members that all have these jobs.
+pub(super) fn view_of(nodes: usize, jobs: &Jobs) -> Arc<View> {
+    let active = |node| Active {
+        name: format!("node-{node}").into(),
+        zone: "".into(),
+        stage: Stage {
+            from_ms: 0,
+            is_active: true,
+            weight: 1,
+            jobs: jobs.job_versions(),
+            heavy: [].into(),
+        },
+    };
+    Arc::new(View::new((0..nodes).map(active).collect()))
+}
+
+/// Parses all texts, and returns how many are valid.
 fn read(reader: &Reader, configs: &Configs) -> usize {
     let all = configs.by_name.iter();
     all.filter(|(name, stored)| reader.take(name, &stored.text).is_ok())
@@ -238,7 +228,7 @@ remote_write: [{{url: 'http://receiver/', headers: {{X-Scope-OrgID: '{}'}}}}]
     )
 }
 
-fn told(changes: Vec<Change>) -> usize {
+fn changed_targets(changes: Vec<Change>) -> usize {
     let merged = merged(changes);
     let of_shards = merged.iter().flatten();
     of_shards

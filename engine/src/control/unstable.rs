@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 /// A label is reported after this many changes; one or two are probably deliberate.
 const CHANGES_MIN: u32 = 3;
-/// Targets that are looked at after one change.
-const LOOKED_AT_MAX: usize = 1_000;
+/// The most new targets that are examined in one update.
+const EXAMINED_MAX: usize = 1_000;
 
 /// What was seen of one job.
 #[derive(Debug, Default)]
@@ -27,19 +27,19 @@ impl Unstable {
         after: &AHashMap<u64, Arc<Target>>,
     ) -> Option<String> {
         let new = after.iter().filter(|(key, _)| !before.contains_key(key));
-        let new: Vec<&Arc<Target>> = new.map(|(_, target)| target).take(LOOKED_AT_MAX).collect();
+        let new: Vec<&Arc<Target>> = new.map(|(_, target)| target).take(EXAMINED_MAX).collect();
         if new.is_empty() || before.is_empty() {
             return None;
         }
         let gone = before.iter().filter(|(key, _)| !after.contains_key(key));
-        let which = |target: &Arc<Target>| target.spot.replica.index;
+        let replica = |target: &Arc<Target>| target.spot.replica.index;
         let gone: HashMap<(&str, u8), &Arc<Target>> = gone
-            .map(|(_, target)| ((target.scrape_url.as_str(), which(target)), target))
+            .map(|(_, target)| ((target.scrape_url.as_str(), replica(target)), target))
             .collect();
         let mut changed: Vec<&str> = new
             .iter()
             .filter_map(|target| {
-                let former = gone.get(&(target.scrape_url.as_str(), which(target)))?;
+                let former = gone.get(&(target.scrape_url.as_str(), replica(target)))?;
                 let moves = former.spot != target.spot;
                 moves.then(|| only_change(former, target)).flatten()
             })
@@ -58,7 +58,7 @@ impl Unstable {
     }
 }
 
-/// The label in whose value alone two targets differ.
+/// The label whose value is the only difference between two targets.
 fn only_change<'a>(former: &Target, target: &'a Target) -> Option<&'a str> {
     let mut change = None;
     let (mut before, mut after) = (former.labels.iter(), target.labels.iter());
@@ -107,7 +107,7 @@ mod tests {
         built.targets.into_iter().map(by_key).collect()
     }
 
-    fn said(clustering: &str, steps: &[(&str, &str)]) -> Vec<String> {
+    fn reported(clustering: &str, steps: &[(&str, &str)]) -> Vec<String> {
         let mut unstable = Unstable::default();
         let steps: Vec<_> = steps
             .iter()
@@ -121,21 +121,14 @@ mod tests {
 
     #[test]
     fn a_label_that_keeps_changing_is_named_once() {
-        let steps = [
-            ("1", "a"),
-            ("2", "a"),
-            ("3", "a"),
-            ("4", "a"),
-            ("5", "a"),
-            ("6", "a"),
-        ];
-        assert_eq!(said("", &steps), ["revision"]);
-        assert!(said("", &steps[..3]).is_empty());
-        assert!(said("exclude_labels: [revision]", &steps).is_empty());
-        assert!(said("key_labels: [instance, zone]", &steps).is_empty());
+        let steps = ["1", "2", "3", "4", "5", "6"].map(|revision| (revision, "a"));
+        assert_eq!(reported("", &steps), ["revision"]);
+        assert!(reported("", &steps[..3]).is_empty());
+        assert!(reported("exclude_labels: [revision]", &steps).is_empty());
+        assert!(reported("key_labels: [instance, zone]", &steps).is_empty());
         // Two at once: another target.
         let both = [("1", "a"), ("2", "b"), ("3", "c"), ("4", "d"), ("5", "e")];
-        assert!(said("", &both).is_empty());
+        assert!(reported("", &both).is_empty());
     }
 
     #[test]
@@ -151,13 +144,7 @@ mod tests {
         assert_ne!(places("", "1"), places("", "2"));
         for stable in ["exclude_labels: [revision]", "key_labels: [instance]"] {
             assert_eq!(places(stable, "1"), places(stable, "2"), "{stable}");
-            assert_eq!(
-                places(stable, "1")
-                    .windows(2)
-                    .filter(|p| p[0] == p[1])
-                    .count(),
-                0
-            );
+            assert!(places(stable, "1").is_sorted_by(|a, b| a < b));
         }
         let merged = places("key_labels: [zone]", "1");
         assert!(merged.iter().all(|place| *place == merged[0]));

@@ -24,7 +24,7 @@ pub(super) struct Version {
     pub(super) since_ms: i64,
     /// All discovered targets, whoever scrapes them, by key.
     pub(super) found: AHashMap<u64, Arc<Target>>,
-    /// Why all of them fail.
+    /// The error with which every scrape fails while `target_limit` is exceeded.
     pub(super) forced: Option<ForcedError>,
     /// Whether all targets have to be sent to the shards again.
     pub(super) changes_all: bool,
@@ -40,7 +40,7 @@ pub(super) struct Version {
     merged: u64,
     unstable: Unstable,
     labels: OnceCell<AHashSet<Labels>>,
-    pub(super) known: TargetCache,
+    pub(super) cache: TargetCache,
 }
 
 impl Version {
@@ -61,7 +61,7 @@ impl Version {
             merged: 0,
             unstable: Unstable::default(),
             labels: OnceCell::new(),
-            known: TargetCache::default(),
+            cache: TargetCache::default(),
         }
     }
 
@@ -74,7 +74,7 @@ impl Version {
     /// Builds the targets from the groups. Targets that stay the same keep their `Arc`.
     /// `is_newest`: what became of the discovered targets is logged.
     pub(super) fn build(&mut self, groups: &[Arc<TargetGroup>], is_newest: bool) {
-        let built = self.known.targets(&self.config, groups);
+        let built = self.cache.targets(&self.config, groups);
         self.report(&built, is_newest);
         let forced = built.target_limit_exceeded.then(|| ForcedError {
             cause: "target_limit",
@@ -110,11 +110,11 @@ impl Version {
         self.zones.clear();
         self.places.clear();
         for target in self.found.values() {
-            let spot = &target.spot;
-            let zone = (spot.zone, spot.replica.index);
+            let placement = &target.spot;
+            let zone = (placement.zone, placement.replica.index);
             *self.zones.entry(zone).or_default() += 1;
-            if spot.key != target.key {
-                *self.places.entry(spot.key.0).or_default() += 1;
+            if placement.key != target.key {
+                *self.places.entry(placement.key.0).or_default() += 1;
             }
         }
         let shared = self.places.values().filter(|count| **count > 1);
@@ -200,7 +200,7 @@ impl SettingsVersion for Version {
     }
 }
 
-/// Whether two targets with one key, so with equal labels and URL, are equal in all else too.
+/// Whether two targets with the same key also agree in what the key does not cover.
 pub(super) fn same(known: &Arc<Target>, target: &Arc<Target>) -> bool {
     Arc::ptr_eq(known, target)
         || (Arc::ptr_eq(&known.scrape_config, &target.scrape_config)

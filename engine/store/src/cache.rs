@@ -30,31 +30,22 @@ impl Cache {
 
     /// What the store last held; `None`: nothing is known of it.
     pub(super) fn load(&self) -> Option<Arc<Configs>> {
-        let path = self.path.display();
-        let bytes = match files::read(&self.path) {
-            Ok(bytes) => bytes?,
-            Err(error) => {
-                error!(%path, %error, "the last known configurations cannot be read");
-                return None;
-            }
+        let decoded = match files::read(&self.path) {
+            Ok(bytes) => self.decode(&bytes?),
+            Err(error) => Err(error.to_string()),
         };
-        match self.decode(&bytes) {
-            Ok(configs) => configs,
-            Err(error) => {
-                error!(%path, %error, "the last known configurations cannot be read");
-                None
-            }
-        }
+        decoded.unwrap_or_else(|error| {
+            let path = self.path.display();
+            error!(%path, %error, "the last known configurations cannot be read");
+            None
+        })
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Option<Arc<Configs>>, String> {
         let frames = frames::read(bytes)?;
-        let [store, batch] = frames.payloads[..] else {
+        let (&[store, batch], End::Whole) = (&frames.payloads[..], frames.end) else {
             return Err("it is not whole".to_owned());
         };
-        if frames.end != End::Whole {
-            return Err("it is not whole".to_owned());
-        }
         if store != self.store.as_bytes() {
             warn!(
                 path = %self.path.display(),
@@ -79,9 +70,12 @@ impl Cache {
         replaced.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Saves each new state until the store stops.
-    pub(super) async fn follow(self, mut state: watch::Receiver<StoreState>) {
-        let mut saved = self.load_again().await;
+    /// Saves each new state until the store stops. `saved` is what the file holds now.
+    pub(super) async fn follow(
+        self,
+        mut saved: Option<Arc<Configs>>,
+        mut state: watch::Receiver<StoreState>,
+    ) {
         loop {
             let configs = state.borrow_and_update().configs.clone();
             if saved.as_ref() != Some(&configs) {
@@ -103,33 +97,16 @@ impl Cache {
             }
         }
     }
-
-    async fn load_again(&self) -> Option<Arc<Configs>> {
-        let this = self.clone();
-        let loading = ringscrape_runtime::task::blocking(move || this.load());
-        loading.await.ok().flatten()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Origin, StoredConfig};
+    use crate::StoredConfig;
 
     fn configs(names: &[&str]) -> Arc<Configs> {
-        let config = |name: &&str| {
-            let config = StoredConfig {
-                name: (*name).into(),
-                text: "scrape_configs: []".into(),
-                revision: 3,
-                origin: Origin::default(),
-            };
-            (config.name.clone(), Arc::new(config))
-        };
-        Arc::new(Configs {
-            revision: 9,
-            by_name: names.iter().map(config).collect(),
-        })
+        let config = |name: &&str| StoredConfig::new(name, "scrape_configs: []", 3);
+        Arc::new(Configs::new(9, names.iter().map(config).collect()))
     }
 
     #[test]
@@ -162,7 +139,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = Cache::new(folder.path().join("last"), "one".to_owned());
         let (sender, receiver) = watch::channel(StoreState::default());
-        let following = tokio::spawn(cache.clone().follow(receiver));
+        let following = tokio::spawn(cache.clone().follow(None, receiver));
         sender.send_modify(|state| state.configs = configs(&["a"]));
         while cache.load() != Some(configs(&["a"])) {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -59,12 +59,11 @@ impl Consul {
     }
 
     fn request(&self, path: &str) -> Result<Request, Failure> {
-        self.endpoint.request(
-            path,
-            self.token
-                .as_ref()
-                .map(|token| ("x-consul-token", token.expose())),
-        )
+        let header = self
+            .token
+            .as_ref()
+            .map(|token| ("x-consul-token", token.expose()));
+        self.endpoint.request(path, header)
     }
 
     /// Reads `/v1/kv/KEY`, and gives the index and the JSON.
@@ -160,13 +159,8 @@ impl Consul {
         let text = self.token.as_ref().map_or(text.to_owned(), |token| {
             text.replace(token.expose(), HIDDEN)
         });
-        self.endpoint.named(
-            &text
-                .trim()
-                .chars()
-                .take(QUOTED_CHARS_MAX)
-                .collect::<String>(),
-        )
+        let text: String = text.trim().chars().take(QUOTED_CHARS_MAX).collect();
+        self.endpoint.named(&text)
     }
 
     fn not_consul(&self) -> Failure {

@@ -5,9 +5,9 @@
 
 use super::cache::Cache;
 use super::figures::{Operation, StoreCounters};
-use super::{Applied, Change, Configs, Outcome, Request, StoreError, StoreHandle, StoreState};
+use super::plan::changes_nothing;
+use super::{Applied, Change, Configs, Request, StoreError, StoreHandle, StoreState};
 use ringscrape_runtime::task;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -156,7 +156,8 @@ pub(super) fn start<B: Backend>(
     cache: Option<Cache>,
 ) -> StoreHandle {
     if let Some(cache) = cache {
-        if let Some(configs) = cache.load() {
+        let saved = cache.load();
+        if let Some(configs) = saved.clone() {
             info!(
                 configs = configs.by_name.len(),
                 revision = configs.revision,
@@ -164,7 +165,7 @@ pub(super) fn start<B: Backend>(
             );
             publisher.last_known(configs);
         }
-        task::spawn(cache.follow(publisher.state()));
+        task::spawn(cache.follow(saved, publisher.state()));
     }
     let (requests, questions) = mpsc::channel(REQUESTS_MAX);
     let (state, counters) = (publisher.state(), publisher.counters);
@@ -195,7 +196,7 @@ async fn run(
         task::spawn(async move { backend.watch().await })
     };
     let permits = Arc::new(Semaphore::new(REQUESTS_AT_ONCE));
-    while let Ok(place) = permits.clone().acquire_owned().await {
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         let Some(request) = questions.recv().await else {
             break;
         };
@@ -217,15 +218,14 @@ async fn run(
                     let _ = answer.send(read);
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
     watching.abort();
 }
 
 async fn await_published(applied: &Applied, mut state: watch::Receiver<StoreState>) {
-    let is_nothing = |outcome: &Outcome| *outcome == Outcome::Unchanged;
-    if applied.outcomes.iter().all(is_nothing) {
+    if changes_nothing(&applied.outcomes) {
         return;
     }
     let is_known = |state: &StoreState| state.configs.revision >= applied.revision;

@@ -20,10 +20,11 @@ mod log;
 mod plan;
 mod record;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 
-pub use figures::StoreCounters;
-pub use figures::StoreFigures;
+pub use figures::{StoreCounters, StoreFigures};
 pub use gossip::GossipLinks;
 
 use cache::Cache;
@@ -31,14 +32,15 @@ use driver::Publisher;
 use kv::KvStore;
 use kv::protocol::Server;
 use ringscrape_config::scraping_service::{StoreKind, StoreSettings};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// One stored configuration.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// One stored configuration. The order of its fields is part of the file format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredConfig {
     /// Its name, as in the API's URL after decoding.
     pub name: Arc<str>,
@@ -50,8 +52,21 @@ pub struct StoredConfig {
     pub origin: Origin,
 }
 
-/// Where a configuration comes from.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+impl StoredConfig {
+    /// A configuration of unknown origin.
+    pub fn new(name: &str, text: &str, revision: u64) -> Self {
+        Self {
+            name: name.into(),
+            text: text.into(),
+            revision,
+            origin: Origin::default(),
+        }
+    }
+}
+
+/// Where a configuration comes from. The names and order of its fields are part of stored data.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Origin {
     /// The owner's label, or empty. `config-sync` deletes only configurations with its own label.
     pub managed_by: String,
@@ -68,6 +83,20 @@ pub struct Configs {
     pub revision: u64,
     /// The configurations by name.
     pub by_name: BTreeMap<Arc<str>, Arc<StoredConfig>>,
+}
+
+impl Configs {
+    /// A store's content at `revision`.
+    pub fn new(revision: u64, configs: Vec<StoredConfig>) -> Self {
+        let named = |config: StoredConfig| (config.name.clone(), Arc::new(config));
+        let by_name = configs.into_iter().map(named).collect();
+        Self { revision, by_name }
+    }
+
+    /// The sorted names.
+    pub fn names(&self) -> Vec<String> {
+        self.by_name.keys().map(ToString::to_string).collect()
+    }
 }
 
 /// One change of a batch.
@@ -235,19 +264,6 @@ impl StorePlace {
     fn file(&self, name: &str) -> PathBuf {
         self.storage_path.join("service").join(name)
     }
-}
-
-/// What is stored after these changes.
-///
-/// # Errors
-/// A condition does not hold: nothing has changed.
-pub fn made(configs: &Configs, changes: &[Change]) -> Result<Configs, StoreError> {
-    let stored = |name: &str| configs.by_name.get(name).map(|one| &**one);
-    let outcomes = plan::plan(stored, changes)?;
-    let mut configs = configs.clone();
-    let revision = configs.revision + 1;
-    plan::make(&mut configs, changes, &outcomes, revision);
-    Ok(configs)
 }
 
 /// Starts a store on the current runtime. Its cached content is available at once.

@@ -4,22 +4,18 @@
 
 use super::driver::{Backend, Publisher};
 use super::log::{Log, OpenError};
-use super::plan::{make, plan};
+use super::plan::changes_nothing;
 use super::record::Batch;
-use super::{Applied, Change, Configs, Outcome, StoreError};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use super::{Applied, Change, Configs, StoreError};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 
-#[derive(Debug)]
-pub(super) struct Local {
+/// The mutex is held during disk I/O, so only blocking threads take it.
+pub(super) struct Local(Arc<Mutex<Inner>>);
+
+struct Inner {
     path: PathBuf,
     publisher: Publisher,
-    /// Locked during disk I/O, so only blocking threads take it.
-    inner: Arc<Mutex<Inner>>,
-}
-
-#[derive(Debug)]
-struct Inner {
     /// `None`: the file cannot be used.
     log: Option<Log>,
     configs: Arc<Configs>,
@@ -28,34 +24,27 @@ struct Inner {
 impl Local {
     /// Reads the file and publishes what it holds.
     pub(super) fn open(path: PathBuf, publisher: Publisher) -> Self {
-        let inner = Inner {
+        let mut inner = Inner {
+            path,
+            publisher,
             log: None,
             configs: Arc::default(),
         };
-        let local = Self {
-            path,
-            publisher,
-            inner: Arc::new(Mutex::new(inner)),
-        };
         // An error shows in the published state.
-        let _ = local.lock().log(&local.path, &local.publisher);
-        local
+        let _ = inner.log();
+        Self(Arc::new(Mutex::new(inner)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Runs `work` on a blocking thread.
+    /// Opens the file if need be and runs `work`, on a blocking thread.
     async fn with_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Inner, &Path, &Publisher) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(&mut Inner) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (inner, path) = (self.inner.clone(), self.path.clone());
-        let publisher = self.publisher.clone();
+        let inner = self.0.clone();
         let working = ringscrape_runtime::task::blocking(move || {
             let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);
-            work(&mut inner, &path, &publisher)
+            inner.log()?;
+            work(&mut inner)
         });
         let stopping = |_| StoreError::Unconfirmed("the process is stopping".to_owned());
         working.await.map_err(stopping)?
@@ -68,16 +57,11 @@ impl Backend for Local {
     }
 
     async fn read(&self) -> Result<Arc<Configs>, StoreError> {
-        self.with_disk(|inner, path, publisher| {
-            inner.log(path, publisher)?;
-            Ok(inner.configs.clone())
-        })
-        .await
+        self.with_disk(|inner| Ok(inner.configs.clone())).await
     }
 
     async fn apply(&self, changes: Vec<Change>) -> Result<Applied, StoreError> {
-        self.with_disk(move |inner, path, publisher| inner.apply(&changes, path, publisher))
-            .await
+        self.with_disk(move |inner| inner.apply(&changes)).await
     }
 
     async fn watch(&self) {
@@ -88,66 +72,38 @@ impl Backend for Local {
 
 impl Inner {
     /// Gives the open file, and tries to open it if it is not.
-    fn log(&mut self, path: &Path, publisher: &Publisher) -> Result<&mut Log, StoreError> {
-        if self.log.is_none() {
-            let (log, batches) = match Log::open::<Batch>(path.to_owned()) {
-                Ok((log, batches)) => (Ok(log), batches),
-                Err(OpenError { batches, reason }) => (Err(reason), batches),
-            };
-            let mut configs = Configs::default();
-            for batch in batches {
-                batch.add_to(&mut configs);
-            }
-            self.configs = Arc::new(configs);
-            match log {
-                Ok(log) => {
-                    self.log = Some(log);
-                    publisher.configs(self.configs.clone());
-                }
-                Err(reason) => {
-                    publisher.last_known(self.configs.clone());
-                    publisher.lost(reason.clone());
-                    return Err(StoreError::NotConnected(reason));
-                }
-            }
+    fn log(&mut self) -> Result<&mut Log, StoreError> {
+        if let Some(ref mut log) = self.log {
+            return Ok(log);
         }
-        let closed = || StoreError::NotConnected("the file is not open".to_owned());
-        self.log.as_mut().ok_or_else(closed)
+        let (log, batches) = match Log::open::<Batch>(self.path.clone()) {
+            Ok((log, batches)) => (Ok(log), batches),
+            Err(OpenError { batches, reason }) => (Err(reason), batches),
+        };
+        self.configs = Arc::default();
+        for batch in batches {
+            batch.add_to(Arc::make_mut(&mut self.configs));
+        }
+        let log = log.map_err(|reason| {
+            self.publisher.last_known(self.configs.clone());
+            self.publisher.lost(reason.clone());
+            StoreError::NotConnected(reason)
+        })?;
+        self.publisher.configs(self.configs.clone());
+        Ok(self.log.insert(log))
     }
 
-    fn apply(
-        &mut self,
-        changes: &[Change],
-        path: &Path,
-        publisher: &Publisher,
-    ) -> Result<Applied, StoreError> {
-        self.log(path, publisher)?;
-        let configs = self.configs.clone();
-        let stored = |name: &str| configs.by_name.get(name).map(|one| &**one);
-        let outcomes = plan(stored, changes)?;
-        if outcomes.iter().all(|one| *one == Outcome::Unchanged) {
-            return Ok(Applied {
-                revision: configs.revision,
-                outcomes,
-            });
+    fn apply(&mut self, changes: &[Change]) -> Result<Applied, StoreError> {
+        let before = self.configs.clone();
+        let outcomes = before.plan(changes)?;
+        if !changes_nothing(&outcomes) {
+            let batch = Batch::of_changes(changes, &outcomes, before.revision + 1);
+            let written = self.log()?.add(&batch, || Batch::of_all(&before));
+            written.inspect_err(|error| self.publisher.lost(error.to_string()))?;
+            batch.add_to(Arc::make_mut(&mut self.configs));
+            self.publisher.configs(self.configs.clone());
         }
-        let revision = configs.revision + 1;
-        let batch = Batch::of_changes(changes, &outcomes, revision);
-        let log = self.log(path, publisher)?;
-        match log.add(&batch, || Batch::of_all(&configs)) {
-            Ok(()) => {}
-            Err(error) => {
-                publisher.lost(error.reason.clone());
-                return Err(match error.may_be_written {
-                    true => StoreError::Unconfirmed(error.reason),
-                    false => StoreError::Refused(error.reason),
-                });
-            }
-        }
-        let mut configs = Configs::clone(&configs);
-        make(&mut configs, changes, &outcomes, revision);
-        self.configs = Arc::new(configs);
-        publisher.configs(self.configs.clone());
+        let revision = self.configs.revision;
         Ok(Applied { revision, outcomes })
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A batch is one synced frame. The file is compacted when more than half of it is obsolete.
 
-use super::files;
 use super::frames::{self, End, Frames, MAGIC};
+use super::{StoreError, files};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::{File, OpenOptions};
@@ -34,11 +34,22 @@ pub(super) struct OpenError<T> {
 }
 
 /// The error of a failed write.
-#[derive(Debug)]
-pub(super) struct WriteError {
-    /// Whether what was to be written may be there after a crash.
-    pub(super) may_be_written: bool,
-    pub(super) reason: String,
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error("{0}")]
+    NotWritten(String),
+    /// The batch may be in the file after a restart.
+    #[error("{0}")]
+    MaybeWritten(String),
+}
+
+impl From<WriteError> for StoreError {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::NotWritten(reason) => Self::Refused(reason),
+            WriteError::MaybeWritten(reason) => Self::Unconfirmed(reason),
+        }
+    }
 }
 
 impl Log {
@@ -108,33 +119,25 @@ impl Log {
         batch: &T,
         all: impl Fn() -> T,
     ) -> Result<(), WriteError> {
-        let refused = |reason| WriteError {
-            may_be_written: false,
-            reason,
-        };
-        let payload = encode(batch).map_err(refused)?;
+        let payload = encode(batch).map_err(WriteError::NotWritten)?;
         let is_long = self.bytes > 2 * self.compacted_bytes + SPARE_BYTES;
         if self.file.is_none() || is_long {
             let rewritten = self.rewrite(&all());
-            if let Err(reason) = rewritten {
-                // A failed compaction does not stop appending to the old file.
-                if self.file.is_none() {
-                    return Err(refused(reason));
-                }
+            // A failed compaction does not stop appending to the old file.
+            if self.file.is_none() {
+                rewritten.map_err(WriteError::NotWritten)?;
             }
         }
         let mut frame = Vec::with_capacity(payload.len() + 16);
         frames::push(&mut frame, &payload);
         let Some(file) = &mut self.file else {
-            return Err(refused("the file is not open".to_owned()));
+            return Err(WriteError::NotWritten("the file is not open".to_owned()));
         };
         if let Err(error) = file.write_all(&frame).and_then(|()| file.sync_data()) {
             // After a failed sync nobody knows what is on the disk.
             self.file = None;
-            return Err(WriteError {
-                may_be_written: true,
-                reason: format!("{}: {error}", self.path.display()),
-            });
+            let reason = format!("{}: {error}", self.path.display());
+            return Err(WriteError::MaybeWritten(reason));
         }
         self.bytes += frame.len() as u64;
         Ok(())

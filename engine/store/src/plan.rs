@@ -1,7 +1,8 @@
 //! Takes conditional changes and the stored configurations, and gives the outcome of each change or
 //! the reason to refuse all.
 
-use super::{Change, Condition, Configs, Outcome, StoreError, StoredConfig};
+use super::record::Batch;
+use super::{Applied, Change, Condition, Configs, Outcome, StoreError, StoredConfig};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -74,118 +75,68 @@ fn outcome(stored: Option<&StoredConfig>, change: &Change) -> Result<Outcome, St
     }
 }
 
-/// Applies planned changes at `revision`.
-pub(super) fn make(configs: &mut Configs, changes: &[Change], outcomes: &[Outcome], revision: u64) {
-    for (change, outcome) in changes.iter().zip(outcomes) {
-        match change {
-            _ if *outcome == Outcome::Unchanged => {}
-            Change::Put {
-                name, text, origin, ..
-            } => {
-                let config = StoredConfig {
-                    name: name.clone(),
-                    text: text.clone(),
-                    revision,
-                    origin: origin.clone(),
-                };
-                configs.by_name.insert(name.clone(), Arc::new(config));
-            }
-            Change::Delete { name, .. } => {
-                configs.by_name.remove(name);
-            }
-        }
+pub(super) fn changes_nothing(outcomes: &[Outcome]) -> bool {
+    outcomes.iter().all(|one| *one == Outcome::Unchanged)
+}
+
+impl Configs {
+    pub(super) fn plan(&self, changes: &[Change]) -> Result<Vec<Outcome>, StoreError> {
+        plan(|name| self.by_name.get(name).map(|one| &**one), changes)
     }
-    configs.revision = revision;
+
+    /// Applies a batch in memory, as a store would.
+    ///
+    /// # Errors
+    /// A condition does not hold. Nothing has changed.
+    pub fn apply(&mut self, changes: &[Change]) -> Result<Applied, StoreError> {
+        let outcomes = self.plan(changes)?;
+        let revision = self.revision + u64::from(!changes_nothing(&outcomes));
+        Batch::of_changes(changes, &outcomes, revision).add_to(self);
+        Ok(Applied { revision, outcomes })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Origin;
-
-    fn put(name: &str, text: &str, condition: Condition) -> Change {
-        Change::Put {
-            name: name.into(),
-            text: text.into(),
-            origin: Origin::default(),
-            condition,
-        }
-    }
-
-    fn delete(name: &str, condition: Condition) -> Change {
-        let name = name.into();
-        Change::Delete { name, condition }
-    }
+    use crate::testing::{assert_fails, delete, delete_if, put, put_if};
 
     #[test]
     fn conditions() {
-        let mut configs = Configs::default();
-        let first = [put("a", "1", Condition::Absent)];
-        let of = |configs: &Configs, changes: &[Change]| {
-            plan(|name| configs.by_name.get(name).map(|one| &**one), changes)
-        };
-        assert_eq!(of(&configs, &first), Ok(vec![Outcome::Created]));
-        make(&mut configs, &first, &[Outcome::Created], 7);
+        use Condition::{Absent, Present, Revision};
+        let configs = Configs::new(7, vec![StoredConfig::new("a", "1", 7)]);
         let conflict = |name: &str, revision| {
             let name = name.into();
             Err(StoreError::Conflict { name, revision })
         };
-        let cases = [
-            (put("a", "1", Condition::None), Ok(Outcome::Unchanged)),
-            (put("a", "2", Condition::None), Ok(Outcome::Updated)),
-            (put("a", "2", Condition::Present), Ok(Outcome::Updated)),
-            (put("a", "2", Condition::Revision(7)), Ok(Outcome::Updated)),
-            (
-                put("a", "1", Condition::Revision(6)),
-                conflict("a", Some(7)),
-            ),
-            (put("a", "1", Condition::Absent), conflict("a", Some(7))),
-            (put("b", "1", Condition::Present), conflict("b", None)),
-            (put("b", "1", Condition::Revision(7)), conflict("b", None)),
-            (delete("a", Condition::Revision(7)), Ok(Outcome::Deleted)),
-            (delete("a", Condition::Revision(8)), conflict("a", Some(7))),
-            (delete("a", Condition::Absent), conflict("a", Some(7))),
-            (delete("b", Condition::Revision(8)), conflict("b", None)),
-            (
-                delete("b", Condition::None),
-                Err(StoreError::Missing("b".into())),
-            ),
-            (
-                delete("b", Condition::Present),
-                Err(StoreError::Missing("b".into())),
-            ),
-        ];
-        for (change, expected) in cases {
-            let expected = expected.map(|outcome| vec![outcome]);
-            assert_eq!(
-                of(&configs, std::slice::from_ref(&change)),
-                expected,
-                "{change:?}"
-            );
-        }
-        let twice = [delete("a", Condition::None), put("a", "1", Condition::None)];
-        assert!(matches!(of(&configs, &twice), Err(StoreError::Refused(_))));
-        let nameless = [put("", "1", Condition::None)];
-        assert!(matches!(
-            of(&configs, &nameless),
-            Err(StoreError::Refused(_))
-        ));
-    }
-
-    #[test]
-    fn another_owner_is_a_change() {
-        let mut configs = Configs::default();
-        make(
-            &mut configs,
-            &[put("a", "1", Condition::None)],
-            &[Outcome::Created],
-            1,
-        );
-        let mut owned = put("a", "1", Condition::None);
-        if let Change::Put { origin, .. } = &mut owned {
+        let missing = Err(StoreError::Missing("b".into()));
+        let mut other_owner = put("a", "1");
+        if let Change::Put { origin, .. } = &mut other_owner {
             origin.managed_by = "team".to_owned();
         }
-        let stored = configs.by_name.get("a").map(|one| &**one);
-        assert_eq!(plan(|_| stored, &[owned]), Ok(vec![Outcome::Updated]));
+        for (change, expected) in [
+            (put_if("b", "1", Absent), Ok(Outcome::Created)),
+            (put("a", "1"), Ok(Outcome::Unchanged)),
+            (put("a", "2"), Ok(Outcome::Updated)),
+            (other_owner, Ok(Outcome::Updated)),
+            (put_if("a", "2", Present), Ok(Outcome::Updated)),
+            (put_if("a", "2", Revision(7)), Ok(Outcome::Updated)),
+            (put_if("a", "1", Revision(6)), conflict("a", Some(7))),
+            (put_if("a", "1", Absent), conflict("a", Some(7))),
+            (put_if("b", "1", Present), conflict("b", None)),
+            (put_if("b", "1", Revision(7)), conflict("b", None)),
+            (delete_if("a", Revision(7)), Ok(Outcome::Deleted)),
+            (delete_if("a", Revision(8)), conflict("a", Some(7))),
+            (delete_if("a", Absent), conflict("a", Some(7))),
+            (delete_if("b", Revision(8)), conflict("b", None)),
+            (delete("b"), missing.clone()),
+            (delete_if("b", Present), missing),
+        ] {
+            let (batch, expected) = ([change], expected.map(|outcome| vec![outcome]));
+            assert_eq!(configs.plan(&batch), expected, "{batch:?}");
+        }
+        let twice = [delete("a"), put("a", "1")];
+        assert_fails(configs.plan(&twice), StoreError::Refused);
+        assert_fails(configs.plan(&[put("", "1")]), StoreError::Refused);
     }
 }

@@ -1,6 +1,6 @@
 //! Converts batches of configurations to the records in a store's files, and back.
 
-use super::{Change, Configs, Origin, Outcome, StoredConfig};
+use super::{Change, Configs, Outcome, StoredConfig};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -16,17 +16,8 @@ pub(super) struct Batch {
 /// One configuration as a batch leaves it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Record {
-    Put {
-        name: Arc<str>,
-        text: Arc<str>,
-        revision: u64,
-        managed_by: String,
-        changed_by: String,
-        changed_ms: i64,
-    },
-    Delete {
-        name: Arc<str>,
-    },
+    Put(Arc<StoredConfig>),
+    Delete(Arc<str>),
 }
 
 impl Batch {
@@ -37,8 +28,13 @@ impl Batch {
         let records = made.map(|(change, _)| match change {
             Change::Put {
                 name, text, origin, ..
-            } => put(name, text, revision, origin),
-            Change::Delete { name, .. } => Record::Delete { name: name.clone() },
+            } => Record::Put(Arc::new(StoredConfig {
+                name: name.clone(),
+                text: text.clone(),
+                revision,
+                origin: origin.clone(),
+            })),
+            Change::Delete { name, .. } => Record::Delete(name.clone()),
         });
         Self {
             revision,
@@ -48,8 +44,7 @@ impl Batch {
 
     /// All that is stored.
     pub(super) fn of_all(configs: &Configs) -> Self {
-        let all = configs.by_name.values();
-        let records = all.map(|one| put(&one.name, &one.text, one.revision, &one.origin));
+        let records = configs.by_name.values().cloned().map(Record::Put);
         Self {
             revision: configs.revision,
             records: records.collect(),
@@ -60,42 +55,24 @@ impl Batch {
     pub(super) fn add_to(self, configs: &mut Configs) {
         for record in self.records {
             match record {
-                Record::Put {
-                    name,
-                    text,
-                    revision,
-                    managed_by,
-                    changed_by,
-                    changed_ms,
-                } => {
-                    let config = StoredConfig {
-                        name: name.clone(),
-                        text,
-                        revision,
-                        origin: Origin {
-                            managed_by,
-                            changed_by,
-                            changed_ms,
-                        },
-                    };
-                    configs.by_name.insert(name, Arc::new(config));
-                }
-                Record::Delete { name } => {
-                    configs.by_name.remove(&name);
-                }
-            }
+                Record::Put(config) => configs.by_name.insert(config.name.clone(), config),
+                Record::Delete(name) => configs.by_name.remove(&name),
+            };
         }
         configs.revision = self.revision;
     }
 }
 
-fn put(name: &Arc<str>, text: &Arc<str>, revision: u64, origin: &Origin) -> Record {
-    Record::Put {
-        name: name.clone(),
-        text: text.clone(),
-        revision,
-        managed_by: origin.managed_by.clone(),
-        changed_by: origin.changed_by.clone(),
-        changed_ms: origin.changed_ms,
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{delete, put};
+
+    #[test]
+    fn the_encoding_is_that_of_the_first_release() {
+        let outcomes = [Outcome::Created, Outcome::Deleted];
+        let batch = Batch::of_changes(&[put("n", "t"), delete("o")], &outcomes, 7);
+        let expected = b"\x07\x02\x00\x01n\x01t\x07\x00\x04test\x00\x01\x01o";
+        assert_eq!(crate::log::encode(&batch).unwrap(), expected);
     }
 }

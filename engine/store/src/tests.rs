@@ -3,45 +3,24 @@
 mod servers;
 
 use super::*;
+use crate::testing::{assert_fails, delete, delete_if, put, put_if};
 use proptest::prelude::*;
-use std::path::Path;
+use tempfile::TempDir;
 
-fn place(folder: &Path) -> StorePlace {
-    StorePlace {
-        storage_path: folder.to_owned(),
-    }
+fn place(folder: &TempDir) -> StorePlace {
+    let storage_path = folder.path().to_owned();
+    StorePlace { storage_path }
 }
 
-fn start_local(place: &StorePlace) -> StoreHandle {
-    let settings = StoreSettings {
-        prefix: "configurations/".to_owned(),
-        kind: StoreKind::Local,
-    };
-    start(&settings, place).unwrap()
+const PREFIX: &str = "configurations/";
+
+fn settings(kind: StoreKind) -> StoreSettings {
+    let prefix = PREFIX.to_owned();
+    StoreSettings { prefix, kind }
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().unwrap()
-}
-
-fn put(name: &str, text: &str) -> Change {
-    Change::Put {
-        name: name.into(),
-        text: text.into(),
-        origin: Origin {
-            changed_by: "test".to_owned(),
-            ..Origin::default()
-        },
-        condition: Condition::None,
-    }
-}
-
-fn delete(name: &str) -> Change {
-    Change::Delete {
-        name: name.into(),
-        condition: Condition::None,
-    }
+fn open(kind: StoreKind, folder: &TempDir) -> StoreHandle {
+    start(&settings(kind), &place(folder)).unwrap()
 }
 
 /// Texts by name.
@@ -59,15 +38,10 @@ fn change() -> impl Strategy<Value = Change> {
         1 => (0..12_u64).prop_map(Condition::Revision),
     ];
     (0..5_u8, 0..4_u8, any::<bool>(), condition).prop_map(|(name, text, is_put, condition)| {
-        let name: Arc<str> = format!("config-{name}").into();
+        let name = format!("config-{name}");
         match is_put {
-            true => Change::Put {
-                name,
-                text: format!("text: {text}").into(),
-                origin: Origin::default(),
-                condition,
-            },
-            false => Change::Delete { name, condition },
+            true => put_if(&name, &format!("text: {text}"), condition),
+            false => delete_if(&name, condition),
         }
     })
 }
@@ -142,10 +116,10 @@ proptest! {
             (prop::collection::vec(change(), 1..4), prop::bool::weighted(0.3)), 1..12)
     ) {
         let folder = tempfile::tempdir().unwrap();
-        let runtime = runtime();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let mut model = Model::default();
-            let mut store = start_local(&place(folder.path()));
+            let mut store = open(StoreKind::Local, &folder);
             for (changes, restarts) in batches {
                 let before = model.revision;
                 let is_made = model.apply(&changes);
@@ -156,7 +130,7 @@ proptest! {
                 }
                 prop_assert!(model.revision == before || is_made);
                 if restarts {
-                    store = start_local(&place(folder.path()));
+                    store = open(StoreKind::Local, &folder);
                 }
                 prop_assert_eq!(&Model::of(&store.state.borrow().configs), &model);
                 prop_assert_eq!(&Model::of(&store.read().await.unwrap()), &model);
@@ -167,119 +141,96 @@ proptest! {
     }
 }
 
-#[test]
-fn local_cut_at_every_byte_has_whole_batches() {
+#[tokio::test]
+async fn a_truncated_file_keeps_its_whole_batches() {
     let folder = tempfile::tempdir().unwrap();
-    let runtime = runtime();
-    runtime.block_on(async {
-        let file = place(folder.path()).file("local");
-        let store = start_local(&place(folder.path()));
-        let batches = [
-            vec![put("a", "1"), put("b", "1")],
-            vec![put("a", "2"), delete("b"), put("c", "2")],
-            vec![delete("a"), put("b", "3")],
-        ];
-        // After each batch: the length of the file, and what is stored.
-        let mut steps = vec![(0, BTreeMap::new())];
-        for batch in batches {
-            store.apply(batch).await.unwrap();
-            let len = std::fs::metadata(&file).unwrap().len() as usize;
-            steps.push((len, texts(&store.state.borrow().configs)));
-        }
-        let bytes = std::fs::read(&file).unwrap();
-        for cut in 0..=bytes.len() {
-            std::fs::write(&file, &bytes[..cut]).unwrap();
-            let store = start_local(&place(folder.path()));
-            let state = store.state.borrow().clone();
-            let step = steps.iter().rfind(|(len, _)| *len <= cut).unwrap();
-            assert!(state.is_connected, "cut at {cut}: {}", state.last_error);
-            assert_eq!(texts(&state.configs), step.1, "cut at {cut}");
-            // It goes on from there.
-            store.apply(vec![put("d", "4")]).await.unwrap();
-            let again = start_local(&place(folder.path()));
-            let mut expected = step.1.clone();
-            expected.insert("d".to_owned(), "4".to_owned());
-            assert_eq!(
-                texts(&again.state.borrow().configs),
-                expected,
-                "cut at {cut}"
-            );
-        }
-    });
-}
-
-#[test]
-fn a_damaged_file_stays_in_force_and_takes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let runtime = runtime();
-    runtime.block_on(async {
-        let file = place(folder.path()).file("local");
-        let store = start_local(&place(folder.path()));
-        store.apply(vec![put("a", "1")]).await.unwrap();
-        let first = std::fs::metadata(&file).unwrap().len() as usize;
-        store.apply(vec![put("b", "1")]).await.unwrap();
-        store.apply(vec![put("c", "1")]).await.unwrap();
-        let mut bytes = std::fs::read(&file).unwrap();
-        bytes[first + 20] ^= 1;
-        std::fs::write(&file, &bytes).unwrap();
-        let store = start_local(&place(folder.path()));
+    let file = place(&folder).file("local");
+    let store = open(StoreKind::Local, &folder);
+    let batches = [
+        vec![put("a", "1"), put("b", "1")],
+        vec![put("a", "2"), delete("b"), put("c", "2")],
+        vec![delete("a"), put("b", "3")],
+    ];
+    // After each batch: the length of the file, and what is stored.
+    let mut steps = vec![(0, BTreeMap::new())];
+    for batch in batches {
+        store.apply(batch).await.unwrap();
+        let len = std::fs::metadata(&file).unwrap().len() as usize;
+        steps.push((len, texts(&store.state.borrow().configs)));
+    }
+    let bytes = std::fs::read(&file).unwrap();
+    for cut in 0..=bytes.len() {
+        std::fs::write(&file, &bytes[..cut]).unwrap();
+        let store = open(StoreKind::Local, &folder);
         let state = store.state.borrow().clone();
-        let expected = ["a", "c"].map(|name| (name.to_owned(), "1".to_owned()));
-        assert_eq!(texts(&state.configs), BTreeMap::from(expected));
-        assert!(!state.is_connected && state.last_error.contains("damaged"));
-        let refused = store.apply(vec![put("d", "1")]).await;
-        assert!(
-            matches!(refused, Err(StoreError::NotConnected(_))),
-            "{refused:?}"
+        let step = steps.iter().rfind(|(len, _)| *len <= cut).unwrap();
+        assert!(state.is_connected, "cut at {cut}: {}", state.last_error);
+        assert_eq!(texts(&state.configs), step.1, "cut at {cut}");
+        // It goes on from there.
+        store.put("d", "4").await.unwrap();
+        let again = open(StoreKind::Local, &folder);
+        let mut expected = step.1.clone();
+        expected.insert("d".to_owned(), "4".to_owned());
+        assert_eq!(
+            texts(&again.state.borrow().configs),
+            expected,
+            "cut at {cut}"
         );
-        assert_eq!(std::fs::read(&file).unwrap(), bytes, "it is left as it is");
-        std::fs::remove_file(&file).unwrap();
-        store.apply(vec![put("d", "1")]).await.unwrap();
-        assert!(store.state.borrow().is_connected);
-    });
+    }
 }
 
-#[test]
-fn a_long_file_is_written_anew() {
+#[tokio::test]
+async fn a_damaged_file_stays_in_force_and_refuses_writes() {
     let folder = tempfile::tempdir().unwrap();
-    let runtime = runtime();
-    runtime.block_on(async {
-        let store = start_local(&place(folder.path()));
-        let text = "x".repeat(100_000);
-        for round in 0..40 {
-            let text = format!("{round} {text}");
-            store
-                .apply(vec![put("a", &text), put("b", "1")])
-                .await
-                .unwrap();
-        }
-        let file = place(folder.path()).file("local");
-        assert!(std::fs::metadata(&file).unwrap().len() < 2_000_000);
-        let before = store.read().await.unwrap();
-        let store = start_local(&place(folder.path()));
-        assert_eq!(*store.state.borrow().configs, *before);
-        assert_eq!(before.revision, 40);
-    });
+    let file = place(&folder).file("local");
+    let store = open(StoreKind::Local, &folder);
+    store.put("a", "1").await.unwrap();
+    let first = std::fs::metadata(&file).unwrap().len() as usize;
+    store.put("b", "1").await.unwrap();
+    store.put("c", "1").await.unwrap();
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[first + 20] ^= 1;
+    std::fs::write(&file, &bytes).unwrap();
+    let store = open(StoreKind::Local, &folder);
+    let state = store.state.borrow().clone();
+    let expected = ["a", "c"].map(|name| (name.to_owned(), "1".to_owned()));
+    assert_eq!(texts(&state.configs), BTreeMap::from(expected));
+    assert!(!state.is_connected && state.last_error.contains("damaged"));
+    let refused = store.put("d", "1").await;
+    assert_fails(refused, StoreError::NotConnected);
+    assert_eq!(std::fs::read(&file).unwrap(), bytes, "it is left as it is");
+    std::fs::remove_file(&file).unwrap();
+    store.put("d", "1").await.unwrap();
+    assert!(store.state.borrow().is_connected);
+}
+
+#[tokio::test]
+async fn a_long_file_is_compacted() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(StoreKind::Local, &folder);
+    let text = "x".repeat(100_000);
+    for round in 0..40 {
+        let text = format!("{round} {text}");
+        store
+            .apply(vec![put("a", &text), put("b", "1")])
+            .await
+            .unwrap();
+    }
+    let file = place(&folder).file("local");
+    assert!(std::fs::metadata(&file).unwrap().len() < 2_000_000);
+    let before = store.read().await.unwrap();
+    let store = open(StoreKind::Local, &folder);
+    assert_eq!(*store.state.borrow().configs, *before);
+    assert_eq!(before.revision, 40);
 }
 
 #[test]
 fn a_store_that_lost_its_data_stops_nothing() {
     let publisher = Publisher::new();
     let state = publisher.state();
-    let one = StoredConfig {
-        name: "a".into(),
-        text: "1".into(),
-        revision: 8,
-        origin: Origin::default(),
-    };
-    let with_one = |revision| {
-        let by_name = BTreeMap::from([(one.name.clone(), Arc::new(one.clone()))]);
-        Arc::new(Configs { revision, by_name })
-    };
-    let empty = |revision| {
-        let by_name = BTreeMap::new();
-        Arc::new(Configs { revision, by_name })
-    };
+    let with_one =
+        |revision| Arc::new(Configs::new(revision, vec![StoredConfig::new("a", "1", 8)]));
+    let empty = |revision| Arc::new(Configs::new(revision, Vec::new()));
     publisher.configs(with_one(9));
     assert!(state.borrow().is_connected);
     publisher.configs(empty(2));
@@ -291,37 +242,34 @@ fn a_store_that_lost_its_data_stops_nothing() {
     assert_eq!(state.borrow().configs, empty(4), "emptied by somebody");
 }
 
-#[test]
-fn what_is_asked_is_counted_and_what_is_known_is_measured() {
+#[tokio::test]
+async fn figures_count_requests_and_content() {
     let folder = tempfile::tempdir().unwrap();
-    let runtime = runtime();
-    runtime.block_on(async {
-        let store = start_local(&place(folder.path()));
-        let figures = store.figures();
-        assert_eq!((figures.kind, figures.is_connected), ("local", true));
-        assert!(figures.succeeded_ms.is_some() && !figures.is_from_disk);
-        store.apply(vec![put("a", "12345")]).await.unwrap();
-        store.apply(vec![put("bc", "1")]).await.unwrap();
-        store.apply(vec![delete("d")]).await.unwrap_err();
-        store.read().await.unwrap();
-        let figures = store.figures();
-        assert_eq!((figures.entries, figures.bytes), (2, 9));
-        assert_eq!(figures.revision, 2);
-        let counted = figures.operations.iter().filter(|one| one.2 > 0);
-        let counted: Vec<_> = counted.copied().collect();
-        let expected = [
-            ("read", "ok", 1),
-            ("apply", "ok", 2),
-            ("apply", "missing", 1),
-        ];
-        assert_eq!(counted, expected);
-        // A file that cannot be read to its end is what the disk holds, and no more.
-        let file = place(folder.path()).file("local");
-        let mut bytes = std::fs::read(&file).unwrap();
-        bytes[30] ^= 1;
-        std::fs::write(&file, &bytes).unwrap();
-        let figures = start_local(&place(folder.path())).figures();
-        assert!(figures.is_from_disk && !figures.is_connected);
-        assert_eq!(figures.succeeded_ms, None);
-    });
+    let store = open(StoreKind::Local, &folder);
+    let figures = store.figures();
+    assert_eq!((figures.kind, figures.is_connected), ("local", true));
+    assert!(figures.succeeded_ms.is_some() && !figures.is_from_disk);
+    store.put("a", "12345").await.unwrap();
+    store.put("bc", "1").await.unwrap();
+    store.apply(vec![delete("d")]).await.unwrap_err();
+    store.read().await.unwrap();
+    let figures = store.figures();
+    assert_eq!((figures.entries, figures.bytes), (2, 9));
+    assert_eq!(figures.revision, 2);
+    let counted = figures.operations.iter().filter(|one| one.2 > 0);
+    let counted: Vec<_> = counted.copied().collect();
+    let expected = [
+        ("read", "ok", 1),
+        ("apply", "ok", 2),
+        ("apply", "missing", 1),
+    ];
+    assert_eq!(counted, expected);
+    // The content of a damaged file counts as read from disk.
+    let file = place(&folder).file("local");
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[30] ^= 1;
+    std::fs::write(&file, &bytes).unwrap();
+    let figures = open(StoreKind::Local, &folder).figures();
+    assert!(figures.is_from_disk && !figures.is_connected);
+    assert_eq!(figures.succeeded_ms, None);
 }

@@ -116,7 +116,7 @@ impl Assigned {
                 let ranges = &mut self.slots[target];
                 let sent = ranges.iter().find(|range| !is_over(range, now_ms));
                 let (first, second) =
-                    ownership.shares(job, target as u64, sent.map(|range| range.from_ms));
+                    ownership.own_slots(job, target as u64, sent.map(|range| range.from_ms));
                 ranges.clear();
                 ranges.extend(first.into_iter().chain(second).map(|share| share.slots));
                 if ranges.first().is_some_and(|range| range.after_crash) {

@@ -2,7 +2,7 @@
 //! control loop. All need `--web.enable-lifecycle`.
 
 use crate::envelope::{bad_data, failure, success};
-use crate::{Context, Query, ask, is_lifecycle_refused};
+use crate::{Context, Query, ask};
 use axum::Router;
 use axum::extract::{RawQuery, State};
 use axum::http::{StatusCode, header};
@@ -26,7 +26,7 @@ async fn undrain(State(context): State<Context>) -> Result<Response, Response> {
 }
 
 async fn set_drained(context: &Context, is_drained: bool) -> Result<Response, Response> {
-    if is_lifecycle_refused(context) {
+    if !context.options.lifecycle {
         let text = "draining over HTTP is off: start the node with --web.enable-lifecycle";
         return Err(failure(StatusCode::FORBIDDEN, "forbidden", text));
     }
@@ -62,7 +62,7 @@ async fn forget_named(
     query: Option<String>,
     form: String,
 ) -> Result<Vec<String>, Response> {
-    if is_lifecycle_refused(context) {
+    if !context.options.lifecycle {
         let text = "forgetting nodes over HTTP is off: start the node with --web.enable-lifecycle";
         return Err(failure(StatusCode::FORBIDDEN, "forbidden", text));
     }

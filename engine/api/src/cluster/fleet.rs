@@ -2,6 +2,7 @@
 //! next owner.
 
 use super::peers::Peers;
+use super::view::NextOwner;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_target::Target;
 use std::collections::BTreeSet;
@@ -24,26 +25,22 @@ pub struct Fleet {
     pub peers: Option<Arc<dyn Peers>>,
 }
 
-/// Who owns a target, from when to when.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A target's present, previous and next owner.
+#[derive(Debug, Default)]
 pub(super) struct Tenure {
-    pub(super) owner: Option<Arc<str>>,
+    pub(super) owner: Option<String>,
     /// `None`: for as long as the timeline goes back.
     pub(super) since_ms: Option<i64>,
-    pub(super) before: Option<Arc<str>>,
-    /// The first agreed change of the owner: when, and to whom.
-    pub(super) next: Option<(i64, Option<Arc<str>>)>,
+    pub(super) before: Option<String>,
+    /// The first agreed change of the owner.
+    pub(super) next: Option<NextOwner>,
 }
 
 impl Fleet {
     /// Sorts the targets by job and URL: the order in which they are shown.
     pub(crate) fn sort(&mut self) {
         self.targets.sort_by(|a, b| {
-            let order = |one: &Arc<Target>, other: &Arc<Target>| {
-                let (one, other) = (&one.scrape_config, &other.scrape_config);
-                one.job_name.cmp(&other.job_name)
-            };
-            order(a, b)
+            (a.scrape_config.job_name.cmp(&b.scrape_config.job_name))
                 .then_with(|| a.scrape_url.cmp(&b.scrape_url))
                 .then_with(|| a.common_key.cmp(&b.common_key))
                 .then_with(|| a.spot.replica.cmp(&b.spot.replica))
@@ -85,16 +82,11 @@ impl Fleet {
 
     /// Who owns a target, since when and until when.
     pub(super) fn tenure(&self, target: &Target) -> Tenure {
-        let timeline = match &self.timeline {
-            Some(timeline) if !self.is_local(target) => timeline,
-            _ => {
-                return Tenure {
-                    owner: self.owner(target).map(Arc::from),
-                    since_ms: None,
-                    before: None,
-                    next: None,
-                };
-            }
+        let Some(timeline) = self.timeline.as_ref().filter(|_| !self.is_local(target)) else {
+            return Tenure {
+                owner: self.owner(target).map(String::from),
+                ..Tenure::default()
+            };
         };
         let views = timeline.views();
         let after = views
@@ -116,24 +108,27 @@ impl Fleet {
         }
         let next = future.iter().find_map(|(from_ms, view)| {
             let then = owner_in(view, target);
-            (then != owner).then(|| (*from_ms, then.map(Arc::from)))
+            (then != owner).then(|| NextOwner {
+                owner: then.map(String::from),
+                from_ms: *from_ms,
+            })
         });
         Tenure {
-            owner: owner.map(Arc::from),
+            owner: owner.map(String::from),
             since_ms,
-            before: before.map(Arc::from),
+            before: before.map(String::from),
             next,
         }
     }
 }
 
-/// Who owns a target as long as a view holds.
+/// The target's owner in `view`.
 pub(super) fn owner_in<'a>(view: &'a View, target: &Target) -> Option<&'a str> {
     view.owner_of(target.job, &target.spot)
 }
 
 /// A prefix for messages that names the replica; empty without replication.
-pub(super) fn which(target: &Target) -> String {
+pub(super) fn replica_prefix(target: &Target) -> String {
     let replica = target.spot.replica;
     match replica.count {
         0 | 1 => String::new(),
@@ -141,7 +136,7 @@ pub(super) fn which(target: &Target) -> String {
     }
 }
 
-/// Why nobody owns a target of a job that is shared, as long as a view holds.
+/// Why a target of a clustered job has no owner in `view`.
 pub(super) fn why_unowned(view: &View, target: &Target) -> String {
     let name = &target.scrape_config.job_name;
     match view.job(target.job) {
@@ -149,7 +144,7 @@ pub(super) fn why_unowned(view: &View, target: &Target) -> String {
         Some(ring) if ring.is_spare(&target.spot) => format!(
             "{}each active member that has job {name} and a weight has another replica; it waits \
              for one more",
-            which(target)
+            replica_prefix(target)
         ),
         Some(ring) if ring.is_refused(&target.spot) => {
             "no member has room for it: all would come above their \

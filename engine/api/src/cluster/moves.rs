@@ -23,9 +23,8 @@ pub struct MoveLog {
 }
 
 impl MoveLog {
-    /// Takes note of the changes in `timeline` that have taken effect; to be called whenever there
-    /// is another timeline, and from time to time. `has_crashed`: whether a node that is gone from
-    /// a time on was found dead. `targets` are asked for only if there is something new.
+    /// Records the changes in `timeline` that have taken effect. `has_crashed` says whether a node
+    /// that went at a given time was declared dead. `targets` is called only for a new change.
     pub fn observe(
         &mut self,
         timeline: &Timeline,
@@ -77,7 +76,7 @@ fn compare(before: &View, after: &View, has_crashed: impl Fn(&str) -> bool) -> M
             .map(|one| (one.name.clone(), one.stage.clone()))
             .collect()
     };
-    // Those whose deaths made loads be levelled anew.
+    // Crashed nodes whose targets have not been rebalanced yet.
     let dead = |view: &View| -> BTreeSet<Arc<str>> {
         let former = view
             .former()

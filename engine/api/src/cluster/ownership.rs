@@ -2,8 +2,8 @@
 //! leaves.
 
 use super::find::TargetQuery;
-use super::fleet::{Fleet, owner_in, which, why_unowned};
-use super::view::{NextOwner, OwnerView, OwnersView, WhatIfNode, WhatIfView, WithoutView};
+use super::fleet::{Fleet, owner_in, replica_prefix, why_unowned};
+use super::view::{OwnerView, OwnersView, WhatIfNode, WhatIfView, WithoutView};
 use ringscrape_cluster::View;
 use ringscrape_cluster::view::{Active, PlacedBy, ZoneFit};
 use ringscrape_target::Target;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Owners that one answer holds.
 pub(super) const OWNERS_MAX: usize = 100;
 
-/// Who owns the targets that `query` means; `without`: and who would if that node left.
+/// The owners of the targets that match `query`, now and if the node `without` left.
 ///
 /// # Errors
 /// `without` is no active member.
@@ -54,13 +54,10 @@ fn owner_of(fleet: &Fleet, target: &Target, left: Option<(&str, &View)>) -> Owne
         key: key_text(target),
         labels: label_map(target),
         why: why(fleet, target),
-        owner: tenure.owner.map(|name| name.to_string()),
+        owner: tenure.owner,
         since_ms: tenure.since_ms,
-        before: tenure.before.map(|name| name.to_string()),
-        next: tenure.next.map(|(from_ms, owner)| NextOwner {
-            owner: owner.map(|name| name.to_string()),
-            from_ms,
-        }),
+        before: tenure.before,
+        next: tenure.next,
         without,
     }
 }
@@ -68,7 +65,7 @@ fn owner_of(fleet: &Fleet, target: &Target, left: Option<(&str, &View)>) -> Owne
 /// Why the target has its owner, in one sentence.
 fn why(fleet: &Fleet, target: &Target) -> String {
     let Some(view) = fleet.view() else {
-        return why_alone(target);
+        return why_unclustered(target);
     };
     let name = &target.scrape_config.job_name;
     if fleet.is_local(target) {
@@ -85,12 +82,11 @@ fn why(fleet: &Fleet, target: &Target) -> String {
     let count = view.members().iter().filter(with).count();
     let place = match count {
         1 => "it is the only active member with the agreed settings of the job".to_owned(),
-        _ => why_there(view, target),
+        _ => why_placed(view, target),
     };
-    let mut text = format!("of {count} members that agree on job {name}, {owner}: {place}");
-    if target.spot.replica.count > 1 {
-        text.insert_str(0, &which(target));
-    }
+    let replica = replica_prefix(target);
+    let mut text =
+        format!("{replica}of {count} members that agree on job {name}, {owner}: {place}");
     if agreed.others > 0 {
         text.push_str(&format!(
             "; {} other members have other settings of the job and own nothing of it",
@@ -100,19 +96,19 @@ fn why(fleet: &Fleet, target: &Target) -> String {
     text
 }
 
-/// Why this node scrapes a target that runs without a cluster, or not.
-pub(super) fn why_alone(target: &Target) -> String {
+/// Why a node without a cluster does or does not scrape the target.
+pub(super) fn why_unclustered(target: &Target) -> String {
     match target.spot.replica.count {
         0 | 1 => "this node runs without a cluster: it scrapes all of its targets".to_owned(),
         _ => format!(
             "{}this node runs without a cluster: it scrapes replica 0 of its targets",
-            which(target)
+            replica_prefix(target)
         ),
     }
 }
 
-/// What decides on the owner of a target that has one.
-fn why_there(view: &View, target: &Target) -> String {
+/// The placement rule that chose the target's owner.
+fn why_placed(view: &View, target: &Target) -> String {
     let Some(agreed) = view.job(target.job) else {
         return String::new();
     };
@@ -151,14 +147,7 @@ pub(crate) fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> 
     let after = after_leave(fleet, leave)?;
     let mut nodes = BTreeMap::<&str, WhatIfNode>::new();
     for member in fleet.view().into_iter().flat_map(|view| view.members()) {
-        let name = member.name.to_string();
-        nodes.insert(
-            &member.name,
-            WhatIfNode {
-                name,
-                ..WhatIfNode::default()
-            },
-        );
+        nodes.entry(&member.name).or_default().name = member.name.to_string();
     }
     let mut result = WhatIfView {
         leave: leave.to_owned(),
@@ -185,7 +174,7 @@ pub(crate) fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> 
     Ok(result)
 }
 
-/// What holds once `leave` has left.
+/// The view without the node `leave`.
 fn after_leave(fleet: &Fleet, leave: &str) -> Result<View, String> {
     let members = fleet.view().map_or(&[][..], |view| view.members());
     if !members.iter().any(|member| *member.name == *leave) {

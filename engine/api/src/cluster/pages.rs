@@ -2,8 +2,8 @@
 
 use super::find::target_contains;
 use super::fleet::{Fleet, why_unowned};
-use super::ownership::{key_text, label_map, why_alone};
-use super::view::{HealthView, JobTargets, NextOwner, TargetView, TargetsView};
+use super::ownership::{key_text, label_map, why_unclustered};
+use super::view::{HealthView, JobTargets, TargetView, TargetsView};
 use crate::parameters::{number, parameter};
 use ringscrape_target::Target;
 use std::collections::{BTreeSet, HashMap};
@@ -13,7 +13,7 @@ const LIMIT_DEFAULT: usize = 100;
 /// Most targets of a page.
 const LIMIT_MAX: usize = 1_000;
 
-/// What somebody wants to see of the targets.
+/// The filter, order and range of a page of targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PageQuery {
     /// Owned by this node.
@@ -21,7 +21,7 @@ pub(crate) struct PageQuery {
     /// Of this job.
     job: Option<String>,
     /// In this state.
-    pub state: Option<StateWord>,
+    pub state: Option<StateSelector>,
     /// With this text, in lower case, in the URL or in the value of a label.
     search: Option<String>,
     offset: usize,
@@ -46,7 +46,7 @@ enum Column {
 
 /// What the `state` parameter selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StateWord {
+pub(crate) enum StateSelector {
     /// By the last scrape: `up`, `down` or `unknown`.
     Health(&'static str),
     /// Nobody scrapes it.
@@ -79,11 +79,11 @@ impl PageQuery {
         };
         let state = match text("state").as_deref() {
             None => None,
-            Some("up") => Some(StateWord::Health("up")),
-            Some("down") => Some(StateWord::Health("down")),
-            Some("unknown") => Some(StateWord::Health("unknown")),
-            Some("unowned") => Some(StateWord::Unowned),
-            Some("moving") => Some(StateWord::Moving),
+            Some("up") => Some(StateSelector::Health("up")),
+            Some("down") => Some(StateSelector::Health("down")),
+            Some("unknown") => Some(StateSelector::Health("unknown")),
+            Some("unowned") => Some(StateSelector::Unowned),
+            Some("moving") => Some(StateSelector::Moving),
             Some(other) => {
                 return Err(format!(
                     "state={other:?} is none of up, down, unknown, unowned, moving"
@@ -110,29 +110,20 @@ impl PageQuery {
 
     fn fits(&self, fleet: &Fleet, target: &Target, health: &HashMap<u64, HealthView>) -> bool {
         let name = &target.scrape_config.job_name;
-        if self.job.as_ref().is_some_and(|job| job != name)
-            || self
-                .jobs_of_config
-                .as_ref()
-                .is_some_and(|jobs| !jobs.contains(name))
-        {
-            return false;
-        }
-        if (self.node.as_ref()).is_some_and(|node| fleet.owner(target) != Some(node)) {
-            return false;
-        }
-        if !self
-            .search
-            .as_ref()
-            .is_none_or(|text| target_contains(target, text))
-        {
+        let (jobs, node) = (self.jobs_of_config.as_ref(), self.node.as_deref());
+        let search = self.search.as_ref();
+        let is_selected = self.job.as_ref().is_none_or(|job| job == name)
+            && jobs.is_none_or(|jobs| jobs.contains(name))
+            && (node.is_none() || fleet.owner(target) == node)
+            && search.is_none_or(|text| target_contains(target, text));
+        if !is_selected {
             return false;
         }
         match self.state {
             None => true,
-            Some(StateWord::Unowned) => fleet.owner(target).is_none(),
-            Some(StateWord::Moving) => fleet.tenure(target).next.is_some(),
-            Some(StateWord::Health(word)) => {
+            Some(StateSelector::Unowned) => fleet.owner(target).is_none(),
+            Some(StateSelector::Moving) => fleet.tenure(target).next.is_some(),
+            Some(StateSelector::Health(word)) => {
                 let health = health.get(&target.key.0);
                 health.is_some_and(|health| health.health == word)
             }
@@ -193,12 +184,8 @@ pub(crate) fn page(
             job.up += u64::from(is_up(owner, last) == Some(true));
             job.down += u64::from(is_up(owner, last) == Some(false));
             if query.fits(fleet, target, health) {
-                rows.push((
-                    query
-                        .column
-                        .map(|column| sort_key(column, target, owner, last)),
-                    target,
-                ));
+                let key = |column| sort_key(column, target, owner, last);
+                rows.push((query.column.map(key), target));
             }
         }
         rows.sort_by_key(|(key, _)| *key);
@@ -246,14 +233,11 @@ fn target_view(fleet: &Fleet, target: &Target, health: &HashMap<u64, HealthView>
         interval_ms: target.interval_ms,
         why_unowned: match (&tenure.owner, fleet.view()) {
             (None, Some(view)) => why_unowned(view, target),
-            (None, None) => why_alone(target),
+            (None, None) => why_unclustered(target),
             _ => String::new(),
         },
-        owner: tenure.owner.map(|name| name.to_string()),
-        next: tenure.next.map(|(from_ms, owner)| NextOwner {
-            owner: owner.map(|name| name.to_string()),
-            from_ms,
-        }),
+        owner: tenure.owner,
+        next: tenure.next,
         health: health.get(&target.key.0).cloned(),
     }
 }

@@ -1,18 +1,18 @@
 //! Takes the API's questions to other nodes and gives their answers; also answers such questions.
 
 use super::view::HealthView;
-use crate::{Health, Query, TargetStatus};
+use crate::json::health_word;
+use crate::{Health, Query, TargetStatus, query};
 use ringscrape_service::status::{ConfigStatus, NodeConfigs, across};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// How long another node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Targets in one answer.
 const HEALTH_MAX: usize = 2_000;
 /// The same without the texts of errors, at about 110 bytes each.
@@ -55,10 +55,26 @@ pub struct Mark {
     pub ends: Vec<(u64, u32)>,
 }
 
-/// What a node says to a question of a later release.
-pub const UNKNOWN_QUESTION: &str = "it does not know the question: releases differ";
+/// The refusal of an unknown question. Its text is part of the protocol between nodes.
+const UNKNOWN_QUESTION: &str = "it does not know the question: releases differ";
 
-/// What it answers.
+/// Why a question to another node has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum AskError {
+    /// The node runs another release, so asking again will not help.
+    #[error("{0}")]
+    Unsupported(&'static str),
+    /// The node cannot answer now.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl AskError {
+    /// The answer does not belong to the question.
+    pub const WRONG_ANSWER: Self = Self::Unsupported("it answered something else");
+}
+
+/// A node's answer to a [`Question`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// The answer to `Figures`.
@@ -85,85 +101,47 @@ pub enum Answer {
 
 /// Answers another node's question. It takes `queries` as a request of the API would.
 pub async fn answer(queries: &mpsc::Sender<Query>, question: &[u8]) -> Vec<u8> {
+    let stopping = || Answer::Refused("it is stopping".to_owned());
     let answer = match serde_json::from_slice::<Question>(question) {
-        Ok(question) => find(queries, question).await,
+        Ok(question) => find(queries, question).await.unwrap_or_else(stopping),
         Err(_) => Answer::Refused(UNKNOWN_QUESTION.to_owned()),
     };
     // Maps of numbers and texts are always JSON.
     serde_json::to_vec(&answer).unwrap_or_default()
 }
 
-async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Answer {
-    let stopping = || Answer::Refused("it is stopping".to_owned());
-    match question {
-        Question::Figures => {
-            let (sender, receiver) = oneshot::channel();
-            let sent = queries.send(Query::Overview(sender)).await;
-            match (sent, receiver.await) {
-                (Ok(()), Ok(overview)) => Answer::Figures {
-                    samples_per_second: overview.samples_per_second,
-                },
-                _ => stopping(),
-            }
-        }
-        Question::Health(keys) => match statuses(queries, Some(keys)).await {
-            Some(statuses) => health_answer(statuses.iter(), HEALTH_MAX),
-            None => stopping(),
+/// Gives `None` if the control loop does not answer.
+async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Option<Answer> {
+    Some(match question {
+        Question::Figures => Answer::Figures {
+            samples_per_second: query(queries, Query::Overview).await?.samples_per_second,
         },
-        Question::Mark => {
-            let (answer, answered) = oneshot::channel();
-            let sent = queries.send(Query::Mark(answer)).await;
-            match (sent, answered.await) {
-                (Ok(()), Ok(mark)) => Answer::Mark(mark),
-                _ => stopping(),
-            }
-        }
+        Question::Mark => Answer::Mark(query(queries, Query::Mark).await?),
         Question::Lacking(marks) => {
-            let (answer, answered) = oneshot::channel();
-            let sent = queries.send(Query::Lacking { marks, answer }).await;
-            match (sent, answered.await) {
-                (Ok(()), Ok(lacking)) => Answer::Lacking(lacking),
-                _ => stopping(),
-            }
+            Answer::Lacking(query(queries, |answer| Query::Lacking { marks, answer }).await?)
         }
-        Question::Configs(names) => match configs(queries, names).await {
-            Some(configs) => Answer::Configs(configs),
-            None => stopping(),
-        },
-        Question::BriefHealth => match statuses(queries, None).await {
-            Some(mut all) => {
-                all.iter_mut().for_each(|status| status.last_error.clear());
-                // If the answer is cut, it still has those that are down.
-                let (down, others): (Vec<_>, _) =
-                    all.iter().partition(|one| one.health == Health::Down);
-                health_answer(down.into_iter().chain(others), BRIEF_HEALTH_MAX)
-            }
-            None => stopping(),
-        },
-        Question::InHealth(word) => match statuses(queries, None).await {
-            Some(all) => health_answer(
-                all.iter().filter(|s| health_word(s.health) == word),
-                HEALTH_MAX,
-            ),
-            None => stopping(),
-        },
-    }
+        Question::Configs(names) => Answer::Configs(configs(queries, names).await?),
+        Question::Health(keys) => health_answer(&statuses(queries, Some(keys)).await?, HEALTH_MAX),
+        Question::BriefHealth => {
+            let mut all = statuses(queries, None).await?;
+            all.iter_mut().for_each(|status| status.last_error.clear());
+            // If the answer is cut, it still has those that are down.
+            all.sort_by_key(|status| status.health != Health::Down);
+            health_answer(&all, BRIEF_HEALTH_MAX)
+        }
+        Question::InHealth(word) => {
+            let mut all = statuses(queries, None).await?;
+            all.retain(|status| health_word(status.health) == word);
+            health_answer(&all, HEALTH_MAX)
+        }
+    })
 }
 
-fn health_answer<'a>(statuses: impl Iterator<Item = &'a TargetStatus>, limit: usize) -> Answer {
-    let mut found = BTreeMap::new();
-    for status in statuses {
-        if found.len() == limit {
-            return Answer::Health {
-                found,
-                is_cut: true,
-            };
-        }
-        found.insert(status.target.key.0, health_view(status));
-    }
+fn health_answer(statuses: &[TargetStatus], limit: usize) -> Answer {
+    let by_key = |status: &TargetStatus| (status.target.key.0, health_view(status));
     Answer::Health {
-        found,
-        is_cut: false,
+        found: statuses.iter().take(limit).map(by_key).collect(),
+        is_cut: statuses.len() > limit,
     }
 }
 
@@ -172,32 +150,20 @@ pub async fn statuses(
     queries: &mpsc::Sender<Query>,
     keys: Option<Vec<u64>>,
 ) -> Option<Vec<TargetStatus>> {
-    let (answer, answered) = oneshot::channel();
-    let query = Query::Health { keys, answer };
-    queries.send(query).await.ok()?;
-    answered.await.ok()
+    query(queries, |answer| Query::Health { keys, answer }).await
 }
 
-/// How this node has stored configurations; `names`: which, `None`: all.
-pub async fn configs(
-    queries: &mpsc::Sender<Query>,
-    names: Option<Vec<String>>,
-) -> Option<NodeConfigs> {
-    let (answer, answered) = oneshot::channel();
-    let query = Query::Configs { names, answer };
-    queries.send(query).await.ok()?;
-    answered.await.ok()
+/// This node's status of the named stored configurations, or of all.
+async fn configs(queries: &mpsc::Sender<Query>, names: Option<Vec<String>>) -> Option<NodeConfigs> {
+    query(queries, |answer| Query::Configs { names, answer }).await
 }
 
-/// How stored configurations are doing across the cluster; `names`: which, `None`: all. `None`: the
-/// process is stopping.
+/// The same for the whole cluster. Gives `None` if the process is stopping.
 pub(crate) async fn config_status(
     queries: &mpsc::Sender<Query>,
     names: Option<Vec<String>>,
 ) -> Option<Vec<ConfigStatus>> {
-    let (answer, answered) = oneshot::channel();
-    queries.send(Query::Fleet(answer)).await.ok()?;
-    let fleet = answered.await.ok()?;
+    let fleet = query(queries, Query::Fleet).await?;
     let mut nodes = BTreeMap::new();
     let own = configs(queries, names.clone()).await?;
     nodes.insert(fleet.me.to_string(), Ok(own));
@@ -207,9 +173,9 @@ pub(crate) async fn config_status(
         for (node, result) in ask_all(peers, others.into_iter().map(question).collect()).await {
             let result = result.and_then(|answer| match answer {
                 Answer::Configs(configs) => Ok(configs),
-                _ => Err("it answered something else".to_owned()),
+                _ => Err(AskError::WRONG_ANSWER),
             });
-            nodes.insert(node, result);
+            nodes.insert(node, result.map_err(|error| error.to_string()));
         }
     }
     Some(across(&nodes))
@@ -225,12 +191,26 @@ pub(crate) fn health_view(status: &TargetStatus) -> HealthView {
     }
 }
 
-/// As in Prometheus' JSON.
-pub(crate) fn health_word(health: Health) -> &'static str {
-    match health {
-        Health::Unknown => "unknown",
-        Health::Up => "up",
-        Health::Down => "down",
+/// Asks one node.
+///
+/// # Errors
+/// It refuses, or gives no readable answer within `timeout`.
+pub async fn ask(
+    peers: &dyn Peers,
+    node: &str,
+    question: &Question,
+    timeout: Duration,
+) -> Result<Answer, AskError> {
+    use AskError::{Unavailable, Unsupported};
+    // A question is always JSON.
+    let bytes = serde_json::to_vec(question).unwrap_or_default();
+    let answer = tokio::time::timeout(timeout, peers.ask(node, bytes)).await;
+    let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+    match serde_json::from_slice(&answer.map_err(Unavailable)?) {
+        Ok(Answer::Refused(text)) if text == UNKNOWN_QUESTION => Err(Unsupported(UNKNOWN_QUESTION)),
+        Ok(Answer::Refused(text)) => Err(Unavailable(text)),
+        Ok(answer) => Ok(answer),
+        Err(_) => Err(Unsupported("its answer cannot be read: releases differ")),
     }
 }
 
@@ -238,19 +218,9 @@ pub(crate) fn health_word(health: Health) -> &'static str {
 pub(crate) async fn ask_all(
     peers: &Arc<dyn Peers>,
     questions: Vec<(String, Question)>,
-) -> Vec<(String, Result<Answer, String>)> {
+) -> Vec<(String, Result<Answer, AskError>)> {
     let asked = questions.into_iter().map(|(node, question)| async move {
-        // A question is always JSON.
-        let bytes = serde_json::to_vec(&question).unwrap_or_default();
-        let result = match tokio::time::timeout(PATIENCE, peers.ask(&node, bytes)).await {
-            Err(_) => Err(format!("no answer within {PATIENCE:?}")),
-            Ok(Err(reason)) => Err(reason),
-            Ok(Ok(bytes)) => match serde_json::from_slice(&bytes) {
-                Ok(Answer::Refused(reason)) => Err(reason),
-                Ok(answer) => Ok(answer),
-                Err(_) => Err("its answer cannot be read: releases differ".to_owned()),
-            },
-        };
+        let result = ask(&**peers, &node, &question, ANSWER_TIMEOUT).await;
         (node, result)
     });
     futures_util::future::join_all(asked).await

@@ -4,8 +4,8 @@
 
 use super::peers::{self, Answer, Question};
 use super::view::ClusterView;
-use super::{Fleet, MemberState, ring, status, what_if};
-use crate::envelope::{aside, bad_data, failure, success};
+use super::{Fleet, ring, status, what_if};
+use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all, parameter};
 use crate::{Context, Query, ask};
 use axum::Router;
@@ -35,7 +35,7 @@ async fn overview(State(context): State<Context>) -> Result<Response, Response> 
 
 async fn cluster_view(context: &Context) -> Result<(ClusterView, Fleet), Response> {
     let (mut view, fleet) = ask(context, Query::Cluster).await?;
-    aside(move || {
+    run_blocking(move || {
         status::count_targets(&mut view, &fleet);
         (view, fleet)
     })
@@ -51,11 +51,9 @@ async fn cluster(
     let own = ask(&context, Query::Overview).await?;
     let mut rates = HashMap::from([(view.this_node.clone(), own.samples_per_second)]);
     if let Some(peers) = fleet.peers.filter(|_| all) {
-        let others = view.members.iter().filter(|member| {
-            // A node that has left by plan is expected to be gone; its silence is no warning.
-            use MemberState::{Draining, Participant, Viewer};
-            !member.is_self && matches!(member.state, Viewer | Participant | Draining)
-        });
+        // A node that has left is expected to be silent, so it is not asked.
+        let members = view.members.iter();
+        let others = members.filter(|member| !member.is_self && member.state.is_alive());
         let questions = others.map(|member| (member.name.clone(), Question::Figures));
         for (node, result) in peers::ask_all(&peers, questions.collect()).await {
             match result {
@@ -104,7 +102,7 @@ async fn what_if_leaves(
         return Err(bad_data("say which node leaves: what-if?leave=NODE"));
     };
     let fleet = ask(&context, Query::Fleet).await?;
-    match aside(move || what_if(&fleet, &leave)).await? {
+    match run_blocking(move || what_if(&fleet, &leave)).await? {
         Ok(view) => Ok(success(&view)),
         Err(text) => Err(failure(StatusCode::NOT_FOUND, "not_found", &text)),
     }

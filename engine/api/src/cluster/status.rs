@@ -10,7 +10,7 @@ use ringscrape_cluster::{Ring, View};
 use std::collections::{BTreeMap, HashMap};
 
 /// The page of a node without a cluster: itself, owning everything.
-pub fn alone(fleet: &Fleet) -> ClusterView {
+pub fn unclustered(fleet: &Fleet) -> ClusterView {
     ClusterView {
         enabled: false,
         this_node: fleet.me.to_string(),
@@ -110,9 +110,9 @@ fn member_view(
         zone: member.zone.to_string(),
         weight: stage.weight,
         samples_per_second_max: (stage.heavy.iter())
-            .find(|told| told.job == HeavyTarget::BUDGET)
-            .map(|told| told.samples_per_s),
-        heavy_targets: stage.heavy.iter().filter(|told| told.is_target()).count() as u64,
+            .find(|cost| cost.job == HeavyTarget::BUDGET)
+            .map(|cost| cost.samples_per_s),
+        heavy_targets: stage.heavy.iter().filter(|cost| cost.is_target()).count() as u64,
         software: member.software.to_string(),
         ring_share,
         next_change: next_change(member, now_ms),

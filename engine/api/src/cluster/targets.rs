@@ -1,9 +1,9 @@
 //! Takes a request for targets, collects their health from their owners and gives one page.
 
-use super::pages::{PageQuery, StateWord, page};
+use super::pages::{PageQuery, StateSelector, page};
 use super::peers::{self, Answer, Peers, Question};
 use super::view::HealthView;
-use crate::envelope::{aside, bad_data, success};
+use crate::envelope::{bad_data, run_blocking, success};
 use crate::parameters::{Parameters, asks_all, parameter};
 use crate::{Context, Query, ask};
 use axum::extract::State;
@@ -36,7 +36,7 @@ pub(super) async fn list(
     // To sort or to filter by health takes the health of all targets.
     let about_all = match query.state {
         _ if query.is_sorted() => Some(Question::BriefHealth),
-        Some(StateWord::Health(word)) => Some(Question::InHealth(word.to_owned())),
+        Some(StateSelector::Health(word)) => Some(Question::InHealth(word.to_owned())),
         _ => None,
     };
     if let Some(question) = about_all {
@@ -50,7 +50,7 @@ pub(super) async fn list(
             .await;
     }
     let (mut view, mut collected) =
-        aside(move || (page(&mut fleet, &query, &collected.health), collected)).await?;
+        run_blocking(move || (page(&mut fleet, &query, &collected.health), collected)).await?;
 
     // The rows of the page need their health in any case, and those that are down their error.
     let key_of = |text: &str| u64::from_str_radix(text, 16).unwrap_or_default();
@@ -115,7 +115,7 @@ impl Collected {
                     is_cut.then(|| "it has more such targets than it lists".to_owned())
                 }
                 Ok(_) => Some("it answered something else".to_owned()),
-                Err(reason) => Some(reason),
+                Err(error) => Some(error.to_string()),
             };
             self.warnings
                 .extend(warning.map(|warning| format!("{node}: {warning}")));

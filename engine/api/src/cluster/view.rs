@@ -36,7 +36,7 @@ pub struct OwnerView {
     pub labels: BTreeMap<String, String>,
     /// Who scrapes it; `None`: nobody.
     pub owner: Option<String>,
-    /// In one sentence.
+    /// The reason for this owner, in one sentence.
     pub why: String,
     /// Since when; `None`: for as long as this node remembers.
     pub since_ms: Option<i64>,
@@ -52,7 +52,7 @@ pub struct OwnerView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NextOwner {
-    /// Who; `None`: nobody.
+    /// The next owner, if any.
     pub owner: Option<String>,
     /// From which slot time on.
     pub from_ms: i64,
@@ -64,7 +64,7 @@ pub struct NextOwner {
 pub struct WithoutView {
     /// The node that leaves.
     pub node: String,
-    /// Who; `None`: nobody.
+    /// The owner afterwards, if any.
     pub owner: Option<String>,
 }
 
@@ -200,7 +200,7 @@ pub struct OverviewView {
     pub samples_lost: u64,
     /// Where samples are sent.
     pub endpoints: Vec<EndpointView>,
-    /// What the configuration asks of a server and is not done here.
+    /// Keys of the configuration that only a Prometheus server acts on.
     pub not_done: Vec<String>,
 }
 
@@ -235,7 +235,7 @@ pub struct EndpointView {
     pub last_error: Option<AnswerView>,
     /// How many series are left out because it refuses them.
     pub series_refused: u64,
-    /// Some of these.
+    /// A sample of the refused series.
     pub refused: Vec<RefusedView>,
 }
 
@@ -249,7 +249,7 @@ pub struct AnswerView {
     pub text: String,
     /// Since when each answer had this status.
     pub since_ms: i64,
-    /// The latest one.
+    /// The time of the latest such answer.
     pub at_ms: i64,
 }
 

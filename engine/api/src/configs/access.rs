@@ -84,7 +84,7 @@ impl Access {
         Ok(Self { entries })
     }
 
-    /// Whether the file knows who sends this.
+    /// Whether the tokens file has an entry for the caller.
     pub fn knows(&self, parts: &Parts) -> bool {
         let entries = self.entries.as_ref();
         entries.is_some_and(|entries| find(entries, parts).is_ok())
@@ -108,13 +108,13 @@ impl Access {
             return Ok(sender.caller(Some(&entry.name)));
         }
         let address = sender.peer.map(|peer| peer.address.ip().to_canonical());
-        let is_near = address.is_some_and(|address| address.is_loopback())
+        let is_local_client = address.is_some_and(|address| address.is_loopback())
             && names_loopback(&parts.headers)
             && !is_forwarded(&parts.headers);
         // In a DNS rebinding attack, `Host` carries the other site's name.
         let is_rebound =
             parts.headers.contains_key(header::ORIGIN) && !names_address(&parts.headers);
-        if role == Role::Read || (is_open && !is_rebound) || is_near {
+        if role == Role::Read || (is_open && !is_rebound) || is_local_client {
             return Ok(sender.caller(None));
         }
         Err(Denied {
@@ -126,7 +126,7 @@ impl Access {
     }
 }
 
-/// Who sends this; a token counts before a certificate and a user's name.
+/// Finds the caller's entry. A token takes precedence over a certificate or a user name.
 fn find<'a>(entries: &'a [Entry], parts: &Parts) -> Result<&'a Entry, Cow<'static, str>> {
     let field = parts.headers.get(header::AUTHORIZATION);
     if let Some(token) = field.and_then(|field| bearer(field.as_bytes())) {
@@ -185,7 +185,7 @@ fn names_loopback(headers: &HeaderMap) -> bool {
         || (name.parse::<IpAddr>()).is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Whether the request names this host by an address, or as its own.
+/// Whether `Host` is an IP address or `localhost`.
 fn names_address(headers: &HeaderMap) -> bool {
     let name = named_host(headers);
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
@@ -213,15 +213,10 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::configs::tests::{HASH_OF_ABC, HASH_OF_NOTHING};
     use axum::http::Request;
     use std::net::SocketAddr;
     use std::sync::Arc;
-
-    /// SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
-    const HASH_OF_ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-    /// SHA-256 of nothing.
-    const HASH_OF_NOTHING: &str =
-        "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
     fn parts(client: Option<&str>, headers: &[(&str, &str)]) -> Parts {
         let mut request = Request::builder().uri("/");

@@ -124,12 +124,7 @@ fn hash_of_digits(text: &str) -> Option<[u8; HASH_BYTES]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
-    const HASH_OF_ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-    /// SHA-256 of nothing.
-    const HASH_OF_NOTHING: &str =
-        "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+    use crate::configs::tests::{HASH_OF_ABC, HASH_OF_NOTHING};
 
     #[test]
     fn names_may_have_blanks() {

@@ -58,8 +58,12 @@ fn error_view(status: StatusCode, view: &ErrorView) -> Refusal {
     (status, axum::Json(body)).into_response().into()
 }
 
-pub(super) fn bad_request(text: &str) -> Refusal {
-    error(StatusCode::BAD_REQUEST, text)
+pub(super) fn bad_request(text: String) -> Refusal {
+    error(StatusCode::BAD_REQUEST, &text)
+}
+
+pub(super) fn internal(text: String) -> Refusal {
+    error(StatusCode::INTERNAL_SERVER_ERROR, &text)
 }
 
 /// The service is off.
@@ -69,11 +73,10 @@ pub(super) fn no_store() -> Refusal {
 
 /// The control loop gives no answer.
 pub(super) fn stopping() -> Refusal {
-    let text = "no answer: ringscrape is stopping, or a shard is stuck";
-    error(StatusCode::SERVICE_UNAVAILABLE, text)
+    error(StatusCode::SERVICE_UNAVAILABLE, crate::STOPPING)
 }
 
-/// Texts cannot be read: as Grafana Agent says it, without an envelope.
+/// The read API is off. Grafana Agent sends this without an envelope.
 pub(super) fn unreadable() -> Refusal {
     let text = "404 - config endpoint is disabled";
     (StatusCode::NOT_FOUND, text).into_response().into()
@@ -95,7 +98,7 @@ pub(super) fn denied(denied: &Denied) -> Refusal {
     response
 }
 
-/// A store's error; `doing` begins the text where the store itself is at fault.
+/// The response to a store's error. `doing` is the prefix of the message if the store has failed.
 pub(super) fn store_error(service: &Service, doing: &str, found: &StoreError) -> Refusal {
     let status = match found {
         StoreError::NotConnected(_) if service.is_embedded => StatusCode::SERVICE_UNAVAILABLE,

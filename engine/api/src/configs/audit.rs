@@ -1,7 +1,7 @@
 //! Takes changes of configurations and writes who made them to the audit log.
 
 use super::access::Caller;
-use super::changes::{RequestedChange, What};
+use super::changes::{Operation, RequestedChange};
 use super::view::{ChangeView, OutcomeView};
 use ringscrape_store::StoreError;
 use tracing::info;
@@ -15,7 +15,7 @@ fn word(outcome: OutcomeView) -> &'static str {
     }
 }
 
-/// A batch that was made: a line for each change.
+/// Logs each change of a batch that the store has applied.
 pub(super) fn made(caller: &Caller, changes: &[ChangeView], revision: u64) {
     for change in changes {
         info!(
@@ -32,7 +32,7 @@ pub(super) fn made(caller: &Caller, changes: &[ChangeView], revision: u64) {
     }
 }
 
-/// A batch that the store did not make, or did not confirm.
+/// Logs each change of a batch that the store has refused or not confirmed.
 pub(super) fn failed(caller: &Caller, wanted: &[RequestedChange], error: &StoreError) {
     for one in wanted {
         info!(
@@ -42,8 +42,8 @@ pub(super) fn failed(caller: &Caller, wanted: &[RequestedChange], error: &StoreE
             certificate = caller.certificate.as_deref(),
             config = &*one.name,
             action = match one.what {
-                What::Put { .. } => "put",
-                What::Delete => "delete",
+                Operation::Put { .. } => "put",
+                Operation::Delete => "delete",
             },
             %error,
             "audit: configuration not changed, as far as is known"

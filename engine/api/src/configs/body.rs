@@ -27,7 +27,7 @@ async fn read(body: Body, bytes_max: u64) -> Result<String, Refusal> {
     let mut parts = body.into_data_stream();
     while let Some(part) = parts.next().await {
         let part = part.map_err(|error| {
-            answers::bad_request(&format!("the body did not arrive as a whole: {error}"))
+            answers::bad_request(format!("the body did not arrive as a whole: {error}"))
         })?;
         if (bytes.len() + part.len()) as u64 > bytes_max {
             let text = format!("the body is longer than {bytes_max} bytes");
@@ -35,6 +35,7 @@ async fn read(body: Body, bytes_max: u64) -> Result<String, Refusal> {
         }
         bytes.extend_from_slice(&part);
     }
-    String::from_utf8(bytes)
-        .map_err(|_| answers::bad_request("could not unmarshal config: the body is not UTF-8"))
+    String::from_utf8(bytes).map_err(|_| {
+        answers::bad_request("could not unmarshal config: the body is not UTF-8".into())
+    })
 }

@@ -6,7 +6,7 @@ use super::view::{Action, BatchRequest, ChangeView, OutcomeView};
 use super::{Service, names};
 use ringscrape_config::yaml;
 use ringscrape_store::{Change, Condition, Configs, Origin, Outcome, StoredConfig};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Most bytes of `managed_by`.
@@ -16,12 +16,12 @@ const LABEL_BYTES_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RequestedChange {
     pub(super) name: Arc<str>,
-    pub(super) what: What,
+    pub(super) what: Operation,
     pub(super) condition: Condition,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum Operation {
     Put {
         text: Arc<str>,
         /// `None` keeps the stored value.
@@ -36,6 +36,13 @@ pub(super) struct Fault {
     pub(super) name: Arc<str>,
     pub(super) kind: Kind,
     pub(super) reason: String,
+}
+
+impl Fault {
+    fn new(name: &Arc<str>, kind: Kind, reason: String) -> Self {
+        let name = name.clone();
+        Self { name, kind, reason }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,13 +68,7 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
     let mut wanted = Vec::with_capacity(batch.changes.len());
     for change in batch.changes {
         let name: Arc<str> = change.name.into();
-        let mut complain = |reason: &str| {
-            faults.push(Fault {
-                name: name.clone(),
-                kind: Kind::Invalid,
-                reason: reason.to_owned(),
-            });
-        };
+        let mut complain = |text: &str| faults.push(Fault::new(&name, Kind::Invalid, text.into()));
         if let Err(reason) = names::check(&name) {
             complain(&reason);
         }
@@ -81,11 +82,11 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
             }
         };
         let what = match (change.action, change.value) {
-            (Action::Put, Some(text)) => What::Put {
+            (Action::Put, Some(text)) => Operation::Put {
                 text: text.into(),
                 managed_by: batch.managed_by.clone(),
             },
-            (Action::Delete, None) => What::Delete,
+            (Action::Delete, None) => Operation::Delete,
             (Action::Put, None) => {
                 complain("a put needs a value");
                 continue;
@@ -107,7 +108,7 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
     }
 }
 
-/// Whether the texts are good, and no job name is taken twice afterwards.
+/// Checks that the texts are valid, that job names stay unique, and that the store has room.
 pub(super) fn check(
     wanted: &[RequestedChange],
     configs: &Configs,
@@ -117,20 +118,16 @@ pub(super) fn check(
     index.update(configs, &service.rules);
     let mut faults = Vec::new();
     let mut complain = |wanted: &RequestedChange, reason: String| {
-        faults.push(Fault {
-            name: wanted.name.clone(),
-            kind: Kind::Invalid,
-            reason,
-        });
+        faults.push(Fault::new(&wanted.name, Kind::Invalid, reason));
     };
-    let mut touched = HashMap::<&str, &RequestedChange>::new();
+    let mut touched = HashSet::<&str>::new();
     let mut taken = HashMap::<String, &str>::new();
     let mut parsed = Vec::new();
     for one in wanted {
-        if touched.insert(&one.name, one).is_some() {
+        if !touched.insert(&one.name) {
             complain(one, "the batch changes it twice".to_owned());
         }
-        let What::Put { text, .. } = &one.what else {
+        let Operation::Put { text, .. } = &one.what else {
             continue;
         };
         match jobs(service, &one.name, text) {
@@ -140,9 +137,7 @@ pub(super) fn check(
     }
     for (one, jobs) in parsed {
         for job in jobs {
-            let stored = index
-                .holders(&job)
-                .find(|name| !touched.contains_key(&***name));
+            let stored = index.holders(&job).find(|name| !touched.contains(&***name));
             let holder = if let Some(name) = stored {
                 Some(format!("configuration {name:?} has it"))
             } else {
@@ -161,25 +156,16 @@ pub(super) fn check(
     }
     let stored = configs.by_name.len();
     let is_new = |one: &&RequestedChange| {
-        matches!(one.what, What::Put { .. }) && !configs.by_name.contains_key(&one.name)
+        matches!(one.what, Operation::Put { .. }) && !configs.by_name.contains_key(&one.name)
     };
     let goes = |one: &&RequestedChange| {
-        matches!(one.what, What::Delete) && configs.by_name.contains_key(&one.name)
+        matches!(one.what, Operation::Delete) && configs.by_name.contains_key(&one.name)
     };
     let left = stored.saturating_sub(wanted.iter().filter(goes).count());
-    let mut room = match service.configs_max {
-        0 => usize::MAX,
-        max => usize::try_from(max)
-            .unwrap_or(usize::MAX)
-            .saturating_sub(left),
-    };
-    for one in wanted.iter().filter(is_new) {
-        match room.checked_sub(1) {
-            Some(rest) => room = rest,
-            None => complain(
-                one,
-                format!("the store may hold {} configurations", service.configs_max),
-            ),
+    if let max @ 1.. = service.configs_max {
+        let room = (max as usize).saturating_sub(left);
+        for one in wanted.iter().filter(is_new).skip(room) {
+            complain(one, format!("the store may hold {max} configurations"));
         }
     }
     faults
@@ -220,26 +206,20 @@ pub(super) fn preview(
             Condition::Present => revision.is_some(),
             Condition::Revision(wanted) => revision == Some(wanted),
         };
-        let mut complain = |kind, reason| {
-            faults.push(Fault {
-                name: one.name.clone(),
-                kind,
-                reason,
-            });
-        };
+        let mut complain = |kind, reason| faults.push(Fault::new(&one.name, kind, reason));
         if !holds {
             complain(Kind::Conflict, conflict(&one.name, revision));
             continue;
         }
         let (outcome, diff) = match (&one.what, stored) {
-            (What::Delete, None) => {
+            (Operation::Delete, None) => {
                 let reason = format!("configuration {} does not exist", one.name);
                 complain(Kind::Missing, reason);
                 continue;
             }
-            (What::Delete, Some(_)) => (OutcomeView::Deleted, None),
-            (What::Put { .. }, None) => (OutcomeView::Created, None),
-            (What::Put { text, managed_by }, Some(stored)) => {
+            (Operation::Delete, Some(_)) => (OutcomeView::Deleted, None),
+            (Operation::Put { .. }, None) => (OutcomeView::Created, None),
+            (Operation::Put { text, managed_by }, Some(stored)) => {
                 compare(stored, text, managed_by.as_deref())
             }
         };
@@ -286,7 +266,7 @@ pub(super) fn conflict(name: &str, revision: Option<u64>) -> String {
 
 /// Whether this is a put that keeps the stored `managed_by`.
 fn keeps_label(one: &RequestedChange) -> bool {
-    matches!(&one.what, What::Put { managed_by, .. } if managed_by.is_none())
+    matches!(&one.what, Operation::Put { managed_by, .. } if managed_by.is_none())
 }
 
 /// Whether such a put names another revision than this node has, so the store must be read first.
@@ -334,11 +314,11 @@ pub(super) fn for_store(
     changed_ms: i64,
 ) -> Vec<Change> {
     let change = |one: &RequestedChange| match &one.what {
-        What::Delete => Change::Delete {
+        Operation::Delete => Change::Delete {
             name: one.name.clone(),
             condition: one.condition,
         },
-        What::Put { text, managed_by } => {
+        Operation::Put { text, managed_by } => {
             let before = configs.by_name.get(&one.name).map(|stored| &**stored);
             let label = before.map(|stored| stored.origin.managed_by.clone());
             Change::Put {

@@ -4,7 +4,7 @@
 
 use ringscrape_store::Condition;
 
-/// What a request says of tags.
+/// The `If-Match` and `If-None-Match` headers of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Tags {
     if_match: Option<List>,
@@ -59,7 +59,7 @@ impl Tags {
         let wanted = match &self.if_match {
             None => Condition::None,
             Some(List::Any) => Condition::Present,
-            // Several may be named: the one that is there is meant.
+            // One of the tags must be the current one.
             Some(List::Of(tags)) => {
                 let tag = tag(current?);
                 let fits = tags.iter().any(|one| !one.is_weak && one.text == tag);
@@ -71,16 +71,14 @@ impl Tags {
             Some(List::Any) if wanted == Condition::None => Some(Condition::Absent),
             // It cannot both exist and not exist.
             Some(List::Any) => None,
-            Some(List::Of(tags)) => {
-                let is_named = current
-                    .map(tag)
-                    .is_some_and(|tag| tags.iter().any(|one| one.text == tag));
+            Some(List::Of(_)) => {
+                let is_named = current.is_some_and(|revision| self.has_copy(revision));
                 (!is_named).then_some(as_now)
             }
         }
     }
 
-    /// Whether the reader's copy of `revision` is good.
+    /// Whether `If-None-Match` covers `revision`.
     pub(super) fn has_copy(&self, revision: u64) -> bool {
         match &self.if_none_match {
             None => false,
@@ -160,14 +158,9 @@ mod tests {
     #[test]
     fn what_is_no_tag_is_refused() {
         for wrong in ["3", "\"3", "3\"", "\"a\"b\"", ",", "w/\"3\"", "\u{e9}"] {
-            assert!(
-                Tags::parse(Some(wrong.as_bytes()), None).is_err(),
-                "{wrong}"
-            );
-            assert!(
-                Tags::parse(None, Some(wrong.as_bytes())).is_err(),
-                "{wrong}"
-            );
+            let field = Some(wrong.as_bytes());
+            assert!(Tags::parse(field, None).is_err(), "{wrong}");
+            assert!(Tags::parse(None, field).is_err(), "{wrong}");
         }
         assert!(Tags::parse(Some(b"\"\xff\""), None).is_err());
     }

@@ -1,9 +1,9 @@
 //! Takes a request for the state of stored configurations and gives that of all nodes.
 
 use super::reads::may_read;
-use crate::Context;
 use crate::cluster::peers;
 use crate::envelope::{failure, success};
+use crate::{Context, STOPPING};
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -19,15 +19,8 @@ pub(super) async fn status(
     let allowed = may_read(&context, &parts).await;
     allowed.map_err(IntoResponse::into_response)?;
     let names = parameters.remove("name").map(|name| vec![name]);
-    match peers::config_status(&context.queries, names).await {
-        Some(configs) => Ok(success(&serde_json::json!({ "configs": configs }))),
-        None => {
-            let text = "no answer: ringscrape is stopping, or a shard is stuck";
-            Err(failure(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "unavailable",
-                text,
-            ))
-        }
-    }
+    let stopping = || failure(StatusCode::SERVICE_UNAVAILABLE, "unavailable", STOPPING);
+    let found = peers::config_status(&context.queries, names).await;
+    let configs = found.ok_or_else(stopping)?;
+    Ok(success(&serde_json::json!({ "configs": configs })))
 }

@@ -5,8 +5,7 @@
 
 use super::answers::{self, Refusal};
 use super::reads::{self, ask};
-use crate::Context;
-use crate::{Health, Query, TargetStatus, json};
+use crate::{Context, Query, TargetStatus, json};
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -24,19 +23,13 @@ async fn running(context: &Context) -> Result<Vec<(String, Vec<String>)>, Refusa
     Ok(running.map(|(name, config)| (name, config.jobs)).collect())
 }
 
-pub(super) async fn instances(
-    State(context): State<Context>,
-    parts: Parts,
-) -> Result<Response, Refusal> {
+pub(super) async fn instances(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     reads::may_read(&context, &parts).await?;
     let names = running(&context).await?.into_iter().map(|(name, _)| name);
     Ok(answers::data(&names.collect::<Vec<_>>()))
 }
 
-pub(super) async fn targets(
-    State(context): State<Context>,
-    parts: Parts,
-) -> Result<Response, Refusal> {
+pub(super) async fn targets(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     reads::may_read(&context, &parts).await?;
     let mut instances = HashMap::new();
     for (name, jobs) in running(&context).await? {
@@ -54,10 +47,7 @@ pub(super) async fn targets(
 }
 
 /// The empty list that Grafana Agent gives for logs when it has no `logs` block.
-pub(super) async fn nothing(
-    State(context): State<Context>,
-    parts: Parts,
-) -> Result<Response, Refusal> {
+pub(super) async fn nothing(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     reads::may_read(&context, &parts).await?;
     Ok(answers::data(&Value::Array(Vec::new())))
 }
@@ -68,11 +58,7 @@ fn target(status: &TargetStatus, instance: &str) -> Value {
         "instance": instance,
         "target_group": status.job(),
         "endpoint": target.scrape_url,
-        "state": match status.health {
-            Health::Unknown => "unknown",
-            Health::Up => "up",
-            Health::Down => "down",
-        },
+        "state": json::health_word(status.health),
         "labels": json::labels_object(target.labels.iter()),
         "discovered_labels": json::labels_object(target.discovered_labels().iter()),
         "last_scrape": json::timestamp(status.last_scrape_ms),

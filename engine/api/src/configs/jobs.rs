@@ -14,7 +14,7 @@ pub(super) struct JobIndex {
     /// The rules under which the texts were parsed.
     rules: Option<Arc<dyn Validate>>,
     known: BTreeMap<Arc<str>, Known>,
-    /// More than one has a job if two nodes stored them at once.
+    /// Two configurations can have the same job if two nodes stored them at once.
     claims: Claims,
 }
 

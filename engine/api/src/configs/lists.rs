@@ -97,11 +97,7 @@ pub(super) fn flag(parameters: &HashMap<String, String>, name: &str) -> Result<b
 /// All names, as Grafana Agent lists them.
 pub(super) fn all_names(configs: &Configs) -> ListView {
     ListView {
-        configs: configs
-            .by_name
-            .keys()
-            .map(|name| name.to_string())
-            .collect(),
+        configs: configs.names(),
         ..ListView::default()
     }
 }
@@ -166,13 +162,7 @@ mod tests {
 
     #[test]
     fn pages_follow_each_other() {
-        let mut stored = configs(&[
-            ("a", "x"),
-            ("b1", "x"),
-            ("b2", "x"),
-            ("b3", "x"),
-            ("c", "x"),
-        ]);
+        let mut stored = configs(&["a", "b1", "b2", "b3", "c"].map(|name| (name, "x")));
         let ask = |stored: &Configs, query: &[(&str, &str)]| {
             page(stored, &parse(query).unwrap().unwrap())
         };

@@ -56,12 +56,12 @@ pub fn check_syntax(text: &str) -> Result<(), String> {
     scrub::scrubbed("", text).map(|_| ())
 }
 
-/// What one may do.
+/// A caller's permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Role {
     /// May list and read configurations.
     Read,
-    /// Change them, too.
+    /// May also change them.
     Write,
 }
 

@@ -8,27 +8,16 @@ pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 /// # Errors
 /// What is wrong with it.
 pub(crate) fn decode(segment: &str) -> Result<String, String> {
-    let mut bytes = Vec::with_capacity(segment.len());
-    let mut rest = segment.as_bytes();
-    while let [first, after @ ..] = rest {
-        if *first != b'%' {
-            bytes.push(*first);
-            rest = after;
-            continue;
-        }
-        let digits = after.get(..2).and_then(|pair| {
-            let digit = |byte: u8| char::from(byte).to_digit(16);
-            u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok()
-        });
-        let Some(byte) = digits else {
-            let wrong = String::from_utf8_lossy(&rest[..rest.len().min(3)]);
+    for (at, _) in segment.match_indices('%') {
+        let escape = &segment.as_bytes()[at..segment.len().min(at + 3)];
+        if escape.len() < 3 || !escape[1..].iter().all(u8::is_ascii_hexdigit) {
+            let wrong = String::from_utf8_lossy(escape);
             return Err(format!(
                 "could not decode config name: invalid URL escape {wrong:?}"
             ));
-        };
-        bytes.push(byte);
-        rest = &after[2..];
+        }
     }
+    let bytes = percent_encoding::percent_decode_str(segment).collect();
     let name = String::from_utf8(bytes)
         .map_err(|_| "could not decode config name: it is not UTF-8".to_owned())?;
     check(&name)?;

@@ -8,7 +8,7 @@ use ringscrape_config::yaml::{self, At, Entry, Node, Value};
 const SECRET: &str = "<secret>";
 /// What stands for a secret inside a URL, where brackets are not allowed.
 const SECRET_IN_URL: &str = "xxxxx";
-/// Words that the key of a secret has.
+/// A key that contains one of these words holds a secret.
 const SECRET_WORDS: [&str; 13] = [
     "external_id",
     "password",
@@ -24,9 +24,9 @@ const SECRET_WORDS: [&str; 13] = [
     "consumer_key",
     "service_account_key",
 ];
-/// Keys with such a word that hold none.
+/// Exceptions to `SECRET_WORDS`.
 const OPEN_KEYS: [&str; 1] = ["token_url"];
-/// Mappings all of whose values are shown to nobody.
+/// Mappings in which every value is a secret.
 const SECRET_MAPPINGS: [&str; 5] = [
     "headers",
     "http_headers",
@@ -196,34 +196,20 @@ fn without_credentials(text: &str) -> Option<String> {
     };
     let mut hidden = format!("{scheme}://");
     if let Some(user) = user {
-        hidden.push_str(match user.split_once(':') {
-            Some((user, _)) => user,
-            None => user,
-        });
-        if user.contains(':') {
-            hidden.push(':');
-            hidden.push_str(SECRET_IN_URL);
-        }
-        hidden.push('@');
+        hidden += &match user.split_once(':') {
+            Some((name, _)) => format!("{name}:{SECRET_IN_URL}@"),
+            None => format!("{user}@"),
+        };
     }
     match rest.split_once('?') {
         None => hidden.push_str(rest),
         Some((path, query)) => {
-            let (query, fragment) = match query.split_once('#') {
-                Some((query, fragment)) => (query, Some(fragment)),
-                None => (query, None),
-            };
-            hidden.push_str(path);
+            let (query, fragment) = query.split_at(query.find('#').unwrap_or(query.len()));
             let pairs = query.split('&').map(|pair| match pair.split_once('=') {
                 Some((name, _)) if is_secret_key(name) => format!("{name}={SECRET_IN_URL}"),
                 _ => pair.to_owned(),
             });
-            hidden.push('?');
-            hidden.push_str(&pairs.collect::<Vec<_>>().join("&"));
-            if let Some(fragment) = fragment {
-                hidden.push('#');
-                hidden.push_str(fragment);
-            }
+            hidden += &format!("{path}?{}{fragment}", Vec::from_iter(pairs).join("&"));
         }
     }
     (hidden != text).then_some(hidden)

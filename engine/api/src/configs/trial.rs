@@ -1,6 +1,6 @@
 //! Takes changes and list requests of benchmarks and runs them without HTTP or a store.
 
-use super::changes::{self, RequestedChange, What};
+use super::changes::{self, Operation, RequestedChange};
 use super::jobs::JobIndex;
 use super::lists::{self, Page};
 use super::{Access, Service, Validate, answers};
@@ -42,11 +42,11 @@ impl Requests {
         }
     }
 
-    /// What the store is told, if each text is good and no job name is taken.
+    /// The changes for the store, or `None` if the put is refused.
     pub fn put(&mut self, configs: &Configs, name: &str, text: String) -> Option<Vec<Change>> {
         let wanted = [RequestedChange {
             name: name.into(),
-            what: What::Put {
+            what: Operation::Put {
                 text: text.into(),
                 managed_by: None,
             },

@@ -3,17 +3,16 @@
 use super::Role;
 use super::access::Caller;
 use super::answers::Refusal;
-use super::changes::{self, RequestedChange, What};
-use super::conditions::tag;
+use super::changes::{self, Operation, RequestedChange};
 use super::lists::flag;
-use super::reads::{aside, name_of, parameters, service, tags};
+use super::reads::{authorize, name_of, parameters, run_blocking, tagged, tags};
 use super::view::{BatchRequest, BatchView, OutcomeView};
 use super::{Service, answers, audit, body};
 use crate::Context;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use ringscrape_shard::clock;
 use ringscrape_store::{Applied, Change, Condition, Configs, Outcome, StoreError, StoreHandle};
@@ -47,16 +46,11 @@ struct WriteRequest {
 
 impl WriteRequest {
     async fn read(context: &Context, request: Request) -> Result<(Self, Body), Refusal> {
-        let Some(service) = service(context).await? else {
-            return Err(answers::no_store());
-        };
         let (parts, body) = request.into_parts();
-        let caller = (service.access)
-            .allow(&parts, Role::Write, context.options.lifecycle)
-            .map_err(|denied| answers::denied(&denied))?;
+        let allowed = authorize(context, &parts, Role::Write).await?;
+        let (service, caller) = allowed.ok_or_else(answers::no_store)?;
         let parameters = parameters(&parts.uri)?;
-        let is_dry_run = flag(&parameters, "dry_run");
-        let is_dry_run = is_dry_run.map_err(|text| answers::bad_request(&text))?;
+        let is_dry_run = flag(&parameters, "dry_run").map_err(answers::bad_request)?;
         let asked = Self {
             service,
             caller,
@@ -67,19 +61,10 @@ impl WriteRequest {
         Ok((asked, body))
     }
 
-    /// The revision of `name`, as far as this node knows.
-    fn revision(&self, name: &str) -> Option<u64> {
-        let state = self.service.store.state.borrow();
-        state
-            .configs
-            .by_name
-            .get(name)
-            .map(|stored| stored.revision)
-    }
-
-    /// What the request says must hold for a change of `name`.
+    /// The request's precondition for a change of `name`.
     fn condition(&self, name: &str) -> Result<Condition, Refusal> {
-        let current = self.revision(name);
+        let state = self.service.store.state.borrow();
+        let current = state.configs.by_name.get(name).map(|one| one.revision);
         tags(&self.parts.headers)?
             .for_change(current)
             .ok_or_else(|| {
@@ -89,21 +74,18 @@ impl WriteRequest {
     }
 }
 
-pub(super) async fn put(
-    State(context): State<Context>,
-    request: Request,
-) -> Result<Response, Refusal> {
+pub(super) async fn put(context: State<Context>, request: Request) -> Result<Response, Refusal> {
     let (asked, body) = WriteRequest::read(&context, request).await?;
     let name = name_of(&asked.parts.uri, CONFIG)?;
     let managed_by = asked.parameters.get("managed_by").cloned();
     if let Some(label) = &managed_by {
-        changes::check_label(label).map_err(|text| answers::bad_request(&text))?;
+        changes::check_label(label).map_err(answers::bad_request)?;
     }
     let text = body::text(body, asked.service.config_bytes_max).await?;
     let wanted = RequestedChange {
         condition: asked.condition(&name)?,
         name: name.into(),
-        what: What::Put {
+        what: Operation::Put {
             text: text.into(),
             managed_by,
         },
@@ -115,7 +97,7 @@ pub(super) async fn put(
     }
     let change = view.changes.first();
     let outcome = change.map(|change| change.outcome);
-    let mut response = answers::success(match outcome {
+    let response = answers::success(match outcome {
         Some(OutcomeView::Created) => StatusCode::CREATED,
         _ => StatusCode::OK,
     });
@@ -123,22 +105,19 @@ pub(super) async fn put(
         Some(OutcomeView::Unchanged) => change.and_then(|change| change.revision_before),
         _ => Some(view.revision),
     };
-    if let Some(Ok(value)) = revision.map(|revision| HeaderValue::try_from(tag(revision))) {
-        response.headers_mut().insert(header::ETAG, value);
-    }
-    Ok(response)
+    Ok(match revision {
+        Some(revision) => tagged(response, revision),
+        None => response,
+    })
 }
 
-pub(super) async fn delete(
-    State(context): State<Context>,
-    request: Request,
-) -> Result<Response, Refusal> {
+pub(super) async fn delete(context: State<Context>, request: Request) -> Result<Response, Refusal> {
     let (asked, _) = WriteRequest::read(&context, request).await?;
     let name = name_of(&asked.parts.uri, CONFIG)?;
     let wanted = RequestedChange {
         condition: asked.condition(&name)?,
         name: name.into(),
-        what: What::Delete,
+        what: Operation::Delete,
     };
     let is_dry_run = asked.is_dry_run;
     let view = change(&context, asked, vec![wanted], Kind::Delete).await?;
@@ -148,20 +127,17 @@ pub(super) async fn delete(
     })
 }
 
-pub(super) async fn batch(
-    State(context): State<Context>,
-    request: Request,
-) -> Result<Response, Refusal> {
+pub(super) async fn batch(context: State<Context>, request: Request) -> Result<Response, Refusal> {
     let (asked, body) = WriteRequest::read(&context, request).await?;
     let text = body::text(body, BATCH_BYTES_MAX).await?;
-    let wanted = aside(move || of_text(&text)).await??;
+    let wanted = run_blocking(move || of_text(&text)).await??;
     let view = change(&context, asked, wanted, Kind::Batch).await?;
-    aside(move || answers::data(&view)).await
+    run_blocking(move || answers::data(&view)).await
 }
 
 /// The changes of a batch's text.
 fn of_text(text: &str) -> Result<Vec<RequestedChange>, Refusal> {
-    let bad = |text: String| answers::bad_request(&text);
+    let bad = answers::bad_request;
     let batch: BatchRequest = serde_json::from_str(text)
         .map_err(|error| bad(format!("could not unmarshal the batch: {error}")))?;
     if batch.changes.len() > BATCH_CHANGES_MAX {
@@ -193,8 +169,8 @@ impl Kind {
     }
 }
 
-/// Checks the changes, and makes them unless it is a dry run. It is done to its end even if nobody
-/// waits for the answer any more.
+/// Checks the changes, and applies them unless it is a dry run. Runs in a task, so that it finishes
+/// even if the client disconnects.
 async fn change(
     context: &Context,
     asked: WriteRequest,
@@ -217,7 +193,7 @@ async fn change(
             };
             let (service, stored, is_dry_run) =
                 (asked.service.clone(), configs.clone(), asked.is_dry_run);
-            let (checked, checked_wanted, checked_index) = aside(move || {
+            let (checked, checked_wanted, checked_index) = run_blocking(move || {
                 let checked = match changes::check(&wanted, &stored, &mut index, &service) {
                     faults if !faults.is_empty() => Err(faults),
                     _ if is_dry_run => changes::preview(&wanted, &stored),
@@ -255,13 +231,13 @@ async fn change(
         count(&shared.counters, &applied.outcomes);
         let (caller, revision) = (asked.caller.clone(), applied.revision);
         // Thousands of audit lines would block the network thread.
-        let changes = aside(move || {
+        let changes = run_blocking(move || {
             let changes = changes::done(&wanted, &configs, &applied.outcomes);
             audit::made(&caller, &changes, revision);
             changes
         })
         .await?;
-        see(&asked.service.store, revision).await;
+        wait_until_visible(&asked.service.store, revision).await;
         // The next request may check job names only after this change is visible.
         drop(index);
         Ok(BatchView {
@@ -270,12 +246,8 @@ async fn change(
             changes,
         })
     });
-    task.await.unwrap_or_else(|error| {
-        Err(answers::error(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            &error.to_string(),
-        ))
-    })
+    task.await
+        .map_err(|error| answers::internal(error.to_string()))?
 }
 
 async fn apply(store: &StoreHandle, changes: Vec<Change>) -> Result<Applied, StoreError> {
@@ -304,7 +276,7 @@ fn count(counters: &super::Counters, outcomes: &[Outcome]) {
 }
 
 /// Waits until this node's cache has the revision, so that callers read their own writes.
-async fn see(store: &StoreHandle, revision: u64) {
+async fn wait_until_visible(store: &StoreHandle, revision: u64) {
     let mut state = store.state.clone();
     let shown = state.wait_for(|state| state.configs.revision >= revision);
     // Without it the lists are late, not wrong.

@@ -8,73 +8,45 @@ use ringscrape_config::yaml::{Node, Value};
 /// The text of `node`, in block style.
 pub fn text(node: &Node) -> String {
     let mut out = String::new();
-    match &node.value {
-        Value::Map(entries) if !entries.is_empty() => block(&mut out, node, 0),
-        Value::List(items) if !items.is_empty() => block(&mut out, node, 0),
-        _ => {
-            inline(&mut out, node);
-            out.push('\n');
-        }
-    }
+    write(&mut out, node, 0);
     out
 }
 
-/// A mapping or list that is not empty, its first line indented by who calls.
-fn block(out: &mut String, node: &Node, indent: usize) {
+/// Writes a node and a line end. The caller has indented the first line.
+fn write(out: &mut String, node: &Node, indent: usize) {
     match &node.value {
-        Value::Map(entries) => {
+        Value::Map(entries) if !entries.is_empty() => {
             for (index, entry) in entries.iter().enumerate() {
                 if index > 0 {
                     spaces(out, indent);
                 }
                 key(out, &entry.key);
-                out.push(':');
-                match &entry.node.value {
-                    Value::Map(inner) if !inner.is_empty() => {
-                        out.push('\n');
-                        spaces(out, indent + 2);
-                        block(out, &entry.node, indent + 2);
-                    }
-                    Value::List(inner) if !inner.is_empty() => {
-                        out.push('\n');
-                        spaces(out, indent);
-                        block(out, &entry.node, indent);
-                    }
-                    _ => {
-                        out.push(' ');
-                        inline(out, &entry.node);
-                        out.push('\n');
-                    }
-                }
+                let (separator, inner_indent) = match &entry.node.value {
+                    Value::Map(inner) if !inner.is_empty() => (":\n", indent + 2),
+                    Value::List(inner) if !inner.is_empty() => (":\n", indent),
+                    _ => (": ", 0),
+                };
+                out.push_str(separator);
+                spaces(out, inner_indent);
+                write(out, &entry.node, inner_indent);
             }
         }
-        Value::List(items) => {
+        Value::List(items) if !items.is_empty() => {
             for (index, item) in items.iter().enumerate() {
                 if index > 0 {
                     spaces(out, indent);
                 }
                 out.push_str("- ");
-                match &item.value {
-                    Value::Map(inner) if !inner.is_empty() => block(out, item, indent + 2),
-                    Value::List(inner) if !inner.is_empty() => block(out, item, indent + 2),
-                    _ => {
-                        inline(out, item);
-                        out.push('\n');
-                    }
-                }
+                write(out, item, indent + 2);
             }
         }
-        Value::Null | Value::Text(_) => {}
-    }
-}
-
-/// What fits into one line.
-fn inline(out: &mut String, node: &Node) {
-    match &node.value {
-        Value::Null => out.push_str("null"),
-        Value::Text(text) => scalar(out, text),
-        Value::List(_) => out.push_str("[]"),
-        Value::Map(_) => out.push_str("{}"),
+        Value::Map(_) => out.push_str("{}\n"),
+        Value::List(_) => out.push_str("[]\n"),
+        Value::Null => out.push_str("null\n"),
+        Value::Text(text) => {
+            scalar(out, text);
+            out.push('\n');
+        }
     }
 }
 
@@ -166,46 +138,13 @@ mod tests {
     }
 
     fn some_text() -> impl Strategy<Value = String> {
+        let special = "null,~,true,yes,1,-1,1.0,0x1F,1_000,.5,<<,- a,a: b,a #b,...,---,+1,\
+            2021-01-01,.inf,.nan,=,1e3,08,\u{85},\u{2028},\u{feff}x,a:,*,&a,!a,%a,@a,`a";
         prop_oneof![
             "[a-z0-9_./:-]{0,8}",
             "\\PC{0,6}",
             "[ -~\n\t]{0,10}",
-            prop::sample::select(vec![
-                "null",
-                "~",
-                "true",
-                "yes",
-                "1",
-                "-1",
-                "1.0",
-                "0x1F",
-                "1_000",
-                ".5",
-                "<<",
-                "- a",
-                "a: b",
-                "a #b",
-                "...",
-                "---",
-                "+1",
-                "2021-01-01",
-                ".inf",
-                ".nan",
-                "=",
-                "1e3",
-                "08",
-                "\u{85}",
-                "\u{2028}",
-                "\u{feff}x",
-                "a:",
-                "*",
-                "&a",
-                "!a",
-                "%a",
-                "@a",
-                "`a"
-            ])
-            .prop_map(str::to_owned),
+            prop::sample::select(Vec::from_iter(special.split(',').map(str::to_owned))),
         ]
     }
 

@@ -4,7 +4,7 @@ mod explanation;
 mod search;
 
 use crate::cluster::{TargetQuery, owners};
-use crate::envelope::{aside, bad_data, failure, success};
+use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, parameter};
 use crate::{Context, Query, ask, configs};
 use axum::extract::State;
@@ -52,7 +52,7 @@ pub(crate) async fn targets(
     let shows_stored = configs::may_read_texts(&context, &parts).await;
     let jobs = ask(&context, Query::Jobs).await?;
     let mut fleet = ask(&context, Query::Fleet).await?;
-    aside(move || {
+    run_blocking(move || {
         fleet.sort();
         let Some(found) = search.run(&jobs, &fleet.targets, &has_time()) else {
             return timed_out();
@@ -78,7 +78,7 @@ pub(crate) async fn owner(
     let query = TargetQuery::parse(&text).map_err(|text| bad_data(&text))?;
     let jobs = ask(&context, Query::Jobs).await?;
     let mut fleet = ask(&context, Query::Fleet).await?;
-    aside(move || {
+    run_blocking(move || {
         match owners(&mut fleet, &query, parameter(&parameters, "without")) {
             Ok(found) if found.matched > 0 => return success(&found),
             Ok(_) => {}

@@ -3,30 +3,17 @@
 mod discovery;
 
 use super::*;
-use ringscrape_config::scraping_service::{StoreKind, StoreSettings};
 use std::path::Path;
 
 fn rules(limits: InstanceLimits) -> InstanceRules {
     let file = "global: {external_labels: {dc: a}, scrape_interval: 7s}
 scrape_configs: [{job_name: own}]
 remote_write: [{url: 'http://u:p@file/', name: f}]
+scraping_service: {enabled: true, kvstore: {store: local}}
 ";
     let config = Config::parse(Path::new("/r.yml"), file, &|_| None).unwrap();
-    let settings = ServiceSettings {
-        store: StoreSettings {
-            prefix: String::new(),
-            kind: StoreKind::Local,
-        },
-        reshard_interval_ms: 1,
-        reshard_timeout_ms: 1,
-        num_tokens: 128,
-        has_ring: false,
-        limits,
-        secrets: BTreeMap::new(),
-        allow_networks: Networks::default(),
-        enable_read_api: false,
-        tokens_file: None,
-    };
+    let mut settings = ServiceSettings::clone(config.scraping_service.as_ref().unwrap());
+    settings.limits = limits;
     let secrets = [("key".to_owned(), "hush".to_owned())].into();
     InstanceRules::new(&config, &settings, secrets)
 }
@@ -282,7 +269,7 @@ fn what_means_nothing_here_is_refused_with_a_hint() {
 }
 
 #[test]
-fn a_unit_has_its_place_by_its_name() {
+fn distribute_by_config_places_by_name() {
     let text = "distribute_by: config\nscrape_configs: [{job_name: a}]";
     let unit = |name| {
         let rules = rules(InstanceLimits::default());

@@ -1,7 +1,7 @@
 //! Takes requests for the gossip thread and for other nodes, and gives their answers.
 
 use crate::api::cluster::peers::{Answering, Peers};
-use crate::gossip::{ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
+use crate::gossip::{self, ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
 use crate::service::store::GossipLinks;
 use crate::task;
 use ringscrape_cluster::state::ForgetError;
@@ -16,24 +16,12 @@ const FORGET_POLL: Duration = Duration::from_millis(100);
 
 /// The control loop's handle of the gossip thread.
 pub(crate) struct Gossip {
-    pub(super) thread: GossipThread,
-    pub(super) options: ClusterOptions,
-    messages: mpsc::Receiver<FromGossip>,
+    pub(crate) thread: GossipThread,
+    pub(crate) options: ClusterOptions,
+    pub(crate) messages: mpsc::Receiver<FromGossip>,
 }
 
 impl Gossip {
-    pub(crate) fn new(
-        thread: GossipThread,
-        options: ClusterOptions,
-        messages: mpsc::Receiver<FromGossip>,
-    ) -> Self {
-        Self {
-            thread,
-            options,
-            messages,
-        }
-    }
-
     /// Connects this node's store of configurations to those of the other nodes.
     pub(crate) fn store_links(&self) -> GossipLinks {
         GossipLinks::new(&self.thread)
@@ -55,17 +43,11 @@ impl Gossip {
     }
 
     /// The members and the traffic counters; `None` if the thread does not answer.
-    pub(in crate::control) fn status(
-        &self,
-    ) -> impl Future<Output = Option<GossipStatus>> + Send + use<> {
+    pub(super) fn status(&self) -> impl Future<Output = Option<GossipStatus>> + Send + use<> {
         let mailbox = self.thread.mailbox.clone();
         async move {
-            let (answer, answered) = oneshot::channel();
-            mailbox.send(ToGossip::Status(answer)).await.ok()?;
-            tokio::time::timeout(STATUS_TIMEOUT, answered)
-                .await
-                .ok()?
-                .ok()
+            let asked = gossip::request(&mailbox, ToGossip::Status);
+            tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok()?.ok()
         }
     }
 
@@ -81,9 +63,8 @@ impl Gossip {
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         task::spawn(async move {
             let result = loop {
-                let (reply, replied) = oneshot::channel();
-                let _ = mailbox.send(ToGossip::Forget(node.clone(), reply)).await;
-                match replied.await {
+                let forget = |reply| ToGossip::Forget(node.clone(), reply);
+                match gossip::request(&mailbox, forget).await {
                     Ok(Err(ForgetError::StillAnswers)) if Instant::now() < deadline => {
                         tokio::time::sleep(FORGET_POLL).await
                     }
@@ -104,17 +85,7 @@ struct GossipPeers {
 
 impl Peers for GossipPeers {
     fn ask(&self, node: &str, question: Vec<u8>) -> Answering {
-        let (mailbox, to) = (self.mailbox.clone(), Arc::from(node));
-        Box::pin(async move {
-            let (answer, answered) = oneshot::channel();
-            let ask = ToGossip::Ask {
-                to,
-                question,
-                answer,
-            };
-            let ended = || "the gossip thread has ended".to_owned();
-            mailbox.send(ask).await.map_err(|_| ended())?;
-            answered.await.unwrap_or_else(|_| Err(ended()))
-        })
+        let mailbox = self.mailbox.clone();
+        Box::pin(gossip::ask_peer(mailbox, node.into(), question))
     }
 }

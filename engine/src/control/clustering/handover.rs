@@ -4,7 +4,7 @@
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! slot, at most one interval away.
 
-use crate::gossip::ToGossip;
+use crate::gossip::{self, ToGossip};
 use crate::task;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
@@ -15,10 +15,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tracing::warn;
 
-/// How long more targets for the same node are waited for.
+/// How long to wait for more targets that go to the same node.
 const GATHER: Duration = Duration::from_millis(50);
 /// Targets in one stream.
 const TARGETS_PER_STREAM_MAX: usize = 2_000;
@@ -29,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The handovers on their way to other nodes.
 pub(in crate::control) struct Outgoing {
     gossip: mpsc::Sender<ToGossip>,
-    /// By node: the task that gathers and sends. It ends with this value.
+    /// The queue of each new owner's task, which ends when its queue is dropped.
     nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Vec<Arc<Scrape>>>>,
     counts: Arc<Counts>,
 }
@@ -51,8 +51,8 @@ impl Outgoing {
         }
     }
 
-    /// Sends what is known of targets to their next owner. Bounded by the targets that there are:
-    /// shards hand each one over once.
+    /// Queues the last scrapes of targets for their new owner. The queue is bounded by the number
+    /// of targets, because shards hand each one over once.
     pub(super) fn send(&mut self, to: Arc<str>, scrapes: Vec<Arc<Scrape>>) {
         self.counts
             .under_way
@@ -68,7 +68,7 @@ impl Outgoing {
             task::spawn(sending.run(receiver));
             sender
         });
-        // Its task ends with this value only.
+        // The task runs as long as its queue exists.
         let _ = node.send(scrapes);
     }
 
@@ -137,15 +137,8 @@ impl Sending {
     }
 
     async fn try_send(&self, bytes: Vec<u8>) -> Result<(), String> {
-        let (done, is_done) = oneshot::channel();
-        let message = ToGossip::HandOver {
-            to: self.to.clone(),
-            bytes,
-            done,
-        };
-        let ended = || "the gossip thread has ended".to_owned();
-        self.gossip.send(message).await.map_err(|_| ended())?;
-        is_done.await.unwrap_or_else(|_| Err(ended()))
+        let to = self.to.clone();
+        gossip::request(&self.gossip, |done| ToGossip::HandOver { to, bytes, done }).await?
     }
 }
 
@@ -183,32 +176,11 @@ pub(super) fn targets(messages: &[(ShardIndex, ToShard)], shard_count: usize) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringscrape_wal::definition::{Layout, Route, Target, next_id};
+    use crate::import::tests::empty_scrape;
 
     #[test]
     fn each_shard_gets_its_targets() {
-        let scrape = |n: u64| {
-            Arc::new(Scrape {
-                target: Arc::new(Target {
-                    id: next_id(),
-                    key: n << 53,
-                    labels: [].into(),
-                }),
-                route: Arc::new(Route {
-                    id: next_id(),
-                    endpoints: [].into(),
-                }),
-                timestamp_ms: n as i64,
-                layout: Arc::new(Layout {
-                    id: next_id(),
-                    runs: [].into(),
-                    len: 0,
-                }),
-                values: Vec::new(),
-                stale: [].into(),
-                sides: None,
-            })
-        };
+        let scrape = |n: u64| empty_scrape(n << 53, n as i64);
         let scrapes: Vec<_> = (0..2_000).map(scrape).collect();
         let bytes = handover::encode(&scrapes);
         let mut came = 0;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 /// How long a node that has started waits for discovery before it joins without.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shorter wait for the store and for its jobs. A stored configuration may name a service that
 /// never answers, and must not keep nodes from joining.
-const STORED_PATIENCE: Duration = Duration::from_secs(10);
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The wait before a node asks for a share: it must know the targets that it would get.
 pub(super) struct Joining {
@@ -26,7 +26,7 @@ impl Joining {
 
     /// When the next timeout expires.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.started.map(|at| at + look_after(at.elapsed()))
+        self.started.map(|at| at + next_timeout(at.elapsed()))
     }
 
     /// Whether the node may join. Once true, it stays true.
@@ -58,16 +58,16 @@ impl Joining {
 /// Whether the node knows its targets or has waited long enough. `knows_stored` is true if the
 /// store has answered, or there is none.
 fn joins(waited: Duration, jobs: &Jobs, knows_stored: bool) -> bool {
-    let with_stored = waited < STORED_PATIENCE;
+    let with_stored = waited < STORE_TIMEOUT;
     let knows_jobs = knows_stored || !with_stored;
-    waited >= PATIENCE || knows_jobs && jobs.have_answered(with_stored)
+    waited >= DISCOVERY_TIMEOUT || knows_jobs && jobs.have_answered(with_stored)
 }
 
 /// The next timeout after `waited`.
-fn look_after(waited: Duration) -> Duration {
-    match waited < STORED_PATIENCE {
-        true => STORED_PATIENCE,
-        false => PATIENCE,
+fn next_timeout(waited: Duration) -> Duration {
+    match waited < STORE_TIMEOUT {
+        true => STORE_TIMEOUT,
+        false => DISCOVERY_TIMEOUT,
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
         );
         assert!(joins(seconds(10), &jobs, false));
         assert_eq!(
-            [0, 9, 10, 60].map(|waited| look_after(seconds(waited)).as_secs()),
+            [0, 9, 10, 60].map(|waited| next_timeout(seconds(waited)).as_secs()),
             [10, 10, 60, 60]
         );
     }

@@ -23,6 +23,10 @@ const POLL: Duration = Duration::from_millis(50);
 /// A planned leave in progress.
 pub(super) struct Leaving {
     since: Instant,
+    /// How long the node may go on sending once it has no targets.
+    flush_ms: u64,
+    /// Whether it gives up early on receivers that are down.
+    stops_early: bool,
     /// Since when the node has no targets and only sends its backlog.
     sending_since: Option<Instant>,
     /// Since when only receivers that are down lack samples.
@@ -32,9 +36,11 @@ pub(super) struct Leaving {
 }
 
 impl Leaving {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(flush_ms: u64, stops_early: bool) -> Self {
         Self {
             since: Instant::now(),
+            flush_ms,
+            stops_early,
             sending_since: None,
             futile_since: None,
             due: Instant::now(),
@@ -49,8 +55,6 @@ impl Leaving {
         shards: &Shards,
         outgoing: &Outgoing,
         marks: &OpenMarks,
-        flush_ms: u64,
-        stops_early: bool,
     ) -> bool {
         if Instant::now() < self.due {
             return false;
@@ -69,20 +73,21 @@ impl Leaving {
             return false;
         }
         let since = self.sending_since.get_or_insert_with(Instant::now);
-        let is_futile = stops_early && is_waiting_futile(&shards.mailboxes()).await;
+        let is_futile = self.stops_early && is_waiting_futile(&shards.mailboxes()).await;
         self.futile_since = is_futile.then(|| self.futile_since.unwrap_or_else(Instant::now));
         marks.are_none()
-            || since.elapsed() >= Duration::from_millis(flush_ms)
+            || since.elapsed() >= Duration::from_millis(self.flush_ms)
             || self
                 .futile_since
                 .is_some_and(|since| since.elapsed() >= FUTILE_LINGER)
     }
 
     /// The part of `flush_ms` that has not been spent on sending yet.
-    pub(super) fn flush_left_ms(&self, flush_ms: u64) -> u64 {
+    pub(super) fn flush_left_ms(self) -> u64 {
         let used = self.sending_since.map(|since| since.elapsed());
-        let left_ms = flush_ms.saturating_sub(used.unwrap_or_default().as_millis() as u64);
-        left_ms.max(FLUSH_MS_MIN.min(flush_ms))
+        let used_ms = used.unwrap_or_default().as_millis() as u64;
+        let left_ms = self.flush_ms.saturating_sub(used_ms);
+        left_ms.max(FLUSH_MS_MIN.min(self.flush_ms))
     }
 }
 

@@ -2,13 +2,12 @@
 //! up to there (see `predecessors`).
 
 use crate::api::cluster::peers::Mark;
-use crate::control::shards::{Shards, collect};
-use crate::task;
+use crate::control::shards::{Shards, reply_with};
 use rand::RngExt;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// The marks that new owners still wait for.
@@ -16,32 +15,22 @@ use tokio::sync::oneshot;
 pub(in crate::control) struct OpenMarks(Arc<Mutex<BTreeSet<u64>>>);
 
 impl OpenMarks {
-    fn change(&self, change: impl FnOnce(&mut BTreeSet<u64>)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn are_none(&self) -> bool {
-        let open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        open.is_empty()
+        self.lock().is_empty()
     }
 
-    /// Says where the logs end.
+    /// Opens a mark at the present end of the logs.
     pub(in crate::control) async fn mark(&self, shards: &Shards, answer: oneshot::Sender<Mark>) {
-        let asked = shards.ask(ToShard::LogEnd).await;
         let open = self.clone();
-        task::spawn(async move {
-            let Some(ends) = collect(asked).await else {
-                return;
-            };
+        reply_with(shards.ask(ToShard::LogEnd).await, answer, move |ends| {
             let id = rand::rng().random();
-            open.change(|open| {
-                open.insert(id);
-            });
-            let ends = ends.iter().map(|end| (end.segment, end.offset));
-            let _ = answer.send(Mark {
-                id,
-                ends: ends.collect(),
-            });
+            open.lock().insert(id);
+            let ends = ends.iter().map(|end| (end.segment, end.offset)).collect();
+            Mark { id, ends }
         });
     }
 
@@ -67,25 +56,19 @@ impl OpenMarks {
             .ask(|answer| ToShard::Lacking(ends.clone(), answer))
             .await;
         let open = self.clone();
-        task::spawn(async move {
-            let Some(answers) = collect(asked).await else {
-                return;
-            };
+        reply_with(asked, answer, move |answers| {
             let mut lacking = vec![BTreeSet::new(); marks.len()];
             for of_shard in answers {
                 for (all, some) in lacking.iter_mut().zip(of_shard) {
                     all.extend(some);
                 }
             }
-            let done = marks.iter().zip(&lacking);
-            let done = done.filter(|(_, lacking)| lacking.is_empty());
-            open.change(|open| {
-                for (mark, _) in done {
-                    open.remove(&mark.id);
+            for (mark, lacking) in marks.iter().zip(&lacking) {
+                if lacking.is_empty() {
+                    open.lock().remove(&mark.id);
                 }
-            });
-            let lacking = lacking.into_iter().map(|some| some.into_iter().collect());
-            let _ = answer.send(lacking.collect());
+            }
+            lacking.into_iter().map(Vec::from_iter).collect()
         });
     }
 }

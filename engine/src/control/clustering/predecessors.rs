@@ -7,9 +7,11 @@
 //! mark. The wait survives a restart of either node.
 //!
 //! The wait ends early if the node is dead, does not know the question, or is silent for
-//! `PATIENCE`. It always ends after `WAIT_MAX`, when receivers would refuse the samples as too old.
+//! `SILENCE_TIMEOUT`. It always ends after `WAIT_MAX`, when receivers would refuse the samples
+//! as too old.
 
-use crate::api::cluster::peers::{Answer, Mark, Peers, Question, UNKNOWN_QUESTION};
+use crate::api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
+use crate::storage::{read_json, replace_file};
 use crate::task;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
@@ -21,21 +23,21 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
-/// How long a node that does not answer is waited for: about what a restart of a machine takes.
-const PATIENCE: Duration = Duration::from_secs(5 * 60);
-/// How long anybody is waited for.
+/// How long to wait for a silent node: about the time that a machine needs to restart.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// The limit of any wait.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 /// The first pause between two questions; it doubles up to the longest.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long one answer may take.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer wait is saved to the file.
-const KEPT_AFTER: Duration = Duration::from_secs(1);
+const SAVE_AFTER: Duration = Duration::from_secs(1);
 /// The file's name in the storage folder.
 const FILE: &str = "handovers.json";
 
-/// Targets of one shard, and where its log ended when they came.
+/// The handed-over targets of one shard, and where its log ended at the handover.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Part {
     targets: Arc<[u64]>,
@@ -46,7 +48,7 @@ struct Part {
 /// Targets that came from one node at about the same time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Group {
-    /// `None`: the node has not answered since.
+    /// `None` until the node has said where its logs end.
     mark: Option<Mark>,
     /// Indexed by shard.
     parts: Vec<Part>,
@@ -55,18 +57,19 @@ struct Group {
 }
 
 /// The saved waits, by node name.
-type Kept = HashMap<String, Vec<Group>>;
+type SavedWaits = HashMap<String, Vec<Group>>;
 
 /// What the tasks share.
 #[derive(Debug)]
 struct Shared {
     shards: Vec<mpsc::Sender<ToShard>>,
+    peers: Arc<dyn Peers>,
     path: PathBuf,
     /// What is in the file.
-    kept: Mutex<Kept>,
+    saved: Mutex<SavedWaits>,
 }
 
-/// What a node's task is told.
+/// A message for a previous owner's task.
 #[derive(Debug)]
 enum Notice {
     HandedOver(Group),
@@ -82,12 +85,17 @@ pub(super) struct Predecessors {
 }
 
 impl Predecessors {
-    pub(super) fn new(storage_path: &Path, shards: Vec<mpsc::Sender<ToShard>>) -> Self {
+    pub(super) fn new(
+        storage_path: &Path,
+        shards: Vec<mpsc::Sender<ToShard>>,
+        peers: Arc<dyn Peers>,
+    ) -> Self {
         Self {
             shared: Arc::new(Shared {
                 shards,
+                peers,
                 path: storage_path.join(FILE),
-                kept: Mutex::default(),
+                saved: Mutex::default(),
             }),
             nodes: HashMap::new(),
             handovers: 0,
@@ -95,31 +103,28 @@ impl Predecessors {
     }
 
     /// Resumes the saved waits. Must be called before the shards get their endpoints.
-    pub(super) async fn resume(&mut self, peers: &Arc<dyn Peers>) {
-        let text = std::fs::read(&self.shared.path).unwrap_or_default();
-        let kept: Kept = serde_json::from_slice(&text).unwrap_or_default();
-        for (node, groups) in kept {
+    pub(super) async fn resume(&mut self) {
+        for (node, groups) in read_json::<SavedWaits>(&self.shared.path) {
             let node: Arc<str> = node.into();
             for group in groups {
                 // Log positions of another shard count are meaningless.
                 if group.parts.len() == self.shared.shards.len() {
-                    let froms = group.parts.iter().map(|part| Some(place(part))).collect();
+                    let froms = group
+                        .parts
+                        .iter()
+                        .map(|part| Some(position(part)))
+                        .collect();
                     let targets = group.parts.into_iter().map(|part| part.targets).collect();
-                    self.hold(&node, targets, froms, group.mark, peers).await;
+                    self.hold(&node, targets, froms, group.mark).await;
                 }
             }
         }
     }
 
-    /// A node has handed over these targets, by shard: their samples wait from now on.
-    pub(super) async fn follow(
-        &mut self,
-        node: &Arc<str>,
-        targets: Vec<Arc<[u64]>>,
-        peers: &Arc<dyn Peers>,
-    ) {
+    /// Holds back the samples of the targets that `node` has handed over, given by shard.
+    pub(super) async fn follow(&mut self, node: &Arc<str>, targets: Vec<Arc<[u64]>>) {
         let froms = vec![None; targets.len()];
-        self.hold(node, targets, froms, None, peers).await;
+        self.hold(node, targets, froms, None).await;
     }
 
     async fn hold(
@@ -128,7 +133,6 @@ impl Predecessors {
         targets: Vec<Arc<[u64]>>,
         froms: Vec<Option<Position>>,
         mark: Option<Mark>,
-        peers: &Arc<dyn Peers>,
     ) {
         self.handovers += 1;
         let handover = self.handovers;
@@ -149,12 +153,11 @@ impl Predecessors {
             let (channel, messages) = mpsc::unbounded_channel();
             let predecessor = Predecessor {
                 node: node.clone(),
-                peers: peers.clone(),
                 shared: self.shared.clone(),
                 groups: Vec::new(),
-                heard: Instant::now(),
+                answered_at: Instant::now(),
                 since: Instant::now(),
-                is_kept: false,
+                is_saved: false,
             };
             task::spawn(predecessor.run(messages));
             channel
@@ -179,7 +182,7 @@ impl Predecessors {
         });
     }
 
-    /// A node is known to be dead: it is not waited for.
+    /// Stops waiting for a dead node.
     pub(super) fn died(&self, node: &str) {
         if let Some(channel) = self.nodes.get(node) {
             let _ = channel.send(Notice::Died);
@@ -187,7 +190,7 @@ impl Predecessors {
     }
 }
 
-fn place(part: &Part) -> Position {
+fn position(part: &Part) -> Position {
     Position {
         segment: part.segment,
         offset: part.offset,
@@ -197,22 +200,14 @@ fn place(part: &Part) -> Position {
 /// The task of one node.
 struct Predecessor {
     node: Arc<str>,
-    peers: Arc<dyn Peers>,
     shared: Arc<Shared>,
     groups: Vec<Group>,
     /// When it answered last.
-    heard: Instant,
-    /// Since when it is waited for.
+    answered_at: Instant,
+    /// When the wait began.
     since: Instant,
     /// Whether the wait has been saved to the file.
-    is_kept: bool,
-}
-
-/// Why there is no answer.
-enum Silence {
-    /// The node does not support the question.
-    ForEver,
-    ForNow,
+    is_saved: bool,
 }
 
 impl Predecessor {
@@ -231,7 +226,7 @@ impl Predecessor {
             match message {
                 Some(Notice::HandedOver(group)) => {
                     if self.groups.is_empty() {
-                        (self.heard, self.since) = (Instant::now(), Instant::now());
+                        (self.answered_at, self.since) = (Instant::now(), Instant::now());
                     }
                     self.groups.push(group);
                     pause = PAUSE_MIN;
@@ -240,7 +235,7 @@ impl Predecessor {
                         continue;
                     }
                 }
-                Some(Notice::Died) => self.let_all_go("it is dead").await,
+                Some(Notice::Died) => self.give_up("it is dead").await,
                 None => pause = (pause * 2).min(PAUSE_MAX),
             }
             if self.groups.is_empty() {
@@ -248,24 +243,24 @@ impl Predecessor {
             }
             match self.ask().await {
                 _ if self.since.elapsed() > WAIT_MAX => {
-                    self.let_all_go("it still has not, after an hour").await;
+                    self.give_up("it still has not, after an hour").await;
                 }
-                Ok(()) => self.heard = Instant::now(),
-                Err(Silence::ForEver) => self.let_all_go("").await,
-                Err(Silence::ForNow) if self.heard.elapsed() > PATIENCE => {
-                    self.let_all_go("it has not answered for long").await;
+                Ok(()) => self.answered_at = Instant::now(),
+                Err(AskError::Unsupported(_)) => self.release_all().await,
+                Err(AskError::Unavailable(_)) if self.answered_at.elapsed() > SILENCE_TIMEOUT => {
+                    self.give_up("it has not answered for long").await;
                 }
-                Err(Silence::ForNow) => {}
+                Err(AskError::Unavailable(_)) => {}
             }
-            self.keep().await;
+            self.save().await;
         }
     }
 
-    /// Asks where its logs end, if that is not known of some targets, and who lacks what of all.
-    async fn ask(&mut self) -> Result<(), Silence> {
+    /// Gets a mark for new groups, and releases the endpoints that have all samples before a mark.
+    async fn ask(&mut self) -> Result<(), AskError> {
         if self.groups.iter().any(|group| group.mark.is_none()) {
             let Answer::Mark(mark) = self.answer(Question::Mark).await? else {
-                return Err(Silence::ForEver);
+                return Err(AskError::WRONG_ANSWER);
             };
             for group in &mut self.groups {
                 group.mark.get_or_insert_with(|| mark.clone());
@@ -279,82 +274,71 @@ impl Predecessor {
         }
         let question = Question::Lacking(marks.clone());
         let Answer::Lacking(lacking) = self.answer(question).await? else {
-            return Err(Silence::ForEver);
+            return Err(AskError::WRONG_ANSWER);
         };
         for (mark, lacking) in marks.iter().zip(lacking) {
             let lacking: Arc<[String]> = lacking.into();
-            for group in self
-                .groups
-                .iter()
-                .filter(|group| group.mark.as_ref() == Some(mark))
-            {
-                self.let_go(group.handover, &lacking).await;
+            let has_mark = |group: &Group| group.mark.as_ref() == Some(mark);
+            for group in self.groups.iter().filter(|group| has_mark(group)) {
+                self.release(group.handover, &lacking).await;
             }
             if lacking.is_empty() {
-                self.groups
-                    .retain(|group| group.mark.as_ref() != Some(mark));
+                self.groups.retain(|group| !has_mark(group));
             }
         }
         Ok(())
     }
 
-    async fn answer(&self, question: Question) -> Result<Answer, Silence> {
-        // A question is always JSON.
-        let bytes = serde_json::to_vec(&question).unwrap_or_default();
-        let asked = self.peers.ask(&self.node, bytes);
-        let answered = tokio::time::timeout(ANSWER_PATIENCE, asked).await;
-        let Ok(Ok(bytes)) = answered else {
-            return Err(Silence::ForNow);
-        };
-        match serde_json::from_slice(&bytes) {
-            Ok(Answer::Refused(reason)) if reason != UNKNOWN_QUESTION => Err(Silence::ForNow),
-            Ok(Answer::Refused(_)) | Err(_) => Err(Silence::ForEver),
-            Ok(answer) => Ok(answer),
-        }
+    async fn answer(&self, question: Question) -> Result<Answer, AskError> {
+        peers::ask(&*self.shared.peers, &self.node, &question, ANSWER_TIMEOUT).await
     }
 
-    async fn let_go(&self, handover: u64, lacking: &Arc<[String]>) {
+    async fn release(&self, handover: u64, lacking: &Arc<[String]>) {
         for shard in &self.shared.shards {
             let lacking = lacking.clone();
             let _ = shard.send(ToShard::Release { handover, lacking }).await;
         }
     }
 
-    async fn let_all_go(&mut self, reason: &str) {
-        if !reason.is_empty() && !self.groups.is_empty() {
+    async fn give_up(&mut self, reason: &str) {
+        if !self.groups.is_empty() {
             warn!(
                 node = %self.node, reason,
                 "targets have moved here from a node that may not have sent all of their samples: \
                  it is not waited for any more"
             );
         }
+        self.release_all().await;
+    }
+
+    async fn release_all(&mut self) {
         for group in std::mem::take(&mut self.groups) {
-            self.let_go(group.handover, &Arc::from([])).await;
+            self.release(group.handover, &Arc::from([])).await;
         }
     }
 
-    /// Keeps in the file what is waited for, if that takes long.
-    async fn keep(&mut self) {
-        let is_long = !self.groups.is_empty() && self.since.elapsed() > KEPT_AFTER;
-        let is_over = self.groups.is_empty() && self.is_kept;
+    /// Saves a long wait to the file, and removes it when it is over.
+    async fn save(&mut self) {
+        let is_long = !self.groups.is_empty() && self.since.elapsed() > SAVE_AFTER;
+        let is_over = self.groups.is_empty() && self.is_saved;
         if !is_long && !is_over {
             return;
         }
-        if is_long && !self.is_kept {
+        if is_long && !self.is_saved {
             info!(
                 node = %self.node,
                 "samples of targets that moved here wait until their former node has sent its own"
             );
         }
         let text = {
-            let mut kept = self
+            let mut saved = self
                 .shared
-                .kept
+                .saved
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             let before = match is_over {
-                true => kept.remove(&*self.node),
-                false => kept.insert(self.node.to_string(), self.groups.clone()),
+                true => saved.remove(&*self.node),
+                false => saved.insert(self.node.to_string(), self.groups.clone()),
             };
             let count = |groups: &Vec<Group>| groups.iter().map(|one| one.handover).sum::<u64>();
             let marks =
@@ -366,15 +350,10 @@ impl Predecessor {
                 return;
             }
             // Texts and numbers are always JSON.
-            serde_json::to_vec(&*kept).unwrap_or_default()
+            serde_json::to_vec(&*saved).unwrap_or_default()
         };
-        self.is_kept = is_long;
-        let path = self.shared.path.clone();
-        let writing = crate::task::blocking(move || {
-            let new = path.with_extension("new");
-            std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path))
-        });
-        if let Ok(Err(error)) = writing.await {
+        self.is_saved = is_long;
+        if let Err(error) = replace_file(self.shared.path.clone(), text).await {
             warn!(
                 %error,
                 "cannot keep which targets wait for other nodes: a restart forgets it"

@@ -30,15 +30,15 @@ const OFF_SHARE: f64 = 0.03;
 /// Republish when the estimate for light targets is off by this part of the total.
 const OFF_REST: f64 = 0.05;
 /// Without heavy targets, republish when the total is off by this part.
-const OFF_ALONE: f64 = 0.5;
-/// A node says what all targets cost if it knows at least this part of an equal share of them.
+const OFF_WITHOUT_HEAVY: f64 = 0.5;
+/// A node estimates the total cost only if it has measured this part of an equal share.
 const KNOWN_SHARE: f64 = 0.25;
-/// Targets that all nodes list at most.
+/// The limit of heavy targets in the whole cluster.
 const LISTED_MAX: usize = 50_000;
-/// Targets that a node lists at most, and at least if it has so many.
+/// The lower and upper bound of one node's part of `LISTED_MAX`.
 const LISTED_OF_NODE: (usize, usize) = (16, 1_000);
-/// How long a target is listed that another node has and does not list, or that nobody may take.
-/// Then it is placed as if it cost little, so that somebody measures it.
+/// How long a node goes on listing a target that it does not own. After that the target counts as
+/// light, so that some node takes and measures it.
 const KEPT_MS: i64 = 600_000;
 /// Least time between two changes.
 const CHANGE_MS: i64 = 60_000;
@@ -49,40 +49,39 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// The delay of a poll when a heavy target's publisher is gone.
 pub(super) const URGENT_POLL: Duration = Duration::from_millis(200);
 
-/// A target that can be listed: its job, and what its place follows from.
-type Listed = (JobId, u64);
+/// Identifies a heavy target by its job and its position on the ring.
+type HeavyId = (JobId, u64);
 
-/// What a node knows of costs, and has told.
+/// The costs that this node knows and has published.
 #[derive(Debug, Default)]
 pub(super) struct Learner {
     /// The costs last published; `None` keeps those in the node's entry.
     published: Option<Arc<[HeavyTarget]>>,
     published_ms: Option<i64>,
-    /// Targets that somebody lists, and who; or that were listed by nodes that are gone. So who
-    /// gets one of them knows its cost before its first scrape.
-    known: HashMap<Listed, (HeavyTarget, Arc<str>)>,
-    /// Since when this node lists targets that others have, or nobody, and that nobody else lists.
-    kept_since_ms: HashMap<Listed, i64>,
+    /// Heavy targets with their publisher, which may have left. A new owner thus knows the cost
+    /// before its first scrape.
+    known: HashMap<HeavyId, (HeavyTarget, Arc<str>)>,
+    /// Since when this node alone lists each target that it does not own.
+    kept_since_ms: HashMap<HeavyId, i64>,
 }
 
 /// The cluster's state at the time of a poll.
 pub(super) struct Poll<'a> {
     /// The name of this node.
     pub(super) me: &'a str,
-    /// What is agreed on, as far ahead as is known.
+    /// The latest agreed view.
     pub(super) view: &'a View,
     /// The targets of the jobs that are shared, whoever scrapes them.
     pub(super) counts: &'a BTreeMap<(JobId, ZoneId, u8), u64>,
-    /// Whether there is a target with this place.
-    pub(super) exists: &'a dyn Fn(Listed) -> bool,
-    /// What this node takes at most; 0 = any amount.
+    /// Whether discovery still has this target.
+    pub(super) exists: &'a dyn Fn(HeavyId) -> bool,
+    /// This node's limit in samples per second; 0 = no limit.
     pub(super) budget: u32,
     pub(super) now_ms: i64,
 }
 
 impl Poll<'_> {
-    /// How many targets somebody is to scrape: replicas that there are too few members for are not
-    /// among them.
+    /// The number of targets to scrape, without replicas for which there are too few members.
     fn wanted(&self) -> u64 {
         let members = self.view.members().len();
         let counts = self.counts.iter();
@@ -91,14 +90,14 @@ impl Poll<'_> {
     }
 }
 
-/// What this node's shards say together.
+/// The sum of the shards' reports.
 #[derive(Debug, Default)]
 struct Measured {
     jobs: BTreeMap<JobId, JobCost>,
     targets: f64,
     /// What a target usually costs: the geometric mean.
     usual: f64,
-    heavy_costs: BTreeMap<Listed, (PlacementKey, f64)>,
+    heavy_costs: BTreeMap<HeavyId, (PlacementKey, f64)>,
 }
 
 impl Learner {
@@ -116,17 +115,17 @@ impl Learner {
         let mut listed = HashSet::new();
         for member in members {
             for target in member.stage.heavy.iter().filter(|one| one.is_target()) {
-                let place = (target.job, target.key);
-                listed.insert(place);
-                self.known.insert(place, (*target, member.name.clone()));
+                let id = (target.job, target.key);
+                listed.insert(id);
+                self.known.insert(id, (*target, member.name.clone()));
             }
         }
         // A live member that stops listing a target has found it light.
         let is_gone = |name: &str| view.index_of(name).is_none();
         self.known
-            .retain(|place, (_, by)| listed.contains(place) || is_gone(by));
-        let is_urgent = |(place, (target, _)): (&Listed, &(HeavyTarget, Arc<str>))| {
-            !listed.contains(place) && is_mine(me, view, target)
+            .retain(|id, (_, by)| listed.contains(id) || is_gone(by));
+        let is_urgent = |(id, (target, _)): (&HeavyId, &(HeavyTarget, Arc<str>))| {
+            !listed.contains(id) && is_mine(me, view, target)
         };
         self.known.len() > listed.len() && self.known.iter().any(is_urgent)
     }
@@ -162,7 +161,7 @@ impl Learner {
             None => own_entry(poll).to_vec(),
         };
         self.observe(poll.me, poll.view);
-        self.known.retain(|place, _| (poll.exists)(*place));
+        self.known.retain(|id, _| (poll.exists)(*id));
         self.note_kept(&before, poll);
         let own = Measured::new(reports, poll);
         let fresh = self.list(&own, &before, poll);
@@ -178,7 +177,7 @@ impl Learner {
         true
     }
 
-    /// Takes note of what this node lists though it does not have it.
+    /// Tracks the targets that this node lists but does not own.
     fn note_kept(&mut self, before: &[HeavyTarget], poll: &Poll<'_>) {
         let me = poll.view.index_of(poll.me);
         let others = listed_by(poll.view, |index| Some(index) != me);
@@ -187,9 +186,9 @@ impl Learner {
             target.is_target() && !is_mine && !others.contains_key(&(target.job, target.key))
         };
         let kept = before.iter().filter(is_kept).map(|target| {
-            let place = (target.job, target.key);
-            let since_ms = self.kept_since_ms.get(&place).copied();
-            (place, since_ms.unwrap_or(poll.now_ms))
+            let id = (target.job, target.key);
+            let since_ms = self.kept_since_ms.get(&id).copied();
+            (id, since_ms.unwrap_or(poll.now_ms))
         });
         self.kept_since_ms = kept.collect();
     }
@@ -197,69 +196,62 @@ impl Learner {
     /// The costs that would be published now.
     fn list(&self, own: &Measured, before: &[HeavyTarget], poll: &Poll<'_>) -> Vec<HeavyTarget> {
         let me = poll.view.index_of(poll.me);
-        let others: HashMap<Listed, HeavyTarget> = listed_by(poll.view, |index| Some(index) != me);
-        let was_told: HashMap<Listed, HeavyTarget> = before
-            .iter()
-            .filter(|t| t.is_target())
-            .map(by_place)
-            .collect();
-        let last_word = |place: &Listed| was_told.get(place).or_else(|| others.get(place));
+        let others: HashMap<HeavyId, HeavyTarget> = listed_by(poll.view, |index| Some(index) != me);
+        let published: HashMap<HeavyId, HeavyTarget> =
+            before.iter().filter(|t| t.is_target()).map(by_id).collect();
+        let last_published = |id: &HeavyId| published.get(id).or_else(|| others.get(id));
         // This node's candidates for heavy targets.
-        let mut mine = HashMap::<Listed, HeavyTarget>::new();
-        for ((job, key), (spot, cost)) in &own.heavy_costs {
-            let place = (*job, *key);
+        let mut mine = HashMap::<HeavyId, HeavyTarget>::new();
+        for ((job, key), (placement, cost)) in &own.heavy_costs {
+            let id = (*job, *key);
             let fresh = HeavyTarget {
                 key: *key,
                 job: *job,
-                zone: spot.zone,
-                replica: spot.replica,
-                samples_per_s: whole(*cost),
+                zone: placement.zone,
+                replica: placement.replica,
+                samples_per_s: rounded(*cost),
             };
-            let last = last_word(&place).copied().filter(|last| {
-                last.placement_key() == *spot
+            let last = last_published(&id).copied().filter(|last| {
+                last.placement_key() == *placement
                     && (cost - cost_of(last)).abs() <= SAME * cost_of(last)
             });
             if is_mine(poll.me, poll.view, &fresh) {
-                mine.insert(place, last.unwrap_or(fresh));
+                mine.insert(id, last.unwrap_or(fresh));
             }
         }
-        for (place, (target, _)) in &self.known {
-            let is_unlisted = !others.contains_key(place);
-            // What others list and this node has not measured, they tell as well.
+        for (id, (target, _)) in &self.known {
+            let is_unlisted = !others.contains_key(id);
+            // Take over the cost that a former owner published, until it is measured here.
             if is_unlisted
-                && !own.heavy_costs.contains_key(place)
+                && !own.heavy_costs.contains_key(id)
                 && is_mine(poll.me, poll.view, target)
             {
-                mine.insert(*place, *target);
+                mine.insert(*id, *target);
             }
         }
-        // What went to another node, until that one lists it; and what nobody may take.
+        // Keep listing a target that has moved or has no owner, until another node lists it.
         let is_long = |since_ms: &i64| poll.now_ms.saturating_sub(*since_ms) >= KEPT_MS;
-        let kept = was_told.iter().filter(|(place, target)| {
+        let kept = published.iter().filter(|(id, target)| {
             !is_mine(poll.me, poll.view, target)
-                && !others.contains_key(*place)
-                && (poll.exists)(**place)
-                && !self.kept_since_ms.get(*place).is_some_and(is_long)
+                && !others.contains_key(*id)
+                && (poll.exists)(**id)
+                && !self.kept_since_ms.get(*id).is_some_and(is_long)
         });
-        let kept: HashMap<Listed, HeavyTarget> = kept.map(|(p, t)| (*p, *t)).collect();
-        let everything = |mine: &HashMap<Listed, HeavyTarget>| {
+        let kept: HashMap<HeavyId, HeavyTarget> = kept.map(|(p, t)| (*p, *t)).collect();
+        let everything = |mine: &HashMap<HeavyId, HeavyTarget>| {
             let mut all = others.clone();
-            all.extend(
-                kept.iter()
-                    .chain(mine)
-                    .map(|(place, target)| (*place, *target)),
-            );
+            all.extend(kept.iter().chain(mine).map(|(id, target)| (*id, *target)));
             all
         };
-        let is_listed = |place: &Listed| was_told.contains_key(place) || others.contains_key(place);
-        let from = |place: &Listed, least: f64| least * if is_listed(place) { UNLIST } else { 1.0 };
+        let is_listed = |id: &HeavyId| published.contains_key(id) || others.contains_key(id);
+        let from = |id: &HeavyId, least: f64| least * if is_listed(id) { UNLIST } else { 1.0 };
         let usual = LIST_FACTOR * own.usual(poll);
-        mine.retain(|place, target| cost_of(target) >= from(place, usual));
+        mine.retain(|id, target| cost_of(target) >= from(id, usual));
         let all = everything(&mine);
         let listed: f64 = all.values().map(cost_of).sum();
         let rest: f64 = own.rest(&all, poll).values().sum();
         let share = (listed + rest) / poll.view.members().len() as f64;
-        mine.retain(|place, target| cost_of(target) >= from(place, share * LIST_SHARE));
+        mine.retain(|id, target| cost_of(target) >= from(id, share * LIST_SHARE));
         let mut fresh: Vec<HeavyTarget> = mine.values().chain(kept.values()).copied().collect();
         fresh.sort_by_key(|target| (std::cmp::Reverse(target.samples_per_s), target.key));
         let (least, most) = LISTED_OF_NODE;
@@ -268,7 +260,7 @@ impl Learner {
         match own.is_enough(poll) {
             true => {
                 let rest = own.rest(&everything(&mine), poll).into_iter();
-                let published = |((zone, index), sum)| HeavyTarget::rest(zone, index, whole(sum));
+                let published = |((zone, index), sum)| HeavyTarget::rest(zone, index, rounded(sum));
                 fresh.extend(rest.map(published));
             }
             false => fresh.extend(before.iter().filter(|t| t.job == HeavyTarget::REST)),
@@ -277,7 +269,7 @@ impl Learner {
         fresh
     }
 
-    /// Whether loads are off if nothing new is told; and whether that cannot wait.
+    /// Returns whether `fresh` differs enough to be published, and whether that is urgent.
     fn compare(
         &self,
         before: &[HeavyTarget],
@@ -291,12 +283,12 @@ impl Learner {
             let all = published.iter().filter(|t| t.job == HeavyTarget::BUDGET);
             all.map(|t| t.samples_per_s).min()
         };
-        let rest = |published: &[HeavyTarget]| -> BTreeMap<Listed, f64> {
+        let rest = |published: &[HeavyTarget]| -> BTreeMap<HeavyId, f64> {
             let all = published.iter().filter(|t| t.job == HeavyTarget::REST);
-            let place = |t: &HeavyTarget| (JobId(t.zone.0), t.replica.index.into());
-            all.map(|t| (place(t), cost_of(t))).collect()
+            let id = |t: &HeavyTarget| (JobId(t.zone.0), t.replica.index.into());
+            all.map(|t| (id(t), cost_of(t))).collect()
         };
-        let heavy = |published: &[HeavyTarget]| -> BTreeMap<Listed, f64> {
+        let heavy = |published: &[HeavyTarget]| -> BTreeMap<HeavyId, f64> {
             let all = published.iter().filter(|t| t.is_target());
             all.map(|t| ((t.job, t.key), cost_of(t))).collect()
         };
@@ -317,16 +309,14 @@ impl Learner {
             // The estimate covers the whole cluster, so its relative error is that of each node's
             // load.
             true => rest_off > OFF_REST * sum,
-            false => rest_off > OFF_ALONE * sum_of_rest,
+            false => rest_off > OFF_WITHOUT_HEAVY * sum_of_rest,
         };
         let is_changed = budgets(before) != budgets(fresh);
         let is_off = is_changed || heavy_off > OFF_SHARE * load || is_rest_off;
-        let nobody = listed_by(poll.view, |_| true);
+        let listed = listed_by(poll.view, |_| true);
         let had = heavy(before);
-        let is_urgent = heavy(fresh).keys().any(|place| {
-            !had.contains_key(place)
-                && !nobody.contains_key(place)
-                && self.known.contains_key(place)
+        let is_urgent = heavy(fresh).keys().any(|id| {
+            !had.contains_key(id) && !listed.contains_key(id) && self.known.contains_key(id)
         });
         (is_off || is_urgent, is_urgent || is_changed)
     }
@@ -354,12 +344,12 @@ impl Measured {
                 sum.samples_per_s += cost.samples_per_s;
                 own.targets += cost.targets as f64;
             }
-            // A configuration that is one node's as a whole is placed by its name.
+            // With `distribute_by: config`, targets are placed by their configuration's name.
             let is_placed = |target: &Target| is_shared(target.job) && !target.is_of_unit();
             for (target, cost) in report.expensive.iter().filter(|(t, _)| is_placed(t)) {
                 // Targets with one place move together.
-                let place = (target.job, target.spot.key.0);
-                let sum = own.heavy_costs.entry(place).or_insert((target.spot, 0.0));
+                let id = (target.job, target.spot.key.0);
+                let sum = own.heavy_costs.entry(id).or_insert((target.spot, 0.0));
                 sum.1 += f64::from(*cost);
             }
         }
@@ -371,7 +361,7 @@ impl Measured {
         own
     }
 
-    /// Whether this node's targets stand for all.
+    /// Whether this node has measured enough targets to extrapolate from.
     fn is_enough(&self, poll: &Poll<'_>) -> bool {
         let share = poll.wanted() as f64 / poll.view.members().len() as f64;
         self.targets > 0.0 && self.targets >= KNOWN_SHARE * share
@@ -400,25 +390,22 @@ impl Measured {
         }
     }
 
-    /// By zone and index of the replica: what all targets of the cluster cost that are not
-    /// `listed`.
+    /// The estimated cost of all light targets in the cluster, by zone and replica index.
     fn rest(
         &self,
-        listed: &HashMap<Listed, HeavyTarget>,
+        listed: &HashMap<HeavyId, HeavyTarget>,
         poll: &Poll<'_>,
     ) -> BTreeMap<(ZoneId, u8), f64> {
         let mut unlisted = poll.counts.clone();
-        for (place, target) in listed {
-            let of = (place.0, target.zone, target.replica.index);
+        for (id, target) in listed {
+            let of = (id.0, target.zone, target.replica.index);
             if let Some(count) = unlisted.get_mut(&of) {
                 *count = count.saturating_sub(1);
             }
         }
         let mut jobs = self.jobs.clone();
-        for (place, (_, cost)) in &self.heavy_costs {
-            let sum = jobs
-                .get_mut(&place.0)
-                .filter(|_| listed.contains_key(place));
+        for (id, (_, cost)) in &self.heavy_costs {
+            let sum = jobs.get_mut(&id.0).filter(|_| listed.contains_key(id));
             if let Some(sum) = sum {
                 sum.targets = sum.targets.saturating_sub(1);
                 sum.samples_per_s = (sum.samples_per_s - cost).max(0.0);
@@ -443,7 +430,7 @@ impl Measured {
     }
 }
 
-/// What this node's entry says.
+/// The costs in this node's membership entry.
 fn own_entry<'a>(poll: &Poll<'a>) -> &'a [HeavyTarget] {
     let index = poll.view.index_of(poll.me);
     let member = index.and_then(|index| poll.view.members().get(index as usize));
@@ -457,19 +444,17 @@ fn targets_of(view: &View) -> impl Iterator<Item = &HeavyTarget> {
 }
 
 /// The costs published by the selected members; the newer report of a target wins.
-fn listed_by(view: &View, is_meant: impl Fn(u32) -> bool) -> HashMap<Listed, HeavyTarget> {
+fn listed_by(view: &View, is_selected: impl Fn(u32) -> bool) -> HashMap<HeavyId, HeavyTarget> {
     let mut members: Vec<_> = view.members().iter().enumerate().collect();
-    members.retain(|(index, _)| is_meant(*index as u32));
+    members.retain(|(index, _)| is_selected(*index as u32));
     members.sort_by_key(|(_, member)| member.stage.from_ms);
     let all = members
         .iter()
         .flat_map(|(_, member)| member.stage.heavy.iter());
-    all.filter(|target| target.is_target())
-        .map(by_place)
-        .collect()
+    all.filter(|target| target.is_target()).map(by_id).collect()
 }
 
-fn by_place(target: &HeavyTarget) -> (Listed, HeavyTarget) {
+fn by_id(target: &HeavyTarget) -> (HeavyId, HeavyTarget) {
     ((target.job, target.key), *target)
 }
 
@@ -481,7 +466,7 @@ fn cost_of(target: &HeavyTarget) -> f64 {
     f64::from(target.samples_per_s)
 }
 
-fn whole(cost: f64) -> u32 {
+fn rounded(cost: f64) -> u32 {
     cost.round().clamp(1.0, f64::from(u32::MAX)) as u32
 }
 

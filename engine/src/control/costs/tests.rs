@@ -2,9 +2,7 @@
 //! publishing.
 
 use super::{CHANGE_MS, Learner, Poll};
-use crate::config::Config;
-use crate::discovery::TargetGroup;
-use crate::labels::Labels;
+use crate::control::jobs::tests::{configured, found};
 use crate::target::{self, Target};
 use proptest::prelude::*;
 use ringscrape_cluster::View;
@@ -12,7 +10,6 @@ use ringscrape_cluster::member::{HeavyTarget, JobId, JobVersion, Stage, ZoneId};
 use ringscrape_cluster::view::Active;
 use ringscrape_shard::mailbox::{CostReport, JobCost};
 use std::collections::{BTreeMap, HashSet};
-use std::path::Path;
 use std::sync::Arc;
 
 struct Fleet {
@@ -23,16 +20,8 @@ struct Fleet {
 
 impl Fleet {
     fn new(costs: &[f32]) -> Self {
-        let text = "scrape_configs:\n- job_name: j\n";
-        let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
-        let address = |n| Labels::from_pairs([("__address__", format!("h{n}:1"))]);
-        let group = TargetGroup {
-            source: "0".into(),
-            targets: (0..costs.len()).map(address).collect(),
-            labels: Labels::default(),
-            objects: None,
-        };
-        let built = target::targets(&config.scrape_configs[0], &[Arc::new(group)]);
+        let job = configured("j", None).config;
+        let built = target::targets(&job, &found("j", costs.len()).groups);
         let mut fleet = Self {
             targets: built
                 .targets
@@ -43,9 +32,9 @@ impl Fleet {
             places: HashSet::new(),
         };
         for (target, _) in &fleet.targets {
-            let spot = &target.spot;
-            fleet.places.insert(spot.key.0);
-            let of = (target.job, spot.zone, spot.replica.index);
+            let placement = &target.spot;
+            fleet.places.insert(placement.key.0);
+            let of = (target.job, placement.zone, placement.replica.index);
             *fleet.counts.entry(of).or_default() += 1;
         }
         fleet
@@ -55,7 +44,7 @@ impl Fleet {
         view.owner_of(target.job, &target.spot)
     }
 
-    /// What a shard would say that has scraped all of its targets.
+    /// The report of a node that has scraped all of its targets.
     fn report(&self, view: &View, node: &str, asked: &[u64]) -> CostReport {
         let mine = self
             .targets
@@ -142,8 +131,7 @@ impl Cluster {
         View::new(self.nodes.iter().map(active).collect())
     }
 
-    /// Each node looks in turn, and what it tells takes effect before the next one looks. Returns
-    /// how many had something to tell.
+    /// Polls each node in turn, applying its costs at once. Returns how many nodes published.
     fn round(&mut self) -> usize {
         let mut published = 0;
         let names: Vec<String> = self.nodes.keys().cloned().collect();
@@ -172,7 +160,7 @@ impl Cluster {
         published
     }
 
-    /// Rounds until nobody has anything to tell.
+    /// Runs rounds until no node publishes, and returns their number.
     fn settle(&mut self, most: usize) -> usize {
         for round in 0..most {
             if self.round() == 0 {
@@ -187,9 +175,9 @@ impl Cluster {
 
     fn assert_level(&self, what: &str) {
         let (skew, heaviest) = self.fleet.skew(&self.view());
-        // A target that is more than a share is one node's alone.
+        // A target that exceeds the mean load sets the lower bound.
         let best = heaviest.max(1.0);
-        // What costs little is spread by hashes: as even as these are.
+        // Light targets are only as even as their hashes.
         assert!(skew <= 1.13 * best, "{what}: {skew}, at best {best}");
     }
 }
@@ -203,7 +191,7 @@ fn one_giant_among_many_is_made_up_for() {
     assert!(rounds <= 3, "{rounds}");
     cluster.assert_level("three nodes");
 
-    // The lister leaves, and so does its word: who gets the target knows its cost.
+    // The publisher leaves. The next owner must still know the cost.
     let view = cluster.view();
     let giant = cluster.fleet.targets[77].0.clone();
     let owner = cluster.fleet.owner(&view, &giant).unwrap().to_owned();
@@ -222,7 +210,7 @@ fn one_giant_among_many_is_made_up_for() {
     cluster.settle(6);
     cluster.assert_level("another one joined");
 
-    // It becomes one like the others: nobody lists it any more.
+    // The target becomes light, and is no longer listed.
     cluster.fleet.targets[77].1 = 20.0;
     cluster.settle(6);
     cluster.assert_level("it has shrunk");
@@ -236,7 +224,7 @@ fn one_giant_among_many_is_made_up_for() {
 }
 
 #[test]
-fn noise_is_not_told() {
+fn noise_is_not_published() {
     let mut costs = vec![20.0; 2_000];
     costs[5] = 9_000.0;
     let mut cluster = Cluster::new(Fleet::new(&costs), 4);
@@ -251,7 +239,7 @@ fn noise_is_not_told() {
 }
 
 #[test]
-fn equal_targets_are_told_of_once() {
+fn equal_costs_are_published_once() {
     let mut cluster = Cluster::new(Fleet::new(&[7.0; 900]), 3);
     assert_eq!(cluster.round(), 3);
     for node in 3..8 {
@@ -268,7 +256,7 @@ fn equal_targets_are_told_of_once() {
 }
 
 #[test]
-fn a_budget_is_told_at_once_and_kept_to() {
+fn a_budget_is_published_at_once_and_respected() {
     let mut costs = vec![20.0; 3_000];
     costs[9] = 5_000.0;
     let mut cluster = Cluster::new(Fleet::new(&costs), 3);

@@ -8,16 +8,20 @@ use ringscrape_shard::mailbox::Ending;
 use ringscrape_wal::definition::{Route, next_id};
 use std::path::Path;
 
+pub(in super::super) fn new_route() -> Arc<Route> {
+    Arc::new(Route {
+        id: next_id(),
+        endpoints: Box::default(),
+    })
+}
+
 pub(in super::super) fn configured(job: &str, of: Option<&str>) -> Configured {
     let text = format!("scrape_configs: [{{job_name: {job}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
     Configured {
         config: config.scrape_configs[0].clone(),
-        route: Arc::new(Route {
-            id: next_id(),
-            endpoints: Box::default(),
-        }),
-        of: of.map(Arc::from),
+        route: new_route(),
+        stored_in: of.map(Arc::from),
         nth: 0,
     }
 }
@@ -36,8 +40,8 @@ pub(in super::super) fn found(job: &str, targets: usize) -> JobUpdate {
     }
 }
 
-/// What the shards are told: added targets by job, with whether they fail, and removals.
-fn told(changes: Vec<Change>) -> (Vec<(String, bool)>, Vec<Ending>) {
+/// The job of each added target with whether it is forced to fail, and each removal's ending.
+fn sent(changes: Vec<Change>) -> (Vec<(String, bool)>, Vec<Ending>) {
     let (mut added, mut removed) = (Vec::new(), Vec::new());
     for (gone, new) in changes.into_iter().flatten() {
         removed.extend(gone.into_iter().map(|one| one.series));
@@ -57,7 +61,7 @@ fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     let c = configured("c", Some("y"));
     assert!(jobs.apply(&[a.clone(), b.clone()], 0, 0).is_empty());
     for job in ["a", "b"] {
-        let (added, _) = told(jobs.update(found(job, 3), 1));
+        let (added, _) = sent(jobs.update(found(job, 3), 1));
         assert_eq!(added.len(), 3);
     }
     let before = jobs.job_versions();
@@ -67,22 +71,19 @@ fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     );
     assert_eq!(jobs.job_versions().len(), before.len() + 1);
     assert_eq!(
-        told(jobs.update(found("c", 1), 3)).0,
+        sent(jobs.update(found("c", 1), 3)).0,
         [("c".to_owned(), false)]
     );
     assert_eq!(jobs.keys_of("x").count(), 3);
-    let (added, removed) = told(jobs.apply(&[a.clone(), c.clone()], 0, 4));
+    let (added, removed) = sent(jobs.apply(&[a.clone(), c.clone()], 0, 4));
     assert_eq!((added.len(), removed), (0, vec![Ending::Stale; 3]));
     assert_eq!(jobs.keys_of("x").count(), 0);
     // Another route concerns the job that has it.
     let other = Configured {
-        route: Arc::new(Route {
-            id: next_id(),
-            endpoints: Box::default(),
-        }),
+        route: new_route(),
         ..c
     };
-    let (added, removed) = told(jobs.apply(&[a, other], 0, 5));
+    let (added, removed) = sent(jobs.apply(&[a, other], 0, 5));
     assert_eq!((added, removed.len()), (vec![("c".to_owned(), false)], 0));
 }
 
@@ -102,7 +103,7 @@ fn too_many_targets_fail_all_jobs_of_their_configuration_and_only_those() {
     }
     jobs.update(found("b", 2), 1);
     let fails = |added: &[(String, bool)]| added.iter().filter(|(_, fails)| *fails).count();
-    let (added, _) = told(jobs.update(found("c", 3), 2));
+    let (added, _) = sent(jobs.update(found("c", 3), 2));
     assert_eq!((added.len(), fails(&added)), (5, 5), "{added:?}");
     assert!(
         added
@@ -110,14 +111,14 @@ fn too_many_targets_fail_all_jobs_of_their_configuration_and_only_those() {
             .all(|(job, _)| ["b", "c"].contains(&job.as_str()))
     );
     assert!(
-        told(jobs.update(found("a", 9), 3))
+        sent(jobs.update(found("a", 9), 3))
             .0
             .iter()
             .all(|(_, fails)| !fails)
     );
-    let (added, removed) = told(jobs.update(found("c", 2), 4));
+    let (added, removed) = sent(jobs.update(found("c", 2), 4));
     assert_eq!((added.len(), fails(&added), removed.len()), (4, 0, 1));
-    let (added, _) = told(jobs.apply(&all, 3, 5));
+    let (added, _) = sent(jobs.apply(&all, 3, 5));
     assert_eq!(
         (added.len(), fails(&added)),
         (8, 8),

@@ -25,9 +25,9 @@ impl Order {
     /// Whether to apply a change from the watch: yes, unless a listing is ahead. Equal revisions
     /// are applied, because the gossip store can change without raising its highest revision.
     pub(super) fn takes_change(&mut self, revision: u64) -> bool {
-        let begins_anew = self.watched.is_some_and(|watched| revision < watched);
+        let is_reset = self.watched.is_some_and(|watched| revision < watched);
         self.watched = Some(revision);
-        if begins_anew {
+        if is_reset {
             self.listed = None;
         }
         self.listed.is_none_or(|listed| listed <= revision)
@@ -67,7 +67,7 @@ mod tests {
         assert!(order.takes_change(0));
         assert_eq!(order.of_listing(7, 0), Choice::Listing, "the first of all");
         assert_eq!(
-            [5, 6, 7, 8].map(|told| order.takes_change(told)),
+            [5, 6, 7, 8].map(|watched| order.takes_change(watched)),
             [false, false, true, true]
         );
     }
@@ -91,56 +91,55 @@ mod tests {
     /// What happens next.
     #[derive(Debug, Clone, Copy)]
     enum Step {
-        /// The store changes; by so much its revision rises.
+        /// The store changes, and its revision rises by this much.
         Change(u64),
-        /// It begins anew.
-        Anew,
-        /// The watch tells of so many changes at once.
-        Tell(usize),
-        /// A listing is read.
+        Reset,
+        /// The watch reports this many changes at once.
+        Watch(usize),
+        /// The store takes the snapshot for a listing.
         Read,
-        /// It has come.
-        Come,
+        /// That listing arrives.
+        Arrive,
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
             4 => (0..3_u64).prop_map(Step::Change),
-            1 => Just(Step::Anew),
-            4 => (1..4_usize).prop_map(Step::Tell),
+            1 => Just(Step::Reset),
+            4 => (1..4_usize).prop_map(Step::Watch),
             3 => Just(Step::Read),
-            3 => Just(Step::Come),
+            3 => Just(Step::Arrive),
         ];
         prop::collection::vec(step, 1..60)
     }
 
-    /// The states that a store has had, what was told of them, and which is in force.
+    /// All revisions of a store. The other numbers are indexes into them.
     struct Model {
         order: Order,
         revisions: Vec<u64>,
-        told: usize,
-        /// The watch has at least this, and tells the newest that it has.
+        watched: usize,
+        /// The watch reports no state older than this one.
         published: usize,
         read: Option<usize>,
         in_force: usize,
     }
 
     impl Model {
-        fn tell(&mut self, state: usize) {
-            self.told = state;
+        fn publish(&mut self, state: usize) {
+            self.watched = state;
             if self.order.takes_change(self.revisions[state]) {
                 self.in_force = state;
             }
         }
 
-        fn come(&mut self) {
+        fn arrive(&mut self) {
             let Some(state) = self.read.take() else {
                 return;
             };
             let in_force = self.revisions[self.in_force];
             match self.order.of_listing(self.revisions[state], in_force) {
                 Choice::Listing => self.in_force = state,
-                Choice::Watched => self.in_force = self.told,
+                Choice::Watched => self.in_force = self.watched,
                 Choice::Nothing => {}
             }
         }
@@ -148,16 +147,16 @@ mod tests {
 
     /// `has_server`: each change has a revision of its own, and a listing may be ahead of the
     /// watch; else several may have the same, and the watch has what a listing reads.
-    fn follow(steps: &[Step], has_server: bool, begins_anew: bool) -> Result<(), TestCaseError> {
+    fn follow(steps: &[Step], has_server: bool, is_reset: bool) -> Result<(), TestCaseError> {
         let mut model = Model {
             order: Order::default(),
             revisions: vec![0],
-            told: 0,
+            watched: 0,
             published: 0,
             read: None,
             in_force: 0,
         };
-        let mut anew_at = 0;
+        let mut reset_at = 0;
         for step in steps {
             let before = model.in_force;
             let newest = model.revisions.len() - 1;
@@ -166,14 +165,14 @@ mod tests {
                     let by = if has_server { by + 1 } else { by };
                     model.revisions.push(model.revisions[newest] + by);
                 }
-                Step::Anew if begins_anew => {
+                Step::Reset if is_reset => {
                     model.revisions.push(0);
-                    anew_at = newest + 1;
+                    reset_at = newest + 1;
                 }
-                Step::Anew => {}
-                Step::Tell(more) => {
-                    let state = (model.told + more).max(model.published);
-                    model.tell(state.min(newest));
+                Step::Reset => {}
+                Step::Watch(more) => {
+                    let state = (model.watched + more).max(model.published);
+                    model.publish(state.min(newest));
                 }
                 Step::Read if model.read.is_none() => {
                     model.read = Some(newest);
@@ -182,9 +181,9 @@ mod tests {
                     }
                 }
                 Step::Read => {}
-                Step::Come => model.come(),
+                Step::Arrive => model.arrive(),
             }
-            if anew_at == 0 {
+            if reset_at == 0 {
                 prop_assert!(
                     model.in_force >= before,
                     "{} after {before}",
@@ -192,11 +191,11 @@ mod tests {
                 );
             }
         }
-        // When all is told, the next two listings at most put right what is left.
+        // Once the watch has caught up, at most two more listings make the state current.
         let newest = model.revisions.len() - 1;
-        model.tell(newest);
+        model.publish(newest);
         for _ in 0..3 {
-            model.come();
+            model.arrive();
             model.read = Some(newest);
         }
         prop_assert_eq!(model.in_force, newest);

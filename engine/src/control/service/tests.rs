@@ -1,6 +1,6 @@
 //! Tests how the control loop follows a store's changes and listings.
 
-use super::news::Heard;
+use super::watcher::StoreEvent;
 use super::*;
 use crate::service::reader::READ_HERE;
 use crate::service::store::{
@@ -34,23 +34,14 @@ fn start() -> (Store, Option<Service>) {
 
 fn configs(revision: u64, names: &[&str]) -> Arc<Configs> {
     let stored = |name: &&str| {
-        let config = StoredConfig {
-            name: (*name).into(),
-            text: format!("scrape_configs: [{{job_name: {name}}}]").into(),
-            revision,
-            origin: Default::default(),
-        };
-        (config.name.clone(), Arc::new(config))
+        let text = format!("scrape_configs: [{{job_name: {name}}}]");
+        StoredConfig::new(name, &text, revision)
     };
-    Arc::new(Configs {
-        revision,
-        by_name: names.iter().map(stored).collect(),
-    })
+    Arc::new(Configs::new(revision, names.iter().map(stored).collect()))
 }
 
 impl Store {
-    /// The watch tells of this.
-    fn tell(&self, configs: Arc<Configs>, is_connected: bool) {
+    fn publish(&self, configs: Arc<Configs>, is_connected: bool) {
         self.state.send_replace(StoreState {
             configs,
             is_connected,
@@ -60,9 +51,9 @@ impl Store {
     }
 }
 
-/// What runs after this.
-async fn run(service: &mut Option<Service>, heard: Heard) -> String {
-    service.as_mut().unwrap().hear(heard);
+/// Applies an event, and gives the names of the configurations in force.
+async fn run(service: &mut Option<Service>, event: StoreEvent) -> String {
+    service.as_mut().unwrap().handle(event);
     let stored = Service::next(service).await;
     let service = service.as_mut().unwrap();
     service.take(&stored);
@@ -75,45 +66,49 @@ async fn run(service: &mut Option<Service>, heard: Heard) -> String {
 #[tokio::test]
 async fn a_listing_and_the_watch_do_not_undo_what_the_other_has_told() {
     let (store, mut service) = start();
-    let taken = run(&mut service, Heard::Listed(configs(100, &["x"]))).await;
+    let taken = run(&mut service, StoreEvent::Listed(configs(100, &["x"]))).await;
     assert_eq!(taken, "x", "the first of all");
     // Of another member, and lower than the highest revision.
-    store.tell(configs(100, &["x", "y"]), true);
-    assert_eq!(run(&mut service, Heard::Changed).await, "x y");
-    let taken = run(&mut service, Heard::Listed(configs(100, &["x"]))).await;
+    store.publish(configs(100, &["x", "y"]), true);
+    assert_eq!(run(&mut service, StoreEvent::Changed).await, "x y");
+    let taken = run(&mut service, StoreEvent::Listed(configs(100, &["x"]))).await;
     assert_eq!(taken, "x y", "read before the change");
-    let taken = run(&mut service, Heard::Listed(configs(104, &["z"]))).await;
+    let taken = run(&mut service, StoreEvent::Listed(configs(104, &["z"]))).await;
     assert_eq!(taken, "z", "ahead of the watch");
-    store.tell(configs(102, &["y"]), true);
-    assert_eq!(run(&mut service, Heard::Changed).await, "z");
-    assert_eq!(run(&mut service, Heard::Unlisted).await, "z");
-    store.tell(configs(3, &["new"]), true);
-    assert_eq!(run(&mut service, Heard::Changed).await, "new", "begun anew");
+    store.publish(configs(102, &["y"]), true);
+    assert_eq!(run(&mut service, StoreEvent::Changed).await, "z");
+    assert_eq!(run(&mut service, StoreEvent::ListingFailed).await, "z");
+    store.publish(configs(3, &["new"]), true);
+    assert_eq!(
+        run(&mut service, StoreEvent::Changed).await,
+        "new",
+        "begun anew"
+    );
 }
 
 #[tokio::test]
 async fn a_store_has_answered_when_it_says_what_it_holds_by_now() {
     let (store, mut service) = start();
     let has_answered = |service: &Option<Service>| service.as_ref().unwrap().has_answered();
-    store.tell(configs(5, &["x"]), false);
-    run(&mut service, Heard::Changed).await;
-    run(&mut service, Heard::Unlisted).await;
+    store.publish(configs(5, &["x"]), false);
+    run(&mut service, StoreEvent::Changed).await;
+    run(&mut service, StoreEvent::ListingFailed).await;
     assert!(!has_answered(&service), "known from the disk only");
-    store.tell(configs(5, &["x"]), true);
-    run(&mut service, Heard::Changed).await;
+    store.publish(configs(5, &["x"]), true);
+    run(&mut service, StoreEvent::Changed).await;
     assert!(has_answered(&service));
-    store.tell(configs(5, &["x"]), false);
-    run(&mut service, Heard::Changed).await;
+    store.publish(configs(5, &["x"]), false);
+    run(&mut service, StoreEvent::Changed).await;
     assert!(has_answered(&service), "once for all");
     let (_store, mut service) = start();
-    run(&mut service, Heard::Listed(configs(0, &[]))).await;
+    run(&mut service, StoreEvent::Listed(configs(0, &[]))).await;
     assert!(has_answered(&service));
 }
 
 #[tokio::test]
-async fn a_listing_that_fails_is_told_too() {
+async fn a_failed_listing_is_an_update_too() {
     let (mut store, mut service) = start();
-    service.as_mut().unwrap().news.next_listing = Instant::now();
+    service.as_mut().unwrap().watcher.next_listing = Instant::now();
     let refused = async {
         match store.requests.recv().await.unwrap() {
             Request::Read(answer) => {
@@ -130,34 +125,33 @@ async fn a_listing_that_fails_is_told_too() {
     assert!(next.is_of_listing && !next.is_answer && next.configs.is_none());
 }
 
-/// The loop has more to do than to read ten thousand texts.
 #[tokio::test]
 async fn texts_are_read_on_another_thread_than_the_control_loops() {
     let names: Vec<String> = (0..500).map(|n| format!("c{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let (store, mut service) = start();
-    store.tell(configs(1, &names[..100]), true);
+    store.publish(configs(1, &names[..100]), true);
     let known = Service::first(&mut service).await.unwrap();
     assert_eq!(service.as_mut().unwrap().take(&known).len(), 100);
-    store.tell(configs(2, &names[..300]), true);
-    let told = Service::next(&mut service).await;
-    assert_eq!(service.as_mut().unwrap().take(&told).len(), 200);
-    run(&mut service, Heard::Listed(configs(3, &names))).await;
+    store.publish(configs(2, &names[..300]), true);
+    let watched = Service::next(&mut service).await;
+    assert_eq!(service.as_mut().unwrap().take(&watched).len(), 200);
+    run(&mut service, StoreEvent::Listed(configs(3, &names))).await;
     // Other rules, by which one of them is refused.
     let mut service = service.unwrap();
     let file = format!("{FILE}\nscrape_configs: [{{job_name: c7}}]");
     let config = Config::parse(Path::new("/r.yml"), &file, &|_| None).unwrap();
     let texts = service.texts();
-    let reading = tokio::task::spawn_blocking(move || Fresh::read(&config, Some(texts)));
+    let reading = tokio::task::spawn_blocking(move || ReloadedService::read(&config, Some(texts)));
     let fresh = reading.await.unwrap().unwrap();
     let runs = |service: &Service| {
         let running = service.catalog.known().values().filter_map(Known::running);
         running.count()
     };
     assert_eq!(runs(&service), 500);
-    let former = Fresh::put_in_force(fresh, Some(&mut service)).unwrap();
+    let former = ReloadedService::apply(fresh, Some(&mut service)).unwrap();
     assert_eq!(runs(&service), 499);
-    Fresh::put_in_force(former, Some(&mut service)).unwrap();
+    ReloadedService::apply(former, Some(&mut service)).unwrap();
     assert_eq!(runs(&service), 500);
     assert_eq!(READ_HERE.get(), 0);
 }

@@ -30,17 +30,16 @@ fn what_was_to_move_to_a_node_that_died_is_missed_since_then() {
         node.timeline(views.clone(), 13_000);
         let back: BTreeSet<u64> = node.messages.iter().map(|(key, ..)| *key).collect();
         assert_eq!(back, *moved);
-        for (_, message, _) in &node.messages {
-            let slots = &message.as_ref().unwrap().slots;
+        for slots in node.sent_slots() {
             assert_eq!((slots.from_ms, slots.after_crash), (10_000, true));
             assert_eq!(slots.until, None);
         }
     }
 }
 
-/// Who lives learns of a death at different times: what he has does not move because of it.
+/// The survivors learn of a crash at different times, so their own targets must not move.
 #[test]
-fn of_a_death_shards_hear_what_the_dead_had() {
+fn a_crash_moves_only_the_crashed_nodes_targets() {
     let (mut a, mut b, mut views) = two_nodes();
     let c = Node::new("c", 0, 3_000);
     let (of_a, of_b, of_c) = (a.versions(), b.versions(), c.versions());
@@ -61,12 +60,12 @@ fn of_a_death_shards_hear_what_the_dead_had() {
         });
         let heard: BTreeSet<u64> = heard.collect();
         assert!(!heard.is_empty());
-        for (key, (first, _)) in &node.told {
+        for (key, (first, _)) in &node.assigned {
             let target = &first.target;
             let before = three.owner_of(target.job, &target.spot);
             let expected = if heard.contains(key) { "c" } else { node.name };
             assert_eq!(before, Some(expected));
         }
     }
-    assert_eq!(a.told.len() + b.told.len(), TARGETS);
+    assert_eq!(a.assigned.len() + b.assigned.len(), TARGETS);
 }

@@ -9,11 +9,13 @@ const REPLICATED: usize = 4;
 fn owners(nodes: &[&Node], slot_ms: i64) -> BTreeMap<u64, [Vec<&'static str>; 2]> {
     let mut owners = BTreeMap::<u64, [Vec<&str>; 2]>::new();
     for node in nodes {
-        for (key, (first, next)) in &node.told {
-            let spot = &first.target.spot;
-            assert!(next.is_none() || next.as_ref().map(|next| next.target.spot) == Some(*spot));
+        for (key, (first, next)) in &node.assigned {
+            let placement = &first.target.spot;
+            assert!(
+                next.is_none() || next.as_ref().map(|next| next.target.spot) == Some(*placement)
+            );
             let of_target = owners.entry(first.target.common_key.0).or_default();
-            let of_replica = &mut of_target[usize::from(spot.replica.index)];
+            let of_replica = &mut of_target[usize::from(placement.replica.index)];
             of_replica.extend(node.scrapes(*key, slot_ms).iter().map(|_| node.name));
         }
     }
@@ -44,13 +46,18 @@ fn no_node_has_both_replicas_and_each_has_one_owner() {
             }
         }
     }
-    // Of the second replica, which nobody has any more, the series end.
+    // The second replica has no owner any more, so its series end.
     let mut endings = BTreeMap::<u8, Vec<&Ending>>::new();
     for node in &nodes {
         for (_, message, _) in &node.messages {
-            let Some(told) = message else { continue };
-            if let Some(until) = told.slots.until.as_ref().filter(|one| one.at_ms == 20_000) {
-                let index = told.target.spot.replica.index;
+            let Some(assigned) = message else { continue };
+            if let Some(until) = assigned
+                .slots
+                .until
+                .as_ref()
+                .filter(|one| one.at_ms == 20_000)
+            {
+                let index = assigned.target.spot.replica.index;
                 endings.entry(index).or_default().push(&until.series);
             }
         }
@@ -68,10 +75,10 @@ fn a_node_alone_scrapes_the_first_replica() {
     let mut a = Node::new("a", REPLICATED, 1_000);
     let changes = a.jobs.set_timeline(None, 2_000);
     a.take(changes, 2_000);
-    assert_eq!(a.told.len(), TARGETS);
+    assert_eq!(a.assigned.len(), TARGETS);
     let indexes = a
-        .told
+        .assigned
         .values()
-        .map(|(told, _)| told.target.spot.replica.index);
+        .map(|(assigned, _)| assigned.target.spot.replica.index);
     assert!(indexes.max() == Some(0));
 }

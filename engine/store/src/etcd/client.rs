@@ -117,11 +117,11 @@ impl Client {
             let token = self.token().await?;
             match self.post(path, request, token.as_deref()).await {
                 // Tokens expire, and a server that restarts forgets them.
-                Err((code::UNAUTHENTICATED, _)) if token.is_some() && !is_renewed => {
+                Err(Failure::Unauthenticated(_)) if token.is_some() && !is_renewed => {
                     is_renewed = true;
                     *self.lock_token() = None;
                 }
-                result => return result.map_err(|(_, failure)| failure),
+                result => return result,
             }
         }
     }
@@ -132,11 +132,8 @@ impl Client {
             return Ok(known);
         }
         let request = json!({"name": self.settings.username, "password": self.settings.password});
-        let response = self.post("auth/authenticate", &request, None).await;
-        let body = self
-            .endpoint()
-            .body(&mut response.map_err(|(_, failure)| failure)?)
-            .await;
+        let mut response = self.post("auth/authenticate", &request, None).await?;
+        let body = self.endpoint().body(&mut response).await;
         let answer = body.and_then(|body| decode::<Authenticated>(&body));
         let token = answer
             .map_err(|failure| Failure::Unreachable(failure.to_string()))?
@@ -149,25 +146,18 @@ impl Client {
         self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An error comes with its gRPC code, or with 0.
     async fn post(
         &self,
         path: &str,
         body: &Value,
         token: Option<&str>,
-    ) -> Result<Response, (u32, Failure)> {
+    ) -> Result<Response, Failure> {
         let endpoint = self.endpoint();
-        let request = endpoint.request(
-            &format!("/v3/{path}"),
-            token.map(|token| ("authorization", token)),
-        );
-        let mut request = request.map_err(|failure| (0, failure))?;
+        let header = token.map(|token| ("authorization", token));
+        let mut request = endpoint.request(&format!("/v3/{path}"), header)?;
         request.method = http::Method::POST;
         request.body = body.to_string().into();
-        let mut response = endpoint
-            .send(request)
-            .await
-            .map_err(|failure| (0, failure))?;
+        let mut response = endpoint.send(request).await?;
         if response.status.is_success() {
             return Ok(response);
         }
@@ -179,7 +169,7 @@ impl Client {
             true => endpoint.named(&format!("answered {status}")),
             false => refusal.message,
         };
-        Err((refusal.code, failure_of(refusal.code, status, text)))
+        Err(failure_of(refusal.code, status, text))
     }
 }
 
@@ -193,11 +183,11 @@ fn failure_of(grpc_code: u32, status: u16, text: String) -> Failure {
         | code::PERMISSION_DENIED
         | code::RESOURCE_EXHAUSTED
         | code::FAILED_PRECONDITION
-        | code::OUT_OF_RANGE
-        | code::UNAUTHENTICATED => Failure::Refused(text),
-        // It refused before it began.
+        | code::OUT_OF_RANGE => Failure::Refused(text),
+        code::UNAUTHENTICATED => Failure::Unauthenticated(text),
+        // Without a leader etcd does not start the request.
         _ if text.contains("no leader") => Failure::Unreachable(text),
-        // No etcd's gateway: what is there knows no such path.
+        // The server has no v3 gateway.
         0 if status == 404 => Failure::Refused(format!("{text}: no etcd 3.4 or later")),
         _ => Failure::Lost(text),
     }
@@ -210,24 +200,17 @@ mod tests {
     #[test]
     fn what_errors_mean() {
         let of = |code, text: &str| failure_of(code, 500, text.to_owned());
-        assert_eq!(
-            of(11, "mvcc: required revision has been compacted"),
-            Failure::Compacted
-        );
-        assert!(matches!(
-            of(3, "request is too large"),
-            Failure::TooLarge(_)
-        ));
-        assert!(matches!(of(3, "too many operations"), Failure::Refused(_)));
-        assert!(matches!(
-            of(8, "database space exceeded"),
-            Failure::Refused(_)
-        ));
-        assert!(matches!(of(14, "request timed out"), Failure::Lost(_)));
-        assert!(matches!(
-            of(14, "etcdserver: no leader"),
-            Failure::Unreachable(_)
-        ));
+        let compacted = of(11, "mvcc: required revision has been compacted");
+        assert_eq!(compacted, Failure::Compacted);
+        let check = |code, text: &str, expected: fn(String) -> Failure| {
+            assert_eq!(of(code, text), expected(text.to_owned()));
+        };
+        check(3, "request is too large", Failure::TooLarge);
+        check(3, "too many operations", Failure::Refused);
+        check(8, "database space exceeded", Failure::Refused);
+        check(14, "request timed out", Failure::Lost);
+        check(14, "etcdserver: no leader", Failure::Unreachable);
+        check(16, "invalid auth token", Failure::Unauthenticated);
         assert!(matches!(failure_of(0, 502, "x".into()), Failure::Lost(_)));
     }
 }

@@ -11,7 +11,7 @@ use crate::kv::protocol::{
 };
 use client::Client;
 use ringscrape_config::scraping_service::EtcdSettings;
-use serde_json::Value;
+use serde_json::{Value, json};
 use wire::{Number, Range, Txn, prefix_end};
 
 const PAGE_KEYS: u64 = 512;
@@ -82,17 +82,12 @@ impl Etcd {
         match check {
             Check::At(key, revision) => vec![wire::is_at(key.as_bytes(), *revision)],
             Check::NoPutSince(revision) => {
-                let (prefix, reserved) = (
-                    self.keys.prefix.as_bytes(),
-                    self.keys.reserved().into_bytes(),
-                );
+                let prefix = self.keys.prefix.as_bytes();
+                let reserved = self.keys.reserved().into_bytes();
+                let (after_reserved, end) = (prefix_end(&reserved), prefix_end(prefix));
                 vec![
                     wire::is_unwritten_since(prefix, &reserved, *revision),
-                    wire::is_unwritten_since(
-                        &prefix_end(&reserved),
-                        &prefix_end(prefix),
-                        *revision,
-                    ),
+                    wire::is_unwritten_since(&after_reserved, &end, *revision),
                 ]
             }
         }
@@ -104,12 +99,8 @@ impl Etcd {
         success: Vec<Value>,
         retry: Retry,
     ) -> Result<Txn, Failure> {
-        wire::decode(
-            &self
-                .client
-                .call("kv/txn", &wire::txn(compare, success), retry)
-                .await?,
-        )
+        let request = json!({"compare": compare, "success": success});
+        wire::decode(&self.client.call("kv/txn", &request, retry).await?)
     }
 }
 

@@ -163,7 +163,7 @@ impl Lines {
         }
     }
 
-    /// The next line. Nothing is lost if it is not waited for to the end.
+    /// Reads the next line. Cancel safe.
     async fn next(&mut self) -> Result<Vec<u8>, String> {
         loop {
             if let Some(at) = memchr::memchr(b'\n', &self.buffer[self.searched..]) {

@@ -7,9 +7,8 @@ use crate::kv::protocol::{Failure, Operation};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, Deserializer, Error, Unexpected, Visitor};
+use serde::de::{DeserializeOwned, Deserializer, Error, Unexpected};
 use serde_json::{Value, json};
-use std::fmt;
 
 /// Bytes in base64.
 #[derive(Default)]
@@ -31,24 +30,12 @@ pub(super) struct Number(pub(super) u64);
 
 impl<'de> Deserialize<'de> for Number {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Reading;
-        impl Visitor<'_> for Reading {
-            type Value = Number;
-
-            fn expecting(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
-                formatter.write_str("a number, possibly as a text")
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<Number, E> {
-                let number = text.parse().map(Number);
-                number.map_err(|_| E::invalid_value(Unexpected::Str(text), &self))
-            }
-
-            fn visit_u64<E: Error>(self, number: u64) -> Result<Number, E> {
-                Ok(Number(number))
-            }
-        }
-        deserializer.deserialize_any(Reading)
+        let number = match Value::deserialize(deserializer)? {
+            Value::String(text) => text.parse().ok(),
+            other => other.as_u64(),
+        };
+        let invalid = || D::Error::custom("expected a number, possibly as a text");
+        number.map(Self).ok_or_else(invalid)
     }
 }
 
@@ -180,7 +167,7 @@ pub(super) fn get(key: &[u8]) -> Value {
     json!({"request_range": {"key": base64(key)}})
 }
 
-/// A page of keys from one on, at a revision; 0: the newest.
+/// Reads up to `limit` keys in `from..end` at a revision; 0 means the newest.
 pub(super) fn page(from: &[u8], end: &[u8], revision: u64, limit: u64) -> Value {
     json!({
         "key": base64(from),
@@ -190,7 +177,7 @@ pub(super) fn page(from: &[u8], end: &[u8], revision: u64, limit: u64) -> Value 
     })
 }
 
-/// Comparison: the last change of a key was this; 0: there is none.
+/// Checks that the key was last written at `mod_revision`; 0 means that it does not exist.
 pub(super) fn is_at(key: &[u8], mod_revision: u64) -> Value {
     json!({
         "target": "MOD",
@@ -200,7 +187,7 @@ pub(super) fn is_at(key: &[u8], mod_revision: u64) -> Value {
     })
 }
 
-/// Comparison: no key from one on, before another one, was written after a revision.
+/// Checks that no key in `from..end` was written after `revision`.
 pub(super) fn is_unwritten_since(from: &[u8], end: &[u8], revision: u64) -> Value {
     json!({
         "target": "MOD",
@@ -209,10 +196,6 @@ pub(super) fn is_unwritten_since(from: &[u8], end: &[u8], revision: u64) -> Valu
         "range_end": base64(end),
         "mod_revision": (revision + 1).to_string(),
     })
-}
-
-pub(super) fn txn(compare: Vec<Value>, success: Vec<Value>) -> Value {
-    json!({"compare": compare, "success": success})
 }
 
 /// A watch of all keys with a prefix, from a revision on.

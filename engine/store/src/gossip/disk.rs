@@ -136,7 +136,7 @@ impl Disk {
             metadata,
         };
         if let Err(error) = self.save(&saved) {
-            warn!(error = error.reason, "the file of configurations");
+            warn!(error = error.to_string(), "the file of configurations");
         }
     }
 
@@ -168,10 +168,10 @@ impl Disk {
         };
         match &mut self.log {
             Some(log) => log.add(saved, all),
-            None => Err(WriteError {
-                may_be_written: false,
-                reason: format!("{}: cannot be used", self.path.display()),
-            }),
+            None => Err(WriteError::NotWritten(format!(
+                "{}: cannot be used",
+                self.path.display()
+            ))),
         }
     }
 

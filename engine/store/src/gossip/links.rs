@@ -1,18 +1,17 @@
 //! Takes this node's gossip thread, and gives the store its members and a way to exchange requests
 //! with them.
 
+use crate::kv::protocol::Boxed;
 use ringscrape_cluster::store::Members;
-use ringscrape_gossip::{GossipThread, StoreQuestion, StoreSlot, ToGossip};
+use ringscrape_gossip::{GossipThread, StoreQuestion, StoreSlot, ToGossip, ask_peer, request};
 use ringscrape_shard::clock;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// Questions of other members that may wait; more are refused.
 const QUESTIONS_MAX: usize = 64;
 
-pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub(crate) type BoxFuture<T> = Boxed<'static, T>;
 
 /// The store's view of the cluster. Tests replace it with links in memory.
 pub(crate) trait Links: Send + Sync + 'static {
@@ -57,30 +56,13 @@ impl Links for GossipLinks {
     fn members(&self) -> BoxFuture<Result<Members, String>> {
         let mailbox = self.mailbox.clone();
         Box::pin(async move {
-            let (answer, answered) = oneshot::channel();
-            let asked = mailbox.send(ToGossip::Status(answer)).await;
-            asked.map_err(|_| ended())?;
-            let status = answered.await.map_err(|_| ended())?;
+            let status = request(&mailbox, ToGossip::Status).await?;
             let members = Members::of(&status.snapshot, clock::now_ms());
             members.ok_or_else(|| "this node has not found its cluster yet".to_owned())
         })
     }
 
     fn ask(&self, to: &Arc<str>, question: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>> {
-        let (mailbox, to) = (self.mailbox.clone(), to.clone());
-        Box::pin(async move {
-            let (answer, answered) = oneshot::channel();
-            let ask = ToGossip::Ask {
-                to,
-                question,
-                answer,
-            };
-            mailbox.send(ask).await.map_err(|_| ended())?;
-            answered.await.unwrap_or_else(|_| Err(ended()))
-        })
+        Box::pin(ask_peer(self.mailbox.clone(), to.clone(), question))
     }
-}
-
-fn ended() -> String {
-    "the gossip thread has ended".to_owned()
 }

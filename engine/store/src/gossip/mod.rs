@@ -13,9 +13,8 @@ mod saved;
 pub use links::GossipLinks;
 
 use super::driver::{Backend, Publisher};
-use super::log::WriteError;
-use super::plan::plan;
-use super::{Applied, Change, Configs, Outcome, StoreError};
+use super::plan::changes_nothing;
+use super::{Applied, Change, Configs, StoreError};
 use disk::Disk;
 use links::Links;
 use ringscrape_cluster::store::{
@@ -143,7 +142,7 @@ impl Shared {
     async fn take(&self, entries: Vec<Held>) -> Result<(), StoreError> {
         let taken = self.with_disk(move |disk, _| {
             let verdict = disk.replica.judge(entries);
-            disk.store(&verdict).map_err(unwritten)
+            Ok(disk.store(&verdict)?)
         });
         report(&taken.await?);
         Ok(())
@@ -203,7 +202,7 @@ impl Shared {
                     return Ok((Answer::Failed(reason.to_owned()), Vec::new()));
                 }
                 let verdict = disk.replica.judge(entries);
-                let lost = disk.store(&verdict).map_err(unwritten)?;
+                let lost = disk.store(&verdict)?;
                 let mut bytes = 0;
                 let entries = wanted.iter().filter_map(|name| disk.replica.held(name));
                 // Entries may have grown since they were compared. The rest follows later.
@@ -233,10 +232,9 @@ impl Shared {
 
 /// Plans the changes and saves them on this node. Gives the entries to send to the others.
 fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>>), StoreError> {
-    let configs = disk.configs.clone();
-    let outcomes = plan(|name| configs.by_name.get(name).map(|one| &**one), changes)?;
-    if outcomes.iter().all(|one| *one == Outcome::Unchanged) {
-        let revision = configs.revision;
+    let outcomes = disk.configs.plan(changes)?;
+    if changes_nothing(&outcomes) {
+        let revision = disk.configs.revision;
         return Ok((Applied { revision, outcomes }, Vec::new()));
     }
     let entries = disk.entries(changes, &outcomes, clock::now_ms());
@@ -265,21 +263,14 @@ fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>
     }
     let written = entries.iter().cloned().map(Held::from);
     let verdict = disk.replica.judge(written.collect());
-    disk.store(&verdict).map_err(unwritten)?;
+    disk.store(&verdict)?;
     let revision = disk.replica.revision();
     Ok((Applied { revision, outcomes }, entries))
 }
 
-fn unwritten(error: WriteError) -> StoreError {
-    match error.may_be_written {
-        true => StoreError::Unconfirmed(error.reason),
-        false => StoreError::Refused(error.reason),
-    }
-}
-
 async fn answer_all(shared: Arc<Shared>, mut questions: mpsc::Receiver<StoreQuestion>) {
     let permits = Arc::new(Semaphore::new(ANSWERS_AT_ONCE));
-    while let Ok(place) = permits.clone().acquire_owned().await {
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         let Some(question) = questions.recv().await else {
             return;
         };
@@ -292,7 +283,7 @@ async fn answer_all(shared: Arc<Shared>, mut questions: mpsc::Receiver<StoreQues
             };
             // The peer may have stopped waiting.
             let _ = question.answer.send(packing::pack(answer.write()).await);
-            drop(place);
+            drop(permit);
         });
     }
 }

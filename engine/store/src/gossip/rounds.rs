@@ -23,7 +23,7 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 const STARTUP_PAUSE: Duration = Duration::from_millis(100);
 /// How many rounds may have the short pause.
 const STARTUP_ROUNDS: u32 = 100;
-/// Members that are compared with in one round, each round others.
+/// How many peers one round syncs with. Successive rounds take the next ones.
 const PEERS_PER_ROUND: usize = 3;
 /// After so many rounds a majority is compared with, and old removals are forgotten.
 const ROUNDS_PER_MAJORITY_SYNC: u64 = 60;
@@ -31,6 +31,9 @@ const ROUNDS_PER_MAJORITY_SYNC: u64 = 60;
 const SYNC_GAP_MAX: Duration = Duration::from_secs(300);
 /// Exchanges with one member in a row.
 const EXCHANGES_MAX: u32 = 64;
+
+/// Why a sync with a peer failed. It is only shown.
+type SyncError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The last sync with a majority.
 #[derive(Debug, Clone, Copy)]
@@ -42,43 +45,39 @@ struct MajoritySync {
 
 impl Shared {
     /// Reconciles with one peer. Gives the generation of this replica that matches it.
-    pub(super) async fn sync(self: &Arc<Self>, peer: &Arc<str>) -> Result<u64, String> {
+    pub(super) async fn sync(self: &Arc<Self>, peer: &Arc<str>) -> Result<u64, SyncError> {
         for _ in 0..EXCHANGES_MAX {
             let digest = self.with_disk(|disk, _| Ok((disk.generation, disk.replica.digest())));
-            let (generation, digest) = digest.await.map_err(|error| error.to_string())?;
+            let (generation, digest) = digest.await?;
             // Only writes have no mark.
             let mark = Some(digest.mark.unwrap_or(u64::MAX));
             let (theirs, known) = match self.ask(peer, &Question::Compare(digest)).await? {
-                Answer::Equal => return self.is_equal(generation).await,
+                Answer::Equal => return self.mark_compared(generation).await,
                 Answer::Different { digest, known } => (digest, known),
                 Answer::Stale => {
-                    self.forget(generation)
-                        .await
-                        .map_err(|error| error.to_string())?;
+                    self.forget(generation).await?;
                     continue;
                 }
-                Answer::Failed(reason) => return Err(reason),
-                Answer::Stored { .. } => return Err("an answer to another question".to_owned()),
+                Answer::Failed(reason) => return Err(reason.into()),
+                Answer::Stored { .. } => return Err("an answer to another question".into()),
             };
             let exchange = self.with_disk(move |disk, _| {
                 let meeting = disk.replica.meet(&theirs);
                 Ok((meeting, disk.replica.exchange(&theirs, &known)))
             });
-            let exchange = match exchange.await.map_err(|error| error.to_string())? {
+            let exchange = match exchange.await? {
                 (Meeting::Good, exchange) => exchange,
                 (Meeting::TheyAreStale, _) => {
-                    return Err("it was away for too long and does not know it yet".to_owned());
+                    return Err("it was away for too long and does not know it yet".into());
                 }
                 (Meeting::WeAreStale, _) => {
-                    self.forget(generation)
-                        .await
-                        .map_err(|error| error.to_string())?;
+                    self.forget(generation).await?;
                     continue;
                 }
             };
             if exchange.entries.is_empty() && exchange.wanted.is_empty() {
                 // The replicas differ only in which deletions have expired.
-                return self.is_equal(generation).await;
+                return self.mark_compared(generation).await;
             }
             let question = Question::Exchange {
                 mark,
@@ -86,28 +85,22 @@ impl Shared {
                 wanted: exchange.wanted,
             };
             match self.ask(peer, &question).await? {
-                Answer::Stored { entries, .. } => {
-                    let taken = self.take(entries).await;
-                    taken.map_err(|error| error.to_string())?;
-                }
-                Answer::Stale => self
-                    .forget(generation)
-                    .await
-                    .map_err(|error| error.to_string())?,
-                Answer::Failed(reason) => return Err(reason),
-                _ => return Err("an answer to another question".to_owned()),
+                Answer::Stored { entries, .. } => self.take(entries).await?,
+                Answer::Stale => self.forget(generation).await?,
+                Answer::Failed(reason) => return Err(reason.into()),
+                _ => return Err("an answer to another question".into()),
             }
         }
-        Err("they write faster than they are caught up with".to_owned())
+        Err("they write faster than they are caught up with".into())
     }
 
     /// Records that this generation of the replica matches a peer.
-    async fn is_equal(&self, generation: u64) -> Result<u64, String> {
+    async fn mark_compared(&self, generation: u64) -> Result<u64, SyncError> {
         let noted = self.with_disk(move |disk, _| {
             disk.is_compared |= disk.generation == generation;
             Ok(generation)
         });
-        noted.await.map_err(|error| error.to_string())
+        Ok(noted.await?)
     }
 
     async fn ask(&self, peer: &Arc<str>, question: &Question) -> Result<Answer, String> {
@@ -319,7 +312,7 @@ impl Shared {
         let results: Vec<_> = syncs.collect().await;
         for (peer, result) in results {
             if let Err(reason) = result {
-                debug!(node = %peer, reason, "cannot compare configurations");
+                debug!(node = %peer, reason = reason.to_string(), "cannot compare configurations");
             }
         }
     }

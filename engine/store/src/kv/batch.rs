@@ -12,7 +12,7 @@ use super::keys::RESERVED;
 use super::protocol::{Check, Failure, Listing, Operation, Retry, Versioned};
 use super::value::{self, Envelope};
 use super::{KvStore, unique_id};
-use crate::plan::plan;
+use crate::plan::{changes_nothing, plan};
 use crate::{Applied, Change, Outcome, StoreError};
 use ringscrape_shard::clock;
 use serde::{Deserialize, Serialize};
@@ -166,8 +166,7 @@ impl KvStore {
         let mut staged: Option<(Vec<Outcome>, usize)> = None;
         for _ in 0..ATTEMPTS_MAX {
             let listing = self.list_settled().await?;
-            let by_name = &listing.configs.by_name;
-            let outcomes = plan(|name| by_name.get(name).map(|one| &**one), changes)?;
+            let outcomes = listing.configs.plan(changes)?;
             let revision = listing.configs.revision;
             if changes_nothing(&outcomes) {
                 return Ok(Applied { revision, outcomes });
@@ -281,6 +280,11 @@ impl KvStore {
             |error| Failure::Refused(format!("a committed batch cannot be read: {error}"));
         let Pending { id, parts } = serde_json::from_slice(&found.value).map_err(unreadable)?;
         let still_pending = [Check::At(keys.pending(), found.revision)];
+        let commit = async |operations: &[Operation]| {
+            self.server
+                .commit(&still_pending, operations, Retry::Always)
+                .await
+        };
         let end = [
             Operation::Delete(keys.pending()),
             Operation::DeletePrefix(keys.batch(&id)),
@@ -290,12 +294,7 @@ impl KvStore {
             let Some(part) = self.get(keys.part(&id, number)).await? else {
                 // If the batch is still pending, another program has deleted the part. Waiting
                 // for it would block all nodes for ever.
-                if self
-                    .server
-                    .commit(&still_pending, &end, Retry::Always)
-                    .await?
-                    .is_some()
-                {
+                if commit(&end).await?.is_some() {
                     warn!(
                         batch = id,
                         part = number,
@@ -310,26 +309,13 @@ impl KvStore {
                     .iter()
                     .map(|one| self.operation(&one.name, one.put.as_ref()))
                     .collect();
-                if self
-                    .server
-                    .commit(&still_pending, &copies, Retry::Always)
-                    .await?
-                    .is_none()
-                {
+                if commit(&copies).await?.is_none() {
                     return Ok(None);
                 }
             }
         }
-        self.server
-            .commit(&still_pending, &end, Retry::Always)
-            .await
+        commit(&end).await
     }
-}
-
-fn changes_nothing(outcomes: &[Outcome]) -> bool {
-    outcomes
-        .iter()
-        .all(|outcome| *outcome == Outcome::Unchanged)
 }
 
 fn envelope(change: &Change) -> Option<Envelope> {

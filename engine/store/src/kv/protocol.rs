@@ -101,6 +101,9 @@ pub(crate) enum Failure {
     /// The request was not executed, and repeating it will not help.
     #[error("{0}")]
     Refused(String),
+    /// The request was not executed, because its token is missing or has expired.
+    #[error("{0}")]
+    Unauthenticated(String),
 }
 
 impl Failure {
@@ -117,7 +120,9 @@ impl Failure {
 impl From<Failure> for StoreError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(text) | Failure::TooLarge(text) => Self::Refused(text),
+            Failure::Refused(text) | Failure::Unauthenticated(text) | Failure::TooLarge(text) => {
+                Self::Refused(text)
+            }
             failure => Self::NotConnected(failure.to_string()),
         }
     }

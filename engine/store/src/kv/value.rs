@@ -17,26 +17,14 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 pub(super) struct Envelope {
     pub(super) text: Arc<str>,
     #[serde(default)]
-    origin: Source,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct Source {
-    managed_by: String,
-    changed_by: String,
-    changed_ms: i64,
+    origin: Origin,
 }
 
 impl Envelope {
     pub(super) fn new(text: &Arc<str>, origin: &Origin) -> Self {
         Self {
             text: text.clone(),
-            origin: Source {
-                managed_by: origin.managed_by.clone(),
-                changed_by: origin.changed_by.clone(),
-                changed_ms: origin.changed_ms,
-            },
+            origin: origin.clone(),
         }
     }
 
@@ -52,14 +40,7 @@ pub(super) fn read(name: &str, value: &[u8], revision: u64) -> StoredConfig {
         _ => None,
     };
     let (text, origin) = match envelope {
-        Some(Envelope { text, origin }) => (
-            text,
-            Origin {
-                managed_by: origin.managed_by,
-                changed_by: origin.changed_by,
-                changed_ms: origin.changed_ms,
-            },
-        ),
+        Some(Envelope { text, origin }) => (text, origin),
         None => (read_text(value).into(), Origin::default()),
     };
     StoredConfig {
@@ -71,26 +52,19 @@ pub(super) fn read(name: &str, value: &[u8], revision: u64) -> StoredConfig {
 }
 
 fn read_text(value: &[u8]) -> String {
-    let inflated;
-    let bytes = if value.starts_with(&GZIP) {
-        let mut text = Vec::new();
+    let mut bytes = Vec::new();
+    if value.starts_with(&GZIP) {
         let decoder = flate2::read::MultiGzDecoder::new(value);
-        match decoder.take(TEXT_BYTES_MAX + 1).read_to_end(&mut text) {
-            Ok(len) if len as u64 > TEXT_BYTES_MAX => {
-                return format!("unreadable: more than {TEXT_BYTES_MAX} bytes after gzip");
-            }
-            Ok(_) => {}
-            Err(error) => return format!("unreadable: gzip ({error})"),
+        if let Err(error) = decoder.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes) {
+            return format!("unreadable: gzip ({error})");
         }
-        inflated = text;
-        &inflated[..]
+        if bytes.len() as u64 > TEXT_BYTES_MAX {
+            return format!("unreadable: more than {TEXT_BYTES_MAX} bytes after gzip");
+        }
     } else {
-        value
-    };
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.to_owned(),
-        Err(_) => "unreadable: not UTF-8".to_owned(),
+        bytes.extend(value);
     }
+    String::from_utf8(bytes).unwrap_or_else(|_| "unreadable: not UTF-8".to_owned())
 }
 
 #[cfg(test)]

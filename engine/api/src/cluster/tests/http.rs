@@ -1,9 +1,9 @@
-//! The cluster's paths asked by HTTP, with a control loop and another node that are played.
+//! Tests the cluster's routes over HTTP, with a fake control loop and a fake peer.
 
 use super::*;
 use ringscrape_server::{Sites, serve};
 
-/// Another node that says how all of its targets are, and how much it logs.
+/// A cluster in which only the peer `b` answers.
 #[derive(Debug)]
 struct OtherNode;
 
@@ -33,10 +33,7 @@ async fn answer_all(mut asked: mpsc::Receiver<Query>) {
             Query::Fleet(answer) => {
                 let mut fleet = some_view().1;
                 fleet.peers = Some(Arc::new(OtherNode));
-                fleet.timeline = Some(Arc::new(Timeline::new(
-                    "a".into(),
-                    vec![(0, plain(&["a", "b", "gone"]))],
-                )));
+                fleet.timeline = Some(steady(plain(&["a", "b", "gone"])));
                 answer.send(fleet).ok().unwrap();
             }
             Query::Health { keys, answer } => {
@@ -160,7 +157,7 @@ async fn the_ring_of_grafana_agent() {
         "tokens": [],
     });
     assert_eq!((&ring["shards"][0], &ring["now"]), (&first, &json!(seen)));
-    // Who looks with a browser sees the page of the cluster.
+    // A browser is redirected to the cluster's page.
     let answer = api.client.get(&url).send().await.unwrap();
     assert_eq!(
         (answer.status().as_u16(), answer.url().path()),
@@ -171,63 +168,44 @@ async fn the_ring_of_grafana_agent() {
 #[tokio::test]
 async fn pages_of_targets() {
     let api = Api::start(false).await;
-    let (_, own) = api.get("/api/v1/cluster/targets?limit=1000").await;
-    let list = own["data"]["targets"].as_array().unwrap();
-    assert_eq!((list.len(), own["data"]["total"].as_u64()), (11, Some(11)));
-    for target in list {
-        assert_eq!(
-            target["health"].is_null(),
-            target["owner"] != "a",
-            "{target}"
-        );
+    let page = async |query: &str| {
+        let (_, mut answer) = api.get(&format!("/api/v1/cluster/targets?{query}")).await;
+        answer["data"].take()
+    };
+    let own = page("limit=1000").await;
+    let list = own["targets"].as_array().unwrap();
+    assert_eq!((list.len(), own["total"].as_u64()), (11, Some(11)));
+    for one in list {
+        assert_eq!(one["health"].is_null(), one["owner"] != "a", "{one}");
     }
-    let (_, all) = api
-        .get("/api/v1/cluster/targets?limit=1000&scope=all")
-        .await;
-    for target in all["data"]["targets"].as_array().unwrap() {
-        assert_eq!(
-            target["health"].is_null(),
-            target["owner"] == "gone",
-            "{target}"
-        );
+    let all = page("limit=1000&scope=all").await;
+    for one in all["targets"].as_array().unwrap() {
+        assert_eq!(one["health"].is_null(), one["owner"] == "gone", "{one}");
     }
-    assert_eq!(all["data"]["warnings"], json!(["gone: no connection"]));
-    let (_, page) = api.get("/api/v1/cluster/targets?offset=9&limit=1").await;
-    assert_eq!(page["data"]["targets"][0], list.get(9).cloned().unwrap());
-    let (_, down) = api
-        .get("/api/v1/cluster/targets?state=down&scope=all")
-        .await;
-    assert_eq!(down["data"]["matched"], 1);
-    assert_eq!(down["data"]["targets"][0]["health"]["lastError"], "refused");
-    let (_, found) = api
-        .get("/api/v1/cluster/targets?search=0.7:&job=node")
-        .await;
-    assert_eq!(
-        found["data"]["targets"][0]["url"],
-        "http://10.0.0.7:9100/metrics"
-    );
-    let (_, of_node) = api.get("/api/v1/cluster/targets?node=gone").await;
-    let owners = of_node["data"]["targets"].as_array().unwrap();
+    assert_eq!(all["warnings"], json!(["gone: no connection"]));
+
+    assert_eq!(page("offset=9&limit=1").await["targets"][0], list[9]);
+    let down = page("state=down&scope=all").await;
+    assert_eq!(down["matched"], 1);
+    assert_eq!(down["targets"][0]["health"]["lastError"], "refused");
+    let found = page("search=0.7:&job=node").await;
+    assert_eq!(found["targets"][0]["url"], "http://10.0.0.7:9100/metrics");
+    let of_node = page("node=gone").await;
+    let owners = of_node["targets"].as_array().unwrap();
     assert!(!owners.is_empty() && owners.iter().all(|target| target["owner"] == "gone"));
-    let (_, sorted) = api
-        .get("/api/v1/cluster/targets?sort=health&scope=all&per_job=2")
-        .await;
-    let sorted = &sorted["data"];
-    assert_eq!(sorted["targets"][0], down["data"]["targets"][0]);
+
+    let sorted = page("sort=health&scope=all&per_job=2").await;
+    assert_eq!(sorted["targets"][0], down["targets"][0]);
     assert_eq!(sorted["targets"][2]["job"], "own");
     let counts = json!({"name": "node", "targets": 10, "matched": 10, "up": 9, "down": 1});
     assert_eq!(sorted["jobs"][0], counts);
-    let (_, reversed) = api
-        .get("/api/v1/cluster/targets?sort=-url&job=node&per_job=2")
-        .await;
-    assert_eq!(reversed["data"]["targets"][9]["url"], list[0]["url"]);
+    let reversed = page("sort=-url&job=node&per_job=2").await;
+    assert_eq!(reversed["targets"][9]["url"], list[0]["url"]);
+
     for bad in ["sort=size", "state=ill", "limit=x", "scope=none"] {
         let (status, answer) = api.get(&format!("/api/v1/cluster/targets?{bad}")).await;
-        assert_eq!(
-            (status, &answer["errorType"]),
-            (400, &json!("bad_data")),
-            "{answer}"
-        );
+        assert_eq!(status, 400, "{answer}");
+        assert_eq!(answer["errorType"], "bad_data");
     }
 }
 

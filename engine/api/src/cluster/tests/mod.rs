@@ -25,23 +25,26 @@ mod replicas;
 
 const NOW_MS: i64 = 1_800_000_000_000;
 
+/// The targets of a job with these keys, all in one rack.
+pub(crate) fn targets_of(job: &str, rack: &str, addresses: &[String]) -> Vec<Arc<Target>> {
+    let text = format!("scrape_configs: [{{{job}}}]");
+    let config = Config::parse(Path::new("c.yml"), &text, &|_| None).unwrap();
+    let labels = |address: &String| Labels::from_pairs([("__address__", address.as_str())]);
+    let group = ringscrape_target::TargetGroup {
+        source: "s".into(),
+        targets: addresses.iter().map(labels).collect(),
+        labels: Labels::from_pairs([("rack", rack)]),
+        objects: None,
+    };
+    targets(&config.scrape_configs[0], &[Arc::new(group)]).targets
+}
+
 /// `count` targets of job `node`, and one of job `own`.
 fn some_targets(count: u32) -> Vec<Arc<Target>> {
-    let text = "scrape_configs:\n- job_name: node\n- job_name: own\n";
-    let config = Config::parse(Path::new("c.yml"), text, &|_| None).unwrap();
-    let job = |index: usize, addresses: Vec<String>| {
-        let group = ringscrape_target::TargetGroup {
-            source: "s".into(),
-            targets: (addresses.iter())
-                .map(|address| Labels::from_pairs([("__address__", address.as_str())]))
-                .collect(),
-            labels: Labels::from_pairs([("rack", format!("r{index}"))]),
-            objects: None,
-        };
-        targets(&config.scrape_configs[index], &[Arc::new(group)]).targets
-    };
-    let mut all = job(0, (0..count).map(|n| format!("10.0.0.{n}:9100")).collect());
-    all.extend(job(1, vec!["127.0.0.1:9100".to_owned()]));
+    let addresses = Vec::from_iter((0..count).map(|n| format!("10.0.0.{n}:9100")));
+    let mut all = targets_of("job_name: node", "r0", &addresses);
+    let own = ["127.0.0.1:9100".to_owned()];
+    all.extend(targets_of("job_name: own", "r1", &own));
     all
 }
 
@@ -77,6 +80,16 @@ fn plain(names: &[&str]) -> Arc<View> {
     view(&members)
 }
 
+/// Node `a`'s timeline with a single view.
+fn steady(view: Arc<View>) -> Arc<Timeline> {
+    Arc::new(Timeline::new("a".into(), vec![(0, view)]))
+}
+
+fn first_owner(mut fleet: Fleet) -> OwnerView {
+    let query = TargetQuery::parse("job=node").unwrap();
+    owners(&mut fleet, &query, None).unwrap().owners.remove(0)
+}
+
 /// b joined ten seconds ago, c joins in ten.
 fn three() -> Arc<Timeline> {
     Arc::new(Timeline::new(
@@ -104,12 +117,8 @@ fn fleet(timeline: Option<Arc<Timeline>>, count: u32) -> Fleet {
 fn owners_say_since_when_and_who_is_next() {
     let mut fleet = fleet(Some(three()), 200);
     let timeline = fleet.timeline.clone().unwrap();
-    let all = owners(
-        &mut fleet,
-        &TargetQuery::parse("job=node").unwrap(),
-        Some("b"),
-    )
-    .unwrap();
+    let query = TargetQuery::parse("job=node").unwrap();
+    let all = owners(&mut fleet, &query, Some("b")).unwrap();
     assert_eq!((all.matched, all.owners.len()), (200, 100));
     let [old, now, next] = [0, 1, 2].map(|index| &timeline.views()[index].1);
     let mut joined = 0;
@@ -141,14 +150,7 @@ fn owners_say_since_when_and_who_is_next() {
 
 #[test]
 fn reasons() {
-    let why = |view: Arc<View>| {
-        let timeline = Arc::new(Timeline::new("a".into(), vec![(0, view)]));
-        let mut fleet = fleet(Some(timeline), 1);
-        let query = TargetQuery::parse("job=node").unwrap();
-        owners(&mut fleet, &query, None).unwrap().owners[0]
-            .why
-            .clone()
-    };
+    let why = |view| first_owner(fleet(Some(steady(view)), 1)).why;
     assert_eq!(why(view(&[])), "no active member has job node");
     let idle = view(&[("a", stage(true, 0, 1))]);
     assert_eq!(
@@ -207,41 +209,21 @@ fn zoned(members: &[(&str, &str, u32)]) -> Fleet {
         }
     };
     let view = Arc::new(View::new(members.iter().map(active).collect()));
-    fleet.timeline = Some(Arc::new(Timeline::new("a".into(), vec![(0, view)])));
+    fleet.timeline = Some(steady(view));
     fleet
 }
 
 #[test]
-fn zones_and_budgets_are_told() {
-    let of_first = |fleet: &mut Fleet| {
-        let query = TargetQuery::parse("job=node").unwrap();
-        let first = owners(fleet, &query, None).unwrap().owners.remove(0);
-        (first.owner.unwrap_or_default(), first.why)
-    };
-    for (members, owner, said) in [
-        (
-            [("a", "us", 2_000), ("b", "eu", 2_000)],
-            "b",
-            "in the target's zone eu",
-        ),
-        (
-            [("a", "us", 2_000), ("b", "eu", 800)],
-            "a",
-            "the target's zone eu is full",
-        ),
-        (
-            [("a", "us", 800), ("b", "", 2_000)],
-            "b",
-            "no member is in the target's zone eu",
-        ),
-        (
-            [("a", "us", 800), ("b", "eu", 899)],
-            "",
-            "no member has room for it",
-        ),
+fn reasons_name_zones_and_budgets() {
+    for (budget_a, zone_b, budget_b, expected, reason) in [
+        (2_000, "eu", 2_000, "b", "in the target's zone eu"),
+        (2_000, "eu", 800, "a", "the target's zone eu is full"),
+        (800, "", 2_000, "b", "no member is in the target's zone eu"),
+        (800, "eu", 899, "", "no member has room for it"),
     ] {
-        let (found, why) = of_first(&mut zoned(&members));
-        assert!(found == owner && why.contains(said), "{found}: {why}");
+        let found = first_owner(zoned(&[("a", "us", budget_a), ("b", zone_b, budget_b)]));
+        assert_eq!(found.owner.unwrap_or_default(), expected);
+        assert!(found.why.contains(reason), "{}", found.why);
     }
     let mut refusing = zoned(&[("a", "us", 800), ("b", "eu", 899)]);
     let (refused, url) = refused_targets(&refusing);
@@ -249,11 +231,7 @@ fn zones_and_budgets_are_told() {
     let mut status = ClusterView::default();
     status::count_targets(&mut status, &refusing);
     assert_eq!((status.targets_unowned, status.targets_refused), (1, 1));
-    let query = PageQuery::parse(&std::collections::HashMap::from([(
-        "state".into(),
-        "unowned".into(),
-    )]))
-    .unwrap();
+    let query = PageQuery::parse(&[("state".into(), "unowned".into())].into()).unwrap();
     let found = page(&mut refusing, &query, &std::collections::HashMap::new());
     assert_eq!(found.matched, 1);
     assert!(
@@ -273,16 +251,13 @@ fn what_if_counts_what_moves() {
     assert_eq!((without.moved, without.unowned), (of("b").before, 0));
     let error = what_if(&fleet, "x").unwrap_err();
     assert_eq!(error, "\"x\" is no active member; these are: a, b");
-    let mut alone = fleet;
-    alone.timeline = Some(Arc::new(Timeline::new(
-        "a".into(),
-        vec![(0, plain(&["a"]))],
-    )));
-    let nobody = what_if(&alone, "a").unwrap();
+    let mut unclustered = fleet;
+    unclustered.timeline = Some(steady(plain(&["a"])));
+    let nobody = what_if(&unclustered, "a").unwrap();
     assert_eq!((nobody.moved, nobody.unowned), (200, 200));
-    alone.timeline = None;
+    unclustered.timeline = None;
     assert!(
-        what_if(&alone, "a")
+        what_if(&unclustered, "a")
             .unwrap_err()
             .contains("without a cluster")
     );
@@ -364,7 +339,7 @@ fn some_snapshot() -> Snapshot {
 /// The cluster of the golden page.
 pub(crate) fn some_view() -> (ClusterView, Fleet) {
     let now = view(&[("a", stage(true, 2, 1)), ("b", stage(true, 2, 9))]);
-    let timeline = Arc::new(Timeline::new("a".into(), vec![(0, now.clone())]));
+    let timeline = steady(now.clone());
     let setup = status::Setup {
         name: "blue",
         minimum_size: 2,
@@ -388,7 +363,7 @@ pub(crate) fn some_view() -> (ClusterView, Fleet) {
 #[test]
 fn a_node_without_a_cluster_owns_all() {
     let fleet = fleet(None, 10);
-    let mut page = status::alone(&fleet);
+    let mut page = status::unclustered(&fleet);
     status::count_targets(&mut page, &fleet);
     assert_eq!((page.targets, page.targets_unowned), (11, 0));
     assert_eq!((page.members.len(), page.members[0].targets), (1, 11));
@@ -423,20 +398,11 @@ fn moves_are_noted_once_and_for_an_hour() {
     };
     assert_eq!(join.flows[0], from_a);
     log.observe(&first, crashed, targets, NOW_MS + 10_000);
-    // A change that lies before one that is known.
-    views.insert(
-        2,
-        (
-            NOW_MS - 5_000,
-            view(&[("a", stage(true, 3, 1)), ("b", stage(true, 1, 1))]),
-        ),
-    );
-    log.observe(
-        &Timeline::new("a".into(), views),
-        crashed,
-        targets,
-        NOW_MS + 10_000,
-    );
+    // An earlier change becomes known late.
+    let reweighted = view(&[("a", stage(true, 3, 1)), ("b", stage(true, 1, 1))]);
+    views.insert(2, (NOW_MS - 5_000, reweighted));
+    let second = Timeline::new("a".into(), views);
+    log.observe(&second, crashed, targets, NOW_MS + 10_000);
     let causes: Vec<String> = log.moves().into_iter().map(|one| one.cause).collect();
     assert_eq!(causes, ["crash", "weight", "join"]);
     assert_eq!(log.totals()["join"], join.targets);

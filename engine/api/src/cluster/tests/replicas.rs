@@ -4,28 +4,14 @@ use super::*;
 
 #[test]
 fn replicas_are_told_apart() {
-    let replicated = || {
-        let text = "scrape_configs:\n- job_name: node\n  clustering: {replication_factor: 3, \
-                    replica_label: replica}\n";
-        let config = Config::parse(Path::new("c.yml"), text, &|_| None).unwrap();
-        let group = ringscrape_target::TargetGroup {
-            source: "s".into(),
-            targets: vec![Labels::from_pairs([("__address__", "10.0.0.1:9100")])],
-            labels: Labels::default(),
-            objects: None,
-        };
-        targets(&config.scrape_configs[0], &[Arc::new(group)]).targets
-    };
-    let said = |timeline: Option<Arc<Timeline>>| {
+    let job = "job_name: node, clustering: {replication_factor: 3, replica_label: replica}";
+    let owners_in = |timeline: Option<Arc<Timeline>>| {
         let mut fleet = fleet(timeline, 0);
-        fleet.targets = replicated();
+        fleet.targets = targets_of(job, "r", &["10.0.0.1:9100".to_owned()]);
         let query = TargetQuery::parse("http://10.0.0.1:9100/metrics").unwrap();
         owners(&mut fleet, &query, None).unwrap().owners
     };
-    let of_two = said(Some(Arc::new(Timeline::new(
-        "a".into(),
-        vec![(0, plain(&["a", "b"]))],
-    ))));
+    let of_two = owners_in(Some(steady(plain(&["a", "b"]))));
     let numbers: Vec<&str> = of_two.iter().map(|one| &*one.labels["replica"]).collect();
     assert_eq!(numbers, ["0", "1", "2"]);
     let owners: BTreeSet<&str> = of_two[..2]
@@ -44,11 +30,11 @@ fn replicas_are_told_apart() {
         "replica 2 (of 3): each active member that has job node and a weight has another replica; \
          it waits for one more"
     );
-    let alone = said(None);
-    let owners: Vec<Option<&str>> = alone.iter().map(|one| one.owner.as_deref()).collect();
+    let unclustered = owners_in(None);
+    let owners: Vec<Option<&str>> = unclustered.iter().map(|one| one.owner.as_deref()).collect();
     assert_eq!(owners, [Some("a"), None, None]);
     assert!(
-        alone[1]
+        unclustered[1]
             .why
             .contains("runs without a cluster: it scrapes replica 0")
     );

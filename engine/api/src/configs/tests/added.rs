@@ -1,10 +1,11 @@
-//! What Grafana Agent's API lacks.
+//! Tests the extensions of Grafana Agent's API: revisions, pages, batches, dry runs and tokens.
 
 use super::*;
 use serde_json::json;
 
-/// SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
-const HASH_OF_ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+fn put(name: &str, text: &str) -> Value {
+    json!({"action": "put", "name": name, "value": text})
+}
 
 fn tokens(role: &str) -> Access {
     Access::parse(&format!("ci {role} {HASH_OF_ABC}")).unwrap()
@@ -12,7 +13,7 @@ fn tokens(role: &str) -> Access {
 
 #[tokio::test]
 async fn etags_are_revisions() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let created = api.put("a", &with_job("x")).await;
     let tag = created.header("etag").unwrap().to_owned();
     assert_eq!(tag, "\"1\"");
@@ -37,7 +38,7 @@ async fn etags_are_revisions() {
 
 #[tokio::test]
 async fn conditions_that_do_not_hold_are_412() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let put = async |text: &str, header: (&str, &str)| {
         let answer = api.ask("PUT", "config/a", &with_job(text), &[header]).await;
         (answer.status, answer.json()["data"]["error"].clone())
@@ -66,7 +67,7 @@ async fn conditions_that_do_not_hold_are_412() {
 
 #[tokio::test]
 async fn lists_with_contents_come_in_pages() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     for name in ["a", "b", "c"] {
         let path = format!("config/{name}?managed_by=me");
         api.ask("PUT", &path, &with_job(name), &[]).await;
@@ -93,11 +94,7 @@ async fn lists_with_contents_come_in_pages() {
 
 #[tokio::test]
 async fn contents_need_the_flag_of_reading() {
-    let api = Api::start(Setup {
-        options: ApiOptions::default(),
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.options = ApiOptions::default()).await;
     let answer = api.get("configs?contents=true").await;
     assert_eq!(
         (answer.status, &*answer.text),
@@ -108,7 +105,7 @@ async fn contents_need_the_flag_of_reading() {
 
 #[tokio::test]
 async fn a_batch_is_made_as_a_whole() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.put("old", &with_job("moves")).await;
     let batch = json!({"managed_by": "sync", "changes": [
         {"action": "put", "name": "a", "value": with_job("moves"), "if_absent": true},
@@ -133,36 +130,25 @@ async fn a_batch_is_made_as_a_whole() {
 
 #[tokio::test]
 async fn of_a_batch_with_a_fault_nothing_is_made() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.put("a", &with_job("a")).await;
-    let good = json!({"action": "put", "name": "good", "value": with_job("good")});
-    let put = |name: &str, text: &str| json!({"action": "put", "name": name, "value": text});
+    let job = |name, job| put(name, &with_job(job));
+    let good = job("good", "good");
+    let delete_a = |mut change: Value| {
+        (change["action"], change["name"]) = ("delete".into(), "a".into());
+        vec![change]
+    };
     for (status, changes) in [
         (400, vec![put("b", "["), put("c", "x: 1")]),
-        (400, vec![put("b", &with_job("a"))]),
-        (
-            400,
-            vec![put("b", &with_job("j")), put("c", &with_job("j"))],
-        ),
-        (
-            400,
-            vec![put("b", &with_job("j")), put("b", &with_job("k"))],
-        ),
-        (400, vec![put("", &with_job("j"))]),
+        (400, vec![job("b", "a")]),
+        (400, vec![job("b", "j"), job("c", "j")]),
+        (400, vec![job("b", "j"), job("b", "k")]),
+        (400, vec![job("", "j")]),
         (400, vec![json!({"action": "put", "name": "b"})]),
-        (
-            400,
-            vec![json!({"action": "delete", "name": "a", "value": ""})],
-        ),
-        (
-            400,
-            vec![json!({"action": "delete", "name": "a", "if_revision": 1, "if_absent": true})],
-        ),
+        (400, delete_a(json!({"value": ""}))),
+        (400, delete_a(json!({"if_revision": 1, "if_absent": true}))),
         (404, vec![json!({"action": "delete", "name": "none"})]),
-        (
-            412,
-            vec![json!({"action": "delete", "name": "a", "if_revision": 9})],
-        ),
+        (412, delete_a(json!({"if_revision": 9}))),
     ] {
         let mut all = vec![good.clone()];
         all.extend(changes);
@@ -181,31 +167,22 @@ async fn of_a_batch_with_a_fault_nothing_is_made() {
         (&errors[0]["name"], &errors[1]["name"]),
         (&json!("b"), &json!("c"))
     );
-    assert!(
-        answer.error().contains("nothing was changed"),
-        "{}",
-        answer.text
-    );
-    assert_eq!(
-        api.batch("", &json!({"changes": [], "more": 1}))
-            .await
-            .status,
-        400
-    );
+    answer.assert_error(400, "nothing was changed");
+    let unknown_key = json!({"changes": [], "more": 1});
+    assert_eq!(api.batch("", &unknown_key).await.status, 400);
     assert_eq!(api.batch("", &json!({"changes": []})).await.status, 200);
 }
 
 #[tokio::test]
 async fn a_dry_run_tells_and_changes_nothing() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let secret = "remote_write: [{url: 'http://h/', headers: {X: HUSH}}]\n";
     api.put("a", &format!("{}{secret}", with_job("a"))).await;
     api.put("b", &with_job("b")).await;
-    let put = |name: &str, text: String| json!({"action": "put", "name": name, "value": text});
     let batch = json!({"managed_by": "sync", "changes": [
-        put("a", format!("{}{secret}", with_job("other"))),
-        put("b", with_job("b")),
-        put("c", with_job("c")),
+        put("a", &format!("{}{secret}", with_job("other"))),
+        put("b", &with_job("b")),
+        put("c", &with_job("c")),
     ]});
     let answer = api.batch("?dry_run=true", &batch).await;
     assert!(!answer.text.contains("HUSH"), "{}", answer.text);
@@ -241,16 +218,14 @@ async fn a_dry_run_tells_and_changes_nothing() {
 
 #[tokio::test]
 async fn an_owner_stays_unless_another_is_named() {
-    let api = Api::start(Setup::default()).await;
-    let owner =
-        async || api.get("configs?details=true").await.data()["items"][0]["managed_by"].clone();
+    let api = Api::start().await;
     api.ask("PUT", "config/a?managed_by=sync", &with_job("a"), &[])
         .await;
     api.put("a", &with_job("b")).await;
-    assert_eq!(owner().await, "sync");
+    assert_eq!(api.first_owner().await, "sync");
     api.ask("PUT", "config/a?managed_by=", &with_job("b"), &[])
         .await;
-    assert_eq!(owner().await, "");
+    assert_eq!(api.first_owner().await, "");
     let bad = api
         .ask("PUT", "config/a?managed_by=%0a", &with_job("b"), &[])
         .await;
@@ -258,55 +233,32 @@ async fn an_owner_stays_unless_another_is_named() {
 }
 
 #[tokio::test]
-async fn what_was_not_confirmed_is_503() {
-    let api = Api::start(Setup {
-        mode: Mode::Unconfirmed,
-        ..Setup::default()
-    })
-    .await;
-    let answer = api.put("a", &with_job("a")).await;
-    assert_eq!(answer.status, 503);
-    assert!(
-        answer.error().contains("may still appear"),
-        "{}",
-        answer.text
-    );
-    let api = Api::start(Setup {
-        mode: Mode::Gone,
-        is_embedded: true,
-        ..Setup::default()
-    })
-    .await;
-    assert_eq!(
-        api.put("a", &with_job("a")).await.status,
-        503,
-        "too few members"
-    );
-    let api = Api::start(Setup {
-        mode: Mode::Refuses,
-        ..Setup::default()
-    })
-    .await;
-    assert_eq!(api.put("a", &with_job("a")).await.status, 400);
+async fn errors_of_the_store_have_their_status() {
+    for (mode, is_embedded, status, error) in [
+        (Mode::Unconfirmed, false, 503, "may still appear"),
+        (Mode::Gone, true, 503, "cannot be reached"),
+        (Mode::Refuses, false, 400, "too large"),
+    ] {
+        let api = Api::with(|setup| (setup.mode, setup.is_embedded) = (mode, is_embedded)).await;
+        let answer = api.put("a", &with_job("a")).await;
+        answer.assert_error(status, error);
+    }
 }
 
 #[tokio::test]
 async fn what_is_too_large_is_refused() {
-    let api = Api::start(Setup {
-        config_bytes_max: 100,
-        configs_max: 1,
-        ..Setup::default()
+    let api = Api::with(|setup| {
+        setup.config_bytes_max = 100;
+        setup.configs_max = 1;
     })
     .await;
     let long = format!("{}#{}", with_job("a"), "x".repeat(100));
     assert_eq!(api.put("a", &long).await.status, 413);
-    let put = |name: &str, text: &str| json!({"action": "put", "name": name, "value": text});
     let answer = api.batch("", &json!({"changes": [put("a", &long)]})).await;
     assert_eq!((answer.status, api.names().len()), (400, 0));
     assert_eq!(api.put("a", &with_job("a")).await.status, 201);
     let answer = api.put("b", &with_job("b")).await;
-    assert_eq!(answer.status, 400);
-    assert!(answer.error().contains("may hold 1"), "{}", answer.text);
+    answer.assert_error(400, "may hold 1");
     assert_eq!(api.put("a", &with_job("c")).await.status, 200);
     let swap = json!({"changes": [put("b", &with_job("b")), {"action": "delete", "name": "a"}]});
     assert_eq!(api.batch("", &swap).await.status, 200);
@@ -314,11 +266,7 @@ async fn what_is_too_large_is_refused() {
 
 #[tokio::test]
 async fn tokens_decide_who_reads_and_writes() {
-    let api = Api::start(Setup {
-        access: tokens("read"),
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.access = tokens("read")).await;
     let answer = api.get("configs").await;
     assert_eq!(
         (answer.status, answer.header("www-authenticate")),
@@ -330,17 +278,9 @@ async fn tokens_decide_who_reads_and_writes() {
     let answer = api.ask("PUT", "config/a", &with_job("a"), &token).await;
     assert_eq!((answer.status, api.names().len()), (403, 0));
 
-    let api = Api::start(Setup {
-        access: tokens("write"),
-        ..Setup::default()
-    })
-    .await;
-    assert_eq!(
-        api.ask("PUT", "config/a", &with_job("a"), &token)
-            .await
-            .status,
-        201
-    );
+    let api = Api::with(|setup| setup.access = tokens("write")).await;
+    let answer = api.ask("PUT", "config/a", &with_job("a"), &token).await;
+    assert_eq!(answer.status, 201);
     let wrong = [("Authorization", "Bearer abd")];
     let batch = json!({"changes": []}).to_string();
     for (method, path, body) in [
@@ -349,11 +289,8 @@ async fn tokens_decide_who_reads_and_writes() {
         ("POST", "configs", batch),
         ("GET", "configs/a", String::new()),
     ] {
-        assert_eq!(
-            api.ask(method, path, &body, &wrong).await.status,
-            401,
-            "{method} {path}"
-        );
+        let answer = api.ask(method, path, &body, &wrong).await;
+        assert_eq!(answer.status, 401, "{method} {path}");
     }
     let page = api.ask("GET", "configs?details=true", "", &token).await;
     assert_eq!(page.data()["items"][0]["changed_by"], "ci");
@@ -361,35 +298,17 @@ async fn tokens_decide_who_reads_and_writes() {
 
 #[tokio::test]
 async fn closed_by_default_to_other_sites_and_hosts() {
-    let api = Api::start(Setup::default()).await;
-    let text = with_job("a");
-    for headers in [
-        ("Origin", "http://evil.example"),
-        ("Host", "rebound.example"),
-        ("X-Forwarded-For", "10.0.0.1"),
+    // `--web.enable-lifecycle` admits other hosts, but no pages of other sites.
+    for (lifecycle, header, status) in [
+        (false, ("Origin", "http://evil.example"), 403),
+        (false, ("Host", "rebound.example"), 403),
+        (false, ("X-Forwarded-For", "10.0.0.1"), 403),
+        (true, ("X-Forwarded-For", "10.0.0.1"), 201),
+        (true, ("Origin", "http://evil.example"), 403),
     ] {
-        let answer = api.ask("PUT", "config/a", &text, &[headers]).await;
-        assert_eq!(answer.status, 403, "{headers:?}");
+        let api = Api::with(|setup| setup.options.lifecycle = lifecycle).await;
+        let answer = api.ask("PUT", "config/a", &with_job("a"), &[header]).await;
+        assert_eq!(answer.status, status, "{header:?}");
+        assert_eq!(api.names().is_empty(), status == 403);
     }
-    assert!(api.names().is_empty());
-    let api = Api::start(Setup {
-        options: ApiOptions {
-            lifecycle: true,
-            ..ApiOptions::default()
-        },
-        ..Setup::default()
-    })
-    .await;
-    let behind_proxy = [("X-Forwarded-For", "10.0.0.1")];
-    assert_eq!(
-        api.ask("PUT", "config/a", &text, &behind_proxy)
-            .await
-            .status,
-        201
-    );
-    let foreign = [("Origin", "http://evil.example")];
-    assert_eq!(
-        api.ask("PUT", "config/a", &text, &foreign).await.status,
-        403
-    );
 }

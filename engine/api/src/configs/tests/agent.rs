@@ -1,15 +1,13 @@
-//! What Grafana Agent's API does: docs/sources/static/api and the tests of its config store.
+//! Tests that the API behaves as Grafana Agent's does (its docs/sources/static/api).
 
 use super::*;
 use crate::Health;
-use ringscrape_model::labels::Labels;
-use ringscrape_store::{Change, Condition, Origin};
-use ringscrape_target::targets;
+use crate::cluster::tests::targets_of;
 use serde_json::json;
 
 #[tokio::test]
 async fn list_is_names_in_an_envelope() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let answer = api.get("configs").await;
     assert_eq!(answer.status, 200);
     assert_eq!(answer.text, r#"{"data":{"configs":[]},"status":"success"}"#);
@@ -24,11 +22,7 @@ async fn list_is_names_in_an_envelope() {
 
 #[tokio::test]
 async fn without_the_service_there_is_no_config_store() {
-    let api = Api::start(Setup {
-        is_on: false,
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.is_on = false).await;
     let wanted = json!({"status": "error", "data": {"error": "no config store running"}});
     for (method, path) in [
         ("GET", "configs"),
@@ -51,10 +45,9 @@ async fn without_the_service_there_is_no_config_store() {
 #[tokio::test]
 async fn get_of_one_is_disabled_without_its_flag() {
     for is_on in [true, false] {
-        let api = Api::start(Setup {
-            options: ApiOptions::default(),
-            is_on,
-            ..Setup::default()
+        let api = Api::with(|setup| {
+            setup.options = ApiOptions::default();
+            setup.is_on = is_on;
         })
         .await;
         let answer = api.get("configs/exists").await;
@@ -69,7 +62,7 @@ async fn get_of_one_is_disabled_without_its_flag() {
 
 #[tokio::test]
 async fn get_of_one_is_yaml_under_its_name() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.put("exists", &with_job("a")).await;
     let answer = api.get("configs/exists").await;
     let value = "name: exists\nscrape_configs:\n- job_name: a\n";
@@ -79,7 +72,7 @@ async fn get_of_one_is_yaml_under_its_name() {
 
 #[tokio::test]
 async fn get_of_one_scrubs_secrets() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let text = "remote_write:\n- url: http://me:SCRUBME@localhost/\n  headers: {X-A: SCRUBME}\n";
     assert_eq!(api.put("exists", text).await.status, 201);
     let answer = api.get("configs/exists").await;
@@ -91,7 +84,7 @@ async fn get_of_one_scrubs_secrets() {
 
 #[tokio::test]
 async fn get_of_a_missing_one_is_404() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let answer = api.get("configs/does-not-exist").await;
     let error = json!({"error": "configuration does-not-exist does not exist"});
     assert_eq!(answer.json(), json!({"status": "error", "data": error}));
@@ -101,7 +94,7 @@ async fn get_of_a_missing_one_is_404() {
 #[tokio::test]
 async fn put_and_post_create_with_201_and_update_with_200_without_data() {
     for method in ["PUT", "POST"] {
-        let api = Api::start(Setup::default()).await;
+        let api = Api::start().await;
         for (text, status) in [("a", 201), ("b", 200), ("b", 200)] {
             let answer = api.ask(method, "config/x", &with_job(text), &[]).await;
             assert_eq!(
@@ -161,14 +154,14 @@ min_wal_time: 5m0s
 max_wal_time: 4h0m0s
 remote_flush_deadline: 1m0s
 ";
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let answer = api.ask("POST", "config/x", text, &[]).await;
     assert_eq!(answer.status, 201, "{}", answer.text);
 }
 
 #[tokio::test]
 async fn names_are_percent_decoded() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     assert_eq!(api.put("hello%2Fworld", &with_job("a")).await.status, 201);
     assert_eq!(api.names(), ["hello/world"]);
     let answer = api.get("configs/hello%2Fworld").await;
@@ -179,7 +172,7 @@ async fn names_are_percent_decoded() {
 
 #[tokio::test]
 async fn undecodable_names_are_400() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     for (method, path) in [
         ("GET", "configs/"),
         ("PUT", "config/"),
@@ -195,71 +188,46 @@ async fn undecodable_names_are_400() {
 
 #[tokio::test]
 async fn the_name_in_the_url_wins() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let text = format!("name: body\n{}", with_job("a"));
     assert_eq!(api.put("url", &text).await.status, 201);
     assert_eq!(api.names(), ["url"]);
 }
 
 #[tokio::test]
-async fn what_is_no_yaml_is_400() {
-    let api = Api::start(Setup::default()).await;
-    let answer = api.put("a", "scrape_configs: [").await;
-    assert_eq!(answer.status, 400);
-    assert!(
-        answer
-            .error()
-            .starts_with("could not unmarshal config: line"),
-        "{}",
-        answer.text
-    );
-    assert!(api.names().is_empty());
-}
-
-#[tokio::test]
-async fn unknown_keys_are_400() {
-    let api = Api::start(Setup::default()).await;
-    let answer = api.put("a", "scrape_confugs: []").await;
-    assert_eq!(answer.status, 400);
-    assert!(answer.error().contains("scrape_confugs"), "{}", answer.text);
-}
-
-#[tokio::test]
-async fn failed_validation_is_400() {
-    let api = Api::start(Setup::default()).await;
-    let answer = api.put("a", "scrape_configs: [{job_name: ''}]").await;
-    assert_eq!(answer.status, 400);
-    let error = answer.error();
-    assert!(error.starts_with("failed to validate config: "), "{error}");
-    assert!(error.contains("job_name"), "{error}");
+async fn an_invalid_text_is_400() {
+    let api = Api::start().await;
+    let invalid = "failed to validate config: ";
+    for (text, prefix, part) in [
+        ("scrape_configs: [", "could not unmarshal config: line", ""),
+        ("scrape_confugs: []", invalid, "scrape_confugs"),
+        ("scrape_configs: [{job_name: ''}]", invalid, "job_name"),
+    ] {
+        let answer = api.put("a", text).await;
+        answer.assert_error(400, part);
+        assert!(answer.error().starts_with(prefix), "{}", answer.text);
+        assert!(api.names().is_empty());
+    }
 }
 
 #[tokio::test]
 async fn a_job_name_of_another_config_is_400() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     assert_eq!(api.put("a", &with_job("one")).await.status, 201);
     let answer = api.put("b", &with_job("one")).await;
     let wanted = "failed to check uniqueness of config: found multiple scrape configs in config \
                   store with job name \"one\": configuration \"a\" has it";
     assert_eq!((answer.status, answer.error()), (400, wanted.to_owned()));
     let answer = api.put("b", &with_job("of-file")).await;
-    assert_eq!(answer.status, 400);
-    assert!(
-        answer.error().contains("the node's file"),
-        "{}",
-        answer.text
-    );
-    assert_eq!(
-        api.put("a", &with_job("one")).await.status,
-        200,
-        "its own it may keep"
-    );
+    answer.assert_error(400, "the node's file");
+    let again = api.put("a", &with_job("one")).await;
+    assert_eq!(again.status, 200, "a configuration may keep its own job");
     assert_eq!(api.names(), ["a"]);
 }
 
 #[tokio::test]
 async fn two_at_once_cannot_take_one_job_name() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     let (a, b) = (with_job("one"), with_job("one"));
     let (a, b) = tokio::join!(api.put("a", &a), api.put("b", &b));
     let mut statuses = [a.status, b.status];
@@ -269,7 +237,7 @@ async fn two_at_once_cannot_take_one_job_name() {
 
 #[tokio::test]
 async fn delete_is_200_and_of_a_missing_one_404() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.put("deleteme", &with_job("a")).await;
     let answer = api.delete("deleteme").await;
     assert_eq!(
@@ -284,11 +252,7 @@ async fn delete_is_200_and_of_a_missing_one_404() {
 
 #[tokio::test]
 async fn a_store_that_fails_is_500() {
-    let api = Api::start(Setup {
-        mode: Mode::Gone,
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.mode = Mode::Gone).await;
     let text = with_job("a");
     for (answer, begins) in [
         (api.get("configs").await, "failed to list configs: "),
@@ -307,11 +271,7 @@ async fn a_store_that_fails_is_500() {
 
 #[tokio::test]
 async fn a_node_that_is_stopping_says_so_in_the_envelope() {
-    let api = Api::start(Setup {
-        is_stopping: true,
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.is_stopping = true).await;
     for (method, path) in [
         ("GET", "configs"),
         ("GET", "configs/a"),
@@ -321,14 +281,13 @@ async fn a_node_that_is_stopping_says_so_in_the_envelope() {
         ("GET", "targets"),
     ] {
         let answer = api.ask(method, path, "", &[]).await;
-        assert_eq!(answer.status, 503, "{method} {path}");
-        assert!(answer.error().contains("is stopping"), "{}", answer.text);
+        answer.assert_error(503, "is stopping");
     }
 }
 
 #[tokio::test]
 async fn other_methods_are_405() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     for (method, path) in [
         ("GET", "config/a"),
         ("PUT", "configs/a"),
@@ -344,7 +303,7 @@ async fn other_methods_are_405() {
 
 #[tokio::test]
 async fn instances_are_the_names_of_configs_in_use() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     for path in ["metrics/instances", "instances"] {
         let answer = api.get(path).await;
         assert_eq!(answer.json(), json!({"status": "success", "data": []}));
@@ -352,12 +311,7 @@ async fn instances_are_the_names_of_configs_in_use() {
     api.put("b", &with_job("x")).await;
     api.put("a", &with_job("y")).await;
     // What another program stored may be refused.
-    let refused = Change::Put {
-        name: "refused".into(),
-        text: "x: 1".into(),
-        origin: Origin::default(),
-        condition: Condition::None,
-    };
+    let refused = change("refused", "x: 1", "");
     api.memory.handle.apply(vec![refused]).await.unwrap();
     api.put("c", &with_job("z")).await;
     assert_eq!(api.names(), ["a", "b", "c", "refused"]);
@@ -367,35 +321,22 @@ async fn instances_are_the_names_of_configs_in_use() {
 }
 
 fn two_targets() -> Vec<TargetStatus> {
-    let text = "scrape_configs:\n- job_name: mine\n- job_name: of-file\n";
-    let config = Config::parse(Path::new("c.yml"), text, &|_| None).unwrap();
-    let group = Arc::new(ringscrape_target::TargetGroup {
-        source: "s".into(),
-        targets: vec![Labels::from_pairs([("__address__", "10.0.0.1:9100")])],
-        labels: Labels::from_pairs([("rack", "r")]),
-        objects: None,
-    });
-    let status = |index: usize, health, last_error: &str, last_scrape_ms| TargetStatus {
-        target: targets(&config.scrape_configs[index], std::slice::from_ref(&group)).targets[0]
-            .clone(),
+    let status = |job, health, last_error: &str, last_scrape_ms| TargetStatus {
+        target: targets_of(job, "r", &["10.0.0.1:9100".to_owned()]).remove(0),
         health,
         last_error: last_error.to_owned(),
         last_scrape_ms,
         last_duration_s: 0.0125,
     };
     vec![
-        status(0, Health::Down, "refused", Some(1_000)),
-        status(1, Health::Unknown, "", None),
+        status("job_name: mine", Health::Down, "refused", Some(1_000)),
+        status("job_name: of-file", Health::Unknown, "", None),
     ]
 }
 
 #[tokio::test]
 async fn targets_have_the_fields_of_the_agent() {
-    let api = Api::start(Setup {
-        targets: two_targets,
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.targets = two_targets).await;
     api.put("config", &with_job("mine")).await;
     let answer = api.get("metrics/targets").await;
     let mut list = answer.data();
@@ -423,31 +364,19 @@ async fn targets_have_the_fields_of_the_agent() {
 
 #[tokio::test]
 async fn without_the_service_targets_and_instances_answer() {
-    let api = Api::start(Setup {
-        is_on: false,
-        targets: two_targets,
-        ..Setup::default()
+    let api = Api::with(|setup| {
+        setup.is_on = false;
+        setup.targets = two_targets;
     })
     .await;
     assert_eq!(api.get("metrics/instances").await.data(), json!([]));
-    assert_eq!(
-        api.get("metrics/targets")
-            .await
-            .data()
-            .as_array()
-            .unwrap()
-            .len(),
-        2
-    );
+    let targets = api.get("metrics/targets").await.data();
+    assert_eq!(targets.as_array().unwrap().len(), 2);
 }
 
 #[tokio::test]
 async fn lists_of_logs_are_empty() {
-    let api = Api::start(Setup {
-        targets: two_targets,
-        ..Setup::default()
-    })
-    .await;
+    let api = Api::with(|setup| setup.targets = two_targets).await;
     api.put("config", &with_job("mine")).await;
     for path in ["logs/instances", "logs/targets"] {
         let answer = api.get(path).await;

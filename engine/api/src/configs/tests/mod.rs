@@ -6,7 +6,7 @@ mod races;
 mod store;
 
 pub(super) use store::configs;
-use store::{Memory, Mode};
+use store::{Memory, Mode, change};
 
 use super::{Access, Service, Shared, Validate};
 use crate::{ApiOptions, Query, TargetStatus, TargetsView, router};
@@ -21,6 +21,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
+
+/// SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
+pub(super) const HASH_OF_ABC: &str =
+    "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+/// SHA-256 of the empty text.
+pub(super) const HASH_OF_NOTHING: &str =
+    "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Rules by which each line of a text is a job; one called `bad` is refused.
 #[derive(Debug, Default)]
@@ -54,7 +61,7 @@ fn rules() -> InstanceRules {
     InstanceRules::new(&config, &settings, BTreeMap::new())
 }
 
-/// What a node says of what is stored, if it has taken over all of it.
+/// The status of a node that has applied all stored configurations.
 fn node_configs(service: &Service) -> NodeConfigs {
     let state = service.store.state.borrow();
     let configs = state.configs.by_name.iter().map(|(name, stored)| {
@@ -73,7 +80,7 @@ fn node_configs(service: &Service) -> NodeConfigs {
     }
 }
 
-/// What a test wants of the node.
+/// The settings of the node under test.
 struct Setup {
     options: ApiOptions,
     access: Access,
@@ -135,13 +142,25 @@ impl Answer {
             .to_owned()
     }
 
+    #[track_caller]
+    fn assert_error(&self, status: u16, part: &str) {
+        assert_eq!(self.status, status, "{}", self.text);
+        assert!(self.error().contains(part), "{}", self.text);
+    }
+
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
 impl Api {
-    async fn start(setup: Setup) -> Self {
+    async fn start() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    async fn with(configure: impl FnOnce(&mut Setup)) -> Self {
+        let mut setup = Setup::default();
+        configure(&mut setup);
         let (queries, mut asked) = mpsc::channel(8);
         let memory = Memory::start(setup.mode);
         let service = setup.is_on.then(|| Service {
@@ -223,13 +242,12 @@ impl Api {
 
     /// The names that are stored.
     fn names(&self) -> Vec<String> {
-        let state = self.memory.handle.state.borrow();
-        state
-            .configs
-            .by_name
-            .keys()
-            .map(|name| name.to_string())
-            .collect()
+        self.memory.handle.state.borrow().configs.names()
+    }
+
+    /// The `managed_by` of the first configuration.
+    async fn first_owner(&self) -> Value {
+        self.get("configs?details=true").await.data()["items"][0]["managed_by"].take()
     }
 }
 

@@ -1,94 +1,66 @@
-//! Changes that others overtake.
+//! Tests puts that race with changes made through another node.
 
-use super::super::changes::{self, RequestedChange, What};
+use super::super::changes::{self, Operation, RequestedChange};
 use super::*;
-use ringscrape_store::{Change, Condition, Origin};
+use ringscrape_store::{Change, Condition};
 use serde_json::json;
 
-fn change(text: &str, label: &str) -> Change {
-    Change::Put {
-        name: "a".into(),
-        text: text.into(),
-        origin: Origin {
-            managed_by: label.to_owned(),
-            ..Origin::default()
-        },
-        condition: Condition::None,
-    }
-}
-
-async fn overtaken_by(api: &Api, changes: Vec<Change>) {
-    api.memory.overtaking.lock().unwrap().extend(changes);
-}
-
-async fn owner(api: &Api) -> Value {
-    api.get("configs?details=true").await.data()["items"][0]["managed_by"].clone()
+/// Lets another node put `a` just before this node's next write.
+fn overtake(api: &Api, job: &str, owner: &str) {
+    let batch = vec![change("a", &with_job(job), owner)];
+    api.memory.overtaking.lock().unwrap().push_back(batch);
 }
 
 #[tokio::test]
 async fn a_put_without_a_label_keeps_the_one_that_overtook_it() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.ask("PUT", "config/a?managed_by=me", &with_job("x"), &[])
         .await;
-    overtaken_by(&api, vec![change(&with_job("y"), "them")]).await;
+    overtake(&api, "y", "them");
     assert_eq!(api.put("a", &with_job("z")).await.status, 200);
-    assert_eq!(owner(&api).await, json!("them"));
-    // Also one that was not there, as far as this node knew.
-    let api = Api::start(Setup::default()).await;
-    overtaken_by(&api, vec![change(&with_job("y"), "them")]).await;
+    assert_eq!(api.first_owner().await, json!("them"));
+    // The same if this node did not know the configuration yet.
+    let api = Api::start().await;
+    overtake(&api, "y", "them");
     assert_eq!(api.put("a", &with_job("z")).await.status, 200);
-    assert_eq!(owner(&api).await, json!("them"));
+    assert_eq!(api.first_owner().await, json!("them"));
     let value = api.get("configs/a").await.data()["value"].clone();
     assert_eq!(value, format!("name: a\n{}", with_job("z")));
-    // Who gives one wants that one.
-    overtaken_by(&api, vec![change(&with_job("y"), "others")]).await;
+    // An explicit `managed_by` wins.
+    overtake(&api, "y", "others");
     let path = "config/a?managed_by=me";
     let put = api.ask("PUT", path, &with_job("x"), &[]).await;
-    assert_eq!((put.status, owner(&api).await), (200, json!("me")));
+    assert_eq!((put.status, api.first_owner().await), (200, json!("me")));
 }
 
 #[tokio::test]
 async fn a_put_that_is_overtaken_again_and_again_gives_up() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.put("a", &with_job("x")).await;
-    let others = (0..20).map(|n| change(&with_job(&format!("y{n}")), "them"));
-    overtaken_by(&api, others.collect()).await;
+    (0..20).for_each(|n| overtake(&api, &format!("y{n}"), "them"));
     let answer = api.put("a", &with_job("z")).await;
-    assert_eq!(answer.status, 412);
-    assert!(
-        answer.error().contains("was changed meanwhile"),
-        "{}",
-        answer.error()
-    );
+    answer.assert_error(412, "was changed meanwhile");
     let left = api.memory.overtaking.lock().unwrap().len();
     assert_eq!(left, 20 - 7, "each attempt was overtaken");
 }
 
 #[tokio::test]
 async fn job_names_are_checked_against_what_overtook() {
-    let api = Api::start(Setup::default()).await;
+    let api = Api::start().await;
     api.put("a", &with_job("x")).await;
-    // One change of another node takes the job, and one of the same name makes it look anew.
-    let mut taken = change(&with_job("z"), "them");
-    if let Change::Put { name, .. } = &mut taken {
-        *name = "b".into();
-    }
-    api.memory.overtaking_at_once.store(true, Ordering::Relaxed);
-    overtaken_by(&api, vec![taken, change(&with_job("y"), "them")]).await;
+    // Another node takes the job, and forces a retry by changing `a`.
+    let takes_job = change("b", &with_job("z"), "them");
+    let batch = vec![takes_job, change("a", &with_job("y"), "them")];
+    api.memory.overtaking.lock().unwrap().push_back(batch);
     let answer = api.put("a", &with_job("z")).await;
-    assert_eq!(answer.status, 400, "{}", answer.text);
-    assert!(
-        answer.error().contains("job name \"z\""),
-        "{}",
-        answer.error()
-    );
+    answer.assert_error(400, "job name \"z\"");
 }
 
 #[test]
 fn a_label_is_taken_from_the_revision_that_is_asked_for() {
     let wanted = |condition, managed_by: Option<&str>| RequestedChange {
         name: "a".into(),
-        what: What::Put {
+        what: Operation::Put {
             text: "".into(),
             managed_by: managed_by.map(str::to_owned),
         },

@@ -5,20 +5,20 @@ mod threads;
 
 use super::links::BoxFuture;
 use super::*;
-use crate::driver;
-use crate::{Condition, Origin, StoreHandle, StoreState};
+use crate::testing::{assert_fails, delete, has, put, put_if};
+use crate::{Condition, Outcome, StoreHandle, driver};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 #[derive(Default)]
 struct Net {
+    disks: Disks,
     nodes: Mutex<BTreeMap<Arc<str>, mpsc::Sender<StoreQuestion>>>,
-    /// Whose side a node is on; those of one side reach each other.
+    /// Each node's side of a network partition.
     sides: Mutex<BTreeMap<Arc<str>, u8>>,
-    /// What each side believes to be all of the cluster, if not all.
+    /// The voters as a side sees them; all nodes by default.
     counted: Mutex<BTreeMap<u8, BTreeSet<Arc<str>>>>,
-    /// Nodes that store nothing of others.
+    /// Nodes that refuse entries from others.
     deaf: Mutex<BTreeSet<Arc<str>>>,
 }
 
@@ -83,106 +83,80 @@ impl Links for TestLinks {
     }
 }
 
-struct Node {
-    folder: Arc<tempfile::TempDir>,
-    store: StoreHandle,
-}
-
-impl Node {
-    fn start(net: &Arc<Net>, name: &str) -> Self {
-        Self::start_with(net, name, Arc::new(tempfile::tempdir().unwrap()))
-    }
-
-    fn start_with(net: &Arc<Net>, name: &str, folder: Arc<tempfile::TempDir>) -> Self {
+impl Net {
+    /// Adds a node that answers requests but runs no rounds.
+    fn add_quiet(self: &Arc<Self>, name: &str) -> Arc<Shared> {
         let (sender, questions) = mpsc::channel(64);
-        let (me, net) = (Arc::from(name), net.clone());
-        net.nodes.lock().unwrap().insert(Arc::clone(&me), sender);
-        let publisher = Publisher::new();
+        let (me, net) = (Arc::from(name), self.clone());
+        self.nodes.lock().unwrap().insert(Arc::clone(&me), sender);
         let links = TestLinks { me, net };
-        let file = file_in(&folder);
-        let gossip = Gossip::start(file, links, questions, publisher.clone());
-        let store = driver::start(gossip, publisher, None);
-        Self { folder, store }
+        Gossip::start(self.disks.file(name), links, questions, Publisher::new()).0
     }
 
-    async fn until(&self, what: &str, is_so: impl FnMut(&StoreState) -> bool) {
-        let mut state = self.store.state.clone();
-        let time_limit = Duration::from_secs(60);
-        let waited = tokio::time::timeout(time_limit, state.wait_for(is_so)).await;
-        let state = self.store.state.borrow();
-        assert!(waited.is_ok(), "{what}: {}", state.last_error);
-    }
-
-    fn text(&self, name: &str) -> Option<String> {
-        let state = self.store.state.borrow();
-        let config = state.configs.by_name.get(name);
-        config.map(|one| one.text.to_string())
+    fn add(self: &Arc<Self>, name: &str) -> StoreHandle {
+        let shared = self.add_quiet(name);
+        driver::start(Gossip(shared.clone()), shared.publisher.clone(), None)
     }
 }
 
-fn file_in(folder: &tempfile::TempDir) -> PathBuf {
-    folder.path().join("service/gossip")
+/// A folder with the file of each node.
+#[derive(Clone)]
+struct Disks(Arc<tempfile::TempDir>);
+
+impl Default for Disks {
+    fn default() -> Self {
+        Self(Arc::new(tempfile::tempdir().unwrap()))
+    }
 }
 
-fn put(name: &str, text: &str, condition: Condition) -> Vec<Change> {
-    vec![Change::Put {
-        name: name.into(),
-        text: text.into(),
-        origin: Origin::default(),
-        condition,
-    }]
-}
+impl Disks {
+    fn file(&self, node: &str) -> PathBuf {
+        self.0.path().join(node)
+    }
 
-fn delete(name: &str) -> Vec<Change> {
-    vec![Change::Delete {
-        name: name.into(),
-        condition: Condition::None,
-    }]
-}
-
-fn has(name: &str, text: &str) -> impl FnMut(&StoreState) -> bool {
-    move |state| {
-        let config = state.configs.by_name.get(name);
-        config.is_some_and(|one| *one.text == *text)
+    fn open(&self, node: &str) -> Disk {
+        let mut disk = Disk::new(self.file(node), node.into());
+        disk.open().unwrap();
+        disk
     }
 }
 
 #[tokio::test]
 async fn what_one_node_stores_all_have_and_keep() {
     let net = Arc::new(Net::default());
-    let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&net, name));
+    let [a, b, c] = ["a", "b", "c"].map(|name| net.add(name));
     let made = a
-        .store
-        .apply(put("x", "1", Condition::Absent))
+        .apply(vec![put_if("x", "1", Condition::Absent)])
         .await
         .unwrap();
     assert_eq!(made.outcomes, [Outcome::Created]);
     assert_eq!(a.text("x").as_deref(), Some("1"));
-    let made_elsewhere = b.store.apply(put("x", "2", Condition::Absent)).await;
+    let made_elsewhere = b.apply(vec![put_if("x", "2", Condition::Absent)]).await;
     let expected = StoreError::Conflict {
         name: "x".into(),
         revision: Some(made.revision),
     };
     assert_eq!(made_elsewhere, Err(expected), "a majority knows of it");
     let updated = b
-        .store
-        .apply(put("x", "2", Condition::Revision(made.revision)))
+        .apply(vec![put_if("x", "2", Condition::Revision(made.revision))])
         .await;
     assert!(updated.unwrap().revision > made.revision);
     for node in [&a, &b, &c] {
         node.until("an update", has("x", "2")).await;
     }
-    c.store.apply(delete("x")).await.unwrap();
+    c.apply(vec![delete("x")]).await.unwrap();
     a.until("a removal", |state| state.configs.by_name.is_empty())
         .await;
-    let missing = b.store.apply(delete("x")).await;
+    let missing = b.apply(vec![delete("x")]).await;
     assert_eq!(missing, Err(StoreError::Missing("x".into())));
-    b.store.apply(put("y", "1", Condition::None)).await.unwrap();
+    b.put("y", "1").await.unwrap();
     // All nodes stop, and start again alone: it is on the disk of each that had it.
-    let folder = b.folder.clone();
     drop((a, b, c));
-    let alone = Arc::new(Net::default());
-    let b = Node::start_with(&alone, "b", folder);
+    let alone = Arc::new(Net {
+        disks: net.disks.clone(),
+        ..Net::default()
+    });
+    let b = alone.add("b");
     assert_eq!(b.text("y").as_deref(), Some("1"));
     assert_eq!(b.text("x"), None);
 }
@@ -190,42 +164,36 @@ async fn what_one_node_stores_all_have_and_keep() {
 #[tokio::test]
 async fn a_side_without_a_majority_takes_nothing_and_catches_up_when_healed() {
     let net = Arc::new(Net::default());
-    let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&net, name));
-    a.store.apply(put("x", "1", Condition::None)).await.unwrap();
+    let [a, b, c] = ["a", "b", "c"].map(|name| net.add(name));
+    a.put("x", "1").await.unwrap();
     c.until("a put", has("x", "1")).await;
     net.split(&[("c", 1)]);
     c.until("cut off", |state| !state.is_connected).await;
     assert_eq!(c.text("x").as_deref(), Some("1"), "it stays in force");
-    let refused = c.store.apply(put("x", "of c", Condition::None)).await;
-    assert!(
-        matches!(refused, Err(StoreError::NotConnected(_))),
-        "{refused:?}"
-    );
-    assert!(c.store.read().await.is_err());
-    b.store.apply(put("x", "2", Condition::None)).await.unwrap();
-    a.store.apply(put("y", "1", Condition::None)).await.unwrap();
+    let refused = c.put("x", "of c").await;
+    assert_fails(refused, StoreError::NotConnected);
+    assert!(c.read().await.is_err());
+    b.put("x", "2").await.unwrap();
+    a.put("y", "1").await.unwrap();
     assert_eq!(c.text("x").as_deref(), Some("1"));
     net.split(&[]);
     c.until("caught up", has("y", "1")).await;
     c.until("caught up", has("x", "2")).await;
     c.until("connected", |state| state.is_connected).await;
-    assert_eq!(
-        *c.store.read().await.unwrap(),
-        *a.store.read().await.unwrap()
-    );
+    assert_eq!(*c.read().await.unwrap(), *a.read().await.unwrap());
     // A new node gets all of it.
-    let d = Node::start(&net, "d");
+    let d = net.add("d");
     d.until("a new node", has("y", "1")).await;
 }
 
 #[tokio::test]
-async fn of_writes_that_did_not_know_of_each_other_the_higher_stays() {
+async fn the_higher_of_two_concurrent_writes_wins() {
     let net = Arc::new(Net::default());
-    let nodes = ["a", "b", "c", "d"].map(|name| Node::start(&net, name));
+    let nodes = ["a", "b", "c", "d"].map(|name| net.add(name));
     let [a, _, c, _] = &nodes;
-    a.store.apply(put("x", "0", Condition::None)).await.unwrap();
+    a.put("x", "0").await.unwrap();
     net.split(&[("c", 1), ("d", 1)]);
-    let halves = c.store.apply(put("x", "half", Condition::None)).await;
+    let halves = c.put("x", "half").await;
     assert!(
         matches!(halves, Err(StoreError::NotConnected(_))),
         "neither half is a majority"
@@ -234,22 +202,9 @@ async fn of_writes_that_did_not_know_of_each_other_the_higher_stays() {
     let side = |names: [&str; 2]| names.into_iter().map(Arc::from).collect();
     let counted = BTreeMap::from([(0, side(["a", "b"])), (1, side(["c", "d"]))]);
     *net.counted.lock().unwrap() = counted;
-    let of_a = a
-        .store
-        .apply(put("x", "of a", Condition::None))
-        .await
-        .unwrap()
-        .revision;
-    let of_c = c
-        .store
-        .apply(put("x", "of c", Condition::None))
-        .await
-        .unwrap()
-        .revision;
-    a.store
-        .apply(put("y", "of a", Condition::None))
-        .await
-        .unwrap();
+    let of_a = a.put("x", "of a").await.unwrap().revision;
+    let of_c = c.put("x", "of c").await.unwrap().revision;
+    a.put("y", "of a").await.unwrap();
     assert_ne!(of_a, of_c, "a revision means one content");
     net.counted.lock().unwrap().clear();
     net.split(&[]);
@@ -263,20 +218,17 @@ async fn of_writes_that_did_not_know_of_each_other_the_higher_stays() {
 #[tokio::test]
 async fn a_write_that_no_majority_stored_is_not_confirmed_and_may_appear() {
     let net = Arc::new(Net::default());
-    let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&net, name));
-    a.store.read().await.unwrap();
+    let [a, b, c] = ["a", "b", "c"].map(|name| net.add(name));
+    a.read().await.unwrap();
     *net.deaf.lock().unwrap() = BTreeSet::from(["b".into(), "c".into()]);
-    let unsure = a.store.apply(put("x", "1", Condition::None)).await;
-    assert!(
-        matches!(unsure, Err(StoreError::Unconfirmed(_))),
-        "{unsure:?}"
-    );
+    let unsure = a.put("x", "1").await;
+    assert_fails(unsure, StoreError::Unconfirmed);
     net.deaf.lock().unwrap().clear();
     b.until("it appears", has("x", "1")).await;
     c.until("it appears", has("x", "1")).await;
     // One of three that stores nothing is no obstacle.
     *net.deaf.lock().unwrap() = BTreeSet::from(["c".into()]);
-    a.store.apply(put("x", "2", Condition::None)).await.unwrap();
+    a.put("x", "2").await.unwrap();
 }
 
 fn take(disk: &mut Disk, entries: &[Arc<Entry>]) {
@@ -288,15 +240,8 @@ fn take(disk: &mut Disk, entries: &[Arc<Entry>]) {
 #[tokio::test]
 async fn a_node_that_was_away_for_too_long_forgets_what_it_had() {
     let net = Arc::new(Net::default());
-    let folders = [(); 3].map(|()| Arc::new(tempfile::tempdir().unwrap()));
-    let names = ["a", "b", "c"];
-    let mut disks = Vec::new();
-    for (name, folder) in names.iter().zip(&folders) {
-        let mut disk = Disk::new(file_in(folder), (*name).into());
-        disk.open().unwrap();
-        disks.push(disk);
-    }
-    let (made, entries) = write(&mut disks[0], &put("removed", "1", Condition::None)).unwrap();
+    let mut disks = ["a", "b", "c"].map(|name| net.disks.open(name));
+    let (made, entries) = write(&mut disks[0], &[put("removed", "1")]).unwrap();
     take(&mut disks[1], &entries);
     take(&mut disks[2], &entries);
     let all_touch = |disks: &mut [Disk], revision, elapsed_ms| {
@@ -305,20 +250,18 @@ async fn a_node_that_was_away_for_too_long_forgets_what_it_had() {
     };
     all_touch(&mut disks, made.revision, 0);
     // Without the third one.
-    let (made, entries) = write(&mut disks[0], &delete("removed")).unwrap();
+    let (made, entries) = write(&mut disks[0], &[delete("removed")]).unwrap();
     take(&mut disks[1], &entries);
     all_touch(&mut disks[..2], made.revision, REMOVAL_LIFETIME_MS);
     assert_eq!(disks[0].replica.entries().count(), 0, "it is forgotten");
     drop(disks);
-    let [folder_a, folder_b, folder] = folders;
-    let a = Node::start_with(&net, "a", folder_a);
-    let _b = Node::start_with(&net, "b", folder_b);
-    let put_x = a.store.apply(put("x", "1", Condition::None)).await;
+    let [a, _b] = ["a", "b"].map(|name| net.add(name));
+    let put_x = a.put("x", "1").await;
     assert!(
         put_x.unwrap().revision > made.revision,
         "also of what is forgotten"
     );
-    let c = Node::start_with(&net, "c", folder.clone());
+    let c = net.add("c");
     assert_eq!(
         c.text("removed").as_deref(),
         Some("1"),
@@ -329,21 +272,17 @@ async fn a_node_that_was_away_for_too_long_forgets_what_it_had() {
     })
     .await;
     c.until("caught up", has("x", "1")).await;
-    assert!(file_in(&folder).with_extension("stale").exists());
-    assert_eq!(a.store.read().await.unwrap().by_name.len(), 1);
+    assert!(net.disks.file("c.stale").exists());
+    assert_eq!(a.read().await.unwrap().by_name.len(), 1);
 }
 
 #[test]
 fn ages_and_members_outlive_a_start() {
-    let folder = tempfile::tempdir().unwrap();
-    let open = || {
-        let mut disk = Disk::new(file_in(&folder), "a".into());
-        disk.open().unwrap();
-        disk
-    };
+    let disks = Disks::default();
+    let open = || disks.open("a");
     let mut disk = open();
-    write(&mut disk, &put("x", "1", Condition::None)).unwrap();
-    let (made, _) = write(&mut disk, &delete("x")).unwrap();
+    write(&mut disk, &[put("x", "1")]).unwrap();
+    let (made, _) = write(&mut disk, &[delete("x")]).unwrap();
     let half_ms = REMOVAL_LIFETIME_MS / 2;
     disk.in_touch(made.revision, half_ms);
     let name = |name: &str| Arc::from(name);
@@ -353,10 +292,10 @@ fn ages_and_members_outlive_a_start() {
         ..Members::default()
     };
     disk.complete(&mut both(), 1_000);
-    // The file is written anew, too.
+    // These writes cause a compaction.
     for text in ["2", "3"] {
         let large = text.repeat(2 << 20);
-        write(&mut disk, &put("large", &large, Condition::None)).unwrap();
+        write(&mut disk, &[put("large", &large)]).unwrap();
     }
     drop(disk);
     let mut disk = open();
@@ -379,54 +318,36 @@ fn ages_and_members_outlive_a_start() {
 #[tokio::test]
 async fn ten_thousand_at_once() {
     let net = Arc::new(Net::default());
-    let [a, b, _c] = ["a", "b", "c"].map(|name| Node::start(&net, name));
+    let [a, b, _c] = ["a", "b", "c"].map(|name| net.add(name));
     let text = "scrape_configs:\n- job_name: x\n".repeat(60);
-    let batch = (0..10_000).flat_map(|n| put(&format!("config-{n}"), &text, Condition::None));
-    let since = std::time::Instant::now();
-    a.store.apply(batch.collect()).await.unwrap();
-    let stored = since.elapsed();
+    let batch = (0..10_000).map(|n| put(&format!("config-{n}"), &text));
+    a.apply(batch.collect()).await.unwrap();
     b.until("all", |state| state.configs.by_name.len() == 10_000)
         .await;
-    let since = std::time::Instant::now();
-    b.store
-        .apply(put("one", "1", Condition::None))
-        .await
-        .unwrap();
-    let one = since.elapsed();
-    let d = Node::start(&net, "d");
+    b.put("one", "1").await.unwrap();
+    let d = net.add("d");
     d.until("a new node", |state| state.configs.by_name.len() == 10_001)
         .await;
-    eprintln!(
-        "10,000 ({} MB): stored in {stored:?}, one put in {one:?}",
-        text.len() / 100
-    );
-    // What does not become smaller is refused before anything is stored.
+
+    // A large batch that does not compress is refused before anything is stored.
     let mut random = vec![0; 24 << 20];
     rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut random).unwrap();
     let text: String = random
         .iter()
         .map(|byte| char::from(b' ' + byte % 64))
         .collect();
-    let refused = a.store.apply(put("random", &text, Condition::None)).await;
-    assert!(
-        matches!(refused, Err(StoreError::Refused(_))),
-        "{refused:?}"
-    );
+    let refused = a.put("random", &text).await;
+    assert_fails(refused, StoreError::Refused);
 }
 
 #[test]
 fn a_damaged_file_is_moved_aside_and_what_can_be_read_stays() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = file_in(&folder);
-    let open = || {
-        let mut disk = Disk::new(file.clone(), "a".into());
-        disk.open().unwrap();
-        disk
-    };
+    let disks = Disks::default();
+    let (file, open) = (disks.file("a"), || disks.open("a"));
     let mut disk = open();
     let mut lens = Vec::new();
     for name in ["x", "y", "z"] {
-        write(&mut disk, &put(name, "1", Condition::None)).unwrap();
+        write(&mut disk, &[put(name, "1")]).unwrap();
         lens.push(std::fs::metadata(&file).unwrap().len() as usize);
     }
     let mut bytes = std::fs::read(&file).unwrap();

@@ -2,34 +2,20 @@
 
 use super::*;
 
-/// A node that answers requests but runs no rounds.
-fn quiet(net: &Arc<Net>, name: &str, folder: &tempfile::TempDir) -> Arc<Shared> {
-    let (sender, questions) = mpsc::channel(64);
-    let (me, net) = (Arc::from(name), net.clone());
-    net.nodes.lock().unwrap().insert(Arc::clone(&me), sender);
-    let links = TestLinks { me, net };
-    Gossip::start(file_in(folder), links, questions, Publisher::new()).0
-}
-
 fn entries_of(disk: &mut Disk, name: &str) -> Vec<Arc<Entry>> {
-    write(disk, &put(name, "1", Condition::None)).unwrap().1
+    write(disk, &[put(name, "1")]).unwrap().1
 }
 
 impl Shared {
     fn names(&self) -> Vec<String> {
-        let disk = self.disk.lock().unwrap();
-        disk.configs
-            .by_name
-            .keys()
-            .map(ToString::to_string)
-            .collect()
+        self.disk.lock().unwrap().configs.names()
     }
 }
 
 #[tokio::test]
 async fn what_was_found_stale_is_forgotten_once() {
-    let (net, folder) = (Arc::default(), tempfile::tempdir().unwrap());
-    let node = quiet(&net, "a", &folder);
+    let net = Arc::new(Net::default());
+    let node = net.add_quiet("a");
     entries_of(&mut node.disk.lock().unwrap(), "old");
     // Two members find it at the same time.
     node.forget(0).await.unwrap();
@@ -37,21 +23,18 @@ async fn what_was_found_stale_is_forgotten_once() {
     entries_of(&mut node.disk.lock().unwrap(), "new");
     node.forget(0).await.unwrap();
     assert_eq!(node.names(), ["new"]);
-    let aside = file_in(&folder).with_extension("stale");
-    let mut stale = Disk::new(aside, "a".into());
-    stale.open().unwrap();
+    let stale = net.disks.open("a.stale");
     assert!(stale.configs.by_name.contains_key("old"));
-    // What others vouched for before does not count.
+    // Votes from before the reset are void.
     let members = node.members().await.unwrap();
     assert_eq!(node.catch_up(&members).await, Ok(1));
     assert!(node.disk.lock().unwrap().check_generation(0).is_err());
 }
 
 #[tokio::test]
-async fn who_has_not_compared_since_its_start_has_no_vote() {
-    let net = Arc::default();
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [a, b] = [("a", 0), ("b", 1)].map(|(name, at)| quiet(&net, name, &folders[at]));
+async fn a_replica_votes_only_after_a_sync() {
+    let net = Arc::new(Net::default());
+    let [a, b] = ["a", "b"].map(|name| net.add_quiet(name));
     let written = entries_of(&mut a.disk.lock().unwrap(), "x");
     let is_stored = |answer| matches!(answer, Answer::Stored { .. });
     let push = || Question::push(written.clone());
@@ -69,11 +52,9 @@ async fn who_has_not_compared_since_its_start_has_no_vote() {
 }
 
 #[tokio::test]
-async fn who_has_forgotten_is_whole_again_with_a_majority_only() {
+async fn a_reset_replica_needs_a_majority_to_be_complete() {
     let net = Arc::new(Net::default());
-    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let names = [("a", 0), ("b", 1), ("c", 2)];
-    let [a, b, _c] = names.map(|(name, at)| quiet(&net, name, &folders[at]));
+    let [a, b, _c] = ["a", "b", "c"].map(|name| net.add_quiet(name));
     let is_complete = |node: &Shared| node.disk.lock().unwrap().is_complete;
     assert!(!is_complete(&a), "an empty file says nothing");
     let members = a.members().await.unwrap();
@@ -90,7 +71,7 @@ async fn who_has_forgotten_is_whole_again_with_a_majority_only() {
         .unwrap()
         .insert(1, ["a", "b", "c", "d", "e"].map(Arc::from).into());
     let members = a.members().await.unwrap();
-    // Another one, as empty.
+    // Matching one other empty replica is not enough.
     a.sync(&"b".into()).await.unwrap();
     assert!(a.catch_up(&members).await.is_err());
     assert!(!is_complete(&a) && a.publish(&members).await.is_err());
@@ -115,12 +96,8 @@ fn members_of_two(members: &Members) -> Members {
 
 #[test]
 fn a_file_with_entries_and_without_a_past_may_be_of_any_age() {
-    let folder = tempfile::tempdir().unwrap();
-    let open = || {
-        let mut disk = Disk::new(file_in(&folder), "a".into());
-        disk.open().unwrap();
-        disk
-    };
+    let disks = Disks::default();
+    let open = || disks.open("a");
     assert_eq!(open().replica.past().mark, None);
     entries_of(&mut open(), "x");
     let mut disk = open();

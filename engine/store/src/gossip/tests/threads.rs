@@ -8,6 +8,7 @@ use ringscrape_gossip::{
     ClusterOptions, FromGossip, GOSSIP_MESSAGES_MAX, GossipThread, Place, ToGossip,
 };
 use std::net::SocketAddr;
+use std::time::Duration;
 
 struct Member {
     thread: GossipThread,
@@ -39,7 +40,7 @@ impl Member {
         };
         let (control, mut from) = mpsc::channel(GOSSIP_MESSAGES_MAX);
         let thread = GossipThread::start(options, &place, control).unwrap();
-        let wish = DesiredState {
+        let desired = DesiredState {
             is_active: true,
             weight: 1,
             jobs: [].into(),
@@ -47,7 +48,7 @@ impl Member {
         };
         thread
             .mailbox
-            .try_send(ToGossip::DesiredState(wish))
+            .try_send(ToGossip::DesiredState(desired))
             .unwrap();
         tokio::spawn(async move {
             while let Some(message) = from.recv().await {
@@ -81,18 +82,10 @@ impl Member {
         }
     }
 
-    async fn until(&self, what: &str, is_so: impl FnMut(&StoreState) -> bool) {
-        let mut state = self.store.state.clone();
-        let time_limit = Duration::from_secs(60);
-        let waited = tokio::time::timeout(time_limit, state.wait_for(is_so)).await;
-        let state = self.store.state.borrow();
-        assert!(waited.is_ok(), "{what}: {}", state.last_error);
-    }
-
-    /// Makes a change as soon as the members that it needs are there.
-    async fn apply(&self, changes: &[Change]) {
+    /// Retries a put until a majority is there.
+    async fn put(&self, name: &str, text: &str) {
         let time_limit = std::time::Instant::now() + Duration::from_secs(60);
-        while let Err(error) = self.store.apply(changes.to_vec()).await {
+        while let Err(error) = self.store.put(name, text).await {
             assert!(std::time::Instant::now() < time_limit, "{error}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -102,31 +95,30 @@ impl Member {
 #[tokio::test]
 async fn nodes_of_a_cluster_keep_configurations_without_a_server() {
     let a = Member::start("a", None);
-    a.apply(&put("x", "1", Condition::None)).await;
+    a.put("x", "1").await;
     let b = Member::start("b", Some(a.thread.gossip_address));
     let c = Member::start("c", Some(a.thread.gossip_address));
-    b.until("a new node", has("x", "1")).await;
-    c.until("a new node", has("x", "1")).await;
+    b.store.until("a new node", has("x", "1")).await;
+    c.store.until("a new node", has("x", "1")).await;
     for node in [&b, &c] {
-        node.until("connected", |state| state.is_connected).await;
+        node.store
+            .until("connected", |state| state.is_connected)
+            .await;
     }
-    c.apply(&put("x", "2", Condition::None)).await;
+    c.put("x", "2").await;
     let large = "x".repeat(3 << 20);
-    b.apply(&put("large", &large, Condition::None)).await;
+    b.put("large", &large).await;
     for node in [&a, &b, &c] {
-        node.until("an update", has("x", "2")).await;
-        node.until("a large one", has("large", &large)).await;
+        node.store.until("an update", has("x", "2")).await;
+        node.store.until("a large one", has("large", &large)).await;
     }
     // Two of three are a majority; of two that were, one is not.
     drop(c);
-    a.apply(&put("x", "3", Condition::None)).await;
-    b.until("an update", has("x", "3")).await;
+    a.put("x", "3").await;
+    b.store.until("an update", has("x", "3")).await;
     drop(b);
-    a.until("alone", |state| !state.is_connected).await;
-    let refused = a.store.apply(put("x", "4", Condition::None)).await;
-    assert!(
-        matches!(refused, Err(StoreError::NotConnected(_))),
-        "{refused:?}"
-    );
+    a.store.until("alone", |state| !state.is_connected).await;
+    let refused = a.store.put("x", "4").await;
+    assert_fails(refused, StoreError::NotConnected);
     assert!(has("x", "3")(&a.store.state.borrow()));
 }

@@ -2,15 +2,15 @@
 
 mod server;
 
+use super::{PREFIX, open, settings};
 use crate::kv::protocol::{Operation, Retry};
+use crate::testing::{assert_fails, delete, put, put_if};
 use crate::*;
 use ringscrape_config::scraping_service::{ConsulSettings, EtcdSettings, EtcdTls};
 use ringscrape_model::http_client::Secret;
 use server::{Kind, Proxy, Server};
 use std::io::Write;
-use std::time::Duration;
 
-const PREFIX: &str = "configurations/";
 const CONSUL_TOKEN: &str = "2b778dd9-f5f1-6f29-b4b4-9a5fa948757a";
 
 /// Makes two tests of each scenario.
@@ -61,7 +61,7 @@ fn etcd_settings(ports: &[u16]) -> EtcdSettings {
     }
 }
 
-/// A node of its own, as long as it lives.
+/// A node's store with its storage folder.
 struct Node {
     folder: tempfile::TempDir,
     store: StoreHandle,
@@ -77,22 +77,13 @@ impl Node {
         let store = open(kind, &folder);
         Self { folder, store }
     }
+}
 
-    async fn until(&self, what: &str, is_so: impl FnMut(&StoreState) -> bool) {
-        let mut state = self.store.state.clone();
-        let patience = Duration::from_secs(20);
-        let waited = tokio::time::timeout(patience, state.wait_for(is_so)).await;
-        assert!(waited.is_ok(), "{what}: {:?}", *self.store.state.borrow());
-    }
+impl std::ops::Deref for Node {
+    type Target = StoreHandle;
 
-    fn names(&self) -> Vec<String> {
-        let state = self.store.state.borrow();
-        state
-            .configs
-            .by_name
-            .keys()
-            .map(|name| name.to_string())
-            .collect()
+    fn deref(&self) -> &StoreHandle {
+        &self.store
     }
 }
 
@@ -105,47 +96,14 @@ fn consul_settings(port: u16, token: Option<&str>) -> StoreKind {
     })
 }
 
-fn store_settings(kind: StoreKind) -> StoreSettings {
-    let prefix = PREFIX.to_owned();
-    StoreSettings { prefix, kind }
-}
-
 /// Direct access to the keys, as another program has it.
 fn client(server: &Server) -> Box<dyn kv::protocol::Server> {
-    crate::server(&store_settings(server.store()))
-        .unwrap()
-        .unwrap()
+    crate::server(&settings(server.store())).unwrap().unwrap()
 }
 
-fn open(kind: StoreKind, folder: &tempfile::TempDir) -> StoreHandle {
-    let place = StorePlace {
-        storage_path: folder.path().to_owned(),
-    };
-    crate::start(&store_settings(kind), &place).unwrap()
-}
-
-fn put(name: &str, text: &str, condition: Condition) -> Change {
-    Change::Put {
-        name: name.into(),
-        text: text.into(),
-        origin: Origin {
-            changed_by: "test".to_owned(),
-            ..Origin::default()
-        },
-        condition,
-    }
-}
-
-fn delete(name: &str, condition: Condition) -> Change {
-    let name = name.into();
-    Change::Delete { name, condition }
-}
-
-fn has(name: &str, text: &str) -> impl FnMut(&StoreState) -> bool {
-    move |state| {
-        let config = state.configs.by_name.get(name);
-        state.is_connected && config.is_some_and(|one| *one.text == *text)
-    }
+/// Whether the store is connected and has this text.
+fn has(name: &str, text: &str) -> impl Fn(&StoreState) -> bool {
+    move |state| state.is_connected && testing::has(name, text)(state)
 }
 
 async fn what_one_node_stores_all_know(server: Server) {
@@ -153,21 +111,16 @@ async fn what_one_node_stores_all_know(server: Server) {
     b.until("connected", |state| state.is_connected).await;
 
     let made = a
-        .store
-        .apply(vec![put("hello/world", "1", Condition::Absent)])
+        .apply(vec![put_if("hello/world", "1", Condition::Absent)])
         .await;
     assert_eq!(made.unwrap().outcomes, [Outcome::Created]);
-    assert_eq!(
-        a.names(),
-        ["hello/world"],
-        "known to who stored it when it is confirmed"
-    );
+    assert_eq!(a.names(), ["hello/world"], "a writer reads its own write");
     b.until("a put", has("hello/world", "1")).await;
-    let revision = b.store.state.borrow().configs.by_name["hello/world"].revision;
+    let revision = b.state.borrow().configs.by_name["hello/world"].revision;
 
-    let conflict = b.store.apply(vec![
-        put("x", "1", Condition::None),
-        put("hello/world", "2", Condition::Revision(revision - 1)),
+    let conflict = b.apply(vec![
+        put("x", "1"),
+        put_if("hello/world", "2", Condition::Revision(revision - 1)),
     ]);
     let expected = StoreError::Conflict {
         name: "hello/world".into(),
@@ -175,11 +128,11 @@ async fn what_one_node_stores_all_know(server: Server) {
     };
     assert_eq!(conflict.await, Err(expected));
     let batch = vec![
-        put("x", "1", Condition::None),
-        put("hello/world", "2", Condition::Revision(revision)),
-        put("y", "1", Condition::Absent),
+        put("x", "1"),
+        put_if("hello/world", "2", Condition::Revision(revision)),
+        put_if("y", "1", Condition::Absent),
     ];
-    let made = b.store.apply(batch.clone()).await.unwrap();
+    let made = b.apply(batch.clone()).await.unwrap();
     assert_eq!(
         made.outcomes,
         [Outcome::Created, Outcome::Updated, Outcome::Created]
@@ -187,39 +140,21 @@ async fn what_one_node_stores_all_know(server: Server) {
     a.until("a batch", has("y", "1")).await;
     assert_eq!(a.names(), ["hello/world", "x", "y"]);
 
-    let again = put("x", "1", Condition::None);
-    let made = a.store.apply(vec![again]).await.unwrap();
+    let again = put("x", "1");
+    let made = a.apply(vec![again]).await.unwrap();
     assert_eq!(made.outcomes, [Outcome::Unchanged]);
-    let missing = a.store.apply(vec![
-        delete("x", Condition::None),
-        delete("z", Condition::None),
-    ]);
+    let missing = a.apply(vec![delete("x"), delete("z")]);
     assert_eq!(missing.await, Err(StoreError::Missing("z".into())));
-    a.store
-        .apply(vec![delete("x", Condition::None)])
-        .await
-        .unwrap();
+    a.apply(vec![delete("x")]).await.unwrap();
     b.until("a removal", |state| {
         !state.configs.by_name.contains_key("x")
     })
     .await;
-    assert_eq!(
-        *a.store.read().await.unwrap(),
-        *b.store.read().await.unwrap()
-    );
-    let reserved = a
-        .store
-        .apply(vec![put(".ringscrape/pending", "1", Condition::None)])
-        .await;
-    assert!(
-        matches!(reserved, Err(StoreError::Refused(_))),
-        "{reserved:?}"
-    );
-    let huge = a
-        .store
-        .apply(vec![put("huge", &"x".repeat(2 << 20), Condition::None)])
-        .await;
-    assert!(matches!(huge, Err(StoreError::Refused(_))), "{huge:?}");
+    assert_eq!(*a.read().await.unwrap(), *b.read().await.unwrap());
+    let reserved = a.put(".ringscrape/pending", "1").await;
+    assert_fails(reserved, StoreError::Refused);
+    let huge = a.put("huge", &"x".repeat(2 << 20)).await;
+    assert_fails(huge, StoreError::Refused);
 }
 
 async fn writers_of_one_name_do_not_lose_each_others_changes(server: Server) {
@@ -232,7 +167,7 @@ async fn writers_of_one_name_do_not_lose_each_others_changes(server: Server) {
                 let number: u64 = before.map_or(0, |one| one.text.parse().unwrap());
                 let condition =
                     before.map_or(Condition::Absent, |one| Condition::Revision(one.revision));
-                let change = put("n", &(number + 1).to_string(), condition);
+                let change = put_if("n", &(number + 1).to_string(), condition);
                 match node.apply(vec![change]).await {
                     Ok(_) => break,
                     Err(StoreError::Conflict { .. }) => {}
@@ -241,8 +176,8 @@ async fn writers_of_one_name_do_not_lose_each_others_changes(server: Server) {
             }
         }
     };
-    tokio::join!(count(a.store.clone()), count(b.store.clone()));
-    assert_eq!(&*a.store.read().await.unwrap().by_name["n"].text, "40");
+    tokio::join!(count(a.clone()), count(b.clone()));
+    assert_eq!(&*a.read().await.unwrap().by_name["n"].text, "40");
 }
 
 async fn a_large_batch_is_all_or_nothing(server: Server) {
@@ -258,7 +193,7 @@ async fn a_large_batch_is_all_or_nothing(server: Server) {
         .unwrap();
     let text = "x".repeat(9_000);
     let names: Vec<String> = (0..400).map(|n| format!("config-{n:03}")).collect();
-    let mut seen = b.store.state.clone();
+    let mut seen = b.state.clone();
     let watching = tokio::spawn(async move {
         let mut counts = vec![];
         while counts.last() != Some(&399) {
@@ -269,41 +204,31 @@ async fn a_large_batch_is_all_or_nothing(server: Server) {
     });
     let batch: Vec<Change> = names
         .iter()
-        .map(|name| put(name, &text, Condition::Absent))
+        .map(|name| put_if(name, &text, Condition::Absent))
         .collect();
-    let made = a.store.apply(batch.clone()).await.unwrap();
+    let made = a.apply(batch.clone()).await.unwrap();
     assert!(made.outcomes.iter().all(|one| *one == Outcome::Created));
-    assert_eq!(
-        a.names().len(),
-        400,
-        "known to who stored it when it is confirmed"
-    );
-    let again = a.store.apply(batch).await;
+    assert_eq!(a.names().len(), 400, "a writer reads its own write");
+    let again = a.apply(batch).await;
     assert!(
         matches!(again, Err(StoreError::Conflict { .. })),
         "{again:?}"
     );
     // An update of some, a removal, and a condition that does not hold: nothing is done.
-    let mut batch: Vec<Change> = names[1..]
-        .iter()
-        .map(|name| put(name, "2", Condition::None))
-        .collect();
-    batch.push(delete("config-000", Condition::None));
+    let mut batch: Vec<Change> = names[1..].iter().map(|name| put(name, "2")).collect();
+    batch.push(delete("config-000"));
     let mut wrong = batch.clone();
-    wrong.push(put("other", "1", Condition::Present));
-    assert!(a.store.apply(wrong).await.is_err());
-    assert_eq!(
-        &*a.store.read().await.unwrap().by_name["config-001"].text,
-        &*text
-    );
-    let made = b.store.apply(batch).await.unwrap();
+    wrong.push(put_if("other", "1", Condition::Present));
+    assert!(a.apply(wrong).await.is_err());
+    assert_eq!(&*a.read().await.unwrap().by_name["config-001"].text, &*text);
+    let made = b.apply(batch).await.unwrap();
     assert_eq!(made.outcomes.last(), Some(&Outcome::Deleted));
     let counts = watching.await.unwrap();
     assert!(
         counts.iter().all(|count| [0, 400, 399].contains(count)),
         "{counts:?}"
     );
-    let all = a.store.read().await.unwrap();
+    let all = a.read().await.unwrap();
     assert!(all.by_name.values().all(|one| &*one.text == "2"));
     assert!(client(&server).list().await.unwrap().batches.is_empty());
 }
@@ -313,37 +238,25 @@ async fn a_batch_whose_writer_died_is_finished_by_another_node(server: Server) {
     b.until("connected", |state| state.is_connected).await;
     let writer = KvStore::new(client(&server), Publisher::new());
     let names: Vec<String> = (0..300).map(|n| format!("config-{n:03}")).collect();
-    let batch: Vec<Change> = names
-        .iter()
-        .map(|name| put(name, "1", Condition::None))
-        .collect();
+    let batch: Vec<Change> = names.iter().map(|name| put(name, "1")).collect();
     writer.stage_and_commit("1-1", &batch).await.unwrap();
     assert!(b.names().is_empty());
     b.until("the batch", |state| !state.configs.by_name.is_empty())
         .await;
     assert_eq!(b.names().len(), 300);
-    // Others write on.
-    b.store
-        .apply(vec![put("x", "1", Condition::None)])
-        .await
-        .unwrap();
+    // Writes work again.
+    b.put("x", "1").await.unwrap();
 }
 
 async fn the_server_is_killed_restarted_paused_and_wiped(mut server: Server) {
     let a = Node::on(server.store());
-    a.store
-        .apply(vec![put("a", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("a", "1").await.unwrap();
 
     server.kill();
     a.until("lost", |state| !state.is_connected).await;
     assert_eq!(a.names(), ["a"]);
-    let refused = a.store.apply(vec![put("b", "1", Condition::None)]).await;
-    assert!(
-        matches!(refused, Err(StoreError::NotConnected(_))),
-        "{refused:?}"
-    );
+    let refused = a.put("b", "1").await;
+    assert_fails(refused, StoreError::NotConnected);
     let cold = open(server.store(), &a.folder);
     assert_eq!(
         cold.state.borrow().configs.by_name.len(),
@@ -353,15 +266,12 @@ async fn the_server_is_killed_restarted_paused_and_wiped(mut server: Server) {
     drop(cold);
     server.run();
     a.until("connected again", |state| state.is_connected).await;
-    a.store
-        .apply(vec![put("b", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("b", "1").await.unwrap();
     assert_eq!(a.names(), ["a", "b"]);
 
     server.signal(libc::SIGSTOP);
     a.until("paused", |state| !state.is_connected).await;
-    let unsure = a.store.apply(vec![put("c", "1", Condition::None)]).await;
+    let unsure = a.put("c", "1").await;
     let may_be_written = matches!(
         unsure,
         Err(StoreError::NotConnected(_) | StoreError::Unconfirmed(_))
@@ -370,22 +280,18 @@ async fn the_server_is_killed_restarted_paused_and_wiped(mut server: Server) {
     assert_eq!(a.names(), ["a", "b"]);
     server.signal(libc::SIGCONT);
     a.until("goes on", |state| state.is_connected).await;
-    let d = vec![put("d", "1", Condition::None)];
-    a.store.apply(d).await.unwrap();
-    let read = a.store.read().await.unwrap();
-    assert_eq!(read.by_name, a.store.state.borrow().configs.by_name);
+    let d = vec![put("d", "1")];
+    a.apply(d).await.unwrap();
+    let read = a.read().await.unwrap();
+    assert_eq!(read.by_name, a.state.borrow().configs.by_name);
 
     let known = a.names();
     server.kill();
     server.wipe();
     server.run();
-    a.until("wiped", |state| state.last_error.contains("lost its data"))
-        .await;
+    a.until_error("lost its data").await;
     assert_eq!(a.names(), known);
-    a.store
-        .apply(vec![put("new", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("new", "1").await.unwrap();
     a.until("the new one", has("new", "1")).await;
     assert_eq!(a.names(), ["new"]);
 }
@@ -400,22 +306,12 @@ async fn history_is_compacted_while_a_node_is_away() {
     let a = Node::on_etcd(etcd_settings(&[dead.port, server.port]));
     let proxy = Proxy::to(server.port);
     let b = Node::on_etcd(etcd_settings(&[proxy.port]));
-    a.store
-        .apply(vec![put("a", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("a", "1").await.unwrap();
     b.until("a put", has("a", "1")).await;
     proxy.cut(true);
     b.until("lost", |state| !state.is_connected).await;
-    a.store
-        .apply(vec![put("b", "1", Condition::None)])
-        .await
-        .unwrap();
-    let last = a
-        .store
-        .apply(vec![delete("a", Condition::None)])
-        .await
-        .unwrap();
+    a.put("b", "1").await.unwrap();
+    let last = a.apply(vec![delete("a")]).await.unwrap();
     let compact = format!(r#"{{"revision":"{}","physical":true}}"#, last.revision);
     server.call("kv/compaction", &compact);
     assert_eq!(b.names(), ["a"]);
@@ -423,10 +319,7 @@ async fn history_is_compacted_while_a_node_is_away() {
     b.until("caught up", has("b", "1")).await;
     assert_eq!(b.names(), ["b"]);
     // The watch works from there on.
-    a.store
-        .apply(vec![put("c", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("c", "1").await.unwrap();
     b.until("a put", has("c", "1")).await;
 }
 
@@ -441,8 +334,7 @@ async fn values_of_grafana_agent_are_read_and_replaced(server: Server) {
     let a = Node::on(server.store());
     a.until("the agent's", has("from-agent", yaml)).await;
     assert_eq!(a.names(), ["from-agent"]);
-    a.store
-        .apply(vec![put("from-agent", "2", Condition::Present)])
+    a.apply(vec![put_if("from-agent", "2", Condition::Present)])
         .await
         .unwrap();
     a.until("replaced", has("from-agent", "2")).await;
@@ -473,31 +365,19 @@ async fn a_user_with_a_password() {
         ..etcd_settings(&[server.port])
     };
     let a = Node::on_etcd(user("secret"));
-    a.store
-        .apply(vec![put("a", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("a", "1").await.unwrap();
     a.until("a put", has("a", "1")).await;
     let wrong = Node::on_etcd(user("wrong"));
-    let refused = wrong
-        .store
-        .apply(vec![put("b", "1", Condition::None)])
-        .await;
+    let refused = wrong.put("b", "1").await;
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("authentication failed"), "{refused}");
     assert!(
         !refused.contains("wrong"),
         "no password in an error: {refused}"
     );
-    wrong
-        .until("told", |state| {
-            state.last_error.contains("authentication failed")
-        })
-        .await;
+    wrong.until_error("authentication failed").await;
     let nobody = Node::on(server.store());
-    nobody
-        .until("told", |state| state.last_error.contains("user name"))
-        .await;
+    nobody.until_error("user name").await;
 }
 
 #[tokio::test]
@@ -510,7 +390,7 @@ async fn with_tls_the_certificate_counts() {
         tls: Some(tls),
         ..etcd_settings(&[server.port])
     };
-    // Of this server, as its authority and as a client of it.
+    // The server's certificate serves as the authority and as the client's certificate.
     let right = || EtcdTls {
         ca_path: Some(server.certificate()),
         cert_path: Some(server.certificate()),
@@ -519,26 +399,15 @@ async fn with_tls_the_certificate_counts() {
     };
     let a = Node::on_etcd(with(right()));
     a.until("connected", |state| state.is_connected).await;
-    a.store
-        .apply(vec![put("a", "1", Condition::None)])
-        .await
-        .unwrap();
+    a.put("a", "1").await.unwrap();
     let others = EtcdTls {
         ca_path: Some(other.certificate()),
         ..right()
     };
     let stranger = Node::on_etcd(with(others.clone()));
-    stranger
-        .until("told", |state| state.last_error.contains("certificate"))
-        .await;
-    let refused = stranger
-        .store
-        .apply(vec![put("b", "1", Condition::None)])
-        .await;
-    assert!(
-        matches!(refused, Err(StoreError::NotConnected(_))),
-        "{refused:?}"
-    );
+    stranger.until_error("certificate").await;
+    let refused = stranger.put("b", "1").await;
+    assert_fails(refused, StoreError::NotConnected);
     let trusting = Node::on_etcd(with(EtcdTls {
         insecure_skip_verify: true,
         ..others
@@ -548,15 +417,13 @@ async fn with_tls_the_certificate_counts() {
         server_name: "etcd.example".to_owned(),
         ..right()
     }));
-    wrong_name
-        .until("told", |state| state.last_error.contains("certificate"))
-        .await;
+    wrong_name.until_error("certificate").await;
     let nobody = Node::on_etcd(with(EtcdTls {
         cert_path: None,
         key_path: None,
         ..right()
     }));
-    let refused = nobody.store.read().await;
+    let refused = nobody.read().await;
     assert!(refused.is_err(), "a certificate is asked for");
     let missing = etcd::Etcd::new(
         &with(EtcdTls {
@@ -571,16 +438,13 @@ async fn with_tls_the_certificate_counts() {
 async fn ten_thousand_configurations_are_stored_and_listed(server: Server) {
     let a = Node::on(server.store());
     let text = "scrape_configs:\n- job_name: x\n".repeat(10);
-    let batch = (0..10_000).map(|n| put(&format!("config-{n}"), &text, Condition::None));
-    let made = a.store.apply(batch.collect()).await.unwrap();
+    let batch = (0..10_000).map(|n| put(&format!("config-{n}"), &text));
+    let made = a.apply(batch.collect()).await.unwrap();
     assert_eq!(made.outcomes.len(), 10_000);
     a.until("all", |state| state.configs.by_name.len() == 10_000)
         .await;
-    assert_eq!(a.store.read().await.unwrap().by_name.len(), 10_000);
-    a.store
-        .apply(vec![put("one", "1", Condition::None)])
-        .await
-        .unwrap();
+    assert_eq!(a.read().await.unwrap().by_name.len(), 10_000);
+    a.put("one", "1").await.unwrap();
 }
 
 #[tokio::test]
@@ -589,18 +453,13 @@ async fn consul_without_a_valid_token_is_an_error_and_no_empty_store() {
     let Some(server) = Server::start(Kind::Consul) else {
         return;
     };
-    let largest = put("a", &"x".repeat(379_000), Condition::None);
-    let batch = vec![largest, put("b ä?%", "1", Condition::None)];
-    Node::on(server.store()).store.apply(batch).await.unwrap();
+    let largest = put("a", &"x".repeat(379_000));
+    let batch = vec![largest, put("b ä?%", "1")];
+    Node::on(server.store()).apply(batch).await.unwrap();
     for token in [None, Some("hush")] {
         let node = Node::on(consul_settings(server.port, token));
-        node.until("refused", |state| state.last_error.contains("acl_token"))
-            .await;
-        let error = node
-            .store
-            .apply(vec![put("c", "1", Condition::None)])
-            .await
-            .unwrap_err();
+        node.until_error("acl_token").await;
+        let error = node.put("c", "1").await.unwrap_err();
         assert!(
             matches!(&error, StoreError::Refused(text) if !text.contains("hush")),
             "{error}"

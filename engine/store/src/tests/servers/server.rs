@@ -96,20 +96,17 @@ impl Server {
             .args(["--name", "test", "--logger", "zap", "--log-level", "warn"])
             .arg("--data-dir")
             .arg(self.data())
-            .args([
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
-            .args([
-                "--listen-peer-urls",
-                &peer,
-                "--initial-advertise-peer-urls",
-                &peer,
-            ])
-            .args(["--initial-cluster", &format!("test={peer}")])
-            .args(self.tls_args());
+            .args(["--listen-client-urls", &client])
+            .args(["--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer])
+            .args(["--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &format!("test={peer}")]);
+        if self.kind == Kind::EtcdTls {
+            command.arg("--client-cert-auth");
+            command.arg("--cert-file").arg(self.certificate());
+            command.arg("--key-file").arg(self.key());
+            command.arg("--trusted-ca-file").arg(self.certificate());
+        }
         command
     }
 
@@ -156,22 +153,6 @@ impl Server {
             .output()
             .unwrap();
         assert!(made.status.success(), "{made:?}");
-    }
-
-    fn tls_args(&self) -> Vec<PathBuf> {
-        let cert = || self.certificate();
-        match self.kind == Kind::EtcdTls {
-            true => vec![
-                "--client-cert-auth".into(),
-                "--cert-file".into(),
-                cert(),
-                "--key-file".into(),
-                self.key(),
-                "--trusted-ca-file".into(),
-                cert(),
-            ],
-            false => Vec::new(),
-        }
     }
 
     fn answers(&self) -> bool {

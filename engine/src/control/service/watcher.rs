@@ -1,7 +1,7 @@
 //! Takes the store's changes and periodic listings, and gives the parsed configurations to apply.
 //!
-//! Ten thousand texts take longer to read than the control loop may stand still: that is done on a
-//! thread of its own, and the loop finds what each text holds.
+//! Parsing 10,000 texts would stall the control loop. They are parsed on a blocking thread, and the
+//! loop finds the results in the parser's cache.
 
 use super::order::{Choice, Order};
 use super::{Service, interval};
@@ -15,44 +15,40 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-/// What comes from the store, one after the other.
+/// The state of following a store.
 #[derive(Debug)]
-pub(super) struct News {
+pub(super) struct StoreWatcher {
     pub(super) next_listing: Instant,
     /// A listing under way.
     listing: Option<oneshot::Receiver<Arc<Configs>>>,
-    /// Whether it or the watch is ahead.
+    /// Decides between a listing and the watch.
     order: Order,
-    /// What was heard last, as its texts are being read. Nothing else is heard meanwhile.
-    reading: Option<oneshot::Receiver<Stored>>,
-    /// What was put in force last: its texts have been read.
+    /// The update whose texts are being parsed. Later events wait for it.
+    reading: Option<oneshot::Receiver<StoreUpdate>>,
+    /// The configurations that were last applied.
     pub(super) in_force: Arc<Configs>,
     has_store_ended: bool,
 }
 
-/// What comes from the store.
 #[derive(Debug)]
-pub(super) enum Heard {
-    /// It has changed.
+pub(super) enum StoreEvent {
     Changed,
-    /// It was listed anew.
     Listed(Arc<Configs>),
-    /// It was to be listed anew, but cannot be.
-    Unlisted,
+    ListingFailed,
 }
 
-/// What the store says, with all texts read.
+/// An update from the store, with all texts parsed.
 #[derive(Debug)]
-pub(in crate::control) struct Stored {
-    /// What is to be put in force; `None`: what is.
+pub(in crate::control) struct StoreUpdate {
+    /// The configurations to apply; `None` keeps the present ones.
     pub(super) configs: Option<Arc<Configs>>,
-    /// The store has said what it holds by now.
+    /// Whether it comes from the store itself and not from the cache on disk.
     pub(super) is_answer: bool,
-    /// It was listed anew, or was to be.
+    /// Whether it is the result of a periodic listing, even a failed one.
     pub(in crate::control) is_of_listing: bool,
 }
 
-impl News {
+impl StoreWatcher {
     pub(super) fn new(interval: Duration) -> Self {
         Self {
             next_listing: Instant::now() + interval,
@@ -66,30 +62,29 @@ impl News {
 }
 
 impl Service {
-    /// What the store says next; pending for ever without a service. May be dropped and called
-    /// again at any time.
-    pub(in crate::control) async fn next(service: &mut Option<Self>) -> Stored {
+    /// Waits for the next update; for ever without a service. Cancel safe.
+    pub(in crate::control) async fn next(service: &mut Option<Self>) -> StoreUpdate {
         let Some(service) = service else {
             return std::future::pending().await;
         };
         loop {
-            let news = &mut service.news;
-            let is_reading = news.reading.is_some();
+            let watcher = &mut service.watcher;
+            let is_reading = watcher.reading.is_some();
             let read = async {
-                match &mut news.reading {
+                match &mut watcher.reading {
                     Some(reading) => reading.await,
                     None => std::future::pending().await,
                 }
             };
             let listed = async {
-                match &mut news.listing {
+                match &mut watcher.listing {
                     Some(listing) => listing.await.ok(),
                     None => std::future::pending().await,
                 }
             };
-            let heard = tokio::select! {
+            let event = tokio::select! {
                 read = read => {
-                    news.reading = None;
+                    watcher.reading = None;
                     match read {
                         Ok(stored) => return stored,
                         Err(reason) => {
@@ -99,76 +94,76 @@ impl Service {
                     }
                 }
                 changed = service.store.state.changed(),
-                    if !is_reading && !news.has_store_ended =>
+                    if !is_reading && !watcher.has_store_ended =>
                 {
                     match changed {
-                        Ok(()) => Heard::Changed,
+                        Ok(()) => StoreEvent::Changed,
                         Err(_) => {
-                            news.has_store_ended = true;
+                            watcher.has_store_ended = true;
                             continue;
                         }
                     }
                 }
                 listed = listed, if !is_reading => {
-                    news.listing = None;
-                    listed.map_or(Heard::Unlisted, Heard::Listed)
+                    watcher.listing = None;
+                    listed.map_or(StoreEvent::ListingFailed, StoreEvent::Listed)
                 }
-                () = tokio::time::sleep_until(news.next_listing) => {
-                    news.next_listing = Instant::now() + interval(&service.settings);
+                () = tokio::time::sleep_until(watcher.next_listing) => {
+                    watcher.next_listing = Instant::now() + interval(&service.settings);
                     service.list();
                     continue;
                 }
             };
-            service.hear(heard);
+            service.handle(event);
         }
     }
 
     /// What the store is known to hold at the start.
-    pub(in crate::control) async fn first(service: &mut Option<Self>) -> Option<Stored> {
+    pub(in crate::control) async fn first(service: &mut Option<Self>) -> Option<StoreUpdate> {
         let service = service.as_mut()?;
-        service.hear(Heard::Changed);
-        service.news.reading.take()?.await.ok()
+        service.handle(StoreEvent::Changed);
+        service.watcher.reading.take()?.await.ok()
     }
 
-    /// Decides what is to be put in force, and begins to read it.
-    pub(super) fn hear(&mut self, heard: Heard) {
-        let stored = self.choose(heard);
-        let in_force = self.news.in_force.clone();
+    /// Decides which configurations to apply, and starts parsing them.
+    pub(super) fn handle(&mut self, event: StoreEvent) {
+        let stored = self.choose(event);
+        let in_force = self.watcher.in_force.clone();
         let reader = self.catalog.reader().clone();
-        self.news.reading = Some(crate::task::blocking(move || {
+        self.watcher.reading = Some(crate::task::blocking(move || {
             if let Some(configs) = &stored.configs {
-                read_fresh(&reader, &in_force, configs);
+                parse_changed(&reader, &in_force, configs);
             }
             stored
         }));
     }
 
-    fn choose(&mut self, heard: Heard) -> Stored {
-        let news = &mut self.news;
-        match heard {
-            Heard::Changed => {
+    fn choose(&mut self, event: StoreEvent) -> StoreUpdate {
+        let watcher = &mut self.watcher;
+        match event {
+            StoreEvent::Changed => {
                 let state = self.store.state.borrow_and_update();
-                let is_news = news.order.takes_change(state.configs.revision);
-                Stored {
-                    configs: is_news.then(|| state.configs.clone()),
+                let is_newer = watcher.order.takes_change(state.configs.revision);
+                StoreUpdate {
+                    configs: is_newer.then(|| state.configs.clone()),
                     is_answer: state.is_connected || state.is_waiting_for_members,
                     is_of_listing: false,
                 }
             }
-            Heard::Listed(listed) => {
+            StoreEvent::Listed(listed) => {
                 let in_force = self.catalog.revision();
-                let configs = match news.order.of_listing(listed.revision, in_force) {
+                let configs = match watcher.order.of_listing(listed.revision, in_force) {
                     Choice::Listing => Some(listed),
                     Choice::Watched => Some(self.store.state.borrow().configs.clone()),
                     Choice::Nothing => None,
                 };
-                Stored {
+                StoreUpdate {
                     configs,
                     is_answer: true,
                     is_of_listing: true,
                 }
             }
-            Heard::Unlisted => Stored {
+            StoreEvent::ListingFailed => StoreUpdate {
                 configs: None,
                 is_answer: false,
                 is_of_listing: true,
@@ -176,14 +171,14 @@ impl Service {
         }
     }
 
-    /// Begins to list the store anew, unless that is under way.
+    /// Starts a listing, unless one is under way.
     fn list(&mut self) {
-        if self.news.listing.is_some() {
+        if self.watcher.listing.is_some() {
             return;
         }
         let (store, timeout_ms) = (self.store.clone(), self.settings.reshard_timeout_ms);
         let (answer, listing) = oneshot::channel();
-        self.news.listing = Some(listing);
+        self.watcher.listing = Some(listing);
         task::spawn(async move {
             let read = store.read();
             let result = match timeout_ms {
@@ -205,10 +200,9 @@ impl Service {
     }
 }
 
-/// Reads what is not as it was, for who takes it over.
-pub(super) fn read_fresh(reader: &Reader, before: &Configs, now: &Configs) {
+/// Parses the new and changed texts into the reader's cache.
+pub(super) fn parse_changed(reader: &Reader, before: &Configs, now: &Configs) {
     for (name, stored) in difference(&before.by_name, &now.by_name, Arc::ptr_eq).fresh {
-        // What it holds is remembered.
         let _ = reader.take(name, &stored.text);
     }
 }

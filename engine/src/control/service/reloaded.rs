@@ -1,7 +1,7 @@
 //! Takes a reloaded configuration file, and gives the scraping service's new settings with all
 //! stored configurations parsed under them.
 
-use super::news::read_fresh;
+use super::watcher::parse_changed;
 use super::{Service, access, rules};
 use crate::api::configs::Access;
 use crate::config::Config;
@@ -10,22 +10,22 @@ use crate::service::settings::ServiceSettings;
 use crate::service::store::Configs;
 use std::sync::Arc;
 
-/// What is stored, and what has read it.
+/// The stored configurations in force, and their parser.
 pub(in crate::control) struct Texts {
     reader: Arc<Reader>,
     configs: Arc<Configs>,
 }
 
-/// What a file says.
-pub(in crate::control) struct Fresh {
+/// The scraping service's part of a configuration file.
+pub(in crate::control) struct ReloadedService {
     settings: Arc<ServiceSettings>,
     access: Arc<Access>,
     reader: Arc<Reader>,
 }
 
-impl Fresh {
-    /// Blocks on the disk, and reads all texts if the rules are others. `None`: there is no
-    /// service.
+impl ReloadedService {
+    /// Blocks on the disk, and parses all stored texts again if the rules have changed. Gives
+    /// `None` if the service is off.
     ///
     /// # Errors
     /// A secret or the file of tokens cannot be read.
@@ -42,7 +42,7 @@ impl Fresh {
             texts => {
                 let reader = Arc::new(Reader::new(rules));
                 let configs = texts.map(|texts| texts.configs).unwrap_or_default();
-                read_fresh(&reader, &Configs::default(), &configs);
+                parse_changed(&reader, &Configs::default(), &configs);
                 reader
             }
         };
@@ -53,11 +53,11 @@ impl Fresh {
         }))
     }
 
-    /// Returns what was in force until now.
+    /// Applies the new settings, and returns the previous ones.
     ///
     /// # Errors
-    /// The store would be another one: nothing has changed.
-    pub(in crate::control) fn put_in_force(
+    /// They name another store. Nothing has changed.
+    pub(in crate::control) fn apply(
         fresh: Option<Self>,
         service: Option<&mut Service>,
     ) -> Result<Option<Self>, String> {
@@ -76,22 +76,21 @@ impl Fresh {
 }
 
 impl Service {
-    /// For [`Fresh::read`].
+    /// For [`ReloadedService::read`].
     pub(in crate::control) fn texts(&self) -> Texts {
         Texts {
             reader: self.catalog.reader().clone(),
-            configs: self.news.in_force.clone(),
+            configs: self.watcher.in_force.clone(),
         }
     }
 
-    fn replace(&mut self, fresh: Fresh) -> Fresh {
-        let former = Fresh {
+    fn replace(&mut self, fresh: ReloadedService) -> ReloadedService {
+        let former = ReloadedService {
             settings: std::mem::replace(&mut self.settings, fresh.settings),
             access: std::mem::replace(&mut self.access, fresh.access),
             reader: self.catalog.reader().clone(),
         };
         self.catalog.set_reader(fresh.reader);
-        self.validate = self.catalog.reader().clone();
         let names: Vec<Arc<str>> = self.catalog.known().keys().cloned().collect();
         self.note_running(&names);
         former
