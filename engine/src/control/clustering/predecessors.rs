@@ -18,9 +18,9 @@ use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tracing::{info, warn};
 
 /// How long to wait for a silent node: about the time that a machine needs to restart.
@@ -65,7 +65,7 @@ struct Shared {
     shards: Vec<mpsc::Sender<ToShard>>,
     peers: Arc<dyn Peers>,
     path: PathBuf,
-    /// What is in the file.
+    /// The content of the file. Locked during a write, so that writes do not overlap.
     saved: Mutex<SavedWaits>,
 }
 
@@ -330,28 +330,21 @@ impl Predecessor {
                 "samples of targets that moved here wait until their former node has sent its own"
             );
         }
-        let text = {
-            let mut saved = self
-                .shared
-                .saved
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            let before = match is_over {
-                true => saved.remove(&*self.node),
-                false => saved.insert(self.node.to_string(), self.groups.clone()),
-            };
-            let count = |groups: &Vec<Group>| groups.iter().map(|one| one.handover).sum::<u64>();
-            let marks =
-                |groups: &Vec<Group>| groups.iter().filter(|one| one.mark.is_some()).count();
-            let is_same = before.is_some_and(|one| {
-                count(&one) == count(&self.groups) && marks(&one) == marks(&self.groups)
-            });
-            if is_same && !is_over {
-                return;
-            }
-            // Texts and numbers are always JSON.
-            serde_json::to_vec(&*saved).unwrap_or_default()
+        let mut saved = self.shared.saved.lock().await;
+        let before = match is_over {
+            true => saved.remove(&*self.node),
+            false => saved.insert(self.node.to_string(), self.groups.clone()),
         };
+        let count = |groups: &Vec<Group>| groups.iter().map(|one| one.handover).sum::<u64>();
+        let marks = |groups: &Vec<Group>| groups.iter().filter(|one| one.mark.is_some()).count();
+        let is_same = before.is_some_and(|one| {
+            count(&one) == count(&self.groups) && marks(&one) == marks(&self.groups)
+        });
+        if is_same && !is_over {
+            return;
+        }
+        // Texts and numbers are always JSON.
+        let text = serde_json::to_vec(&*saved).unwrap_or_default();
         self.is_saved = is_long;
         if let Err(error) = replace_file(self.shared.path.clone(), text).await {
             warn!(
