@@ -1,7 +1,8 @@
-//! The scrape engine: a Prometheus configuration in, remote write out; every core works alone.
+//! Takes a Prometheus configuration, scrapes its targets and sends the samples by remote write.
 
 pub mod discovery;
 
+mod compat;
 mod control;
 mod follow;
 mod options;
@@ -16,28 +17,8 @@ pub(crate) use ringscrape_gossip as gossip;
 pub(crate) use ringscrape_runtime::task;
 pub(crate) use ringscrape_server as server;
 
-// The rooms that are packages of their own, in the order in which data flows through them.
-pub use ringscrape_api as api;
+pub use compat::*;
 pub use ringscrape_client as client;
-pub use ringscrape_config as config;
-pub use ringscrape_exposition as parse;
-pub use ringscrape_fetch as fetch;
-pub use ringscrape_metrics as metrics;
-pub use ringscrape_model::{labels, relabel};
-pub use ringscrape_remote_write as remote_write;
-pub use ringscrape_scrape as scrape;
-pub use ringscrape_scrape::matcher;
-pub use ringscrape_server::compat as tls;
-pub use ringscrape_service as service;
-pub use ringscrape_shard::{log, memory, schedule};
-pub use ringscrape_target as target;
-
-/// Entry points for fuzzers.
-pub mod fuzz {
-    pub use ringscrape_exposition::fuzz::{openmetrics, text};
-    pub use ringscrape_fetch::fuzz::http_response;
-    pub use ringscrape_scrape::fuzz::protobuf;
-}
 
 pub use control::trial::ConfigTrial;
 pub use options::{MoreOptions, RunError, RunOptions};

@@ -55,7 +55,6 @@ pub mod queue;
 pub mod retry;
 pub mod stats;
 
-mod compat;
 pub mod pace;
 pub mod permits;
 pub mod post;

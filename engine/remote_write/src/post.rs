@@ -13,9 +13,6 @@
 mod dealer;
 mod failed;
 
-#[allow(deprecated)]
-pub use crate::compat::ToShard;
-
 use super::pace::{Ended, Load, Pace};
 use super::queue::Request;
 use super::queue::RequestId;

@@ -20,7 +20,6 @@
 
 mod body_reader;
 mod change;
-mod compat;
 mod exemplars;
 pub mod fuzz;
 mod handover;
@@ -44,7 +43,6 @@ mod zero_samples;
 mod tests;
 
 pub use body_reader::BodyReader;
-pub use compat::*;
 pub use outcome::{Failure, Outcome, Report, ScrapeError, Stats};
 pub use report::{end_of_run, fail};
 pub use target_state::TargetState;

@@ -5,7 +5,6 @@
 //! they change. If they are invalid, the previous settings stay.
 
 mod certificates;
-pub mod compat;
 mod fair_queue;
 mod figures;
 mod handshake;

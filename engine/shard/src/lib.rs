@@ -47,7 +47,6 @@ mod notices;
 mod report;
 pub mod status;
 
-mod compat;
 #[cfg(test)]
 mod tests;
 

@@ -5,7 +5,6 @@
 //! scrape/scrape.go, `scrapePool.Sync`. The order of steps is the same, as rules depend on it.
 
 mod cache;
-mod compat;
 mod discovered;
 pub mod explain;
 pub mod groups;
@@ -16,7 +15,6 @@ mod tests;
 mod url;
 
 pub use cache::{Progress, TargetCache};
-pub use compat::*;
 pub use discovered::Discovered;
 pub use groups::TargetGroup;
 pub use histograms::Histograms;

@@ -20,9 +20,6 @@ const MODE: u32 = 0o640;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FileSystem;
 
-#[deprecated = "renamed to `FileSystem`"]
-pub use FileSystem as GlommioDisk;
-
 /// A file open for writing.
 #[derive(Debug)]
 pub enum File {

@@ -7,8 +7,6 @@ pub mod slots;
 pub mod wheel;
 pub mod window;
 
-#[allow(deprecated)]
-pub use crate::compat::Turns;
 pub use slots::{Begun, Next, SlotProgress};
 pub use wheel::{Due, Timer, Wheel};
 pub use window::Finished;

@@ -6,8 +6,6 @@
 //!   the last one can still start on time.
 //! - A late scrape is made for the current slot. Earlier slots count as missed.
 
-#[allow(deprecated)]
-pub use crate::compat::Turns;
 use ringscrape_cluster::slot::Slots;
 
 /// A scrape is stamped with its slot's time if it started within this part of the interval.
