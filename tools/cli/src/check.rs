@@ -49,10 +49,10 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
         CheckCommand::Healthy { address, access } => ask(address, access, "/-/healthy"),
         CheckCommand::Ready { address, access } => ask(address, access, "/-/ready"),
     };
-    tell(result)
+    report(result)
 }
 
-fn tell(result: Result<String, String>) -> ExitCode {
+fn report(result: Result<String, String>) -> ExitCode {
     match result {
         Ok(text) => {
             eprintln!("ok: {text}");
@@ -66,7 +66,7 @@ fn tell(result: Result<String, String>) -> ExitCode {
 }
 
 fn ask(address: &str, access: &crate::http::AccessArguments, path: &str) -> Result<String, String> {
-    let http = Http::new(address, access, REQUEST_TIMEOUT)?;
+    let http = Http::new(address, access, None, REQUEST_TIMEOUT)?;
     let url = http.url(path, &[])?;
     match http.send(Method::GET, &url, String::new())? {
         (200, text) => Ok(text.trim().to_owned()),

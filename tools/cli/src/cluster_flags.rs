@@ -8,8 +8,7 @@ use ringscrape_engine::config::parse_duration_ms;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Flags of the cluster. All are optional, so that those given without `--cluster.enabled` are
-/// found.
+/// Flags of the cluster. Their defaults are those of `ClusterOptions`.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClusterFlags {
@@ -102,12 +101,15 @@ pub(crate) struct ClusterFlags {
 }
 
 impl ClusterFlags {
-    /// `None`: no cluster.
+    /// Gives `None` without a cluster. `given` names all flags on the command line.
     ///
     /// # Errors
     /// Flags that mean nothing without `--cluster.enabled`.
-    pub(crate) fn into_options(self) -> Result<Option<ClusterOptions>, String> {
-        let given = self.given();
+    pub(crate) fn into_options(
+        self,
+        mut given: Vec<String>,
+    ) -> Result<Option<ClusterOptions>, String> {
+        given.retain(|flag| flag.starts_with("--cluster."));
         match (self.enabled, given.first()) {
             (Some(true), _) => {}
             // A template may pass the other flags together with `--cluster.enabled=false`.
@@ -157,48 +159,6 @@ impl ClusterFlags {
             drop_exchanges: self.drop_exchanges.unwrap_or(default.drop_exchanges),
         }))
     }
-
-    /// The flags that were given, beside `--cluster.enabled`.
-    fn given(&self) -> Vec<&'static str> {
-        [
-            ("--cluster.name", self.name.is_some()),
-            ("--cluster.node-name", self.node_name.is_some()),
-            ("--cluster.listen-address", self.gossip_address.is_some()),
-            (
-                "--cluster.advertise-address",
-                self.advertise_address.is_some(),
-            ),
-            (
-                "--cluster.advertise-interfaces",
-                self.advertise_interfaces.is_some(),
-            ),
-            ("--cluster.join-addresses", self.join_addresses.is_some()),
-            (
-                "--cluster.rejoin-interval",
-                self.rejoin_interval_ms.is_some(),
-            ),
-            ("--cluster.max-join-peers", self.max_join_peers.is_some()),
-            ("--cluster.wait-for-size", self.wait_for_size.is_some()),
-            ("--cluster.wait-timeout", self.wait_timeout_ms.is_some()),
-            ("--cluster.detection-time", self.detection_time_ms.is_some()),
-            ("--cluster.forget-after", self.forget_after_ms.is_some()),
-            ("--cluster.weight", self.weight.is_some()),
-            (
-                "--cluster.samples-per-second-max",
-                self.budget_samples_per_s.is_some(),
-            ),
-            ("--cluster.zone", self.zone.is_some()),
-            ("--cluster.key-file", self.key_file.is_some()),
-            ("--cluster.insecure", self.insecure),
-            (
-                "--cluster.test-drop-exchanges",
-                self.drop_exchanges.is_some(),
-            ),
-        ]
-        .into_iter()
-        .filter_map(|(name, is_given)| is_given.then_some(name))
-        .collect()
-    }
 }
 
 fn duration_ms(text: &str) -> Result<u64, String> {
@@ -217,21 +177,16 @@ fn share(text: &str) -> Result<f64, String> {
 mod tests {
     use super::*;
     use crate::options::{Cli, Command};
-    use clap::Parser;
-
-    fn flags(words: &[&str]) -> Result<ClusterFlags, String> {
-        let words = ["ringscrape", "run"].iter().chain(words);
-        match Cli::try_parse_from(words)
-            .map_err(|error| error.to_string())?
-            .command
-        {
-            Command::Run(arguments) => Ok(arguments.cluster),
-            other => panic!("{other:?}"),
-        }
-    }
+    use clap::{CommandFactory, FromArgMatches};
 
     fn options(words: &[&str]) -> Result<Option<ClusterOptions>, String> {
-        flags(words)?.into_options()
+        let matches = Cli::command().try_get_matches_from([&["ringscrape", "run"], words].concat());
+        let matches = matches.map_err(|error| error.to_string())?;
+        let given = crate::flag_values::of_run(&matches).given;
+        match Cli::from_arg_matches(&matches).unwrap().command {
+            Command::Run(arguments) => arguments.cluster.into_options(given),
+            other => panic!("{other:?}"),
+        }
     }
 
     #[test]
@@ -294,7 +249,7 @@ mod tests {
             drop_exchanges: 0.3,
         };
         assert_eq!(options(&words), Ok(Some(expected)));
-        // Each of them alone is found to be without the first.
+        // Each flag is refused without `--cluster.enabled`.
         for word in words.iter().skip(1).chain(&["--cluster.insecure"]) {
             let name = word.split('=').next().unwrap();
             let error = options(&[word]).unwrap_err();

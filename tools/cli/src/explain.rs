@@ -1,12 +1,11 @@
 //! `ringscrape explain` takes a target and prints what each relabelling rule of a running node did
 //! to it, and who scrapes it.
 
-use crate::cluster::client::{Client, Failure};
-use crate::http::AccessArguments;
-use crate::text::line;
+use crate::cluster::client::Client;
+use crate::http::{AccessArguments, Failure};
+use crate::text::{Text, print};
 use clap::Args;
 use serde_json::Value;
-use std::io::Write;
 use std::process::ExitCode;
 
 #[derive(Debug, Args)]
@@ -38,7 +37,7 @@ pub(crate) struct ExplainArguments {
     access: AccessArguments,
 }
 
-pub(crate) fn run(arguments: &ExplainArguments) -> ExitCode {
+pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     let limit = arguments.limit.to_string();
     let parameters = [
         ("search", arguments.text.as_deref().unwrap_or_default()),
@@ -46,76 +45,59 @@ pub(crate) fn run(arguments: &ExplainArguments) -> ExitCode {
         ("state", arguments.state.as_deref().unwrap_or_default()),
         ("limit", &limit),
     ];
-    let client = Client::new(&arguments.address, &arguments.access);
-    let data = match client.and_then(|client| client.get("/api/v1/discovery/targets", &parameters))
-    {
-        Ok(data) => data,
-        Err(failure) => {
-            eprintln!("ringscrape: {failure}");
-            let is_unreachable = matches!(failure, Failure::Unreachable { .. });
-            return ExitCode::from(if is_unreachable { 3 } else { 1 });
-        }
-    };
+    let client = Client::new(&arguments.address, &arguments.access)?;
+    let data = client.get("/api/v1/discovery/targets", &parameters)?;
     let targets = list(&data["targets"]);
-    let text = match arguments.output.as_str() {
-        "json" => format!("{data:#}\n"),
-        _ => Vec::from_iter(targets.iter().map(explanation)).join("\n"),
-    };
-    // The reader may stop early, as `head` does.
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let explanation = |target| Text::of(|out| explain(out, target));
+    match arguments.output.as_str() {
+        "json" => print(&format!("{data:#}\n")),
+        _ => print(&Vec::from_iter(targets.iter().map(explanation)).join("\n")),
+    }
     if targets.is_empty() {
         eprintln!(
             "ringscrape: discovery has found no such target; the page /service-discovery shows \
              the state of each source"
         );
-        return ExitCode::FAILURE;
+        return Ok(ExitCode::FAILURE);
     }
     if data["hasMore"] == true {
         eprintln!("ringscrape: more targets match; narrow the search or raise --limit");
     }
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }
 
-fn explanation(target: &Value) -> String {
-    let mut out = String::new();
+fn explain(out: &mut Text, target: &Value) {
     let [address, job, reason] = ["address", "job", "reason"].map(|key| text(&target[key]));
-    line(&mut out, &format!("{address} (job {job}): {reason}"));
-    labels(&mut out, "  discovered", &target["discoveredLabels"]);
+    writeln!(out, "{address} (job {job}): {reason}");
+    labels(out, "  discovered", &target["discoveredLabels"]);
     if target["steps"].is_null() {
-        line(
-            &mut out,
-            "  rules of a stored configuration need --config.enable-read-api and the role read",
+        writeln!(
+            out,
+            "  rules of a stored configuration need --config.enable-read-api and the role read"
         );
     }
     for (number, step) in (1..).zip(list(&target["steps"])) {
-        line(
-            &mut out,
-            &format!("  rule {number}: {}", text(&step["rule"])),
-        );
+        writeln!(out, "  rule {number}: {}", text(&step["rule"]));
         if step["keep"] == false {
-            labels(&mut out, "    drops the target, which has", &step["read"]);
+            labels(out, "    drops the target, which has", &step["read"]);
         }
         for change in list(&step["changes"]) {
             for (sign, value) in [('-', &change["before"]), ('+', &change["after"])] {
                 if value != "" {
-                    line(
-                        &mut out,
-                        &format!("    {sign} {}={value}", text(&change["name"])),
-                    );
+                    writeln!(out, "    {sign} {}={value}", text(&change["name"]));
                 }
             }
         }
     }
     if let Some(url) = target["url"].as_str() {
-        labels(&mut out, &format!("  result: {url}"), &target["labels"]);
+        labels(out, &format!("  result: {url}"), &target["labels"]);
     }
-    out
 }
 
-fn labels(out: &mut String, heading: &str, labels: &Value) {
-    line(out, heading);
+fn labels(out: &mut Text, heading: &str, labels: &Value) {
+    writeln!(out, "{heading}");
     for (name, value) in labels.as_object().into_iter().flatten() {
-        line(out, &format!("    {name}={value}"));
+        writeln!(out, "    {name}={value}");
     }
 }
 

@@ -1,28 +1,34 @@
-//! Takes the command line of `ringscrape run` and gives each flag's value, for the page `/flags`.
+//! Takes the parsed command line and gives the flags of `ringscrape run` by name.
 
 use crate::options::Cli;
-use clap::CommandFactory;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory};
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 
-/// Defaults are included; a flag without a value is empty. No flag takes a secret, only its file.
-pub(crate) fn of_run(arguments: &[OsString]) -> BTreeMap<String, String> {
-    let command = Cli::command();
-    let matches = command.clone().get_matches_from(arguments);
-    let run = command
-        .find_subcommand("run")
-        .zip(matches.subcommand_matches("run"));
-    let Some((run, matches)) = run else {
-        return BTreeMap::new();
+#[derive(Default)]
+pub(crate) struct RunFlags {
+    /// For the page `/flags`, with defaults. No flag takes a secret, only its file.
+    pub(crate) values: BTreeMap<String, String>,
+    /// The flags that are on the command line, with their dashes.
+    pub(crate) given: Vec<String>,
+}
+
+pub(crate) fn of_run(matches: &ArgMatches) -> RunFlags {
+    let (command, mut flags) = (Cli::command(), RunFlags::default());
+    let run = command.find_subcommand("run");
+    let Some((run, matches)) = run.zip(matches.subcommand_matches("run")) else {
+        return flags;
     };
-    let shown = run.get_arguments().filter(|flag| !flag.is_hide_set());
-    let values = shown.filter_map(|flag| {
-        let values = matches
-            .get_raw(flag.get_id().as_str())
-            .into_iter()
-            .flatten();
-        let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
-        Some((flag.get_long()?.to_owned(), values.join(",")))
-    });
-    values.collect()
+    for flag in run.get_arguments() {
+        let (id, name) = (flag.get_id().as_str(), flag.get_long().unwrap_or_default());
+        if matches.value_source(id) == Some(ValueSource::CommandLine) {
+            flags.given.push(format!("--{name}"));
+        }
+        if !flag.is_hide_set() {
+            let values = matches.get_raw(id).into_iter().flatten();
+            let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+            flags.values.insert(name.to_owned(), values.join(","));
+        }
+    }
+    flags
 }

@@ -34,7 +34,7 @@ const NO_EFFECT: &[(&str, bool)] = &[
     ("web.user-assets", true),
 ];
 
-/// Beginnings of flags that would promise what is not done here, and what to do.
+/// Prefixes of the flags of a Prometheus server, each with advice.
 const REFUSED: &[(&str, &str)] = &[
     (
         "storage.tsdb.path",
@@ -99,18 +99,18 @@ pub(crate) struct FilteredArguments {
 
 /// Filters the arguments of `run`, which begin with the program's name. A flag of a server is an
 /// error.
-pub(crate) fn sort(
+pub(crate) fn filter(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<FilteredArguments, String> {
     let mut rest: VecDeque<OsString> = arguments.into_iter().collect();
-    let mut sorted = FilteredArguments::default();
+    let mut filtered = FilteredArguments::default();
     if rest.get(1).is_none_or(|command| command != "run") {
-        sorted.arguments = rest.into();
-        return Ok(sorted);
+        filtered.arguments = rest.into();
+        return Ok(filtered);
     }
     while let Some(argument) = rest.pop_front() {
         let Some(flag) = argument.to_str().and_then(|text| text.strip_prefix("--")) else {
-            sorted.arguments.push(argument);
+            filtered.arguments.push(argument);
             continue;
         };
         let (name, value) = match flag.split_once('=') {
@@ -123,34 +123,35 @@ pub(crate) fn sort(
             ));
         }
         let switch = name.strip_prefix("no-").unwrap_or(&name);
-        let is_idle =
-            |(idle, has_value): &&(&str, bool)| *idle == name || (!has_value && *idle == switch);
+        let is_ignored = |(ignored, has_value): &&(&str, bool)| {
+            *ignored == name || (!has_value && *ignored == switch)
+        };
         if name == "enable-feature" {
             let value = value.or_else(|| rest.pop_front()?.into_string().ok());
             for feature in value.unwrap_or_default().split(',') {
-                enable(feature, &mut sorted);
+                enable(feature, &mut filtered);
             }
-        } else if let Some((_, has_value)) = NO_EFFECT.iter().find(is_idle) {
+        } else if let Some((_, has_value)) = NO_EFFECT.iter().find(is_ignored) {
             if *has_value && value.is_none() {
                 rest.pop_front();
             }
-            sorted.notes.push(format!("--{name} has no effect here"));
+            filtered.notes.push(format!("--{name} has no effect here"));
         } else {
-            sorted.arguments.push(argument);
+            filtered.arguments.push(argument);
         }
     }
-    Ok(sorted)
+    Ok(filtered)
 }
 
-fn enable(feature: &str, sorted: &mut FilteredArguments) {
+fn enable(feature: &str, filtered: &mut FilteredArguments) {
     match feature {
         "" => {}
-        "auto-reload-config" => sorted.arguments.push("--config.auto-reload".into()),
-        there if FEATURES_BUILT_IN.contains(&there) => {}
-        known if sorted.features.enable(known) => {}
+        "auto-reload-config" => filtered.arguments.push("--config.auto-reload".into()),
+        built_in if FEATURES_BUILT_IN.contains(&built_in) => {}
+        known if filtered.features.enable(known) => {}
         other => {
             let note = format!("--enable-feature={other} has no effect here");
-            sorted.notes.push(note);
+            filtered.notes.push(note);
         }
     }
 }
@@ -159,26 +160,22 @@ fn enable(feature: &str, sorted: &mut FilteredArguments) {
 mod tests {
     use super::*;
 
-    fn sorted(line: &str) -> Result<FilteredArguments, String> {
-        sort(line.split(' ').map(OsString::from))
+    fn filtered(line: &str) -> Result<FilteredArguments, String> {
+        filter(line.split(' ').map(OsString::from))
     }
 
     #[test]
-    fn what_an_agent_has_and_means_nothing_here_is_left_out_and_named() {
-        let line = "ringscrape run --agent --config.file a.yml --web.console.templates=/x \\
+    fn flags_without_effect_are_removed_with_a_note() {
+        let line = "ringscrape run --agent --config.file a.yml --web.console.templates=/x \
                     --web.max-connections 5 --no-storage.agent.wal-compression --log.level=info";
-        let line: Vec<&str> = line
-            .split_whitespace()
-            .filter(|word| *word != "\\")
-            .collect();
-        let sorted = sorted(&line.join(" ")).unwrap();
+        let filtered = filtered(line).unwrap();
         let left = "ringscrape run --config.file a.yml --log.level=info";
-        assert!(sorted.arguments.iter().eq(left.split(' ')));
+        assert!(filtered.arguments.iter().eq(left.split(' ')));
         let named = ["agent", "web.console.templates", "web.max-connections"];
-        for (note, name) in sorted.notes.iter().zip(named) {
+        for (note, name) in filtered.notes.iter().zip(named) {
             assert_eq!(*note, format!("--{name} has no effect here"));
         }
-        assert_eq!(sorted.notes.len(), 4);
+        assert_eq!(filtered.notes.len(), 4);
     }
 
     #[test]
@@ -195,7 +192,7 @@ mod tests {
                 "no metrics are received",
             ),
         ] {
-            let reason = sorted(&format!("ringscrape run {flag}")).unwrap_err();
+            let reason = filtered(&format!("ringscrape run {flag}")).unwrap_err();
             assert!(reason.contains(says), "{reason}");
         }
     }
@@ -203,10 +200,10 @@ mod tests {
     #[test]
     fn features_are_on_or_named() {
         let line = "ringscrape run --enable-feature=exemplar-storage,auto-reload-config,promql-x";
-        let sorted = sorted(line).unwrap();
-        assert_eq!(sorted.arguments[2..], ["--config.auto-reload"]);
+        let filtered = filtered(line).unwrap();
+        assert_eq!(filtered.arguments[2..], ["--config.auto-reload"]);
         assert_eq!(
-            sorted.notes,
+            filtered.notes,
             ["--enable-feature=promql-x has no effect here"]
         );
     }
@@ -214,6 +211,6 @@ mod tests {
     #[test]
     fn other_commands_are_left_alone() {
         let line = "ringscrape wal stats --storage.tsdb.path";
-        assert_eq!(sorted(line).unwrap().arguments.len(), 4);
+        assert_eq!(filtered(line).unwrap().arguments.len(), 4);
     }
 }

@@ -7,6 +7,7 @@ use http::Method;
 use ringscrape_engine::client::{Client, Request, check, explain};
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source, TlsConfig};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -14,6 +15,43 @@ use url::Url;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const TLS_FLAGS: [&str; 4] = ["--ca-file", "--cert-file", "--key-file", "--server-name"];
+
+/// Why a command that asks a node has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    /// The input is invalid, or the node refused it.
+    #[error("{0}")]
+    Refused(String),
+    #[error(
+        "no answer from {0}: {1}; name a running node with --address (its --web.listen-address)"
+    )]
+    Unreachable(String, String),
+}
+
+impl Failure {
+    /// Exit code 2 is taken by clap, for a wrong command line.
+    pub(crate) fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Refused(_) => ExitCode::FAILURE,
+            Self::Unreachable(..) => ExitCode::from(3),
+        }
+    }
+
+    /// Prints the failure and gives its exit code.
+    pub(crate) fn report(self) -> ExitCode {
+        eprintln!("ringscrape: {self}");
+        self.exit_code()
+    }
+}
+
+/// Describes an error response that has no message in JSON.
+pub(crate) fn describe_status(status: u16, body: &str) -> String {
+    let shown: String = match status {
+        401 => "it asks for a user and a password (--username, --password-file)".into(),
+        _ => body.trim().chars().take(200).collect(),
+    };
+    format!("status {status}: {shown}")
+}
 
 /// TLS and credentials for a node's web server.
 #[derive(Debug, Clone, Default, Args)]
@@ -51,16 +89,8 @@ pub(crate) struct Http {
 
 impl Http {
     /// Fails if the address or a file cannot be used. The default scheme is `http`.
+    /// A bearer token takes the place of user and password.
     pub(crate) fn new(
-        address: &str,
-        access: &AccessArguments,
-        timeout: Duration,
-    ) -> Result<Self, String> {
-        Self::with_token(address, access, None, timeout)
-    }
-
-    /// Like `new`, but a bearer token takes the place of user and password.
-    pub(crate) fn with_token(
         address: &str,
         access: &AccessArguments,
         token: Option<String>,
@@ -142,12 +172,10 @@ impl Http {
 }
 
 fn checked_address(address: &str, has_tls_flags: bool) -> Result<String, String> {
-    let scheme = if address.contains("://") {
-        ""
-    } else {
-        "http://"
+    let address = match address.contains("://") {
+        true => address.to_owned(),
+        false => format!("http://{address}"),
     };
-    let address = format!("{scheme}{address}");
     let url = Url::parse(&address).map_err(|error| format!("--address {address}: {error}"))?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err("--address holds credentials: give --username and --password-file".to_owned());
@@ -210,7 +238,7 @@ mod tests {
     use super::*;
 
     fn new(address: &str, access: &AccessArguments) -> Result<Http, String> {
-        Http::new(address, access, Duration::from_secs(1))
+        Http::new(address, access, None, Duration::from_secs(1))
     }
 
     #[test]
@@ -229,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_said() {
+    fn bad_addresses_and_files_are_named() {
         let plain = AccessArguments::default();
         let with_ca = AccessArguments {
             ca_file: Some("nowhere.pem".into()),

@@ -1,4 +1,4 @@
-//! The `ringscrape` program: command line in, exit code out.
+//! Takes the command line of `ringscrape`, runs the command, and gives its exit code.
 //!
 //! A library, so that it is compiled beside the engine, and only linked after it.
 
@@ -18,96 +18,68 @@ mod text;
 mod wal;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
+use http::Failure;
 use options::{Cli, Command, LoadCommand};
 use std::process::ExitCode;
 
 /// Does what the command line of this process says.
 pub fn main() -> ExitCode {
     ringscrape_engine::discovery::register_kinds();
-    let sorted = flags::sort(std::env::args_os()).unwrap_or_else(|text| {
-        let error = Cli::command().error(ErrorKind::UnknownArgument, text);
-        error.exit()
-    });
-    let cli = Cli::parse_from(&sorted.arguments);
-    let result = match cli.command {
+    let filtered = flags::filter(std::env::args_os())
+        .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));
+    let matches = Cli::command().get_matches_from(&filtered.arguments);
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    match cli.command {
         Command::Run(arguments) => {
             logging::start(arguments.log_level, arguments.log_format);
-            for note in &sorted.notes {
+            for note in &filtered.notes {
                 tracing::warn!("{note}");
             }
-            let more =
-                arguments.more_options(sorted.features, flag_values::of_run(&sorted.arguments));
-            let both = more.and_then(|more| Ok((arguments.into_options()?, more)));
-            let (options, more) = both.unwrap_or_else(|text| {
-                Cli::command()
-                    .error(ErrorKind::ArgumentConflict, text)
-                    .exit()
-            });
-            ringscrape_engine::run_with(options, more).map(|()| ExitCode::SUCCESS)
+            let flags = flag_values::of_run(&matches);
+            let (options, more) = arguments
+                .more_options(filtered.features, flags.values)
+                .and_then(|more| Ok((arguments.into_options(flags.given)?, more)))
+                .unwrap_or_else(|text| usage_error(ErrorKind::ArgumentConflict, text));
+            ringscrape_engine::run_with(options, more).map_or_else(fail, |()| ExitCode::SUCCESS)
         }
-        Command::Check { what } => Ok(check::check(&what)),
-        Command::Cluster(arguments) => return cluster::run(&arguments),
-        Command::ConfigSync(arguments) => return config_sync::run(&arguments),
-        Command::Explain(arguments) => return explain::run(&arguments),
-        Command::Convert { from } => return convert::run(&from),
-        Command::Wal(arguments) => return wal::run(&arguments),
-        Command::Load {
-            what: LoadCommand::Fleet(arguments),
-        } => {
-            return exit(ringscrape_load::fleet::run(arguments));
-        }
-        Command::Load {
-            what: LoadCommand::Sink(arguments),
-        } => {
-            return exit(ringscrape_load::sink::run(arguments));
-        }
-        Command::Load {
-            what: LoadCommand::Compare(arguments),
-        } => {
-            return exit(ringscrape_load::compare::run(arguments));
-        }
-        Command::Load {
-            what: LoadCommand::Saturate(arguments),
-        } => {
-            return exit(ringscrape_load::compare::saturate::run(arguments));
-        }
-        Command::Load {
-            what: LoadCommand::Drill(arguments),
-        } => {
-            return exit(ringscrape_load::compare::drill::run(arguments));
-        }
-        Command::Load {
-            what: LoadCommand::Breakdown(arguments),
-        } => {
-            return exit(ringscrape_load::compare::breakdown::run(arguments));
-        }
-        Command::Load {
-            what: LoadCommand::Profile(arguments),
-        } => {
-            return exit(ringscrape_load::portrait::run(arguments));
-        }
-        Command::Demo(arguments) => return exit(ringscrape_load::demo::run(arguments)),
-    };
-    exit(result)
+        Command::Check { what } => check::check(&what),
+        Command::Cluster(arguments) => cluster::run(&arguments).unwrap_or_else(Failure::report),
+        Command::ConfigSync(arguments) => config_sync::run(&arguments),
+        Command::Explain(arguments) => explain::run(&arguments).unwrap_or_else(Failure::report),
+        Command::Convert { from } => convert::run(&from),
+        Command::Wal(arguments) => wal::run(&arguments),
+        Command::Load { what } => load(what).unwrap_or_else(fail),
+        Command::Demo(arguments) => ringscrape_load::demo::run(arguments).unwrap_or_else(fail),
+    }
 }
 
-/// An error's text goes to standard error, in one line with its causes.
-fn exit<E: std::error::Error>(result: Result<ExitCode, E>) -> ExitCode {
-    match result {
-        Ok(code) => code,
-        Err(error) => {
-            let mut text = error.to_string();
-            let mut source = error.source();
-            while let Some(cause) = source {
-                // Many errors already print their cause.
-                if !text.contains(&cause.to_string()) {
-                    text = format!("{text}: {cause}");
-                }
-                source = cause.source();
-            }
-            eprintln!("ringscrape: {text}");
-            ExitCode::FAILURE
+fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {
+    use ringscrape_load::{compare, fleet, portrait, sink};
+    match command {
+        LoadCommand::Fleet(arguments) => fleet::run(arguments),
+        LoadCommand::Sink(arguments) => sink::run(arguments),
+        LoadCommand::Compare(arguments) => compare::run(arguments),
+        LoadCommand::Saturate(arguments) => compare::saturate::run(arguments),
+        LoadCommand::Drill(arguments) => compare::drill::run(arguments),
+        LoadCommand::Breakdown(arguments) => compare::breakdown::run(arguments),
+        LoadCommand::Profile(arguments) => portrait::run(arguments),
+    }
+}
+
+fn usage_error(kind: ErrorKind, text: String) -> ! {
+    Cli::command().error(kind, text).exit()
+}
+
+/// Prints an error and its causes in one line.
+fn fail(error: impl std::error::Error) -> ExitCode {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        // Many errors already print their cause.
+        if !text.contains(&cause.to_string()) {
+            text = format!("{text}: {cause}");
         }
     }
+    eprintln!("ringscrape: {text}");
+    ExitCode::FAILURE
 }

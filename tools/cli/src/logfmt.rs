@@ -25,15 +25,13 @@ where
         writer.write_str("time=")?;
         SystemTime.format_time(&mut writer)?;
         write!(writer, " level={}", event.metadata().level())?;
-        let mut pairs = Pairs {
-            message: String::new(),
-            others: String::new(),
-        };
+        let mut pairs = Pairs::default();
         event.record(&mut pairs);
         writeln!(writer, " msg={}{}", pairs.message, pairs.others)
     }
 }
 
+#[derive(Default)]
 struct Pairs {
     message: String,
     others: String,
@@ -67,34 +65,18 @@ impl Visit for Pairs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io;
-    use std::sync::{Arc, Mutex};
-
-    #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
-
-    impl io::Write for Kept {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
 
     #[test]
     fn a_line_has_its_time_level_message_and_fields() {
-        let kept = Kept::default();
-        let writer = kept.clone();
+        let file = tempfile::NamedTempFile::new().unwrap();
         let subscriber = tracing_subscriber::fmt()
             .event_format(Logfmt)
-            .with_writer(move || writer.clone())
+            .with_writer(file.reopen().unwrap())
             .finish();
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(file = "a b=\"c\".yml", count = 3, at = %"x:1", "it is\nso");
         });
-        let line = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
+        let line = std::fs::read_to_string(file).unwrap();
         let (time, rest) = line.split_once(' ').unwrap();
         assert!(time.starts_with("time=20") && time.ends_with('Z'), "{line}");
         let expected = "level=WARN msg=\"it is\\nso\" file=\"a b=\\\"c\\\".yml\" count=3 at=x:1\n";

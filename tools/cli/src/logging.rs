@@ -6,11 +6,10 @@ use std::io::{self, IsTerminal, Write};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-/// Standard error, or nowhere: a line that cannot be written, as on a full disk, is lost, and the
-/// process goes on.
-struct Lines;
+/// Writes to standard error and ignores failures, such as a full disk.
+struct LossyStderr;
 
-impl Write for Lines {
+impl Write for LossyStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let _ = io::stderr().write_all(line);
         Ok(line.len())
@@ -31,7 +30,7 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let filter = Targets::new().with_default(level).with_targets([
-        // Who changed what is written down at any level.
+        // The audit log is written at any level.
         ("audit", LevelFilter::INFO),
         // The executor warns once per thread about buffers that a low limit of locked memory keeps
         // it from registering; it works without them.
@@ -42,7 +41,7 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
     let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
         .with_target(false)
-        .with_writer(|| Lines);
+        .with_writer(|| LossyStderr);
     let lines = match format {
         LogFormat::Human => lines.with_ansi(io::stderr().is_terminal()).boxed(),
         LogFormat::Logfmt => lines.event_format(Logfmt).boxed(),

@@ -335,7 +335,7 @@ impl RunArguments {
 
     /// # Errors
     /// Flags that do not go together.
-    pub(crate) fn into_options(self) -> Result<RunOptions, String> {
+    pub(crate) fn into_options(self, given_flags: Vec<String>) -> Result<RunOptions, String> {
         Ok(RunOptions {
             config_file: self.config_file,
             storage_path: self.storage_path,
@@ -351,7 +351,7 @@ impl RunArguments {
             config_tokens_file: self.config_tokens_file,
             flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),
             shards: self.shards.map(usize::from),
-            cluster: self.cluster.into_options()?,
+            cluster: self.cluster.into_options(given_flags)?,
         })
     }
 }
@@ -380,8 +380,8 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
     if let Some(port) = port {
         // Listen on IPv4 and IPv6 if the host has IPv6.
         let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-        let is_there = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-        return Ok(if is_there {
+        let has_ipv6 = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+        return Ok(if has_ipv6 {
             both
         } else {
             (Ipv4Addr::UNSPECIFIED, port).into()

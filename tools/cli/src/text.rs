@@ -1,12 +1,52 @@
 //! Takes rows, times and sizes, and gives text for a terminal.
 
-/// Appends a line without its control characters, which a terminal would obey.
-pub(crate) fn line(text: &mut String, line: &str) {
-    text.extend(
-        line.chars()
-            .map(|c| if c.is_control() && c != '\n' { ' ' } else { c }),
-    );
-    text.push('\n');
+use std::io::Write;
+
+/// Text for a terminal. Control characters, which the terminal would obey, become spaces.
+#[derive(Default)]
+pub(crate) struct Text(String);
+
+impl Text {
+    /// The text that `render` writes.
+    pub(crate) fn of(render: impl FnOnce(&mut Self)) -> String {
+        let mut text = Self::default();
+        render(&mut text);
+        text.0
+    }
+
+    /// Lets `writeln!` append to the text.
+    pub(crate) fn write_fmt(&mut self, arguments: std::fmt::Arguments<'_>) {
+        let is_unsafe = |c: char| c.is_control() && c != '\n';
+        self.0 += &arguments.to_string().replace(is_unsafe, " ");
+    }
+
+    /// Appends aligned columns. In `head`, commas separate the titles, and `>` aligns a column to
+    /// the right.
+    pub(crate) fn table(&mut self, head: &str, rows: impl Iterator<Item = Vec<String>>) {
+        let titles = head.split(", ").map(|t| t.trim_start_matches('>').into());
+        let rows: Vec<Vec<String>> = [titles.collect()].into_iter().chain(rows).collect();
+        let mut lines = vec![String::new(); rows.len()];
+        for (column, title) in head.split(", ").enumerate() {
+            let length = |row: &Vec<String>| row[column].chars().count();
+            let width = rows.iter().map(length).max().unwrap_or(0);
+            for (line, row) in lines.iter_mut().zip(&rows) {
+                let cell = row[column].replace('\n', " ");
+                let padding = " ".repeat(width - length(row));
+                match title.starts_with('>') {
+                    true => line.extend([&padding, &cell, "  "]),
+                    false => line.extend([&cell, &padding, "  "]),
+                }
+            }
+        }
+        for line in lines {
+            writeln!(self, "{}", line.trim_end());
+        }
+    }
+}
+
+/// Writes to standard output. The reader may close the pipe early, as `head` does.
+pub(crate) fn print(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
 /// A number with its noun, in the plural where needed.
@@ -14,47 +54,10 @@ pub(crate) fn count(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Owned words, for a row.
-pub(crate) fn words(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
-}
-
-/// An empty cell would look like a mistake.
-pub(crate) fn or_dash(text: &str) -> String {
-    if text.is_empty() { "-" } else { text }.to_owned()
-}
-
-/// Aligns columns, those in `right` to the right, with two spaces between.
-pub(crate) fn table(text: &mut String, rows: &[Vec<String>], right: &[usize]) {
-    let clean = |cell: &String| -> String {
-        cell.chars()
-            .map(|c| if c.is_control() { ' ' } else { c })
-            .collect()
-    };
-    let rows: Vec<Vec<String>> = rows
-        .iter()
-        .map(|row| row.iter().map(clean).collect())
-        .collect();
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    for row in &rows {
-        let mut out = String::new();
-        for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            if column > 0 {
-                out.push_str("  ");
-            }
-            let padding = " ".repeat(width - cell.chars().count());
-            match right.contains(&column) {
-                true => out.extend([padding.as_str(), cell]),
-                false => out.extend([cell.as_str(), &padding]),
-            }
-        }
-        line(text, out.trim_end());
-    }
+/// A table cell that shows a dash for a missing or empty value.
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    let text = value.map(|value| value.to_string());
+    text.filter(|text| !text.is_empty()).unwrap_or("-".into())
 }
 
 /// A time, seen from `now_ms`.
@@ -101,15 +104,7 @@ mod tests {
     #[test]
     fn sizes_have_one_decimal_and_a_unit() {
         let all = [0, 1023, 1024, 1536, 1 << 20, 5 << 30, u64::MAX].map(size);
-        let wanted = [
-            "0 B",
-            "1023 B",
-            "1.0 KiB",
-            "1.5 KiB",
-            "1.0 MiB",
-            "5.0 GiB",
-            "16777216.0 TiB",
-        ];
-        assert_eq!(all, wanted);
+        let wanted = "0 B, 1023 B, 1.0 KiB, 1.5 KiB, 1.0 MiB, 5.0 GiB, 16777216.0 TiB";
+        assert_eq!(all.join(", "), wanted);
     }
 }

@@ -1,4 +1,4 @@
-//! Takes an exposition and gives its metric families, or its first error with the place.
+//! Takes an exposition and gives its metric families, or its first error with its position.
 
 use ringscrape_engine::parse::{self, Comment, Dialect, Exposed, Next, ParseError};
 use ringscrape_wal::definition::FamilyKind;
@@ -41,7 +41,7 @@ impl Families {
         let located = |error: ParseError, base: usize| {
             format!(
                 "{}: {}: {:?}",
-                place(body, base + error.offset),
+                position(body, base + error.offset),
                 error.reason,
                 error.near
             )
@@ -49,7 +49,7 @@ impl Families {
         let (mut at, mut labels) = (0, Vec::new());
         loop {
             let next = parse::next_piece(dialect, &body[at..], true);
-            let in_comments = |reason| format!("{}: {reason}", place(body, at));
+            let in_comments = |reason| format!("{}: {reason}", position(body, at));
             match next.map_err(|error| located(error, at))? {
                 Next::Sample(piece) => {
                     families.comments(piece.prefix).map_err(in_comments)?;
@@ -58,7 +58,7 @@ impl Families {
                         .map_err(|error| located(error, series_at))?;
                     families
                         .sample(&labels)
-                        .map_err(|reason| format!("{}: {reason}", place(body, series_at)))?;
+                        .map_err(|reason| format!("{}: {reason}", position(body, series_at)))?;
                     at += piece.len;
                 }
                 Next::End { tail } => break families.comments(tail).map_err(in_comments)?,
@@ -69,7 +69,7 @@ impl Families {
         if is_strict && dialect == Dialect::Text && last.is_some_and(|byte| *byte != b'\n') {
             return Err(format!(
                 "{}: the last line has no line feed",
-                place(body, body.len())
+                position(body, body.len())
             ));
         }
         families.by_name.retain(|_, family| family.samples > 0);
@@ -145,7 +145,7 @@ impl Families {
     }
 }
 
-fn place(body: &[u8], offset: usize) -> String {
+fn position(body: &[u8], offset: usize) -> String {
     let lines = body[..offset.min(body.len())].split(|byte| *byte == b'\n');
     let column = lines.clone().next_back().map_or(0, <[u8]>::len) + 1;
     format!("line {}, column {column}", lines.count())

@@ -1,7 +1,7 @@
 //! Takes an exposition on standard input and prints its first error, or findings on its style.
 
 use super::families::{Families, Family};
-use super::{EXIT_LINT, style, tell};
+use super::{EXIT_LINT, report, style};
 use ringscrape_engine::parse::Dialect;
 use std::io::{Read, Write};
 use std::process::ExitCode;
@@ -14,11 +14,11 @@ pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> Exi
     };
     let mut body = Vec::new();
     if let Err(error) = std::io::stdin().lock().read_to_end(&mut body) {
-        return tell(Err(format!("cannot read standard input: {error}")));
+        return report(Err(format!("cannot read standard input: {error}")));
     }
     let families = match Families::read(dialect, &body, lints || is_extended) {
         Ok(families) => families,
-        Err(error) => return tell(Err(error)),
+        Err(error) => return report(Err(error)),
     };
     let mut has_findings = false;
     for (name, family) in families.iter().filter(|_| lints) {
@@ -30,11 +30,11 @@ pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> Exi
     }
     let total = families.iter().map(|(_, family)| family.samples).sum();
     if is_extended {
-        let _ = std::io::stdout().write_all(cardinalities(families, total).as_bytes());
+        crate::text::print(&cardinalities(families, total));
     }
     match has_findings {
         true => ExitCode::from(EXIT_LINT),
-        false => tell(Ok(format!("{total} samples"))),
+        false => report(Ok(format!("{total} samples"))),
     }
 }
 

@@ -13,23 +13,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Prints the targets to standard output, all else to standard error.
-pub(super) fn check(file: &Path, job: Option<&str>, patience: Duration) -> ExitCode {
-    let found = look(file, job, patience);
-    let written = found.and_then(|list| {
-        let text = serde_json::to_string_pretty(&list).map_err(|error| error.to_string())?;
-        let mut out = std::io::stdout().lock();
-        writeln!(out, "{text}").map_err(|error| format!("cannot write: {error}"))
+pub(super) fn check(file: &Path, job: Option<&str>, timeout: Duration) -> ExitCode {
+    let written = discover(file, job, timeout).and_then(|list| {
+        writeln!(std::io::stdout(), "{:#}", Value::Array(list))
+            .map_err(|error| format!("cannot write: {error}"))
     });
-    match written {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(text) => {
-            eprintln!("ringscrape: {text}");
-            ExitCode::FAILURE
-        }
-    }
+    written.map_or_else(|error| super::report(Err(error)), |()| ExitCode::SUCCESS)
 }
 
-fn look(file: &Path, name: Option<&str>, patience: Duration) -> Result<Vec<Value>, String> {
+fn discover(file: &Path, name: Option<&str>, timeout: Duration) -> Result<Vec<Value>, String> {
     let config = Config::load(file).map_err(|error| error.to_string())?;
     let mut jobs = config.scrape_configs.clone();
     if let Some(name) = name {
@@ -44,11 +36,11 @@ fn look(file: &Path, name: Option<&str>, patience: Duration) -> Result<Vec<Value
             return Err(format!("{file} has no job {name:?}; there are: {known}"));
         }
     }
-    let (found, sources) = find_all_once(&jobs, patience).map_err(|error| error.to_string())?;
+    let (found, sources) = find_all_once(&jobs, timeout).map_err(|error| error.to_string())?;
     for source in sources {
         let cause = match source.state {
             State::Up => continue,
-            State::Starting => format!("no answer within {patience:?}"),
+            State::Starting => format!("no answer within {timeout:?}"),
             State::Failing => source.last_error,
         };
         let (kind, jobs) = (source.kind, source.jobs.join(", "));

@@ -3,19 +3,14 @@
 pub(crate) mod client;
 mod render;
 
-use crate::http::AccessArguments;
+use crate::http::{AccessArguments, Failure};
+use crate::text::{self, Text};
 use clap::{Args, Subcommand, ValueEnum};
-use client::{Client, Failure};
+use client::Client;
 use ringscrape_engine::api::cluster::{ClusterView, OwnersView, TargetsView, WhatIfView};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::io::Write;
 use std::process::ExitCode;
-
-/// The node said no, or `status --check` found something wrong.
-const EXIT_REFUSED: u8 = 1;
-/// No answer came. 2 is what a wrong command line exits with.
-const EXIT_UNREACHABLE: u8 = 3;
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 = as asked; 1 = the node said no (an unknown target or node, draining is off), or \
@@ -140,58 +135,45 @@ enum TargetState {
     Moving,
 }
 
-/// Asks and prints.
-pub(crate) fn run(arguments: &ClusterArguments) -> ExitCode {
-    match answer(arguments) {
-        Ok((text, code)) => {
-            // The reader may close the pipe early, as `head` does.
-            let _ = std::io::stdout().lock().write_all(text.as_bytes());
-            ExitCode::from(code)
-        }
-        Err(failure) => {
-            eprintln!("ringscrape: {failure}");
-            ExitCode::from(match failure {
-                Failure::Refused { .. } => EXIT_REFUSED,
-                Failure::Unreachable { .. } => EXIT_UNREACHABLE,
-            })
-        }
-    }
-}
-
-fn answer(arguments: &ClusterArguments) -> Result<(String, u8), Failure> {
+/// Asks the node and prints its answer.
+pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
     let client = Client::new(&arguments.address, &arguments.access)?;
-    let format = arguments.output;
-    Ok(match &arguments.command {
+    let print = |data: &Value, render: &dyn Fn(&mut Text)| match arguments.output {
+        OutputFormat::Table => text::print(&Text::of(render)),
+        OutputFormat::Json => text::print(&format!("{data:#}\n")),
+    };
+    match &arguments.command {
         ClusterCommand::Status { check, no_rates } => {
             let scope = if *no_rates { "self" } else { "all" };
             let data = client.get("/api/v1/cluster", &[("scope", scope)])?;
             let view: ClusterView = read(&client, &data)?;
-            let wrong = *check && !render::faults(&view).is_empty();
-            let text = print(format, &data, || render::status(&view));
-            (text, if wrong { EXIT_REFUSED } else { 0 })
+            print(&data, &|out| render::status(out, &view));
+            if *check && !render::faults(&view).is_empty() {
+                return Ok(ExitCode::FAILURE);
+            }
         }
         ClusterCommand::Owner { target, without } => {
             let mut parameters = vec![("target", target.as_str())];
             parameters.extend(without.as_deref().map(|node| ("without", node)));
             let data = client.get("/api/v1/cluster/owner", &parameters)?;
             let view: OwnersView = read(&client, &data)?;
-            (print(format, &data, || render::owners(&view)), 0)
+            print(&data, &|out| render::owners(out, &view));
         }
         ClusterCommand::WhatIf { leave } => {
             let data = client.get("/api/v1/cluster/what-if", &[("leave", leave)])?;
             let view: WhatIfView = read(&client, &data)?;
-            (print(format, &data, || render::what_if(&view)), 0)
+            print(&data, &|out| render::what_if(out, &view));
         }
         ClusterCommand::Drain { undo } => {
             let word = if *undo { "undrain" } else { "drain" };
             let data = client.post(&format!("/api/v1/cluster/{word}"), &[])?;
-            (print(format, &data, || render::drained(*undo)), 0)
+            print(&data, &|out| write!(out, "{}", render::drained(*undo)));
         }
         ClusterCommand::Forget { nodes } => {
             let parameters: Vec<_> = nodes.iter().map(|node| ("node", node.as_str())).collect();
             let data = client.post("/api/v1/cluster/forget", &parameters)?;
-            let text = || format!("forgot {}: the other nodes take over\n", nodes.join(", "));
-            (print(format, &data, text), 0)
+            let text = format!("forgot {}: the other nodes take over", nodes.join(", "));
+            print(&data, &|out| writeln!(out, "{text}"));
         }
         ClusterCommand::Targets {
             node,
@@ -207,10 +189,7 @@ fn answer(arguments: &ClusterArguments) -> Result<(String, u8), Failure> {
             let wanted = [
                 ("node", node.as_deref()),
                 ("job", job.as_deref()),
-                (
-                    "state",
-                    state.as_ref().map(clap::builder::PossibleValue::get_name),
-                ),
+                ("state", state.as_ref().map(|state| state.get_name())),
                 ("search", search.as_deref()),
                 ("limit", Some(limit.as_str())),
                 ("offset", Some(offset.as_str())),
@@ -221,21 +200,13 @@ fn answer(arguments: &ClusterArguments) -> Result<(String, u8), Failure> {
                 .filter_map(|(name, value)| Some((name, value?)));
             let data = client.get("/api/v1/cluster/targets", &given.collect::<Vec<_>>())?;
             let view: TargetsView = read(&client, &data)?;
-            (print(format, &data, || render::targets(&view)), 0)
+            print(&data, &|out| render::targets(out, &view));
         }
-    })
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn read<T: DeserializeOwned>(client: &Client, data: &Value) -> Result<T, Failure> {
-    T::deserialize(data).map_err(|error| Failure::Refused {
-        url: client.address().to_owned(),
-        reason: format!("it answered what this release does not understand: {error}"),
-    })
-}
-
-fn print(format: OutputFormat, data: &Value, table: impl FnOnce() -> String) -> String {
-    match format {
-        OutputFormat::Table => table(),
-        OutputFormat::Json => format!("{data:#}\n"),
-    }
+    let reason = "it answered what this release does not understand";
+    T::deserialize(data).map_err(|error| client.refused(&format!("{reason}: {error}")))
 }

@@ -1,14 +1,12 @@
 //! Takes the API's views of a cluster, and gives text for a terminal.
 
-use crate::text::{ago, line, or_dash, table, words};
+use crate::text::{Text, ago, or_dash};
 use ringscrape_engine::api::cluster::{
     ClusterView, MemberState, MemberView, OwnerView, OwnersView, TargetsView, WhatIfView,
 };
-use std::fmt::Write;
 
 /// `ringscrape cluster status`.
-pub(super) fn status(view: &ClusterView) -> String {
-    let mut text = String::new();
+pub(super) fn status(out: &mut Text, view: &ClusterView) {
     if view.enabled {
         let name = match view.name.as_str() {
             "" => "without a name".to_owned(),
@@ -17,68 +15,49 @@ pub(super) fn status(view: &ClusterView) -> String {
         let founded = view.founded_ms.map_or("not joined yet".to_owned(), |ms| {
             format!("founded {}", ago(ms, view.now_ms))
         });
-        line(
-            &mut text,
-            &format!("cluster {name}, {founded}, as {} sees it", view.this_node),
+        writeln!(
+            out,
+            "cluster {name}, {founded}, as {} sees it",
+            view.this_node
         );
     } else {
-        line(
-            &mut text,
-            &format!("{} runs without a cluster", view.this_node),
-        );
+        writeln!(out, "{} runs without a cluster", view.this_node);
     }
     for fault in faults(view) {
-        line(&mut text, &format!("! {fault}"));
+        writeln!(out, "! {fault}");
     }
     if !view.waits_for.is_empty() {
-        line(
-            &mut text,
-            &format!("{} waits for {}", view.this_node, view.waits_for),
-        );
+        writeln!(out, "{} waits for {}", view.this_node, view.waits_for);
     }
-    text.push('\n');
-    let mut rows = vec![words(&[
-        "NODE",
-        "STATE",
-        "RING",
-        "TARGETS",
-        "SAMPLES/S",
-        "WEIGHT",
-        "ZONE",
-        "HEARD",
-        "CLOCK",
-        "NEXT CHANGE",
-        "ADDRESS",
-    ])];
-    rows.extend(view.members.iter().map(|member| member_row(view, member)));
-    table(&mut text, &rows, &[2, 3, 4, 5]);
+    writeln!(out);
+    let rows = view.members.iter().map(|member| member_row(view, member));
+    let head = "NODE, STATE, >RING, >TARGETS, >SAMPLES/S, >WEIGHT, ZONE, HEARD, CLOCK, NEXT CHANGE, ADDRESS";
+    out.table(head, rows);
     let unowned = match unscraped(view) {
         0 => String::new(),
         count => format!(", {count} of them scraped by nobody"),
     };
-    line(&mut text, &format!("\n{} targets{unowned}", view.targets));
+    writeln!(out, "\n{} targets{unowned}", view.targets);
     if !view.moves.is_empty() {
-        line(&mut text, "\nchanges of the last hour:");
-        let mut rows = vec![words(&["WHEN", "WHAT", "NODES", "MOVED", "FROM -> TO"])];
-        for one in &view.moves {
+        writeln!(out, "\nchanges of the last hour:");
+        let rows = view.moves.iter().map(|one| {
             let flows: Vec<String> = (one.flows.iter())
                 .map(|flow| {
-                    let (from, to) = (nobody(flow.from.as_deref()), nobody(flow.to.as_deref()));
+                    let (from, to) = (or_nobody(&flow.from), or_nobody(&flow.to));
                     format!("{from} -> {to}: {}", flow.targets)
                 })
                 .collect();
-            rows.push(vec![
+            vec![
                 ago(one.at_ms, view.now_ms),
                 one.cause.clone(),
                 one.nodes.join(", "),
                 one.targets.to_string(),
                 flows.join("; "),
-            ]);
-        }
-        table(&mut text, &rows, &[3]);
+            ]
+        });
+        out.table("WHEN, WHAT, NODES, >MOVED, FROM -> TO", rows);
     }
-    warnings(&mut text, &view.warnings);
-    text
+    warnings(out, &view.warnings);
 }
 
 /// Nodes of release 0.1.0 report only the unowned targets.
@@ -134,114 +113,90 @@ pub(super) fn faults(view: &ClusterView) -> Vec<String> {
 }
 
 fn member_row(view: &ClusterView, member: &MemberView) -> Vec<String> {
-    let next = member.next_change.as_ref().map_or("-".to_owned(), |next| {
-        let agreed = if next.is_agreed {
-            ""
-        } else {
-            ", not agreed yet"
-        };
-        format!("{} {}{agreed}", next.what, ago(next.at_ms, view.now_ms))
+    let next = member.next_change.as_ref().map(|next| {
+        let change = format!("{} {}", next.what, ago(next.at_ms, view.now_ms));
+        match next.is_agreed {
+            true => change,
+            false => change + ", not agreed yet",
+        }
     });
-    let heard = match (member.is_self, member.last_contact_ms) {
-        (false, Some(ms)) => ago(ms, view.now_ms),
-        _ => "-".to_owned(),
-    };
+    let heard_ms = member.last_contact_ms.filter(|_| !member.is_self);
     vec![
         format!("{}{}", member.name, if member.is_self { " *" } else { "" }),
         member.state.as_str().to_owned(),
         format!("{:.1} %", member.ring_share * 100.0),
         member.targets.to_string(),
-        member
-            .samples_per_second
-            .map_or("-".to_owned(), |rate| format!("{rate:.0}")),
+        or_dash(member.samples_per_second.map(|rate| format!("{rate:.0}"))),
         member.weight.to_string(),
-        or_dash(&member.zone),
-        heard,
-        member
-            .clock_skew_ms
-            .map_or("-".to_owned(), |ms| format!("{ms:+} ms")),
-        next,
-        or_dash(&member.http_address),
+        or_dash(Some(&member.zone)),
+        or_dash(heard_ms.map(|ms| ago(ms, view.now_ms))),
+        or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
+        or_dash(next),
+        or_dash(Some(&member.http_address)),
     ]
 }
 
 /// `ringscrape cluster owner`.
-pub(super) fn owners(view: &OwnersView) -> String {
-    let mut text = String::new();
+pub(super) fn owners(out: &mut Text, view: &OwnersView) {
     for (index, one) in view.owners.iter().enumerate() {
         if index > 0 {
-            text.push('\n');
+            writeln!(out);
         }
-        owner(&mut text, view, one);
+        owner(out, view, one);
     }
     let more = view.matched.saturating_sub(view.owners.len() as u64);
     if more > 0 {
-        line(
-            &mut text,
-            &format!("\n{more} more targets fit; say more of the target"),
-        );
+        writeln!(out, "\n{more} more targets fit; say more of the target");
     }
-    text
 }
 
-fn owner(text: &mut String, view: &OwnersView, one: &OwnerView) {
-    line(
-        text,
-        &format!("{} (job {}, key {})", one.url, one.job, one.key),
-    );
-    line(
-        text,
-        &format!("  owner    {}", nobody(one.owner.as_deref())),
-    );
-    line(text, &format!("  why      {}", one.why));
+fn owner(out: &mut Text, view: &OwnersView, one: &OwnerView) {
+    writeln!(out, "{} (job {}, key {})", one.url, one.job, one.key);
+    writeln!(out, "  owner    {}", or_nobody(&one.owner));
+    writeln!(out, "  why      {}", one.why);
     let since = match one.since_ms {
         Some(ms) => format!(
             "{}, before that {}",
             ago(ms, view.now_ms),
-            nobody(one.before.as_deref())
+            or_nobody(&one.before)
         ),
         None => "as long as this node remembers".to_owned(),
     };
-    line(text, &format!("  since    {since}"));
+    writeln!(out, "  since    {since}");
     let next = match &one.next {
         Some(next) => {
             let from = ago(next.from_ms, view.now_ms);
-            format!("{} {from}", nobody(next.owner.as_deref()))
+            format!("{} {from}", or_nobody(&next.owner))
         }
         None => "no change is agreed".to_owned(),
     };
-    line(text, &format!("  next     {next}"));
+    writeln!(out, "  next     {next}");
     if let Some(without) = &one.without {
-        let owner = nobody(without.owner.as_deref());
-        line(text, &format!("  without  {}: {owner}", without.node));
+        let owner = or_nobody(&without.owner);
+        writeln!(out, "  without  {}: {owner}", without.node);
     }
 }
 
 /// `ringscrape cluster what-if`.
-pub(super) fn what_if(view: &WhatIfView) -> String {
-    let mut text = String::new();
-    line(
-        &mut text,
-        &format!(
-            "if {} left, {} of {} targets would move, and nobody would scrape {}\n",
-            view.leave, view.moved, view.targets, view.unowned
-        ),
+pub(super) fn what_if(out: &mut Text, view: &WhatIfView) {
+    writeln!(
+        out,
+        "if {} left, {} of {} targets would move, and nobody would scrape {}\n",
+        view.leave, view.moved, view.targets, view.unowned
     );
-    let mut rows = vec![words(&["NODE", "NOW", "THEN", "DIFFERENCE"])];
-    for node in &view.nodes {
-        rows.push(vec![
+    let rows = view.nodes.iter().map(|node| {
+        vec![
             node.name.clone(),
             node.before.to_string(),
             node.after.to_string(),
             format!("{:+}", i128::from(node.after) - i128::from(node.before)),
-        ]);
-    }
-    table(&mut text, &rows, &[1, 2, 3]);
-    text
+        ]
+    });
+    out.table("NODE, >NOW, >THEN, >DIFFERENCE", rows);
 }
 
 /// `ringscrape cluster drain`.
-pub(super) fn drained(is_undone: bool) -> String {
+pub(super) fn drained(is_undone: bool) -> &'static str {
     match is_undone {
         false => {
             "draining: the others take the targets at a time that is being agreed; \
@@ -249,63 +204,46 @@ pub(super) fn drained(is_undone: bool) -> String {
         }
         true => "the node takes targets again, at a time that is being agreed\n",
     }
-    .to_owned()
 }
 
 /// `ringscrape cluster targets`.
-pub(super) fn targets(view: &TargetsView) -> String {
-    let mut text = String::new();
-    let mut rows = vec![words(&[
-        "JOB",
-        "OWNER",
-        "HEALTH",
-        "LAST SCRAPE",
-        "URL",
-        "ERROR",
-    ])];
-    for target in &view.targets {
+pub(super) fn targets(out: &mut Text, view: &TargetsView) {
+    let rows = view.targets.iter().map(|target| {
         let health = target.health.as_ref();
-        let mut owner = nobody(target.owner.as_deref()).to_owned();
+        let mut owner = or_nobody(&target.owner).to_owned();
         if let Some(next) = &target.next {
-            let _ = write!(owner, " -> {}", nobody(next.owner.as_deref()));
+            owner += &format!(" -> {}", or_nobody(&next.owner));
         }
         let last = health.and_then(|health| health.last_scrape_ms);
         let error = health.filter(|health| health.health == "down");
-        rows.push(vec![
+        vec![
             target.job.clone(),
             owner,
-            health.map_or("-".to_owned(), |health| health.health.clone()),
-            last.map_or("-".to_owned(), |ms| ago(ms, view.now_ms)),
+            or_dash(health.map(|health| health.health.clone())),
+            or_dash(last.map(|ms| ago(ms, view.now_ms))),
             target.url.clone(),
             error.map_or(String::new(), |health| health.last_error.clone()),
-        ]);
-    }
-    table(&mut text, &rows, &[]);
+        ]
+    });
+    out.table("JOB, OWNER, HEALTH, LAST SCRAPE, URL, ERROR", rows);
     let last = view.offset + view.targets.len() as u64;
-    let first = if view.targets.is_empty() {
-        last
-    } else {
-        view.offset + 1
-    };
-    line(
-        &mut text,
-        &format!(
-            "\n{first} to {last} of {} ({} in all)",
-            view.matched, view.total
-        ),
+    let first = last.min(view.offset.saturating_add(1));
+    writeln!(
+        out,
+        "\n{first} to {last} of {} ({} in all)",
+        view.matched, view.total
     );
-    warnings(&mut text, &view.warnings);
-    text
+    warnings(out, &view.warnings);
 }
 
-fn warnings(text: &mut String, warnings: &[String]) {
+fn warnings(out: &mut Text, warnings: &[String]) {
     for warning in warnings {
-        line(text, &format!("! {warning}"));
+        writeln!(out, "! {warning}");
     }
 }
 
-fn nobody(name: Option<&str>) -> &str {
-    name.unwrap_or("nobody")
+fn or_nobody(name: &Option<String>) -> &str {
+    name.as_deref().unwrap_or("nobody")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Takes a node's address and credentials, and lists or changes the configurations in its store.
 
-use crate::http::{AccessArguments, Http};
+use crate::http::{AccessArguments, Failure, Http, describe_status};
 use http::Method;
 use ringscrape_engine::api::configs::{BatchRequest, BatchView, ConfigView, ListView};
 use serde::de::DeserializeOwned;
@@ -13,25 +13,6 @@ use url::Url;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Configurations asked for at once.
 const PAGE: &str = "5000";
-/// How much of an answer that is not JSON is shown.
-const SHOWN_CHARS_MAX: usize = 200;
-
-/// Why something was not done.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Failure {
-    /// The input was invalid, or the node refused.
-    Refused(String),
-    /// No answer came.
-    Unreachable(String),
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Refused(text) | Self::Unreachable(text) => f.write_str(text),
-        }
-    }
-}
 
 /// One node's API.
 pub(super) struct Client {
@@ -49,8 +30,7 @@ impl Client {
             .map(read_token)
             .transpose()
             .map_err(Failure::Refused)?;
-        let http =
-            Http::with_token(address, access, token, REQUEST_TIMEOUT).map_err(Failure::Refused)?;
+        let http = Http::new(address, access, token, REQUEST_TIMEOUT).map_err(Failure::Refused)?;
         let configs = http.url("/agent/api/v1/configs", &[]);
         Ok(Self {
             configs: configs.map_err(Failure::Refused)?,
@@ -106,13 +86,8 @@ impl Client {
         body: String,
     ) -> Result<T, Failure> {
         let sent = self.http.send(method, url, body);
-        let (status, text) = sent.map_err(|reason| {
-            Failure::Unreachable(format!(
-                "no answer from {}: {reason}; name a running node with --address (its \
-                 --web.listen-address)",
-                self.configs
-            ))
-        })?;
+        let unreachable = |reason| Failure::Unreachable(self.configs.to_string(), reason);
+        let (status, text) = sent.map_err(unreachable)?;
         data(status, &text)
             .map_err(|reason| Failure::Refused(format!("{} says: {reason}", self.configs)))
     }
@@ -128,7 +103,7 @@ fn read_token(path: &Path) -> Result<String, String> {
     Ok(token.to_owned())
 }
 
-/// The `data` of a response, or what it says instead.
+/// The `data` of a response, or its error message.
 fn data<T: DeserializeOwned>(status: u16, text: &str) -> Result<T, String> {
     let mut answer: Value = serde_json::from_str(text).unwrap_or_default();
     let inner = answer["data"].take();
@@ -137,15 +112,11 @@ fn data<T: DeserializeOwned>(status: u16, text: &str) -> Result<T, String> {
             .map_err(|error| format!("something that this release does not understand: {error}"));
     }
     let Some(error) = inner["error"].as_str() else {
+        let mut reason = describe_status(status, text);
         if status == 401 {
-            return Err(
-                "status 401: it asks for a user and a password (--username, \
-                        --password-file), or for a token that it knows (--token-file)"
-                    .to_owned(),
-            );
+            reason += ", or for a token that it knows (--token-file)";
         }
-        let shown: String = text.trim().chars().take(SHOWN_CHARS_MAX).collect();
-        return Err(format!("status {status}: {shown}"));
+        return Err(reason);
     };
     Err(match status {
         401 | 403 => format!("{error} (--token-file gives a token, --cert-file a certificate)"),
@@ -162,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_answer_says() {
+    fn a_response_gives_its_data_or_its_error() {
         let good = r#"{"status": "success", "data": {"configs": ["a"]}}"#;
         assert_eq!(data::<ListView>(200, good).unwrap().configs, ["a"]);
         let no = |status, text: &str| data::<ListView>(status, text).unwrap_err();

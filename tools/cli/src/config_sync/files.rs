@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn all_problems_are_told_at_once() {
+    fn all_problems_are_reported_at_once() {
         let files = directory(&[
             ("a.yml", b"x: 1"),
             ("a.yaml", b"x: 1"),

@@ -8,20 +8,15 @@ mod files;
 mod plan;
 mod report;
 
-use crate::http::AccessArguments;
+use crate::http::{AccessArguments, Failure};
 use clap::{Args, ValueEnum};
-use client::{Client, Failure};
+use client::Client;
 use plan::{Allowed, Plan};
 use report::Report;
 use ringscrape_engine::api::configs::BatchView;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
-
-/// The plan is refused, the server said no, or `--check` found a difference.
-const EXIT_REFUSED: u8 = 1;
-/// No answer came. 2 is what a wrong command line exits with.
-const EXIT_UNREACHABLE: u8 = 3;
 
 const AFTER_HELP: &str = "\
 Top-level *.yml and *.yaml files are configurations, each named like its file without the ending.
@@ -98,31 +93,23 @@ enum OutputFormat {
 pub(crate) fn run(arguments: &ConfigSyncArguments) -> ExitCode {
     let mut report = Report::new(arguments.directory.display(), &arguments.address);
     report.managed_by.clone_from(&arguments.managed_by);
-    let outcome = synchronise(arguments, &mut report);
-    let code = match &outcome {
-        Ok(code) => *code,
-        Err(failure) => {
-            report.error = Some(failure.to_string());
-            match failure {
-                Failure::Refused(_) => EXIT_REFUSED,
-                Failure::Unreachable(_) => EXIT_UNREACHABLE,
-            }
-        }
-    };
+    let code = synchronise(arguments, &mut report).unwrap_or_else(|failure| {
+        report.error = Some(failure.to_string());
+        failure.exit_code()
+    });
     let is_coloured = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let text = match arguments.output {
         OutputFormat::Text => report.text(is_coloured),
         OutputFormat::Json => report.json(),
     };
-    // The reader may close the pipe early, as `head` does.
-    let _ = std::io::stdout().lock().write_all(text.as_bytes());
+    crate::text::print(&text);
     if let (Some(error), OutputFormat::Text) = (&report.error, arguments.output) {
         eprintln!("ringscrape: {error}");
     }
-    ExitCode::from(code)
+    code
 }
 
-fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<u8, Failure> {
+fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<ExitCode, Failure> {
     let files = files::read(&arguments.directory).map_err(Failure::Refused)?;
     let token_file = arguments.token_file.as_deref();
     let client = Client::new(&arguments.address, token_file, &arguments.access)?;
@@ -141,7 +128,7 @@ fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<u
     ));
     let preview: BatchView = client.batch(&plan.batch, true)?;
     report.take_plan(&plan, &preview);
-    let batch = plan.what_changes(&preview);
+    let batch = plan.effective_changes(&preview);
     let changes = batch.changes.len();
     if !report.refusals.is_empty() {
         return Err(Failure::Refused(format!(
@@ -149,17 +136,17 @@ fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<u
             report.refusals.join("; ")
         )));
     }
-    if arguments.check {
-        return Ok(if changes == 0 { 0 } else { EXIT_REFUSED });
+    if arguments.check && changes > 0 {
+        return Ok(ExitCode::FAILURE);
     }
     if arguments.dry_run || changes == 0 {
-        return Ok(0);
+        return Ok(ExitCode::SUCCESS);
     }
     progress(&format!("making {changes} changes"));
     let applied = client.batch(&batch, false)?;
     report.revision = Some(applied.revision);
     report.is_applied = true;
-    Ok(0)
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Shows progress on a terminal.

@@ -19,12 +19,12 @@ pub(super) struct Allowed {
     pub(super) mass_delete: bool,
 }
 
-/// What is to be done.
+/// The changes that make the store match the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
     /// A change for each file, whether it differs or not, and the deletions, by name.
     pub(super) batch: BatchRequest,
-    /// Why it must not be done.
+    /// The safeguards that forbid the batch.
     pub(super) refusals: Vec<String>,
 }
 
@@ -59,20 +59,23 @@ impl Plan {
                  managed)"
                     .to_owned(),
             );
-        } else if !files.is_empty() && is_mass(gone.len(), managed.len()) && !allowed.mass_delete {
+        } else if !files.is_empty()
+            && is_mass_deletion(gone.len(), managed.len())
+            && !allowed.mass_delete
+        {
             refusals.push(format!(
                 "{} of {} managed configurations would be deleted (--allow-mass-delete does it)",
                 gone.len(),
                 managed.len()
             ));
         }
-        let foreign = some_of(files.keys().filter(foreign));
+        let foreign = list_names(files.keys().filter(foreign));
         if let Some(names) = foreign {
             refusals.push(format!(
                 "others manage {names} (--managed-by says for whom this is done)"
             ));
         }
-        let unmanaged = some_of(files.keys().filter(unmanaged));
+        let unmanaged = list_names(files.keys().filter(unmanaged));
         if let Some(names) = unmanaged.filter(|_| !allowed.take_over) {
             refusals.push(format!(
                 "nobody manages {names}, which the store has already (--take-over replaces them)"
@@ -109,7 +112,7 @@ impl Plan {
     }
 
     /// The batch without the changes that the dry run found to have no effect.
-    pub(super) fn what_changes(&self, preview: &BatchView) -> BatchRequest {
+    pub(super) fn effective_changes(&self, preview: &BatchView) -> BatchRequest {
         let outcomes = preview.changes.iter().map(|change| change.outcome);
         let changes = (self.batch.changes.iter()).zip(outcomes);
         BatchRequest {
@@ -123,12 +126,12 @@ impl Plan {
 }
 
 /// A single deletion is never a mass deletion.
-fn is_mass(deletions: usize, managed: usize) -> bool {
+fn is_mass_deletion(deletions: usize, managed: usize) -> bool {
     deletions > DELETIONS_MAX || (deletions > 1 && deletions * 2 > managed)
 }
 
-/// The first names; `None`: there is none.
-fn some_of<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
+/// Lists the first few names, or gives `None` if there are none.
+fn list_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     let names: Vec<&str> = names.map(String::as_str).collect();
     let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>();
     let shown = shown.join(", ");
@@ -168,18 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn each_change_holds_only_for_what_was_seen() {
+    fn changes_are_conditional_and_only_managed_configurations_are_deleted() {
         let have = [("a", "me"), ("b", "me"), ("c", "other"), ("d", "")];
         let plan = plan(&["a", "new"], &have, Allowed::default());
         let seen: Vec<_> = (plan.batch.changes.iter())
-            .map(|one| {
-                (
-                    one.name.as_str(),
-                    one.action,
-                    one.if_revision,
-                    one.if_absent,
-                )
-            })
+            .map(|one| (&*one.name, one.action, one.if_revision, one.if_absent))
             .collect();
         let wanted = [
             ("a", Action::Put, Some(1), false),
@@ -191,24 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_managed_is_deleted() {
-        let plan = plan(
-            &["x"],
-            &[("a", ""), ("b", "other"), ("c", "me")],
-            Allowed::default(),
-        );
-        assert_eq!(deleted(&plan), ["c"]);
-    }
-
-    #[test]
     fn an_empty_directory_is_refused_unless_allowed() {
         let have = [("a", "me"), ("b", "me")];
-        let refused = plan(&[], &have, Allowed::default());
-        assert!(
-            refused.refusals[0].contains("--allow-empty"),
-            "{:?}",
-            refused.refusals
-        );
+        let refused = plan(&[], &have, Allowed::default()).refusals;
+        assert!(refused[0].contains("--allow-empty"), "{refused:?}");
         let allowed = Allowed {
             empty: true,
             ..Allowed::default()
@@ -219,15 +201,18 @@ mod tests {
 
     #[test]
     fn mass_deletions_are_refused_unless_allowed() {
-        assert!(!is_mass(1, 1) && !is_mass(2, 4) && is_mass(2, 3) && is_mass(2, 2));
-        assert!(!is_mass(20, 1000) && is_mass(21, 1000) && !is_mass(0, 0));
-        let have = [("a", "me"), ("b", "me"), ("c", "me")];
-        let refused = plan(&["a"], &have, Allowed::default());
         assert!(
-            refused.refusals[0].contains("2 of 3"),
-            "{:?}",
-            refused.refusals
+            !is_mass_deletion(1, 1)
+                && !is_mass_deletion(2, 4)
+                && is_mass_deletion(2, 3)
+                && is_mass_deletion(2, 2)
         );
+        assert!(
+            !is_mass_deletion(20, 1000) && is_mass_deletion(21, 1000) && !is_mass_deletion(0, 0)
+        );
+        let have = [("a", "me"), ("b", "me"), ("c", "me")];
+        let refused = plan(&["a"], &have, Allowed::default()).refusals;
+        assert!(refused[0].contains("2 of 3"), "{refused:?}");
         let allowed = Allowed {
             mass_delete: true,
             ..Allowed::default()
@@ -238,17 +223,9 @@ mod tests {
     #[test]
     fn what_is_not_ours_is_not_replaced() {
         let have = [("a", "other"), ("b", "")];
-        let refused = plan(&["a", "b"], &have, Allowed::default());
-        assert!(
-            refused.refusals[0].contains("manage a"),
-            "{:?}",
-            refused.refusals
-        );
-        assert!(
-            refused.refusals[1].contains("--take-over"),
-            "{:?}",
-            refused.refusals
-        );
+        let refused = plan(&["a", "b"], &have, Allowed::default()).refusals;
+        assert!(refused[0].contains("manage a"), "{refused:?}");
+        assert!(refused[1].contains("--take-over"), "{refused:?}");
         let allowed = Allowed {
             take_over: true,
             ..Allowed::default()
@@ -274,7 +251,7 @@ mod tests {
             ],
             ..BatchView::default()
         };
-        let sent = plan.what_changes(&preview).changes;
+        let sent = plan.effective_changes(&preview).changes;
         assert_eq!((sent.len(), &*sent[0].name), (1, "b"));
     }
 }

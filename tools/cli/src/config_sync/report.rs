@@ -155,16 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_is_told_so() {
+    fn applied_changes_are_reported_as_done() {
         let mut done = report();
         done.is_applied = true;
-        let last = done
-            .text(false)
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .to_owned();
-        assert_eq!(last, "done: 1 created, 1 updated, 1 deleted, 1 unchanged");
+        let text = done.text(false);
+        let summary = "done: 1 created, 1 updated, 1 deleted, 1 unchanged";
+        assert_eq!(text.lines().last(), Some(summary));
         let value: serde_json::Value = serde_json::from_str(&done.json()).unwrap();
         assert_eq!(
             value["counts"],

@@ -1,10 +1,9 @@
-//! Collects what a conversion has to tell, and gives it as lines and as a YAML comment.
-
-const LOST: &str = "not converted";
+//! Collects the notes of a conversion, and gives them as lines and as a YAML comment.
 
 /// Notes name flags and keys but never their values, which may be secrets.
 #[derive(Default)]
 pub(super) struct Report {
+    losses: Vec<String>,
     notes: Vec<String>,
     run_flags: Vec<String>,
 }
@@ -12,23 +11,17 @@ pub(super) struct Report {
 impl Report {
     /// Records something that the input does and the output does not.
     pub(super) fn lost(&mut self, what: &str, reason: &str) {
-        self.add(format!("{LOST}: {what}: {reason}"));
+        add_once(&mut self.losses, format!("not converted: {what}: {reason}"));
     }
 
     /// Records a setting that only tunes the other program.
     pub(super) fn not_needed(&mut self, what: &str) {
-        self.add(format!("not needed: {what}"));
+        add_once(&mut self.notes, format!("not needed: {what}"));
     }
 
     /// Records a difference in something that was converted.
     pub(super) fn note(&mut self, what: &str, text: &str) {
-        self.add(format!("note: {what}: {text}"));
-    }
-
-    fn add(&mut self, note: String) {
-        if !self.notes.contains(&note) {
-            self.notes.push(note);
-        }
+        add_once(&mut self.notes, format!("note: {what}: {text}"));
     }
 
     /// Adds a flag to the suggested `ringscrape run`, quoted for a shell.
@@ -51,13 +44,12 @@ impl Report {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        !self.notes.iter().any(|note| note.starts_with(LOST))
+        self.losses.is_empty()
     }
 
     /// One line each: losses first, the command to run last.
     pub(super) fn notes(&self) -> Vec<String> {
-        let mut notes = self.notes.clone();
-        notes.sort_by_key(|note| !note.starts_with(LOST));
+        let mut notes = [&self.losses[..], &self.notes].concat();
         let flags = self.run_flags.concat();
         notes.push(format!(
             "run with: ringscrape run --config.file=FILE{flags}"
@@ -73,5 +65,11 @@ impl Report {
             .iter()
             .map(|note| format!("# {note}\n"))
             .collect()
+    }
+}
+
+fn add_once(notes: &mut Vec<String>, note: String) {
+    if !notes.contains(&note) {
+        notes.push(note);
     }
 }

@@ -1,14 +1,14 @@
 //! `ringscrape wal cut`: takes a log that no process uses, and removes a part of it.
 
-use super::directory::{Directory, storage};
+use super::directory::Directory;
 use super::progress::Progress;
 use super::report::{DamageView, SumView};
 use super::{EXIT_DAMAGE, Failure, OutputFormat, moment, print};
-use crate::text::{count, line, or_dash, size, table, words};
+use crate::text::{Text, count, or_dash, size};
 use clap::Args;
 use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::recovery::recover;
-use ringscrape_wal::storage::Storage;
+use ringscrape_wal::storage::FsStorage;
 use ringscrape_wal::tools::cut::{CutPlan, apply, plan_before, plan_segment};
 use ringscrape_wal::tools::segment_sizes;
 use ringscrape_wal::tools::survey::Sum;
@@ -56,7 +56,7 @@ fn segment(text: &str) -> Result<(String, u64), String> {
     parsed.ok_or_else(|| format!("{text:?} is not SHARD/NUMBER, as in shard-000/7"))
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct CutView {
     directory: String,
     in_use_by: Option<u32>,
@@ -91,27 +91,21 @@ pub(super) fn run(arguments: &CutArguments, format: OutputFormat) -> Result<u8, 
         directory: directory.path.display().to_string(),
         in_use_by: directory.in_use_by.filter(|_| !arguments.yes),
         done: arguments.yes,
-        files: Vec::new(),
-        disk_bytes: 0,
-        removed: SumView::from(&Sum::default()),
-        lost: Vec::new(),
-        damage_removed: Vec::new(),
-        damage_left: Vec::new(),
+        ..CutView::default()
     };
-    let storage = storage();
     if arguments.part.damaged {
         for (name, dir) in &directory.shards {
-            find_damage(&*storage, name, dir, &mut view)?;
+            find_damage(name, dir, &mut view)?;
             if arguments.yes {
-                recover(&*storage, dir, u64::MAX)?;
+                recover(&FsStorage, dir, u64::MAX)?;
             }
         }
     } else {
-        let plans = plan(&*storage, &directory, &arguments.part)?;
-        take_in(&mut view, &plans);
+        let plans = plan(&directory, &arguments.part)?;
+        add_to_view(&mut view, &plans);
         if arguments.yes {
             for (dir, plan) in &plans {
-                apply(&*storage, dir, plan, arguments.keep)?;
+                apply(&FsStorage, dir, plan, arguments.keep)?;
             }
         }
     }
@@ -130,19 +124,15 @@ fn lock(dir: &Path) -> Result<ringscrape_engine::Storage, Failure> {
     Ok(ringscrape_engine::Storage::lock(dir)?)
 }
 
-fn plan(
-    storage: &dyn Storage,
-    directory: &Directory,
-    part: &Part,
-) -> Result<Vec<(PathBuf, CutPlan)>, Failure> {
+fn plan(directory: &Directory, part: &Part) -> Result<Vec<(PathBuf, CutPlan)>, Failure> {
     let mut plans = Vec::new();
     for (name, dir) in &directory.shards {
         if let Some(before_ms) = part.before {
-            plans.push((dir.clone(), plan_before(storage, dir, before_ms)?));
+            plans.push((dir.clone(), plan_before(&FsStorage, dir, before_ms)?));
         } else if let Some((shard, number)) = &part.segment
             && shard == name
         {
-            plans.push((dir.clone(), plan_segment(storage, dir, *number)?));
+            plans.push((dir.clone(), plan_segment(&FsStorage, dir, *number)?));
         }
     }
     if let (true, Some((shard, _))) = (plans.is_empty(), &part.segment) {
@@ -155,23 +145,18 @@ fn plan(
     Ok(plans)
 }
 
-fn find_damage(
-    storage: &dyn Storage,
-    name: &str,
-    dir: &Path,
-    view: &mut CutView,
-) -> Result<(), Failure> {
-    let files = segment_sizes(storage, dir)?;
-    let mut progress = Progress::new("read", files.iter().map(|file| file.1).sum());
+fn find_damage(name: &str, dir: &Path, view: &mut CutView) -> Result<(), Failure> {
+    let files = segment_sizes(&FsStorage, dir)?;
+    let mut progress = Progress::new(files.iter().map(|file| file.1).sum());
     for (segment, bytes) in files {
-        let walked = walk(storage, dir, segment, &mut |_| {})?;
+        let walked = walk(&FsStorage, dir, segment, &mut |_| {})?;
         for place in &walked.damage {
-            let goes = match place.kind {
+            let is_removed = match place.kind {
                 DamageKind::TornTail => true,
                 DamageKind::Version => false,
                 _ => walked.created_ms.is_none(),
             };
-            let list = match goes {
+            let list = match is_removed {
                 true => &mut view.damage_removed,
                 false => &mut view.damage_left,
             };
@@ -182,7 +167,7 @@ fn find_damage(
     Ok(())
 }
 
-fn take_in(view: &mut CutView, plans: &[(PathBuf, CutPlan)]) {
+fn add_to_view(view: &mut CutView, plans: &[(PathBuf, CutPlan)]) {
     let mut removed = Sum::default();
     let mut lost: BTreeMap<&str, Sum> = BTreeMap::new();
     for (dir, plan) in plans {
@@ -205,87 +190,68 @@ fn take_in(view: &mut CutView, plans: &[(PathBuf, CutPlan)]) {
         .collect();
 }
 
-fn render(view: &CutView) -> String {
-    let mut text = String::new();
-    let out = &mut text;
-    line(out, &format!("log in {}", view.directory));
+fn render(out: &mut Text, view: &CutView) {
+    writeln!(out, "log in {}", view.directory);
     let verb = if view.done { "removed" } else { "would remove" };
     if !view.files.is_empty() || view.removed.records > 0 {
-        line(
+        writeln!(
             out,
-            &format!(
-                "{verb} {}, {}, from {} to {}",
-                count(view.removed.records, "scrape"),
-                count(view.removed.samples, "sample"),
-                or_dash(view.removed.oldest.as_deref().unwrap_or_default()),
-                or_dash(view.removed.newest.as_deref().unwrap_or_default()),
-            ),
+            "{verb} {}, {}, from {} to {}",
+            count(view.removed.records, "scrape"),
+            count(view.removed.samples, "sample"),
+            or_dash(view.removed.oldest.as_deref()),
+            or_dash(view.removed.newest.as_deref())
         );
         let files = count(view.files.len() as u64, "segment");
-        line(
-            out,
-            &match view.files.is_empty() {
-                true => "no file goes: newer samples are in the same one; the endpoints go on \
-                         behind these"
-                    .to_owned(),
-                false => format!("{verb} {files}, {} on disk:", size(view.disk_bytes)),
-            },
-        );
+        match view.files.is_empty() {
+            true => writeln!(
+                out,
+                "no file goes: newer samples are in the same one; the endpoints go on behind these"
+            ),
+            false => writeln!(out, "{verb} {files}, {} on disk:", size(view.disk_bytes)),
+        }
         for file in &view.files {
-            line(out, &format!("  {file}"));
+            writeln!(out, "  {file}");
         }
     } else if view.damage_removed.is_empty() {
-        line(out, "nothing to remove");
+        writeln!(out, "nothing to remove");
     }
     for place in &view.damage_removed {
-        let DamageView {
-            file,
-            from,
-            to,
-            kind,
-            ..
-        } = place;
-        line(
-            out,
-            &format!("{verb} {kind} of {file}, bytes {from} to {to}"),
-        );
+        let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
+        writeln!(out, "{verb} {kind} of {file}, bytes {from} to {to}");
     }
     for place in &view.damage_left {
-        let DamageView {
-            file,
-            from,
-            to,
-            kind,
-            ..
-        } = place;
+        let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
         let between = "it lies between sound records and is passed over";
-        line(
+        writeln!(
             out,
-            &format!("stays: {kind} in {file}, bytes {from} to {to}: {between}"),
+            "stays: {kind} in {file}, bytes {from} to {to}: {between}"
         );
     }
     if view.lost.is_empty() && view.removed.records > 0 {
-        line(out, "every endpoint has all of it");
+        writeln!(out, "every endpoint has all of it");
     } else if !view.lost.is_empty() {
-        line(out, if view.done { "lost:" } else { "would be lost:" });
-        let mut rows = vec![words(&["ENDPOINT", "SAMPLES", "OLDEST", "NEWEST"])];
-        rows.extend(view.lost.iter().map(|lost| {
+        writeln!(
+            out,
+            "{}",
+            if view.done { "lost:" } else { "would be lost:" }
+        );
+        let rows = view.lost.iter().map(|lost| {
             vec![
                 lost.endpoint.clone(),
                 lost.sum.samples.to_string(),
-                or_dash(lost.sum.oldest.as_deref().unwrap_or_default()),
-                or_dash(lost.sum.newest.as_deref().unwrap_or_default()),
+                or_dash(lost.sum.oldest.as_deref()),
+                or_dash(lost.sum.newest.as_deref()),
             ]
-        }));
-        table(out, &rows, &[1]);
+        });
+        out.table("ENDPOINT, >SAMPLES, OLDEST, NEWEST", rows);
     }
     if let Some(id) = view.in_use_by {
-        line(
+        writeln!(
             out,
-            &format!("nothing was changed: process {id} has this log open, stop it first"),
+            "nothing was changed: process {id} has this log open, stop it first"
         );
     } else if !view.done {
-        line(out, "nothing was changed: add --yes to do it");
+        writeln!(out, "nothing was changed: add --yes to do it");
     }
-    text
 }

@@ -1,12 +1,12 @@
 //! Takes a storage path, and gives the shards' logs in it and the process that uses it.
 
+use super::progress::Progress;
 use ringscrape_wal::error::ReadError;
-use ringscrape_wal::storage::{FsStorage, Storage};
-use ringscrape_wal::tools::log_dirs;
+use ringscrape_wal::storage::FsStorage;
+use ringscrape_wal::tools::{log_dirs, segment_sizes};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// The logs of one storage path.
 #[derive(Debug)]
@@ -16,10 +16,6 @@ pub(super) struct Directory {
     pub(super) shards: Vec<(String, PathBuf)>,
     /// The process that has it open, as far as this one can see.
     pub(super) in_use_by: Option<u32>,
-}
-
-pub(super) fn storage() -> Arc<dyn Storage> {
-    Arc::new(FsStorage)
 }
 
 impl Directory {
@@ -43,11 +39,21 @@ impl Directory {
         Ok(Self {
             path: path.to_path_buf(),
             shards,
-            in_use_by: holder(path),
+            in_use_by: lock_holder(path),
         })
     }
 
-    /// What to tell people about a process that has it open.
+    /// A progress line for reading all segments.
+    pub(super) fn progress(&self) -> Result<Progress, ReadError> {
+        let mut bytes = 0;
+        for (_, dir) in &self.shards {
+            let files = segment_sizes(&FsStorage, dir)?;
+            bytes += files.iter().map(|file| file.1).sum::<u64>();
+        }
+        Ok(Progress::new(bytes))
+    }
+
+    /// A note for the output if a process has the log open.
     pub(super) fn notice(&self) -> Option<String> {
         self.in_use_by.map(|id| {
             format!(
@@ -58,9 +64,9 @@ impl Directory {
     }
 }
 
-/// Who has locked the `lock` file of a storage path, ours or an agent's. Asks the kernel, and takes
-/// no lock itself: a process that starts at the same moment would find it taken.
-pub(super) fn holder(path: &Path) -> Option<u32> {
+/// The process that holds the `lock` file of a storage path. It reads `/proc/locks`, because trying
+/// the lock could make a starting process fail.
+pub(super) fn lock_holder(path: &Path) -> Option<u32> {
     let path = path.canonicalize().ok()?;
     let lock = path
         .ancestors()
@@ -77,8 +83,8 @@ pub(super) fn holder(path: &Path) -> Option<u32> {
     holders.find(|id| written.is_none_or(|written| written == *id))
 }
 
-/// Who has a file below `path` open, as far as this process may see: not every agent locks.
-pub(super) fn user(path: &Path) -> Option<u32> {
+/// A visible process that has a file below `path` open. Not every agent takes a lock.
+pub(super) fn process_using(path: &Path) -> Option<u32> {
     let path = path.canonicalize().ok()?;
     let own = std::process::id();
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
@@ -111,20 +117,20 @@ mod tests {
 
     #[test]
     fn a_process_is_found_by_its_files() {
-        let dir = std::env::temp_dir().join(format!("ringscrape-user-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         std::fs::create_dir_all(dir.join("wal")).unwrap();
         let file = std::fs::File::create(dir.join("wal/00000000")).unwrap();
-        assert_eq!(user(&dir), None, "this process does not count");
+        assert_eq!(process_using(dir), None, "this process does not count");
         let mut child = std::process::Command::new("sleep")
             .arg("60")
             .stdin(file)
             .spawn()
             .unwrap();
-        assert_eq!(user(&dir), Some(child.id()));
+        assert_eq!(process_using(dir), Some(child.id()));
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_eq!(user(&dir), None);
-        std::fs::remove_dir_all(&dir).unwrap();
+        assert_eq!(process_using(dir), None);
     }
 
     #[test]
@@ -134,13 +140,7 @@ mod tests {
         assert_eq!(flock_of(line, 131_075), None);
         assert_eq!(flock_of(&line.replace("FLOCK", "POSIX"), 131_074), None);
         // A process that waits for it.
-        assert_eq!(
-            flock_of(
-                "12: -> FLOCK  ADVISORY  WRITE 4711 fe:00:131074 0 EOF",
-                131_074
-            ),
-            None
-        );
+        assert_eq!(flock_of(&line.replace("FLOCK", "-> FLOCK"), 131_074), None);
         assert_eq!(flock_of("", 1), None);
     }
 }

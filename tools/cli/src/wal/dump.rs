@@ -1,17 +1,19 @@
 //! `ringscrape wal dump`: takes a log and selectors, and prints the matching samples, one a line.
 
-use super::directory::{Directory, storage};
+use super::directory::Directory;
 use super::{EXIT_UNREADABLE, Failure, OutputFormat, moment};
 use clap::Args;
 use ringscrape_wal::definition::Run;
 use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::{Position, STALE_NAN_BITS, Scrape};
 use ringscrape_wal::segments::Readable;
+use ringscrape_wal::storage::FsStorage;
 use ringscrape_wal::tools::labels::series_labels;
 use ringscrape_wal::tools::segment_sizes;
 use serde_json::json;
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 #[derive(Debug, Args)]
 pub(super) struct DumpArguments {
@@ -78,9 +80,8 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
     let mut printed = 0;
     let mut skipped = 0;
     for (name, dir) in &directory.shards {
-        let storage = storage();
-        let files = segment_sizes(&*storage, dir)?;
-        let mut reader = LogReader::new(storage, dir.clone());
+        let files = segment_sizes(&FsStorage, dir)?;
+        let mut reader = LogReader::new(Arc::new(FsStorage), dir.clone());
         for (segment, bytes) in files {
             let end_offset = u32::try_from(bytes).unwrap_or(u32::MAX);
             let at = |offset| Position { segment, offset };
@@ -102,7 +103,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
                 for sample in samples(&entry.scrape) {
                     let in_time = arguments.since.is_none_or(|ms| sample.timestamp_ms >= ms)
                         && arguments.until.is_none_or(|ms| sample.timestamp_ms < ms);
-                    if !in_time || !fits(&sample, &wanted) {
+                    if !in_time || !has_labels(&sample, &wanted) {
                         continue;
                     }
                     if printed == limit {
@@ -132,7 +133,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
     Ok(0)
 }
 
-fn fits(sample: &Sample<'_>, wanted: &[(String, String)]) -> bool {
+fn has_labels(sample: &Sample<'_>, wanted: &[(String, String)]) -> bool {
     wanted.iter().all(|(name, value)| {
         let found = sample.labels.iter().find(|(have, _)| have == name);
         found.map_or("", |(_, value)| *value) == value
@@ -242,26 +243,9 @@ mod tests {
 
     #[test]
     fn numbers_are_those_of_the_exposition_format() {
-        let all = [
-            0.0,
-            -0.0,
-            1.5,
-            1e21,
-            1e-7,
-            f64::NAN,
-            f64::INFINITY,
-            9007199254740993.0,
-        ];
-        let wanted = [
-            "0",
-            "-0",
-            "1.5",
-            "1e21",
-            "1e-7",
-            "NaN",
-            "+Inf",
-            "9007199254740992",
-        ];
-        assert_eq!(all.map(number), wanted);
+        for text in ["0", "-0", "1.5", "1e21", "1e-7", "NaN", "+Inf"] {
+            assert_eq!(number(text.parse().unwrap()), text);
+        }
+        assert_eq!(number(9007199254740993.0), "9007199254740992");
     }
 }

@@ -1,12 +1,12 @@
 //! `ringscrape wal import`: takes the log of Prometheus in agent mode or of Alloy, and sends its
 //! samples by remote write.
 
-use super::directory::{holder, storage, user};
+use super::directory::{lock_holder, process_using};
 use super::progress::Progress;
 use super::{EXIT_DAMAGE, Failure, OutputFormat, moment, print};
 use crate::cluster::client::Client;
 use crate::http::AccessArguments;
-use crate::text::{line, or_dash, table, words};
+use crate::text::{Text, or_dash};
 use clap::Args;
 use ringscrape_engine::config::{Config, Endpoint, parse_duration_ms};
 use ringscrape_engine::import::{Supply, send};
@@ -15,6 +15,7 @@ use ringscrape_wal::error::ReadError;
 use ringscrape_wal::import::agent_log::AgentLog;
 use ringscrape_wal::import::scrapes::Since;
 use ringscrape_wal::scrape::Scrape;
+use ringscrape_wal::storage::FsStorage;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -31,7 +32,7 @@ pub(super) struct ImportArguments {
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
-    to: To,
+    to: Destination,
     /// Of the configuration file's endpoints only the one with this name or URL; may be given
     /// several times.
     #[arg(long = "endpoint", value_name = "NAME", conflicts_with = "url")]
@@ -63,7 +64,7 @@ fn duration_ms(text: &str) -> Result<u64, String> {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct To {
+struct Destination {
     /// Send to the endpoints of this file, with its external_labels and write_relabel_configs.
     #[arg(long = "config.file", value_name = "FILE")]
     config_file: Option<PathBuf>,
@@ -72,13 +73,13 @@ struct To {
     url: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct ImportView {
     directory: String,
     in_use_by: Option<u32>,
     sent: bool,
     endpoints: Vec<EndpointView>,
-    /// Of the last reading; they are the same for every endpoint but for `--ask`.
+    /// This field and the following ones are from the pass for the last endpoint.
     targets: usize,
     series: u64,
     samples_without_series: u64,
@@ -87,7 +88,7 @@ struct ImportView {
     records_malformed: u64,
     records_unknown: u64,
     segments_missing: Vec<String>,
-    damage: Vec<PlaceView>,
+    damage: Vec<DamagedRange>,
 }
 
 #[derive(Debug, Serialize)]
@@ -113,7 +114,7 @@ struct DroppedView {
 }
 
 #[derive(Debug, Serialize)]
-struct PlaceView {
+struct DamagedRange {
     file: String,
     from: u64,
     to: u64,
@@ -179,7 +180,7 @@ impl Supply for Import {
 
 pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u8, Failure> {
     let endpoints = endpoints(arguments)?;
-    let in_use_by = holder(&arguments.dir).or_else(|| user(&arguments.dir));
+    let in_use_by = lock_holder(&arguments.dir).or_else(|| process_using(&arguments.dir));
     if let Some(id) = in_use_by {
         eprintln!(
             "process {id} still writes this log: what it scrapes after this has read it is not sent"
@@ -189,22 +190,13 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
         directory: arguments.dir.display().to_string(),
         in_use_by,
         sent: !arguments.dry_run,
-        endpoints: Vec::new(),
-        targets: 0,
-        series: 0,
-        samples_without_series: 0,
-        exemplars_without_sample: 0,
-        series_malformed: 0,
-        records_malformed: 0,
-        records_unknown: 0,
-        segments_missing: Vec::new(),
-        damage: Vec::new(),
+        ..ImportView::default()
     };
     for endpoint in &endpoints {
         let since = since(arguments, endpoint)?;
-        let log = AgentLog::open(storage(), &arguments.dir, since)?;
+        let log = AgentLog::open(Arc::new(FsStorage), &arguments.dir, since)?;
         let mut import = Import {
-            progress: Progress::new("read", log.bytes_total()),
+            progress: Progress::new(log.bytes_total()),
             log,
             bytes_shown: 0,
             is_retrying: false,
@@ -220,7 +212,7 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
                 Failure::Other(format!("endpoint {}: {error}", endpoint.identity))
             })?,
         };
-        take_in(&mut view, endpoint, &import.log, &stats);
+        add_to_view(&mut view, endpoint, &import.log, &stats);
     }
     let is_whole = view.damage.is_empty()
         && view.segments_missing.is_empty()
@@ -260,15 +252,11 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
             "the configuration file has no remote_write".to_owned(),
         ));
     }
-    Ok(chosen
-        .into_iter()
-        .map(|endpoint| {
-            let mut endpoint = (*endpoint).clone();
-            // The log of an agent holds no metadata.
-            endpoint.send_metadata = false;
-            Arc::new(endpoint)
-        })
-        .collect())
+    for endpoint in &mut chosen {
+        // The log of an agent holds no metadata.
+        Arc::make_mut(endpoint).send_metadata = false;
+    }
+    Ok(chosen)
 }
 
 /// From when on each target's samples are sent to an endpoint.
@@ -319,7 +307,7 @@ fn newest_ms(data: &Value) -> Option<HashMap<(String, String), i64>> {
     Some(newest)
 }
 
-fn take_in(view: &mut ImportView, endpoint: &Endpoint, log: &AgentLog, stats: &QueueStats) {
+fn add_to_view(view: &mut ImportView, endpoint: &Endpoint, log: &AgentLog, stats: &QueueStats) {
     let counts = log.counts();
     view.targets = log.target_count();
     view.series = counts.series;
@@ -336,7 +324,7 @@ fn take_in(view: &mut ImportView, endpoint: &Endpoint, log: &AgentLog, stats: &Q
     view.damage = log
         .damage()
         .iter()
-        .map(|(path, place)| PlaceView {
+        .map(|(path, place)| DamagedRange {
             file: path.display().to_string(),
             from: place.from,
             to: place.to,
@@ -362,25 +350,10 @@ fn take_in(view: &mut ImportView, endpoint: &Endpoint, log: &AgentLog, stats: &Q
     });
 }
 
-fn render(view: &ImportView) -> String {
-    let mut text = String::new();
-    let out = &mut text;
-    line(out, &format!("log of an agent in {}", view.directory));
-    line(
-        out,
-        &format!("{} targets, {} series", view.targets, view.series),
-    );
-    let mut rows = vec![words(&[
-        "ENDPOINT",
-        "SAMPLES",
-        "HISTOGRAMS",
-        "EXEMPLARS",
-        "BEFORE",
-        "ACKNOWLEDGED",
-        "KNOWN",
-        "DROPPED",
-    ])];
-    rows.extend(view.endpoints.iter().map(|one| {
+fn render(out: &mut Text, view: &ImportView) {
+    writeln!(out, "log of an agent in {}", view.directory);
+    writeln!(out, "{} targets, {} series", view.targets, view.series);
+    let rows = view.endpoints.iter().map(|one| {
         let dropped: Vec<String> = one
             .dropped
             .iter()
@@ -394,18 +367,18 @@ fn render(view: &ImportView) -> String {
             one.samples_before.to_string(),
             one.acknowledged.to_string(),
             one.refused_as_known.to_string(),
-            or_dash(&dropped.join(", ")),
+            or_dash(Some(&dropped.join(", "))),
         ]
-    }));
-    table(out, &rows, &[1, 2, 3, 4, 5, 6]);
+    });
+    let head =
+        "ENDPOINT, >SAMPLES, >HISTOGRAMS, >EXEMPLARS, >BEFORE, >ACKNOWLEDGED, >KNOWN, DROPPED";
+    out.table(head, rows);
     let known: u64 = view.endpoints.iter().map(|one| one.refused_as_known).sum();
     if known > 0 {
-        line(
+        writeln!(
             out,
-            &format!(
-                "{known} samples were refused as out of order, duplicate or too old: the receiver \
+            "{known} samples were refused as out of order, duplicate or too old: the receiver \
                  has them, or newer ones of their series"
-            ),
         );
     }
     for (count, what) in [
@@ -431,28 +404,22 @@ fn render(view: &ImportView) -> String {
         ),
     ] {
         if count > 0 {
-            line(out, &format!("left out: {count} {what}"));
+            writeln!(out, "left out: {count} {what}");
         }
     }
     for missing in &view.segments_missing {
-        line(out, &format!("missing: segments {missing}"));
+        writeln!(out, "missing: segments {missing}");
     }
     for place in &view.damage {
-        let PlaceView {
-            file,
-            from,
-            to,
-            kind,
-        } = place;
-        line(
+        let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
+        writeln!(
             out,
-            &format!("damaged: {file}, bytes {from} to {to}: {kind}; the rest was read"),
+            "damaged: {file}, bytes {from} to {to}: {kind}; the rest was read"
         );
     }
     if !view.sent {
-        line(out, "nothing was sent: leave --dry-run out to do it");
+        writeln!(out, "nothing was sent: leave --dry-run out to do it");
     }
-    text
 }
 
 #[cfg(test)]

@@ -11,10 +11,10 @@ mod report;
 mod stats;
 mod verify;
 
+use crate::text::{self, Text};
 use clap::{Args, Subcommand, ValueEnum};
 use ringscrape_wal::error::ReadError;
 use serde::Serialize;
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -132,17 +132,11 @@ pub(crate) fn run(arguments: &WalArguments) -> ExitCode {
     }
 }
 
-/// Prints a result. The reader may close the pipe early, as `head` does.
-fn print<T: Serialize>(format: OutputFormat, view: &T, table: impl FnOnce(&T) -> String) {
-    let text = match format {
-        OutputFormat::Table => table(view),
-        OutputFormat::Json => match serde_json::to_string_pretty(view) {
-            Ok(text) => text + "\n",
-            Err(error) => {
-                eprintln!("ringscrape: BUG: no JSON of this answer: {error}");
-                return;
-            }
-        },
-    };
-    let _ = std::io::stdout().lock().write_all(text.as_bytes());
+fn print<T: Serialize>(format: OutputFormat, view: &T, render: impl FnOnce(&mut Text, &T)) {
+    text::print(&match format {
+        OutputFormat::Table => Text::of(|out| render(out, view)),
+        OutputFormat::Json => {
+            serde_json::to_string_pretty(view).expect("BUG: a view has no map") + "\n"
+        }
+    });
 }

@@ -6,7 +6,7 @@
 use super::directory::Directory;
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::scrape::Position;
-use ringscrape_wal::storage::Storage;
+use ringscrape_wal::storage::FsStorage;
 use ringscrape_wal::tools::{cursors, segment_sizes};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,11 +22,11 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn new(storage: &dyn Storage, directory: &Directory) -> Result<Self, ReadError> {
+    pub(super) fn new(directory: &Directory) -> Result<Self, ReadError> {
         let mut left = BTreeMap::new();
         for (_, dir) in &directory.shards {
-            let saved = cursors(storage, dir)?.cursors;
-            let files = segment_sizes(storage, dir)?;
+            let saved = cursors(&FsStorage, dir)?.cursors;
+            let files = segment_sizes(&FsStorage, dir)?;
             for cursor in saved.iter().filter(|one| one.removed_at_ms.is_none()) {
                 let bytes = bytes_after(&files, cursor.low_water);
                 *left.entry(cursor.endpoint.clone()).or_default() += bytes;
@@ -41,11 +41,10 @@ impl Backlog {
     /// Waits and measures again. Endpoints whose backlog does not shrink are left out.
     pub(super) fn seconds_left(
         &self,
-        storage: &dyn Storage,
         directory: &Directory,
     ) -> Result<BTreeMap<Box<str>, f64>, ReadError> {
         std::thread::sleep(MEASURING_TIME.saturating_sub(self.at.elapsed()));
-        let now = Self::new(storage, directory)?;
+        let now = Self::new(directory)?;
         let elapsed_s = now.at.duration_since(self.at).as_secs_f64();
         let seconds = now.left.into_iter().filter_map(|(endpoint, left)| {
             let before = *self.left.get(&endpoint)?;

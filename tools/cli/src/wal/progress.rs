@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 /// How often the line is drawn.
 const DRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A line that says how far something is.
+/// Shows how much of a log has been read.
 #[derive(Debug)]
 pub(super) struct Progress {
-    verb: &'static str,
     bytes_total: u64,
     bytes_done: u64,
     started: Instant,
@@ -19,10 +18,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// `verb` is a word such as "read" or "sent".
-    pub(super) fn new(verb: &'static str, bytes_total: u64) -> Self {
+    pub(super) fn new(bytes_total: u64) -> Self {
         Self {
-            verb,
             bytes_total,
             bytes_done: 0,
             started: Instant::now(),
@@ -36,12 +33,7 @@ impl Progress {
         let since = self.drawn.unwrap_or(self.started).elapsed();
         if self.is_terminal && since >= DRAW_INTERVAL {
             self.drawn = Some(Instant::now());
-            let line = line(
-                self.verb,
-                self.bytes_done,
-                self.bytes_total,
-                self.started.elapsed(),
-            );
+            let line = line(self.bytes_done, self.bytes_total, self.started.elapsed());
             // A terminal that cannot be written to is no reason to stop.
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K{line}, {about}");
         }
@@ -56,12 +48,12 @@ impl Drop for Progress {
     }
 }
 
-fn line(verb: &str, done: u64, total: u64, elapsed: Duration) -> String {
+fn line(done: u64, total: u64, elapsed: Duration) -> String {
     let total = total.max(done).max(1);
     let per_s = done as f64 / elapsed.as_secs_f64().max(1e-3);
     let left_ms = (total - done) as f64 / per_s.max(1.0) * 1e3;
     format!(
-        "{verb} {} of {} ({} %), {}/s, {} left",
+        "read {} of {} ({} %), {}/s, {} left",
         size(done),
         size(total),
         u128::from(done) * 100 / u128::from(total),
@@ -78,11 +70,11 @@ mod tests {
     fn the_line_says_how_much_is_left() {
         let two_s = Duration::from_secs(2);
         assert_eq!(
-            line("read", 1 << 20, 4 << 20, two_s),
+            line(1 << 20, 4 << 20, two_s),
             "read 1.0 MiB of 4.0 MiB (25 %), 512.0 KiB/s, 6.0s left"
         );
         // More than was there at the beginning.
-        assert!(line("read", 5, 4, two_s).contains("100 %"));
-        assert!(line("read", 0, 0, Duration::ZERO).contains("0 %"));
+        assert!(line(5, 4, two_s).contains("100 %"));
+        assert!(line(0, 0, Duration::ZERO).contains("0 %"));
     }
 }

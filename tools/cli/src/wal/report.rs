@@ -1,7 +1,7 @@
 //! Takes damage and totals found in a log, and gives the views that the `wal` commands print.
 
 use super::moment;
-use crate::text::{count, line, size, table, words};
+use crate::text::{Text, count, size};
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::tools::survey::Sum;
 use serde::Serialize;
@@ -73,9 +73,9 @@ pub(super) fn file(dir: &Path, segment: u64) -> String {
 }
 
 /// Damage as a table with the advice below.
-pub(super) fn damage(text: &mut String, places: &[DamageView]) {
+pub(super) fn damage(out: &mut Text, places: &[DamageView]) {
     if places.is_empty() {
-        line(text, "no damage");
+        writeln!(out, "no damage");
         return;
     }
     let bytes: u64 = places
@@ -83,28 +83,27 @@ pub(super) fn damage(text: &mut String, places: &[DamageView]) {
         .map(|p| u64::from(p.to.saturating_sub(p.from)))
         .sum();
     let places_text = count(places.len() as u64, "damaged place");
-    line(text, &format!("{places_text}, {}:", size(bytes)));
-    let mut rows = vec![words(&["FROM", "TO", "WHAT", "FILE"])];
-    rows.extend(places.iter().map(|place| {
+    writeln!(out, "{places_text}, {}:", size(bytes));
+    let rows = places.iter().map(|place| {
         vec![
             place.from.to_string(),
             place.to.to_string(),
             place.kind.to_owned(),
             place.file.clone(),
         ]
-    }));
-    table(text, &rows, &[0, 1]);
-    let mut told: Vec<&str> = Vec::new();
+    });
+    out.table(">FROM, >TO, WHAT, FILE", rows);
+    let mut explained: Vec<&str> = Vec::new();
     for place in places {
-        if !told.contains(&place.kind) {
-            told.push(place.kind);
-            line(text, &format!("{}: {}.", place.kind, place.advice));
+        if !explained.contains(&place.kind) {
+            explained.push(place.kind);
+            writeln!(out, "{}: {}.", place.kind, place.advice);
         }
     }
 }
 
 /// The totals of a set of records.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct SumView {
     pub(super) records: u64,
     pub(super) samples: u64,

@@ -1,18 +1,19 @@
 //! `ringscrape wal stats`: takes a log, and prints totals by time, target and endpoint.
 
-use super::directory::{Directory, storage};
+use super::directory::Directory;
 use super::pace::Backlog;
-use super::progress::Progress;
 use super::report::{self, DamageView, SumView};
 use super::{Failure, OutputFormat, moment, print};
-use crate::text::{count, line, or_dash, size, span, table, words};
+use crate::text::{Text, count, or_dash, size, span};
 use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::format::QUARANTINE_DIR;
 use ringscrape_wal::scrape::Position;
+use ringscrape_wal::storage::{FsStorage, Storage};
 use ringscrape_wal::tools::survey::{EndpointSum, Survey};
 use ringscrape_wal::tools::walk::walk;
 use ringscrape_wal::tools::{cursors, segment_sizes};
 use serde::Serialize;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -43,7 +44,7 @@ struct StatsView {
     damage: Vec<DamageView>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct ShardView {
     shard: String,
     segments: u64,
@@ -100,14 +101,15 @@ struct CursorView {
 pub(super) fn run(dir: &Path, targets_max: usize, format: OutputFormat) -> Result<u8, Failure> {
     let directory = Directory::open(dir)?;
     let view = read(&directory, targets_max)?;
-    print(format, &view, |view| render(view, directory.notice()));
+    print(format, &view, |out, view| {
+        render(out, view, directory.notice())
+    });
     Ok(0)
 }
 
 fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure> {
-    let storage = storage();
-    let look = match directory.in_use_by {
-        Some(_) => Some(Backlog::new(&*storage, directory)?),
+    let backlog = match directory.in_use_by {
+        Some(_) => Some(Backlog::new(directory)?),
         None => None,
     };
     let mut survey = Survey::default();
@@ -118,28 +120,21 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
     let mut listed = Vec::new();
     for (name, dir) in &directory.shards {
         // The cursors first: what is acknowledged while this reads is not counted as lost then.
-        let cursors = cursors(&*storage, dir)?;
-        listed.push((name, dir, cursors, segment_sizes(&*storage, dir)?));
+        let cursors = cursors(&FsStorage, dir)?;
+        listed.push((name, dir, cursors, segment_sizes(&FsStorage, dir)?));
     }
-    let bytes_total = listed
-        .iter()
-        .flat_map(|one| &one.3)
-        .map(|file| file.1)
-        .sum();
-    let mut progress = Progress::new("read", bytes_total);
+    let mut progress = directory.progress()?;
     for (name, dir, cursors, files) in listed {
         cursor_slots_damaged += cursors.slots_damaged;
         survey.begin_dir(name, &cursors.cursors);
         let samples_before = survey.all.samples;
         let mut shard = ShardView {
             shard: name.clone(),
-            segments: 0,
-            disk_bytes: 0,
-            samples: 0,
+            ..ShardView::default()
         };
         let newest = files.last().map(|file| file.0);
         for (segment, bytes) in files {
-            let walked = match walk(&*storage, dir, segment, &mut |head| survey.record(head)) {
+            let walked = match walk(&FsStorage, dir, segment, &mut |head| survey.record(head)) {
                 Ok(walked) => walked,
                 // Acknowledged and deleted meanwhile.
                 Err(error) if error.source.kind() == ErrorKind::NotFound => continue,
@@ -147,17 +142,17 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
             };
             shard.segments += 1;
             shard.disk_bytes += walked.bytes;
-            let is_written = directory.in_use_by.is_some() && Some(segment) == newest;
+            let is_active = directory.in_use_by.is_some() && Some(segment) == newest;
             damage.extend(
                 walked
                     .damage
                     .iter()
-                    .filter(|place| !(is_written && place.kind == DamageKind::TornTail))
+                    .filter(|place| !(is_active && place.kind == DamageKind::TornTail))
                     .map(|place| DamageView::new(dir, place)),
             );
             progress.add(bytes, name);
         }
-        let quarantine = storage.list(&dir.join(QUARANTINE_DIR));
+        let quarantine = FsStorage.list(&dir.join(QUARANTINE_DIR));
         quarantined_bytes += quarantine
             .iter()
             .flatten()
@@ -170,22 +165,16 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
     let (slot_ms, slots) = survey.by_time(SLOTS_MAX);
     let newest_ms = survey.all.newest_ms;
     let mut targets: Vec<_> = survey.targets.values().collect();
-    targets.sort_by(|a, b| {
-        let key = |one: &ringscrape_wal::tools::survey::TargetSum| {
-            (one.job.clone(), one.instance.clone())
-        };
-        let by_samples = b.sum.samples.cmp(&a.sum.samples);
-        by_samples.then_with(|| key(a).cmp(&key(b)))
-    });
+    targets.sort_by_key(|target| (Reverse(target.sum.samples), &target.job, &target.instance));
     let mut endpoints: Vec<EndpointView> = survey
         .endpoints
         .iter()
         .map(|(endpoint, sum)| endpoint_view(endpoint, sum, newest_ms))
         .collect();
     let is_behind = |one: &EndpointView| one.behind_seconds >= BEHIND_SECONDS_FINE;
-    if let Some(look) = look {
+    if let Some(backlog) = backlog {
         let seconds = match endpoints.iter().any(is_behind) {
-            true => look.seconds_left(&*storage, directory)?,
+            true => backlog.seconds_left(directory)?,
             false => BTreeMap::new(),
         };
         for one in &mut endpoints {
@@ -255,133 +244,105 @@ fn endpoint_view(endpoint: &str, sum: &EndpointSum, newest_ms: i64) -> EndpointV
     }
 }
 
-fn render(view: &StatsView, notice: Option<String>) -> String {
-    let mut text = String::new();
-    let out = &mut text;
-    line(out, &format!("log in {}", view.directory));
+fn render(out: &mut Text, view: &StatsView, notice: Option<String>) {
+    writeln!(out, "log in {}", view.directory);
     if let Some(notice) = notice {
-        line(out, &notice);
+        writeln!(out, "{notice}");
     }
     let per_sample = view.disk_bytes as f64 / view.total.samples.max(1) as f64;
-    line(
+    writeln!(
         out,
-        &format!(
-            "{}, {}, {} on disk, {} scrapes, {} samples, {per_sample:.2} bytes a sample",
-            count(view.shards.len() as u64, "shard"),
-            count(view.segments, "segment"),
-            size(view.disk_bytes),
-            view.total.records,
-            view.total.samples,
-        ),
+        "{}, {}, {} on disk, {} scrapes, {} samples, {per_sample:.2} bytes a sample",
+        count(view.shards.len() as u64, "shard"),
+        count(view.segments, "segment"),
+        size(view.disk_bytes),
+        view.total.records,
+        view.total.samples
     );
     if let (Some(oldest), Some(newest)) = (&view.total.oldest, &view.total.newest) {
-        line(out, &format!("from {oldest} to {newest}"));
+        writeln!(out, "from {oldest} to {newest}");
     }
     if view.shards.len() > 1 {
-        out.push('\n');
-        let mut rows = vec![words(&["SHARD", "SEGMENTS", "DISK", "SAMPLES"])];
-        rows.extend(view.shards.iter().map(|shard| {
+        writeln!(out);
+        let rows = view.shards.iter().map(|shard| {
             vec![
                 shard.shard.clone(),
                 shard.segments.to_string(),
                 size(shard.disk_bytes),
                 shard.samples.to_string(),
             ]
-        }));
-        table(out, &rows, &[1, 2, 3]);
+        });
+        out.table("SHARD, >SEGMENTS, >DISK, >SAMPLES", rows);
     }
     by_time(out, &view.by_time);
     targets(out, view);
     endpoints(out, view);
-    out.push('\n');
+    writeln!(out);
     if view.cursor_slots_damaged > 0 {
-        line(
+        writeln!(
             out,
-            &format!(
-                "{} damaged slots in the cursor files: what its endpoints had may be sent again",
-                view.cursor_slots_damaged
-            ),
+            "{} damaged slots in the cursor files: what its endpoints had may be sent again",
+            view.cursor_slots_damaged
         );
     }
     if view.quarantined_bytes > 0 {
         let bytes = size(view.quarantined_bytes);
-        line(
-            out,
-            &format!("{bytes} of damaged bytes in quarantine folders"),
-        );
+        writeln!(out, "{bytes} of damaged bytes in quarantine folders");
     }
     report::damage(out, &view.damage);
-    text
 }
 
-fn by_time(out: &mut String, by_time: &ByTimeView) {
+fn by_time(out: &mut Text, by_time: &ByTimeView) {
     if by_time.slots.is_empty() {
         return;
     }
-    line(out, "");
+    writeln!(out);
     let length = span(by_time.slot_seconds.unsigned_abs() * 1_000);
     let most = by_time.slots.iter().map(|slot| slot.samples).max();
     let most = most.unwrap_or(1).max(1);
-    let mut rows = vec![vec![
-        "FROM".to_owned(),
-        "SAMPLES".to_owned(),
-        format!("in {length} each"),
-    ]];
-    rows.extend(by_time.slots.iter().map(|slot| {
+    let rows = by_time.slots.iter().map(|slot| {
         let bar = (u128::from(slot.samples) * u128::from(BAR_WIDTH)).div_ceil(u128::from(most));
         vec![
             slot.begin.clone(),
             slot.samples.to_string(),
             "#".repeat(bar as usize),
         ]
-    }));
-    table(out, &rows, &[1]);
+    });
+    out.table(&format!("FROM, >SAMPLES, in {length} each"), rows);
 }
 
-fn targets(out: &mut String, view: &StatsView) {
+fn targets(out: &mut Text, view: &StatsView) {
     if view.targets.is_empty() {
         return;
     }
-    line(out, "");
-    let mut rows = vec![words(&[
-        "JOB", "INSTANCE", "SERIES", "SCRAPES", "SAMPLES", "BYTES", "OLDEST", "NEWEST",
-    ])];
-    rows.extend(view.targets.iter().map(|target| {
+    writeln!(out);
+    let rows = view.targets.iter().map(|target| {
         vec![
-            or_dash(&target.job),
-            or_dash(&target.instance),
+            or_dash(Some(&target.job)),
+            or_dash(Some(&target.instance)),
             target.series.to_string(),
             target.sum.records.to_string(),
             target.sum.samples.to_string(),
             size(target.sum.bytes),
-            or_dash(target.sum.oldest.as_deref().unwrap_or_default()),
-            or_dash(target.sum.newest.as_deref().unwrap_or_default()),
+            or_dash(target.sum.oldest.as_deref()),
+            or_dash(target.sum.newest.as_deref()),
         ]
-    }));
-    table(out, &rows, &[2, 3, 4, 5]);
+    });
+    let head = "JOB, INSTANCE, >SERIES, >SCRAPES, >SAMPLES, >BYTES, OLDEST, NEWEST";
+    out.table(head, rows);
     let hidden = view.targets_total - view.targets.len();
     if hidden > 0 {
-        line(out, &format!("and {hidden} more targets: see --targets"));
+        writeln!(out, "and {hidden} more targets: see --targets");
     }
 }
 
-fn endpoints(out: &mut String, view: &StatsView) {
-    line(out, "");
+fn endpoints(out: &mut Text, view: &StatsView) {
+    writeln!(out);
     if view.endpoints.is_empty() {
-        line(out, "no endpoint");
+        writeln!(out, "no endpoint");
         return;
     }
-    let mut rows = vec![words(&[
-        "ENDPOINT",
-        "UNSENT",
-        "SAMPLES",
-        "ON THE WAY",
-        "BEHIND",
-        "DONE IN",
-        "OLDEST UNSENT",
-        "STATE",
-    ])];
-    rows.extend(view.endpoints.iter().map(|endpoint| {
+    let rows = view.endpoints.iter().map(|endpoint| {
         let removed = endpoint
             .cursors
             .iter()
@@ -401,11 +362,12 @@ fn endpoints(out: &mut String, view: &StatsView) {
                 Some(0.0) => "now".to_owned(),
                 Some(seconds) => span((seconds * 1e3) as u64),
                 None if view.in_use_by.is_some() && removed.is_none() => "never".to_owned(),
-                None => or_dash(""),
+                None => "-".to_owned(),
             },
-            or_dash(endpoint.unsent.oldest.as_deref().unwrap_or_default()),
+            or_dash(endpoint.unsent.oldest.as_deref()),
             state,
         ]
-    }));
-    table(out, &rows, &[1, 2, 3, 4, 5]);
+    });
+    let head = "ENDPOINT, >UNSENT, >SAMPLES, >ON THE WAY, >BEHIND, >DONE IN, OLDEST UNSENT, STATE";
+    out.table(head, rows);
 }

@@ -87,7 +87,7 @@ WHEN      WHAT   NODES  MOVED  FROM -> TO
 1m5s ago  crash  b          2  b -> nobody: 2
 ! b: no connection
 ";
-    let found = status(&two());
+    let found = Text::of(|out| status(out, &two()));
     assert_eq!(found, expected, "{found}");
 }
 
@@ -140,7 +140,7 @@ http://h:1/metrics (job node, key 00ff)
 
 2 more targets fit; say more of the target
 ";
-    assert_eq!(owners(&view), expected);
+    assert_eq!(Text::of(|out| owners(out, &view)), expected);
 }
 
 #[test]
@@ -164,7 +164,7 @@ NODE  NOW  THEN  DIFFERENCE
 a      10     0         -10
 bb     20    30         +10
 ";
-    assert_eq!(what_if(&view), expected);
+    assert_eq!(Text::of(|out| what_if(out, &view)), expected);
 }
 
 #[test]
@@ -197,5 +197,5 @@ node  a      -       -            http://b/
 
 4 to 5 of 5 (9 in all)
 ";
-    assert_eq!(targets(&view), expected);
+    assert_eq!(Text::of(|out| targets(out, &view)), expected);
 }
