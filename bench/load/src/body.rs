@@ -5,6 +5,7 @@
 //! byte boundary, so the compressed part can follow unchanged (RFC 1951 3.2.4). The two checksums
 //! are combined (RFC 1952 8).
 
+use std::io::Write as _;
 use std::sync::Arc;
 
 use libdeflater::{CompressionLvl, Compressor};
@@ -85,13 +86,11 @@ impl Skeleton {
             churn,
         };
         for family in families {
-            let classic = skeleton.add(|out| comments(out, family, family.name));
-            let name = match family.kind {
-                Kind::Counter => family.name.trim_end_matches("_total"),
-                _ => family.name,
-            };
-            let open = skeleton.add(|out| comments_openmetrics(out, family, name));
-            skeleton.pieces.push(Piece::Comments([classic, open]));
+            let comments = [Format::Text, Format::OpenMetrics].map(|format| {
+                let (name, kind) = name_and_type(family, format);
+                skeleton.add(|out| write_comments(out, name, family.help, kind))
+            });
+            skeleton.pieces.push(Piece::Comments(comments));
             for sample in &family.samples {
                 let mut sum = label_hash(b"__name__", sample.name.as_bytes());
                 let text = skeleton.add(|out| {
@@ -136,13 +135,9 @@ impl Skeleton {
         let at = |(from, to): (u32, u32)| &self.text[from as usize..to as usize];
         let mut index = 0u32;
         for piece in &self.pieces {
-            let (text, labelled, sum, shape) = match piece {
-                Piece::Comments([classic, open]) => {
-                    out.extend_from_slice(at(if format == Format::Text {
-                        *classic
-                    } else {
-                        *open
-                    }));
+            let (text, mut open, mut sum, shape) = match *piece {
+                Piece::Comments(by_format) => {
+                    out.extend_from_slice(at(by_format[format as usize]));
                     continue;
                 }
                 Piece::Sample {
@@ -150,11 +145,9 @@ impl Skeleton {
                     labelled,
                     label_hash_sum,
                     shape,
-                } => (*text, *labelled, *label_hash_sum, *shape),
+                } => (text, labelled, label_hash_sum, shape),
             };
             out.extend_from_slice(at(text));
-            let mut sum = sum;
-            let mut open = labelled;
             if let Some(host) = host {
                 out.push(if open { b',' } else { b'{' });
                 write_label(out, "host", host);
@@ -170,34 +163,20 @@ impl Skeleton {
                 open = true;
             }
             out.extend_from_slice(if open { b"} " } else { b" " });
-            self.value(law(shape, identity(sum)).at(place), format, out);
+            write_value(law(shape, identity(sum)).at(place), format, out);
             index += 1;
         }
-        out.extend_from_slice(
-            format!(
-                "# HELP {CYCLE} Responses after which the bodies repeat.\n# TYPE {CYCLE} gauge\n"
-            )
-            .as_bytes(),
+        write_comments(
+            out,
+            CYCLE,
+            "Responses after which the bodies repeat.",
+            "gauge",
         );
-        out.extend_from_slice(CYCLE.as_bytes());
-        if let Some(host) = host {
-            out.push(b'{');
-            write_label(out, "host", host);
-            out.push(b'}');
-        }
-        out.push(b' ');
-        self.value(f64::from(self.cycle), format, out);
+        write_own_series(out, CYCLE, host);
+        write_value(f64::from(self.cycle), format, out);
         if format == Format::OpenMetrics {
             out.extend_from_slice(b"# EOF\n");
         }
-    }
-
-    fn value(&self, value: f64, format: Format, out: &mut Vec<u8>) {
-        match format {
-            Format::Text => write_go_g(out, value),
-            Format::OpenMetrics => write_openmetrics(out, value),
-        }
-        out.push(b'\n');
     }
 }
 
@@ -207,24 +186,24 @@ pub(crate) fn front(target: u32, n: u64, format: Format, host: Option<&str>, out
         Format::Text => RESPONSES,
         Format::OpenMetrics => RESPONSES.trim_end_matches("_total"),
     };
-    out.extend_from_slice(b"# HELP ");
-    out.extend_from_slice(family.as_bytes());
-    out.extend_from_slice(
-        b" Responses completed, this one included, plus a million times the target.\n",
-    );
-    out.extend_from_slice(b"# TYPE ");
-    out.extend_from_slice(family.as_bytes());
-    out.extend_from_slice(b" counter\n");
-    out.extend_from_slice(RESPONSES.as_bytes());
-    if let Some(host) = host {
-        out.push(b'{');
-        write_label(out, "host", host);
-        out.push(b'}');
-    }
-    out.push(b' ');
+    let help = "Responses completed, this one included, plus a million times the target.";
+    write_comments(out, family, help, "counter");
+    write_own_series(out, RESPONSES, host);
+    write_value(responses_value(target, n), format, out);
+}
+
+/// Writes one of the fleet's own two series up to its value.
+fn write_own_series(out: &mut Vec<u8>, name: &str, host: Option<&str>) {
+    let _ = match host {
+        Some(host) => write!(out, "{name}{{host=\"{host}\"}} "),
+        None => write!(out, "{name} "),
+    };
+}
+
+fn write_value(value: f64, format: Format, out: &mut Vec<u8>) {
     match format {
-        Format::Text => write_go_g(out, responses_value(target, n)),
-        Format::OpenMetrics => write_openmetrics(out, responses_value(target, n)),
+        Format::Text => write_go_g(out, value),
+        Format::OpenMetrics => write_openmetrics(out, value),
     }
     out.push(b'\n');
 }
@@ -256,27 +235,21 @@ fn write_label(out: &mut Vec<u8>, name: &str, value: &str) {
     out.push(b'"');
 }
 
-fn comments(out: &mut Vec<u8>, family: &Family, name: &str) {
-    let kind = match family.kind {
-        Kind::Counter => "counter",
-        Kind::Gauge => "gauge",
-        Kind::Histogram => "histogram",
-        Kind::Summary => "summary",
-        Kind::Untyped => "untyped",
-    };
-    out.extend_from_slice(
-        format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help).as_bytes(),
-    );
+fn write_comments(out: &mut Vec<u8>, name: &str, help: &str, kind: &str) {
+    let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
 }
 
-fn comments_openmetrics(out: &mut Vec<u8>, family: &Family, name: &str) {
-    let start = out.len();
-    comments(out, family, name);
-    if family.kind == Kind::Untyped {
-        out.truncate(out.len() - "untyped\n".len());
-        out.extend_from_slice(b"unknown\n");
+/// The name and the type that a family has in the comments of `format`.
+fn name_and_type(family: &Family, format: Format) -> (&str, &str) {
+    match (family.kind, format) {
+        (Kind::Counter, Format::Text) => (family.name, "counter"),
+        (Kind::Counter, Format::OpenMetrics) => (family.name.trim_end_matches("_total"), "counter"),
+        (Kind::Gauge, _) => (family.name, "gauge"),
+        (Kind::Histogram, _) => (family.name, "histogram"),
+        (Kind::Summary, _) => (family.name, "summary"),
+        (Kind::Untyped, Format::Text) => (family.name, "untyped"),
+        (Kind::Untyped, Format::OpenMetrics) => (family.name, "unknown"),
     }
-    debug_assert!(out.len() > start);
 }
 
 /// Compresses the shared parts of bodies.
@@ -294,7 +267,7 @@ impl Encoder {
     }
 
     /// Stores a rendered shared part, compressed if `gzip` is set.
-    pub(crate) fn rest(&mut self, plain: &[u8], gzip: bool) -> SharedPart {
+    pub(crate) fn encode(&mut self, plain: &[u8], gzip: bool) -> SharedPart {
         let plain_len = plain.len() as u64;
         if !gzip {
             return SharedPart {
@@ -344,6 +317,7 @@ pub(crate) fn gzip_around(front: &[u8], rest: &SharedPart) -> (Vec<u8>, [u8; 8])
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::portrait::sample_lines;
     use crate::profile::{Profile, families};
     use std::collections::HashSet;
     use std::io::Read as _;
@@ -356,8 +330,7 @@ mod tests {
     }
 
     fn series(body: &str) -> Vec<&str> {
-        let lines = body.lines().filter(|line| !line.starts_with('#'));
-        lines.map(|line| line.rsplit_once(' ').unwrap().0).collect()
+        sample_lines(body).iter().map(|line| line.0).collect()
     }
 
     #[test]
@@ -367,7 +340,7 @@ mod tests {
         skeleton.render(3, Format::Text, None, &mut rest);
         let mut first = Vec::new();
         front(5, 9, Format::Text, None, &mut first);
-        let encoded = Encoder::new().rest(&rest, true);
+        let encoded = Encoder::new().encode(&rest, true);
         let (before, after) = gzip_around(&first, &encoded);
         let member = [&before, &encoded.bytes[..], &after].concat();
         let expected = [first, rest].concat();
@@ -391,21 +364,9 @@ mod tests {
         let open = body(&skeleton, 9, Format::OpenMetrics, None);
         assert_eq!(series(&text), series(&open));
         assert_eq!(series(&text).len(), 502);
-        let values = |body: &str| {
-            let lines = body
-                .lines()
-                .filter(|line| !line.starts_with('#'))
-                .map(str::to_owned);
-            lines
-                .map(|line| {
-                    line.rsplit_once(' ')
-                        .unwrap()
-                        .1
-                        .parse::<f64>()
-                        .unwrap()
-                        .to_bits()
-                })
-                .collect::<Vec<_>>()
+        let values = |body| -> Vec<u64> {
+            let bits = |(_, value): (&str, &str)| value.parse::<f64>().unwrap().to_bits();
+            sample_lines(body).into_iter().map(bits).collect()
         };
         assert_eq!(values(&text), values(&open));
         assert!(open.ends_with("# EOF\n") && !text.contains("EOF"));
@@ -423,15 +384,10 @@ mod tests {
             let mut replaced = 0;
             for place in 0..cycle {
                 let next = (place + 1) % cycle;
-                let (a, b) = (
-                    body(&skeleton, place, Format::Text, None),
-                    body(&skeleton, next, Format::Text, None),
-                );
+                let a = body(&skeleton, place, Format::Text, None);
+                let b = body(&skeleton, next, Format::Text, None);
                 let a: HashSet<_> = series(&a).into_iter().collect();
-                replaced += series(&b)
-                    .into_iter()
-                    .filter(|name| !a.contains(name))
-                    .count();
+                replaced += series(&b).iter().filter(|name| !a.contains(*name)).count();
             }
             let mean = replaced as f64 / f64::from(cycle);
             assert!(
@@ -445,10 +401,8 @@ mod tests {
     #[test]
     fn unlike_targets_share_no_series() {
         let skeleton = Skeleton::new(&families(Profile::Node, 100), 256, None);
-        let (a, b) = (
-            body(&skeleton, 1, Format::Text, Some(&host(1))),
-            body(&skeleton, 1, Format::Text, Some(&host(2))),
-        );
+        let a = body(&skeleton, 1, Format::Text, Some(&host(1)));
+        let b = body(&skeleton, 1, Format::Text, Some(&host(2)));
         let a: HashSet<_> = series(&a).into_iter().collect();
         assert!(series(&b).into_iter().all(|name| !a.contains(name)));
         assert_eq!(a.len(), 102);

@@ -2,73 +2,32 @@
 //!
 //! Source: `strconv/ftoa.go` `%e` rule of the Go standard library (shortest digits; exponent form
 //! below 1e-4 and from 1e6 on); `expfmt/text_create.go` and `expfmt/openmetrics_create.go` of
-//! prometheus/common for the
-//! special values and for the `.0` that OpenMetrics adds.
+//! prometheus/common for the special values and for the `.0` that OpenMetrics adds.
 
 use std::io::Write as _;
 
 /// Appends `value` as the Prometheus text format has it: `1`, `1.6777216e+10`, `NaN`, `+Inf`.
 pub fn write_go_g(out: &mut Vec<u8>, value: f64) {
-    if value.is_nan() {
-        out.extend_from_slice(b"NaN");
-        return;
-    }
     if value.is_infinite() {
         out.extend_from_slice(if value > 0.0 { b"+Inf" } else { b"-Inf" });
-        return;
-    }
-    // The shortest digits that read back as the same bits, as `d.ddde-x`.
-    let mut scratch = [0u8; 40];
-    let length = {
-        let mut cursor = &mut scratch[..];
-        write!(cursor, "{value:e}").expect("BUG: 40 bytes hold every f64");
-        40 - cursor.len()
-    };
-    let mut text = &scratch[..length];
-    if let Some(rest) = text.strip_prefix(b"-") {
-        out.push(b'-');
-        text = rest;
-    }
-    let at = text
-        .iter()
-        .position(|b| *b == b'e')
-        .expect("BUG: {:e} writes an exponent");
-    let (mantissa, exponent) = (&text[..at], &text[at + 1..]);
-    let (negative, magnitude) = match exponent.strip_prefix(b"-") {
-        Some(rest) => (true, rest),
-        None => (false, exponent),
-    };
-    let magnitude = magnitude
-        .iter()
-        .fold(0usize, |all, b| all * 10 + usize::from(b - b'0'));
-    let digits = mantissa.iter().copied().filter(|b| *b != b'.');
-    if negative && magnitude > 4 || !negative && magnitude >= 6 {
-        out.extend_from_slice(mantissa);
-        out.push(b'e');
-        out.push(if negative { b'-' } else { b'+' });
-        let _ = write!(out, "{magnitude:02}");
-    } else if negative {
-        out.extend_from_slice(b"0.");
-        out.extend(std::iter::repeat_n(b'0', magnitude - 1));
-        out.extend(digits);
+    } else if value.is_nan() || value == 0.0 || (1e-4..1e6).contains(&value.abs()) {
+        let _ = write!(out, "{value}");
     } else {
-        let count = mantissa.len() - usize::from(mantissa.len() > 1);
-        for (place, digit) in digits.enumerate() {
-            if place == magnitude + 1 {
-                out.push(b'.');
-            }
-            out.push(digit);
+        let _ = write!(out, "{value:e}");
+        // Unlike Rust, Go gives the exponent a sign and at least two digits.
+        let digits = out.iter().rev().take_while(|b| b.is_ascii_digit()).count();
+        let start = out.len() - digits;
+        if digits == 1 {
+            out.insert(start, b'0');
         }
-        out.extend(std::iter::repeat_n(
-            b'0',
-            (magnitude + 1).saturating_sub(count),
-        ));
+        if value.abs() > 1.0 {
+            out.insert(start, b'+');
+        }
     }
 }
 
 /// Appends `value` as OpenMetrics has it: like [`write_go_g`], with `.0` where neither a point nor
-/// an
-/// exponent says that it is a float.
+/// an exponent says that it is a float.
 pub fn write_openmetrics(out: &mut Vec<u8>, value: f64) {
     let start = out.len();
     write_go_g(out, value);

@@ -27,6 +27,9 @@ pub mod compare;
 pub mod demo;
 pub mod portrait;
 
+#[cfg(test)]
+mod tests;
+
 pub use compare::CompareArgs;
 pub use compare::breakdown::BreakdownArgs;
 pub use compare::drill::DrillArgs;

@@ -58,14 +58,20 @@ pub(crate) type Row<T> = (&'static str, fn(&T) -> String);
 
 /// Formats a Markdown table with one column per item.
 pub(crate) fn table<T>(items: &[T], title: fn(&T) -> String, rows: &[Row<T>]) -> String {
-    let cells = |cell: fn(&T) -> String| items.iter().map(cell).collect::<Vec<_>>().join(" | ");
-    let mut out = format!(
-        "|  | {} |\n|---|{}\n",
-        cells(title),
-        "---:|".repeat(items.len())
-    );
+    let mut out = table_head(items.iter().map(title).collect());
     for (name, cell) in rows {
-        out.push_str(&format!("| {name} | {} |\n", cells(*cell)));
+        out += &table_row(name, items.iter().map(cell));
     }
     out
+}
+
+pub(crate) fn table_head(titles: Vec<String>) -> String {
+    let rule = "---:|".repeat(titles.len());
+    format!("|  | {} |\n|---|{rule}\n", titles.join(" | "))
+}
+
+/// Replaces the characters that would end a cell.
+pub(crate) fn table_row(title: &str, cells: impl Iterator<Item = String>) -> String {
+    let cells = cells.map(|cell| cell.replace('|', "/").replace('\n', " "));
+    format!("| {title} | {} |\n", Vec::from_iter(cells).join(" | "))
 }

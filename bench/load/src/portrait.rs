@@ -1,9 +1,9 @@
 //! Renders sample bodies of each profile and prints statistics that show the load's bias.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::process::ExitCode;
 
-use clap::{Args, ValueEnum as _};
+use clap::Args;
 
 use crate::body::{self, Churn, Encoder, Format, Skeleton};
 use crate::error::Error;
@@ -84,99 +84,66 @@ pub fn run(args: ProfileArgs) -> Result<ExitCode, Error> {
 }
 
 fn markdown(args: &ProfileArgs) -> String {
-    let mut all = Vec::new();
-    for profile in Profile::value_variants() {
-        for unlike in [false, true] {
-            // `--unlike` only adds a label, so one example is enough. `busy` is always run with it.
-            if unlike == matches!(profile, Profile::Busy) || (unlike && *profile == Profile::Node) {
-                all.push(portrait(*profile, unlike, args));
-            }
-        }
-    }
-    output::table(&all, |portrait| portrait.name.clone(), ROWS)
+    use Profile::{Busy, Churn, Ksm, Node};
+    // `--unlike` only adds a label, so one example is enough. `busy` is always run with it.
+    let loads = [
+        (Node, false),
+        (Node, true),
+        (Ksm, false),
+        (Busy, true),
+        (Churn, false),
+    ];
+    let all = loads.map(|(profile, unlike)| stats_of(profile, unlike, args));
+    output::table(&all, |stats| stats.name.clone(), ROWS)
 }
 
-fn portrait(profile: Profile, unlike: bool, args: &ProfileArgs) -> BodyStats {
+fn stats_of(profile: Profile, unlike: bool, args: &ProfileArgs) -> BodyStats {
     let churn = match profile {
         Profile::Churn => Churn::from_percent(args.churn_percent),
         _ => None,
     };
-    let mut cycle = CYCLE_MAX;
-    if let Some(churn) = churn {
-        cycle = cycle / churn.life * churn.life;
-    }
+    let cycle = churn.map_or(CYCLE_MAX, |churn| CYCLE_MAX / churn.life * churn.life);
     let skeleton = Skeleton::new(&families(profile, args.series as usize - 2), cycle, churn);
     let body = |target: u32, place: u32| {
         let host = unlike.then(|| body::host(target));
-        let mut out = Vec::new();
-        body::front(
-            target,
-            u64::from(place) + 1,
-            Format::Text,
-            host.as_deref(),
-            &mut out,
-        );
+        let (n, mut out) = (u64::from(place) + 1, Vec::new());
+        body::front(target, n, Format::Text, host.as_deref(), &mut out);
         skeleton.render(place, Format::Text, host.as_deref(), &mut out);
         String::from_utf8_lossy(&out).into_owned()
     };
-    let (one, next, other) = (body(1, 0), body(1, 1), body(2, 0));
-    let name = profile
-        .to_possible_value()
-        .map_or(String::new(), |it| it.get_name().to_owned());
-    let mut portrait = measure(&one, &next, &other);
-    portrait.name = if unlike {
-        format!("{name}, unlike")
-    } else {
-        name
-    };
-    portrait
+    BodyStats {
+        name: format!("{profile:?}").to_lowercase() + if unlike { ", unlike" } else { "" },
+        ..measure(&body(1, 0), &body(1, 1), &body(2, 0))
+    }
 }
 
 fn measure(one: &str, next: &str, other: &str) -> BodyStats {
-    let (lines, later) = (lines(one), lines(next));
+    let [lines, later, elsewhere] =
+        [one, next, other].map(|body| HashMap::<_, _>::from_iter(sample_lines(body)));
     let count = lines.len().max(1) as f64;
-    let percent = |part: usize| part as f64 * 100.0 / count;
-    let number = |keep: &dyn Fn(&(&str, &str)) -> bool| {
-        percent(lines.iter().filter(|line| keep(line)).count())
+    let mean = |of: &dyn Fn(&str, &str) -> usize| {
+        let sum: usize = lines.iter().map(|(series, value)| of(series, value)).sum();
+        sum as f64 / count
     };
-    let series = |lines: &[(&str, &str)]| -> HashSet<String> {
-        lines
-            .iter()
-            .map(|(series, _)| (*series).to_owned())
-            .collect()
-    };
-    let (known, values) = (
-        series(&later),
-        later.iter().copied().collect::<HashSet<_>>(),
-    );
-    let elsewhere = series(&self::lines(other));
-    let replaced = number(&|(series, _)| !known.contains(*series));
-    let bytes: usize = lines
-        .iter()
-        .map(|(series, value)| series.len() + value.len() + 2)
-        .sum();
-    let labels: usize = lines
-        .iter()
-        .map(|(series, _)| 1 + series.matches("=\"").count())
-        .sum();
-    let gzip = Encoder::new().rest(one.as_bytes(), true);
+    let percent = |is: &dyn Fn(&str, &str) -> bool| mean(&|s, v| 100 * usize::from(is(s, v)));
+    let gzip = Encoder::new().encode(one.as_bytes(), true);
     BodyStats {
         name: String::new(),
-        series: series(&lines).len(),
-        labels_per_series: labels as f64 / count,
-        bytes_per_line: bytes as f64 / count,
+        series: lines.len(),
+        labels_per_series: mean(&|series, _| 1 + series.matches("=\"").count()),
+        bytes_per_line: mean(&|series, value| series.len() + value.len() + 2),
         bytes_per_series: one.len() as f64 / count,
         gzip_ratio: one.len() as f64 / gzip.bytes.len() as f64,
-        changing: number(&|line| !values.contains(line)) - replaced,
-        replaced,
-        integers: number(&|(_, value)| value.parse().is_ok_and(|value: f64| value.fract() == 0.0)),
-        long_values: number(&|(_, value)| digits(value) >= LONG_DIGITS),
-        shared: number(&|(series, _)| elsewhere.contains(*series)),
+        changing: percent(&|series, value| later.get(series).is_some_and(|next| *next != value)),
+        replaced: percent(&|series, _| !later.contains_key(series)),
+        integers: percent(&|_, value| value.parse().is_ok_and(|value: f64| value.fract() == 0.0)),
+        long_values: percent(&|_, value| digits(value) >= LONG_DIGITS),
+        shared: percent(&|series, _| elsewhere.contains_key(series)),
     }
 }
 
 /// The sample lines as (series, value).
-fn lines(body: &str) -> Vec<(&str, &str)> {
+pub(crate) fn sample_lines(body: &str) -> Vec<(&str, &str)> {
     let samples = body.lines().filter(|line| !line.starts_with('#'));
     samples.filter_map(|line| line.rsplit_once(' ')).collect()
 }
@@ -214,11 +181,11 @@ mod tests {
             series: 1000,
             churn_percent: 5.0,
         };
-        let busy = portrait(Profile::Busy, true, &args);
+        let busy = stats_of(Profile::Busy, true, &args);
         assert!(busy.changing > 90.0 && busy.integers < 20.0, "{busy:?}");
         assert!(busy.shared < 0.5 && busy.bytes_per_line > 200.0, "{busy:?}");
         assert!(busy.long_values > 70.0, "{busy:?}");
-        let churn = portrait(Profile::Churn, false, &args);
+        let churn = stats_of(Profile::Churn, false, &args);
         assert!((churn.replaced - 5.0).abs() < 1.0, "{churn:?}");
         assert_eq!(markdown(&args).lines().count(), ROWS.len() + 2);
     }

@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
-
 use crate::error::Error;
 use crate::sys;
 
@@ -19,7 +17,7 @@ pub(crate) struct Process {
 }
 
 /// What a process has used since its start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Usage {
     /// CPU seconds in user mode.
     pub(crate) user_seconds: f64,
@@ -39,24 +37,8 @@ impl Usage {
 }
 
 impl Process {
-    /// Starts `program`; its output goes to the file `log`.
-    ///
-    /// # Errors
-    /// `Io` naming the program: not found, not executable.
+    /// Starts `program`, pinned to `core` if given. Its output goes to the file `log`.
     pub(crate) fn start(
-        name: &str,
-        program: &Path,
-        arguments: &[String],
-        log: PathBuf,
-    ) -> Result<Process, Error> {
-        Process::start_on(name, program, arguments, log, None)
-    }
-
-    /// Like [`Process::start`], pinned to `core` if given.
-    ///
-    /// # Errors
-    /// As [`Process::start`].
-    pub(crate) fn start_on(
         name: &str,
         program: &Path,
         arguments: &[String],
@@ -99,10 +81,7 @@ impl Process {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
             Ok(Some(status)) => Err(self.ended(status)),
-            Err(source) => Err(Error::Io {
-                action: format!("watch {}", self.name),
-                source,
-            }),
+            Err(source) => Err(Error::io(format!("watch {}", self.name))(source)),
         }
     }
 
@@ -133,10 +112,7 @@ impl Process {
                 Ok(None) if Instant::now() >= end => break,
                 Ok(None) => std::thread::sleep(Duration::from_millis(20)),
                 Err(source) => {
-                    return Err(Error::Io {
-                        action: format!("wait for {}", self.name),
-                        source,
-                    });
+                    return Err(Error::io(format!("wait for {}", self.name))(source));
                 }
             }
         }
@@ -231,7 +207,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let arguments = ["-c".to_owned(), "echo broken; exit 3".to_owned()];
         let log = dir.path().join("log");
-        let mut child = Process::start("sh", Path::new("/bin/sh"), &arguments, log).unwrap();
+        let mut child = Process::start("sh", Path::new("/bin/sh"), &arguments, log, None).unwrap();
         let error = loop {
             if let Err(error) = child.check() {
                 break error.to_string();

@@ -21,13 +21,18 @@ pub(crate) const HUNG_UP: u32 =
 /// Which events are ready on which token.
 pub(crate) type Event = libc::epoll_event;
 
+/// Turns the negative result of a failed system call into its error.
+fn check(result: libc::c_int) -> io::Result<libc::c_int> {
+    match result {
+        0.. => Ok(result),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 impl Epoll {
     pub(crate) fn new() -> io::Result<Epoll> {
         // SAFETY: no pointers; the result is checked before it is owned.
-        let fd = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
+        let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
         // SAFETY: the call above returned a new descriptor that nobody else owns.
         Ok(Epoll(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
@@ -51,11 +56,7 @@ impl Epoll {
         // SAFETY: `event` is valid for the call; the kernel copies it.
         let result =
             unsafe { libc::epoll_ctl(self.0.as_raw_fd(), op, fd.as_raw_fd(), &raw mut event) };
-        if result < 0 {
-            Err(io::Error::last_os_error())
-        } else {
-            Ok(())
-        }
+        check(result).map(drop)
     }
 
     /// Waits for at most `timeout_ms` and returns how many of `events` are filled; 0 on a signal.
@@ -69,14 +70,9 @@ impl Epoll {
                 timeout_ms,
             )
         };
-        if count >= 0 {
-            return Ok(count as usize);
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() == io::ErrorKind::Interrupted {
-            Ok(0)
-        } else {
-            Err(error)
+        match check(count) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(0),
+            result => result.map(|count| count as usize),
         }
     }
 }
@@ -94,11 +90,7 @@ pub(crate) fn stamp_arrivals(listener: &impl AsRawFd) -> io::Result<()> {
             size_of::<libc::c_int>() as libc::socklen_t,
         )
     };
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(())
-    }
+    check(result).map(drop)
 }
 
 /// Receives into `buffer`; the second value is the kernel's arrival time in ns since the Unix epoch
@@ -206,10 +198,7 @@ pub(crate) fn pin_thread(core: usize) -> io::Result<()> {
         set
     };
     // SAFETY: the pointer and the size describe `set`.
-    if unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+    check(unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) }).map(drop)
 }
 
 /// Makes a command start its program on one core.

@@ -13,7 +13,7 @@ use ringscrape_engine::remote_write::metadata::Metadata;
 use ringscrape_engine::remote_write::references::References;
 use ringscrape_engine::remote_write::request::{Compression, Compressor, Form, OpenRequest};
 use ringscrape_micro::{KeptEdits, Logged, START_MS, kube_like, node_like};
-use ringscrape_wal::definition::Id;
+use ringscrape_wal::definition::{Block, Id};
 use ringscrape_wal::scrape::Scrape;
 
 const SAMPLES: usize = 1_000;
@@ -58,50 +58,40 @@ impl Batch {
     fn plain(&self, request: &mut Vec<u8>) {
         request.clear();
         for (scrape, labels) in &self.scrapes {
-            let options = Options::default();
-            encode(
-                request,
-                scrape,
-                labels,
-                0..positions(scrape),
-                options,
-                |_| None,
-            );
+            let range = 0..positions(scrape);
+            encode(request, scrape, labels, range, Options::default(), |_| None);
         }
     }
 
-    fn number(&self, request: &mut OpenRequest) {
+    fn encode(&self, request: &mut OpenRequest, template: impl Fn(&Block) -> Template) {
         for (scrape, labels) in &self.scrapes {
-            let options = Options::default();
-            request.encode(scrape, labels, 0..positions(scrape), options, |block| {
-                let found = self.references.iter().find(|(id, _)| *id == block.id);
-                Template {
-                    references: found.map(|(_, references)| references.clone()),
-                    ..Template::default()
-                }
+            let range = 0..positions(scrape);
+            request.encode(scrape, labels, range, Options::default(), |block| {
+                template(block)
             });
         }
     }
 
+    fn encode_v2(&self, request: &mut OpenRequest) {
+        self.encode(request, |block| {
+            let found = self.references.iter().find(|(id, _)| *id == block.id);
+            Template {
+                references: found.map(|(_, references)| references.clone()),
+                ..Template::default()
+            }
+        });
+    }
+
     fn construct(&self, request: &mut OpenRequest, kept: bool) {
-        for (scrape, labels) in &self.scrapes {
-            let options = Options::default();
-            request.encode(
-                scrape,
-                labels,
-                0..positions(scrape),
-                options,
-                |block| match kept {
-                    true => self.edits.template(block),
-                    false => Template::default(),
-                },
-            );
-        }
+        self.encode(request, |block| match kept {
+            true => self.edits.template(block),
+            false => Template::default(),
+        });
     }
 }
 
 /// Requests of version 2.0: with the symbols of the request before, and without.
-fn second(
+fn v2_benches(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
     batch: &Batch,
@@ -112,19 +102,19 @@ fn second(
     let mut request = OpenRequest::new(Form::v2(compression));
     group.bench_function(format!("{name}/2.0 {form}"), |bench| {
         bench.iter(|| {
-            batch.number(&mut request);
+            batch.encode_v2(&mut request);
             request.finish(compressor)
         });
     });
     group.bench_function(format!("{name}/2.0 new symbols {form}"), |bench| {
         bench.iter(|| {
             request.clear();
-            batch.number(&mut request);
+            batch.encode_v2(&mut request);
             request.finish(compressor)
         });
     });
     request.clear();
-    batch.number(&mut request);
+    batch.encode_v2(&mut request);
     let each = |len: usize| len as f64 / f64::from(batch.samples);
     let raw_len = each(request.raw_len());
     eprintln!("encode/{name}/2.0 write: {raw_len:.2} bytes a sample");
@@ -173,7 +163,7 @@ fn encode_benches(criterion: &mut Criterion) {
             }
         }
         for compression in [Compression::Snappy, Compression::Zstd] {
-            second(&mut group, name, &batch, compression, &mut compressor);
+            v2_benches(&mut group, name, &batch, compression, &mut compressor);
         }
         group.bench_function(format!("{name}/search snappy"), |bench| {
             bench.iter(|| compressor.compress(black_box(&plain), Compression::Snappy));

@@ -2,37 +2,28 @@
 //!
 //! The seed changes the values only: two seeds are two scrapes of one target.
 
-use std::fmt::Write;
-
 /// A body like node_exporter's: some 80 bytes a sample, few labels, integers, short decimals and
 /// numbers in Go's `%g` form; `samples` lines or a few more, families kept whole.
 pub fn node_like(samples: usize, seed: u64) -> String {
-    let mut values = Values(seed | 1);
-    let mut body = String::new();
-    let mut lines = 0;
-    for device in 0.. {
-        if lines >= samples {
-            break;
-        }
-        lines += node_families(&mut body, &mut values, device, samples - lines);
+    let (mut values, mut body) = (Values(seed | 1), Body::default());
+    let mut round = 0;
+    while body.samples < samples {
+        let cpus = (samples - body.samples).div_ceil(20).min(16);
+        node_families(&mut body, &mut values, round, cpus);
+        round += 1;
     }
-    body
+    body.text
 }
 
-/// One round of families with the text of round `device`; gives the number of samples.
-fn node_families(body: &mut String, values: &mut Values, device: usize, left: usize) -> usize {
-    let mut lines = 0;
-    family(body, &format!("node_cpu_seconds_{device}_total"), "counter");
-    for cpu in 0..left.div_ceil(20).min(16) {
+/// Appends one set of families, whose names contain `round`.
+fn node_families(body: &mut Body, values: &mut Values, round: usize, cpus: usize) {
+    body.family(&format!("node_cpu_seconds_{round}_total"), "counter");
+    for cpu in 0..cpus {
         for mode in [
             "idle", "iowait", "irq", "nice", "softirq", "steal", "system", "user",
         ] {
-            line(
-                body,
-                format_args!("node_cpu_seconds_{device}_total{{cpu=\"{cpu}\",mode=\"{mode}\"}}"),
-                &values.hundredths(),
-            );
-            lines += 1;
+            let labels = format!("cpu=\"{cpu}\",mode=\"{mode}\"");
+            body.sample(&labels, &values.hundredths());
         }
     }
     for name in [
@@ -41,26 +32,16 @@ fn node_families(body: &mut String, values: &mut Values, device: usize, left: us
         "io_time_seconds",
         "writes_completed",
     ] {
-        family(body, &format!("node_disk_{name}_{device}_total"), "counter");
+        body.family(&format!("node_disk_{name}_{round}_total"), "counter");
         for disk in ["dm-0", "nvme0n1", "nvme1n1", "sda", "sdb", "sdc"] {
-            let value = if name == "io_time_seconds" {
-                values.ratio()
-            } else {
-                values.go(1e12)
+            let value = match name {
+                "io_time_seconds" => values.ratio(),
+                _ => values.go(1e12),
             };
-            line(
-                body,
-                format_args!("node_disk_{name}_{device}_total{{device=\"{disk}\"}}"),
-                &value,
-            );
-            lines += 1;
+            body.sample(&format!("device=\"{disk}\""), &value);
         }
     }
-    family(
-        body,
-        &format!("node_filesystem_avail_bytes_{device}"),
-        "gauge",
-    );
+    body.family(&format!("node_filesystem_avail_bytes_{round}"), "gauge");
     for (dev, kind, mount) in [
         ("/dev/nvme0n1p2", "ext4", "/"),
         ("/dev/nvme0n1p1", "vfat", "/boot/efi"),
@@ -68,9 +49,7 @@ fn node_families(body: &mut String, values: &mut Values, device: usize, left: us
         ("/dev/mapper/data-lv0", "xfs", "/var/lib/containers"),
     ] {
         let labels = format!("device=\"{dev}\",fstype=\"{kind}\",mountpoint=\"{mount}\"");
-        let name = format_args!("node_filesystem_avail_bytes_{device}{{{labels}}}");
-        line(body, name, &values.go(1e12));
-        lines += 1;
+        body.sample(&labels, &values.go(1e12));
     }
     for name in [
         "MemFree",
@@ -81,13 +60,8 @@ fn node_families(body: &mut String, values: &mut Values, device: usize, left: us
         "Slab",
         "Mapped",
     ] {
-        family(body, &format!("node_memory_{name}_bytes_{device}"), "gauge");
-        line(
-            body,
-            format_args!("node_memory_{name}_bytes_{device}"),
-            &values.go(1e11),
-        );
-        lines += 1;
+        body.family(&format!("node_memory_{name}_bytes_{round}"), "gauge");
+        body.sample("", &values.go(1e11));
     }
     for name in [
         "procs_running",
@@ -95,72 +69,38 @@ fn node_families(body: &mut String, values: &mut Values, device: usize, left: us
         "context_switches_total",
         "forks_total",
     ] {
-        family(body, &format!("node_{name}_{device}"), "gauge");
-        line(
-            body,
-            format_args!("node_{name}_{device}"),
-            &values.integer(),
-        );
-        lines += 1;
+        body.family(&format!("node_{name}_{round}"), "gauge");
+        body.sample("", &values.integer());
     }
-    lines
 }
 
 /// A body like kube-state-metrics': some 220 bytes a sample, long label lists, values 0 and 1 and
 /// times; `samples` lines or a few more.
 pub fn kube_like(samples: usize, seed: u64) -> String {
-    let mut values = Values(seed | 1);
-    let mut body = String::new();
-    let families = [
-        "kube_pod_info",
-        "kube_pod_status_phase",
-        "kube_pod_start_time",
-    ];
-    let pods = samples.div_ceil(7);
-    let mut lines = 0;
-    for name in families {
-        family(&mut body, name, "gauge");
-        for pod in 0..pods {
-            let identity = pod_labels(pod);
-            match name {
-                "kube_pod_info" => {
-                    let node = format!(
-                        "ip-10-{}-{}-17.eu-west-1.compute.internal",
-                        pod % 16,
-                        pod % 200
-                    );
-                    let more = format!(
-                        ",host_ip=\"10.{}.{}.17\",pod_ip=\"10.128.{}.{}\",node=\"{node}\",\
-                         created_by_kind=\"ReplicaSet\",host_network=\"false\"",
-                        pod % 16,
-                        pod % 200,
-                        pod / 250,
-                        pod % 250
-                    );
-                    line(&mut body, format_args!("{name}{{{identity}{more}}}"), "1");
-                    lines += 1;
-                }
-                "kube_pod_status_phase" => {
-                    for phase in ["Pending", "Succeeded", "Failed", "Unknown", "Running"] {
-                        let value = if phase == "Running" { "1" } else { "0" };
-                        let name = format_args!("{name}{{{identity},phase=\"{phase}\"}}");
-                        line(&mut body, name, value);
-                        lines += 1;
-                    }
-                }
-                _ => {
-                    line(
-                        &mut body,
-                        format_args!("{name}{{{identity}}}"),
-                        &values.time(),
-                    );
-                    lines += 1;
-                }
-            }
+    let (mut values, mut body) = (Values(seed | 1), Body::default());
+    let pods: Vec<String> = (0..samples.div_ceil(7)).map(pod_labels).collect();
+    body.family("kube_pod_info", "gauge");
+    for (index, pod) in pods.iter().enumerate() {
+        let (rack, host, net, ip) = (index % 16, index % 200, index / 250, index % 250);
+        let labels = format!(
+            "{pod},host_ip=\"10.{rack}.{host}.17\",pod_ip=\"10.128.{net}.{ip}\",\
+             node=\"ip-10-{rack}-{host}-17.eu-west-1.compute.internal\",\
+             created_by_kind=\"ReplicaSet\",host_network=\"false\""
+        );
+        body.sample(&labels, "1");
+    }
+    body.family("kube_pod_status_phase", "gauge");
+    for pod in &pods {
+        for phase in ["Pending", "Succeeded", "Failed", "Unknown", "Running"] {
+            let value = if phase == "Running" { "1" } else { "0" };
+            body.sample(&format!("{pod},phase=\"{phase}\""), value);
         }
     }
-    debug_assert!(lines >= samples);
-    body
+    body.family("kube_pod_start_time", "gauge");
+    for pod in &pods {
+        body.sample(pod, &values.time());
+    }
+    body.text
 }
 
 fn pod_labels(pod: usize) -> String {
@@ -179,13 +119,28 @@ fn pod_labels(pod: usize) -> String {
     )
 }
 
-fn family(body: &mut String, name: &str, kind: &str) {
-    let help = "Help text of the usual length, from the exporter's authors.";
-    let _infallible = write!(body, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+#[derive(Default)]
+struct Body {
+    text: String,
+    samples: usize,
+    /// The name of the current family.
+    name: String,
 }
 
-fn line(body: &mut String, series: std::fmt::Arguments<'_>, value: &str) {
-    let _infallible = writeln!(body, "{series} {value}");
+impl Body {
+    fn family(&mut self, name: &str, kind: &str) {
+        let help = "Help text of the usual length, from the exporter's authors.";
+        self.text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        self.name = name.to_owned();
+    }
+
+    fn sample(&mut self, labels: &str, value: &str) {
+        self.samples += 1;
+        self.text += &match labels {
+            "" => format!("{} {value}\n", self.name),
+            _ => format!("{}{{{labels}}} {value}\n", self.name),
+        };
+    }
 }
 
 /// Values of the kinds that exporters expose.

@@ -18,9 +18,9 @@ const INTERVAL_MS: i64 = 15_000;
 /// A target, scraped again and again.
 #[derive(Debug)]
 pub struct Scraper {
-    /// What it shares with other targets.
+    /// The text that is shared between targets.
     pub tables: Tables,
-    /// What is known of it; another one may take its place.
+    /// The target's cached layout. A benchmark may swap in that of another target.
     pub state: TargetState,
     timestamp_ms: i64,
 }
@@ -49,10 +49,11 @@ impl Scraper {
             timeout_s: 10.0,
             body_bytes: body.len() as u64,
         };
-        let mut walk = BodyReader::begin(&mut self.tables, &self.state, Dialect::Text);
-        walk.feed(body.as_bytes(), true)
+        let mut reader = BodyReader::begin(&mut self.tables, &self.state, Dialect::Text);
+        reader
+            .feed(body.as_bytes(), true)
             .expect("BUG: the body is fine");
-        let outcome = walk.finish(&mut self.tables, &mut self.state, &report);
+        let outcome = reader.finish(&mut self.tables, &mut self.state, &report);
         black_box(&outcome.values);
         outcome.stats.matched
     }

@@ -15,15 +15,6 @@ pub(super) struct Agent {
     arguments: Vec<String>,
 }
 
-/// What the placeholders of a template stand for.
-pub(super) struct Placeholders {
-    pub(super) config: String,
-    pub(super) scrape_config: String,
-    pub(super) remote_write_url: String,
-    pub(super) data_dir: String,
-    pub(super) listen: String,
-}
-
 const RINGSCRAPE: &str =
     "run --config.file={config} --storage.path={data_dir} --web.listen-address={listen}";
 const PROMETHEUS: &str = "{agent_mode} --config.file={config} --storage.agent.path={data_dir} \
@@ -128,23 +119,17 @@ impl Agent {
     /// The command line without the paths and addresses of this run.
     pub(super) fn command(&self) -> String {
         let program = self.program.file_name().unwrap_or_default();
-        let mut text = program.to_string_lossy().into_owned();
-        for word in &self.arguments {
-            text.push(' ');
-            text.push_str(&word.replace("{agent_mode}", self.agent_mode()));
-        }
-        text
+        format!("{} {}", program.display(), self.arguments(&[]).join(" "))
     }
 
-    /// The arguments with their placeholders filled in.
-    pub(super) fn arguments(&self, places: &Placeholders) -> Vec<String> {
+    /// The arguments, with each placeholder replaced by its value.
+    pub(super) fn arguments(&self, placeholders: &[(&str, String)]) -> Vec<String> {
         let fill = |word: &String| {
-            word.replace("{agent_mode}", self.agent_mode())
-                .replace("{config}", &places.config)
-                .replace("{scrape_config}", &places.scrape_config)
-                .replace("{remote_write_url}", &places.remote_write_url)
-                .replace("{data_dir}", &places.data_dir)
-                .replace("{listen}", &places.listen)
+            let mut word = word.replace("{agent_mode}", self.agent_mode());
+            for (name, value) in placeholders {
+                word = word.replace(name, value);
+            }
+            word
         };
         self.arguments.iter().map(fill).collect()
     }
@@ -163,14 +148,8 @@ mod tests {
             .collect();
         assert_eq!(names, ["ringscrape", "prometheus", "vmagent"]);
         let own = &select(&["x=/bin/x --a={config} -l {listen}".into()]).unwrap()[0];
-        let places = Placeholders {
-            config: "C".into(),
-            scrape_config: "S".into(),
-            remote_write_url: "U".into(),
-            data_dir: "D".into(),
-            listen: "L".into(),
-        };
-        assert_eq!(own.arguments(&places), ["--a=C", "-l", "L"]);
+        let values = [("{config}", "C".into()), ("{listen}", "L".into())];
+        assert_eq!(own.arguments(&values), ["--a=C", "-l", "L"]);
         for flag in ["other", "=x", "x=", "a/b=x", "x=/bin/true", "=vmagent"] {
             assert!(select(&[flag.into()]).is_err(), "{flag}");
         }

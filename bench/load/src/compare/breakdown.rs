@@ -118,9 +118,9 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
 fn markdown(counts: &[u64; Class::ALL.len()], cpu_ns: f64) -> String {
     let total = counts.iter().sum::<u64>().max(1) as f64;
     let mut out = String::from("| Where | ns per sample | share |\n|---|---:|---:|\n");
-    for (class, count) in Class::ALL.iter().zip(counts) {
+    for ((_, name), count) in Class::ALL.iter().zip(counts) {
         let share = *count as f64 / total;
-        let (name, ns, percent) = (class.name(), share * cpu_ns, share * 100.0);
+        let (ns, percent) = (share * cpu_ns, share * 100.0);
         let _infallible = writeln!(out, "| {name} | {ns:.1} | {percent:.1} % |");
     }
     out

@@ -21,39 +21,21 @@ pub(super) enum Class {
 }
 
 impl Class {
-    /// Indexed by discriminant.
-    pub(super) const ALL: [Class; 12] = [
-        Class::Network,
-        Class::Kernel,
-        Class::Inflate,
-        Class::Match,
-        Class::Log,
-        Class::Encode,
-        Class::Compress,
-        Class::Fetch,
-        Class::Send,
-        Class::Executor,
-        Class::Memory,
-        Class::Other,
+    /// All classes with their row titles, indexed by discriminant.
+    pub(super) const ALL: [(Class, &str); 12] = [
+        (Class::Network, "kernel: network"),
+        (Class::Kernel, "kernel: wake-ups, ring, files"),
+        (Class::Inflate, "inflate"),
+        (Class::Match, "match and parse"),
+        (Class::Log, "log"),
+        (Class::Encode, "encode"),
+        (Class::Compress, "compress"),
+        (Class::Fetch, "HTTP of scrapes, schedule"),
+        (Class::Send, "HTTP of remote write, control thread"),
+        (Class::Executor, "executor"),
+        (Class::Memory, "allocator, memcpy"),
+        (Class::Other, "other"),
     ];
-
-    /// The row title.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Class::Network => "kernel: network",
-            Class::Kernel => "kernel: wake-ups, ring, files",
-            Class::Inflate => "inflate",
-            Class::Match => "match and parse",
-            Class::Log => "log",
-            Class::Encode => "encode",
-            Class::Compress => "compress",
-            Class::Fetch => "HTTP of scrapes, schedule",
-            Class::Send => "HTTP of remote write, control thread",
-            Class::Executor => "executor",
-            Class::Memory => "allocator, memcpy",
-            Class::Other => "other",
-        }
-    }
 }
 
 /// Prefixes of kernel functions that only network calls reach.
@@ -188,24 +170,22 @@ pub(super) struct Stack<'a> {
     pub(super) functions: Vec<&'a str>,
 }
 
+pub(super) fn has_prefix(name: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
+}
+
 pub(super) fn classify(stack: &Stack<'_>) -> Class {
-    let begins = |function: &str, with: &[&str]| with.iter().any(|one| function.starts_with(one));
     if stack.in_kernel {
-        let network = stack
-            .functions
-            .iter()
-            .any(|function| begins(function, NETWORK));
-        return if network {
-            Class::Network
-        } else {
-            Class::Kernel
+        return match stack.functions.iter().any(|name| has_prefix(name, NETWORK)) {
+            true => Class::Network,
+            false => Class::Kernel,
         };
     }
     let leaf = stack.functions.first().copied().unwrap_or_default();
     let bare = leaf.trim_start_matches(['<', '&', '*']);
     let rule = FUNCTIONS
         .iter()
-        .find(|(beginning, _)| bare.starts_with(beginning));
+        .find(|(prefix, _)| bare.starts_with(prefix));
     match rule {
         Some((_, class)) => *class,
         None if stack.thread.starts_with(SHARD_THREAD) => Class::Other,
@@ -240,6 +220,7 @@ pub(super) fn stacks(text: &str) -> Vec<Stack<'_>> {
 
 #[cfg(test)]
 mod tests {
+    use super::Class::*;
     use super::*;
 
     #[test]
@@ -258,35 +239,23 @@ shard-0-1 \n\t            10 core::ops::function::FnOnce::call_once\n\n\
 ringscrape \n\t            10 core::ops::function::FnOnce::call_once\n\n\
 shard-0-1 \n";
         let classes: Vec<Class> = stacks(text).iter().map(classify).collect();
-        assert_eq!(
-            classes,
-            [
-                Class::Inflate,
-                Class::Network,
-                Class::Kernel,
-                Class::Executor,
-                Class::Encode,
-                Class::Send,
-                Class::Fetch,
-                Class::Memory,
-                Class::Match,
-                Class::Other,
-                Class::Send,
-                Class::Other,
-            ]
-        );
+        let expected = [
+            Inflate, Network, Kernel, Executor, Encode, Send, Fetch, Memory, Match, Other, Send,
+            Other,
+        ];
+        assert_eq!(classes, expected);
     }
 
     #[test]
     fn no_rule_is_hidden_by_one_before_it() {
-        for (place, (beginning, _)) in FUNCTIONS.iter().enumerate() {
-            let before = FUNCTIONS[..place]
+        for (index, (prefix, _)) in FUNCTIONS.iter().enumerate() {
+            let before = FUNCTIONS[..index]
                 .iter()
-                .find(|(earlier, _)| beginning.starts_with(earlier));
-            assert_eq!(before, None, "{beginning}");
+                .find(|(earlier, _)| prefix.starts_with(earlier));
+            assert_eq!(before, None, "{prefix}");
         }
-        for (place, class) in Class::ALL.iter().enumerate() {
-            assert_eq!(*class as usize, place);
+        for (index, (class, _)) in Class::ALL.iter().enumerate() {
+            assert_eq!(*class as usize, index);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::agents::Agent;
-use super::classes::{Stack, stacks};
+use super::classes::{Stack, has_prefix, stacks};
 use super::perf::{self, Unwinding};
 use crate::error::Error;
 
@@ -55,7 +55,6 @@ const FILE_THREAD: &str = "iou-wrk-";
 pub(super) fn profile(
     agent: &Agent,
     process: u32,
-
     length: Duration,
     dir: &Path,
 ) -> Result<Option<StackCounts>, Error> {
@@ -74,7 +73,7 @@ fn of_perf(text: &str) -> StackCounts {
     let all = stacks(text);
     let is_log = |stack: &&Stack<'_>| {
         stack.thread.starts_with(FILE_THREAD)
-            || (stack.in_kernel && stack.functions.iter().any(|name| begins(name, FILES)))
+            || (stack.in_kernel && stack.functions.iter().any(|name| has_prefix(name, FILES)))
             || is_in_log(&stack.functions)
     };
     StackCounts {
@@ -90,12 +89,8 @@ fn is_in_log(stack: &[&str]) -> bool {
     let mut names = stack
         .iter()
         .map(|name| name.trim_start_matches(['<', '&', '*']));
-    let own = names.find(|name| begins(name, &["ringscrape_", "crc32c::"]));
-    own.is_some_and(|name| begins(name, LOG))
-}
-
-fn begins(name: &str, with: &[&str]) -> bool {
-    with.iter().any(|one| name.starts_with(one))
+    let own = names.find(|name| has_prefix(name, &["ringscrape_", "crc32c::"]));
+    own.is_some_and(|name| has_prefix(name, LOG))
 }
 
 #[cfg(test)]

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::CompareArgs;
-use super::agents::{Agent, Placeholders};
+use super::agents::Agent;
 use super::figures::{ColdStart, Run, Window};
 use super::log_cpu;
 use super::machine::CoreTimes;
 use crate::error::Error;
 use crate::fleet::{self, Fleet, FleetArgs};
-use crate::process::{self, Process, Usage};
-use crate::sink::{Sink, SinkArgs, SinkWindow};
+use crate::process::{self, Process};
+use crate::sink::{Sink, SinkArgs, SinkReport};
 use crate::sys;
 
 /// The timeout of each phase of the cold start, on top of two scrape intervals.
@@ -84,14 +84,13 @@ impl Bench {
         fleet::write(&config, &text)?;
         fleet::write(&scrape_config, &fleet::config(&fleet_args, &file_sd, None))?;
         let listen = process::free_address(0)?;
-        let places = Placeholders {
-            config: config.display().to_string(),
-            scrape_config: scrape_config.display().to_string(),
-            remote_write_url: sink.url(),
-            data_dir: data.display().to_string(),
-            listen: listen.to_string(),
-        };
-        let mut arguments = agent.arguments(&places);
+        let mut arguments = agent.arguments(&[
+            ("{config}", config.display().to_string()),
+            ("{scrape_config}", scrape_config.display().to_string()),
+            ("{remote_write_url}", sink.url()),
+            ("{data_dir}", data.display().to_string()),
+            ("{listen}", listen.to_string()),
+        ]);
         if let Some(second) = &second {
             // vmagent takes its receivers on the command line.
             let named = arguments.iter().filter(|word| word.contains(&sink.url()));
@@ -100,14 +99,8 @@ impl Bench {
                 .collect();
             arguments.extend(also);
         }
-        let started = Instant::now();
-        let process = Process::start_on(
-            &agent.name,
-            agent.program(),
-            &arguments,
-            dir.join("agent.log"),
-            load.core,
-        )?;
+        let (log, started) = (dir.join("agent.log"), Instant::now());
+        let process = Process::start(&agent.name, agent.program(), &arguments, log, load.core)?;
         Ok(Bench {
             fleet,
             sink,
@@ -122,33 +115,46 @@ impl Bench {
     /// Waits until samples of every target have arrived.
     pub(super) fn cold_start(&mut self) -> Result<ColdStart, Error> {
         let mut cold = ColdStart::default();
-        let sink = &self.sink;
-        wait(&mut self.process, self.timeout, "delivered nothing", || {
-            Ok(sink.stats()?.samples > 0)
-        })?;
+        self.wait("delivered nothing", &|sink| sink.samples > 0)?;
         cold.first_sample_seconds = self.started.elapsed().as_secs_f64();
         cold.first_sample_cpu_seconds = self.process.usage().cpu_seconds();
         let targets = self.targets;
-        wait(
-            &mut self.process,
-            self.timeout,
-            "did not scrape every target",
-            || Ok(sink.stats()?.completeness.targets_seen >= targets),
-        )?;
+        self.wait("did not scrape every target", &|sink| {
+            sink.completeness.targets_seen >= targets
+        })?;
         cold.all_targets_seconds = self.started.elapsed().as_secs_f64();
         cold.all_targets_cpu_seconds = self.process.usage().cpu_seconds();
         Ok(cold)
     }
 
+    /// Polls the sink until `done`.
+    fn wait(&mut self, failure: &str, done: &dyn Fn(&SinkReport) -> bool) -> Result<(), Error> {
+        let end = Instant::now() + self.timeout;
+        while !done(&self.sink.stats()?) {
+            self.check()?;
+            if Instant::now() >= end {
+                let text = format!("the agent {failure} within {:?}", self.timeout);
+                return Err(Error::Child(text));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Fails if the agent has exited or a signal was received.
+    fn check(&mut self) -> Result<(), Error> {
+        self.process.check()?;
+        if sys::signalled() {
+            return Err(Error::Child("stopped by a signal".into()));
+        }
+        Ok(())
+    }
+
     /// Sleeps while checking that the agent is alive.
-    ///
-    /// # Errors
-    /// The agent ended by itself, or a signal came.
     pub(super) fn pause(&mut self, length: Duration) -> Result<(), Error> {
         let end = Instant::now() + length;
         while Instant::now() < end {
-            self.process.check()?;
-            stopped()?;
+            self.check()?;
             let left = end.saturating_duration_since(Instant::now());
             std::thread::sleep(left.min(Duration::from_millis(50)));
         }
@@ -163,9 +169,18 @@ impl Bench {
         self.pause(length)?;
         let received = self.sink.window()?;
         let seconds = then.elapsed().as_secs_f64();
+        let stolen = cores.stolen_since(CoreTimes::of_all());
+        let now = self.process.usage();
         Ok(Window {
-            stolen: cores.stolen_since(CoreTimes::of_all()),
-            ..window(before, self.process.usage(), received, seconds)
+            seconds,
+            samples: received.samples,
+            user_seconds: now.user_seconds - before.user_seconds,
+            system_seconds: now.system_seconds - before.system_seconds,
+            resident_bytes: now.resident_bytes,
+            disk_bytes: now.write_bytes.saturating_sub(before.write_bytes),
+            wire_bytes: received.wire_bytes,
+            lag: received.lag,
+            stolen,
         })
     }
 }
@@ -204,16 +219,14 @@ pub(super) fn run(
         false => None,
     };
     bench.process.check()?;
-    let Bench {
-        fleet,
-        sink,
-        mut process,
-        ..
-    } = bench;
     // An agent that ends with an error has still delivered what the sink has verified.
-    let complaint = process.stop(TIMEOUT).err().map(|error| error.to_string());
-    let received = sink.stop()?;
-    let served = fleet.stop()?;
+    let complaint = bench
+        .process
+        .stop(TIMEOUT)
+        .err()
+        .map(|error| error.to_string());
+    let received = bench.sink.stop()?;
+    let served = bench.fleet.stop()?;
     Ok(Run {
         windows,
         cold,
@@ -224,47 +237,4 @@ pub(super) fn run(
         fleet_cpu_us_per_scrape: served.cpu_us_per_scrape,
         complaint,
     })
-}
-
-/// Waits until `done`, while checking that the process is alive.
-fn wait(
-    process: &mut Process,
-    timeout: Duration,
-    failure: &str,
-    mut done: impl FnMut() -> Result<bool, Error>,
-) -> Result<(), Error> {
-    let end = Instant::now() + timeout;
-    while !done()? {
-        process.check()?;
-        if Instant::now() >= end {
-            return Err(Error::Child(format!(
-                "the agent {failure} within {timeout:?}"
-            )));
-        }
-        stopped()?;
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
-fn stopped() -> Result<(), Error> {
-    if sys::signalled() {
-        Err(Error::Child("stopped by a signal".into()))
-    } else {
-        Ok(())
-    }
-}
-
-fn window(before: Usage, now: Usage, received: SinkWindow, seconds: f64) -> Window {
-    Window {
-        seconds,
-        samples: received.samples,
-        user_seconds: now.user_seconds - before.user_seconds,
-        system_seconds: now.system_seconds - before.system_seconds,
-        resident_bytes: now.resident_bytes,
-        disk_bytes: now.write_bytes.saturating_sub(before.write_bytes),
-        wire_bytes: received.wire_bytes,
-        lag: received.lag,
-        stolen: 0.0,
-    }
 }

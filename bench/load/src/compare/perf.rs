@@ -40,47 +40,35 @@ pub(super) fn require() -> Result<(), Error> {
 pub(super) fn profile(
     process: u32,
     length: Duration,
-    walk: Unwinding,
+    unwinding: Unwinding,
     dir: &Path,
 ) -> Result<String, Error> {
     let file = dir.join("perf.data");
-    let path = file.display().to_string();
-    let (rate, seconds) = (SAMPLING_HZ.to_string(), length.as_secs_f64().to_string());
-    let process = process.to_string();
-    let call_graph = match walk {
+    let seconds = length.as_secs_f64();
+    let call_graph = match unwinding {
         Unwinding::FramePointers => "fp",
         Unwinding::UnwindTables => "dwarf",
     };
-    perf(&[
+    let flags = format!("-F {SAMPLING_HZ} --call-graph {call_graph} -p {process}");
+    perf(
         "record",
-        "-F",
-        &rate,
-        "--call-graph",
-        call_graph,
-        "-p",
-        &process,
-        "-o",
-        &path,
-        "--",
-        "sleep",
-        &seconds,
-    ])?;
-    let fields = "comm,ip,sym";
-    let text = perf(&["script", "--no-inline", "-i", &path, "-F", fields])?;
+        &format!("{flags} -o perf.data -- sleep {seconds}"),
+        dir,
+    )?;
+    let text = perf("script", "--no-inline -i perf.data -F comm,ip,sym", dir)?;
     // The file can be hundreds of megabytes.
     let _ = std::fs::remove_file(&file);
     Ok(text)
 }
 
-fn perf(arguments: &[&str]) -> Result<String, Error> {
+fn perf(verb: &str, flags: &str, dir: &Path) -> Result<String, Error> {
     let mut command = Command::new("perf");
-    command.args(arguments).stdin(Stdio::null());
+    command.arg(verb).args(flags.split(' ')).current_dir(dir);
     let output = command.output().map_err(Error::io("start perf"))?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr);
         return Err(Error::Child(format!(
-            "perf {} failed (may this user look? see kernel.perf_event_paranoid): {}",
-            arguments[0],
+            "perf {verb} failed (may this user look? see kernel.perf_event_paranoid): {}",
             text.trim()
         )));
     }

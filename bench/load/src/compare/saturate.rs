@@ -209,10 +209,7 @@ fn step(agent: &Agent, args: &SaturateArgs, interval: Duration, dir: &Path) -> R
         bench.process.usage().cpu_seconds() + process::usage_of("self").cpu_seconds()
     };
     let used_before = used(&bench);
-    let (agent_core, load_core) = (
-        CoreTimes::of(args.agent_core),
-        CoreTimes::of(args.load_core),
-    );
+    let [agent_core, load_core] = [args.agent_core, args.load_core].map(CoreTimes::of);
     let first = bench.window(third)?;
     let middle = bench.window(third)?;
     let last = bench.window(third)?;

@@ -8,7 +8,7 @@ use super::agents::{self, Agent};
 use crate::error::Error;
 use crate::{output, sys};
 
-/// The agents of `--agent` with their versions, or else the built-in ones. With `may_lack`,
+/// The agents of `--agent` with their versions, or else the built-in ones. With `skip_missing`,
 /// built-in agents that are not installed are skipped.
 ///
 /// # Errors
@@ -16,13 +16,13 @@ use crate::{output, sys};
 pub(super) fn agents(
     flags: &[String],
     versions: &[String],
-    may_lack: bool,
+    skip_missing: bool,
 ) -> Result<Vec<Agent>, Error> {
     let mut chosen = Vec::new();
     for mut agent in agents::select(flags)? {
         match agent.identify(versions) {
             Ok(()) => chosen.push(agent),
-            Err(_) if may_lack && flags.is_empty() => {}
+            Err(_) if skip_missing && flags.is_empty() => {}
             Err(error) => return Err(error),
         }
     }
@@ -87,16 +87,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_relative_directory_is_made_absolute() {
-        assert!(
-            WorkDir::new(Some(Path::new("data")))
-                .unwrap()
-                .of("run")
-                .is_absolute()
-        );
-    }
-
-    #[test]
     fn a_program_that_was_asked_for_must_be_there() {
         let flags = ["x=/nowhere/prometheus".to_owned()];
         assert!(agents(&flags, &[], true).is_err());
@@ -104,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_temporary_place_goes_and_a_named_one_stays() {
+    fn the_directory_is_absolute_and_deleted_only_if_temporary() {
         let work_dir = WorkDir::new(None).unwrap();
         let dir = work_dir.of("x").parent().unwrap().to_owned();
         assert!(dir.exists());
@@ -115,6 +105,8 @@ mod tests {
         assert_eq!(work_dir.of("x"), named.path().join("x"));
         drop(work_dir);
         assert!(named.path().exists());
+        let relative = WorkDir::new(Some(Path::new("data"))).unwrap();
+        assert!(relative.of("run").is_absolute());
     }
 
     #[test]

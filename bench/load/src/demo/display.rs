@@ -29,10 +29,10 @@ impl Display {
         elapsed: Duration,
         end: Duration,
     ) -> Result<(), Error> {
+        let block = render(figures, elapsed, end, self.live);
         if !self.live {
-            return output::print(&line(figures, elapsed));
+            return output::print(&block);
         }
-        let block = block(figures, elapsed, end);
         let mut text = String::new();
         if self.lines > 0 {
             let _ = write!(text, "\x1b[{}A\x1b[J", self.lines);
@@ -43,106 +43,55 @@ impl Display {
     }
 }
 
-fn matched(figures: &Figures) -> String {
-    figures
-        .matched
-        .map_or("-".into(), |share| format!("{:.2} %", share * 100.0))
-}
-
-/// Shows a dash instead of a per-sample or per-series figure while `count` is 0.
-fn per(count: u64, figure: String) -> String {
-    if count == 0 { "-".into() } else { figure }
-}
-
-fn block(figures: &Figures, elapsed: Duration, end: Duration) -> String {
-    let mut out = String::new();
-    let mut row = |name: &str, text: String| {
-        let _ = writeln!(out, "  {name:<10} {text}");
+/// Gives a block of lines if `live`, and else one line.
+fn render(figures: &Figures, elapsed: Duration, end: Duration, live: bool) -> String {
+    let (sink, fleet, usage) = (&figures.sink, &figures.fleet, figures.usage);
+    let per = |amount: f64, count: u64, decimals: usize| match count {
+        0 => "-".to_owned(),
+        _ => format!("{:.decimals$}", amount / count as f64),
     };
-    row(
-        "time",
-        format!("{} s of {} s", elapsed.as_secs(), end.as_secs()),
-    );
-    row(
-        "scrapes",
-        format!(
-            "{} of {} targets, {} scrapes, {} slots missed, jitter p99 {:.1} ms",
-            thousands(figures.targets_seen),
-            thousands(u64::from(figures.targets)),
-            thousands(figures.scrapes),
-            figures.slots_missed,
-            figures.jitter_p99_ms
-        ),
-    );
-    row(
-        "delivered",
-        format!(
-            "{} samples/s, {:.1} bytes a sample on the wire",
-            thousands(figures.samples_per_second as u64),
-            figures.wire_bytes_per_sample
-        ),
-    );
-    row(
-        "CPU",
-        format!(
-            "{} s per million samples ({:.2} s user, {:.2} s system; now {:.1} % of a core)",
-            per(
-                figures.samples,
-                format!("{:.2}", figures.cpu_seconds_per_million)
-            ),
-            figures.user_seconds,
-            figures.system_seconds,
-            figures.cores * 100.0
-        ),
-    );
-    row(
-        "memory",
-        format!(
-            "{:.1} MiB resident, {} bytes a series ({} series)",
-            figures.resident_bytes as f64 / f64::from(1 << 20),
-            per(figures.series, format!("{:.0}", figures.bytes_per_series)),
-            thousands(figures.series)
-        ),
-    );
-    row(
-        "lag",
-        format!(
-            "p50 {:.0} ms, p99 {:.0} ms",
-            figures.lag_p50_ms, figures.lag_p99_ms
-        ),
-    );
-    row("matched", matched(figures));
-    row(
-        "verified",
-        format!(
-            "{} samples: {} gaps, {} duplicates, {} wrong values; findings: {}",
-            thousands(figures.samples),
-            figures.gaps,
-            figures.duplicates,
-            figures.wrong,
-            figures.findings
-        ),
-    );
-    out
-}
-
-fn line(figures: &Figures, elapsed: Duration) -> String {
+    let (elapsed, end) = (elapsed.as_secs(), end.as_secs());
+    let seen = thousands(sink.completeness.targets_seen);
+    let rate = thousands(figures.samples_per_second as u64);
+    let samples = thousands(sink.samples);
+    let cpu = per(usage.cpu_seconds() * 1e6, sink.samples, 2);
+    let mib = usage.resident_bytes as f64 / f64::from(1 << 20);
+    let series_bytes = per(usage.resident_bytes as f64, sink.series, 0);
+    let (p50, p99) = (sink.lag.p50_ms, sink.lag.p99_ms);
+    let percent = |share| format!("{:.2} %", share * 100.0);
+    let matched = figures.matched.map_or("-".into(), percent);
+    let (found, findings) = (sink.findings, sink.findings.summary());
+    if !live {
+        return format!(
+            "{elapsed:>3} s  {seen} targets  {rate} samples/s  {samples} verified  \
+             {cpu} CPU-s/M samples  {mib:.1} MiB  {series_bytes} B/series  lag p99 {p99:.0} ms  \
+             matched {matched}  findings: {findings}\n"
+        );
+    }
     format!(
-        "{:>3} s  {} targets  {} samples/s  {} verified  {} CPU-s/M samples  {:.1} MiB  \
-         {} B/series  lag p99 {:.0} ms  matched {}  findings: {}\n",
-        elapsed.as_secs(),
-        thousands(figures.targets_seen),
-        thousands(figures.samples_per_second as u64),
-        thousands(figures.samples),
-        per(
-            figures.samples,
-            format!("{:.2}", figures.cpu_seconds_per_million)
-        ),
-        figures.resident_bytes as f64 / f64::from(1 << 20),
-        per(figures.series, format!("{:.0}", figures.bytes_per_series)),
-        figures.lag_p99_ms,
-        matched(figures),
-        figures.findings
+        "  time       {elapsed} s of {end} s
+  scrapes    {seen} of {targets} targets, {scrapes} scrapes, {missed} slots missed, \
+             jitter p99 {jitter:.1} ms
+  delivered  {rate} samples/s, {wire:.1} bytes a sample on the wire
+  CPU        {cpu} s per million samples ({user:.2} s user, {system:.2} s system; \
+             now {load:.1} % of a core)
+  memory     {mib:.1} MiB resident, {series_bytes} bytes a series ({series} series)
+  lag        p50 {p50:.0} ms, p99 {p99:.0} ms
+  matched    {matched}
+  verified   {samples} samples: {gaps} gaps, {duplicates} duplicates, {wrong} wrong values; \
+             findings: {findings}\n",
+        targets = thousands(fleet.targets.into()),
+        scrapes = thousands(fleet.scrapes),
+        missed = fleet.slots_missed,
+        jitter = fleet.jitter.p99_ms,
+        wire = sink.wire_bytes_per_sample,
+        user = usage.user_seconds,
+        system = usage.system_seconds,
+        load = figures.cores * 100.0,
+        series = thousands(sink.series),
+        gaps = found.gaps + found.lost_scrapes,
+        duplicates = found.duplicates_identical + found.duplicates_different,
+        wrong = found.wrong_values + found.swapped + found.repeated,
     )
 }
 
@@ -152,15 +101,11 @@ mod tests {
 
     #[test]
     fn block_is_stable_in_height_and_line_is_one() {
-        let figures = Figures::default();
-        let second = Duration::from_secs(1);
-        let lines = block(&figures, second, second * 60).lines().count();
-        let mut later = Figures::default();
-        (later.samples, later.matched) = (u64::MAX, Some(0.5));
-        assert_eq!(
-            block(&later, second * 59, second * 60).lines().count(),
-            lines
-        );
-        assert_eq!(line(&figures, second).lines().count(), 1);
+        let (first, mut later) = (Figures::default(), Figures::default());
+        (later.sink.samples, later.matched) = (u64::MAX, Some(0.5));
+        let time = Duration::from_secs(60);
+        let height = |figures, live| render(figures, time, time, live).lines().count();
+        assert_eq!(height(&later, true), height(&first, true));
+        assert_eq!(height(&first, false), 1);
     }
 }

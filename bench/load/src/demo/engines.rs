@@ -62,7 +62,7 @@ impl Engines {
             std::fs::create_dir_all(&dir)
                 .map_err(Error::io(format!("create {}", dir.display())))?;
             arguments.push(format!("--storage.path={}", dir.join("data").display()));
-            let process = Process::start(&name, program, &arguments, dir.join("engine.log"))?;
+            let process = Process::start(&name, program, &arguments, dir.join("engine.log"), None)?;
             engines.push(Engine { process, listen });
         }
         Ok(Engines(engines))

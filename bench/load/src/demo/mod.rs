@@ -107,75 +107,57 @@ pub fn run(args: DemoArgs) -> Result<ExitCode, Error> {
     )?;
     let program = engines::program(args.engine.as_ref())?;
     let engines = Engines::start(args.nodes, &program, &config, &dir, args.web_port)?;
-    let demo = Demo {
-        args,
-        fleet,
-        sink,
-        engines,
-    };
-    demo.run()
+    watch(&args, fleet, sink, engines)
 }
 
-struct Demo {
-    args: DemoArgs,
+/// Shows the figures until the time is over, then stops everything and prints the verdict.
+fn watch(
+    args: &DemoArgs,
     fleet: Fleet,
     sink: Sink,
-    engines: Engines,
-}
-
-impl Demo {
-    fn run(mut self) -> Result<ExitCode, Error> {
-        self.engines.wait_ready()?;
-        let live = std::io::stdout().is_terminal();
-        output::print(&format!(
-            "{} targets x {} series every {:?}, verified at the receiver\n\
+    mut engines: Engines,
+) -> Result<ExitCode, Error> {
+    engines.wait_ready()?;
+    let live = std::io::stdout().is_terminal();
+    output::print(&format!(
+        "{} targets x {} series every {:?}, verified at the receiver\n\
              {}: {} (try /targets and /metrics)\n",
-            figures::thousands(u64::from(self.args.targets)),
-            figures::thousands(u64::from(self.args.series)),
-            self.args.scrape_interval,
-            if self.args.nodes == 1 {
-                "engine"
-            } else {
-                "nodes"
-            },
-            self.engines.urls().join(" ")
-        ))?;
-        let mut display = Display::new(live);
-        let mut figures = Figures::default();
-        let start = Instant::now();
-        let pause = Duration::from_secs(if live { 1 } else { 5 });
-        let mut next = start + pause;
-        while start.elapsed() < self.args.duration && !sys::signalled() {
-            self.engines.check()?;
-            std::thread::sleep(Duration::from_millis(50));
-            if Instant::now() >= next {
-                next += pause;
-                let sink = self.sink.stats()?;
-                let fleet = self.fleet.report(None)?;
-                figures.update(&sink, &fleet, self.engines.usage(), self.engines.matched());
-                display.show(&figures, start.elapsed(), self.args.duration)?;
-            }
+        figures::thousands(u64::from(args.targets)),
+        figures::thousands(u64::from(args.series)),
+        args.scrape_interval,
+        if args.nodes == 1 { "engine" } else { "nodes" },
+        engines.urls().join(" ")
+    ))?;
+    let mut display = Display::new(live);
+    let mut figures = Figures::default();
+    let start = Instant::now();
+    let pause = Duration::from_secs(if live { 1 } else { 5 });
+    let mut next = start + pause;
+    while start.elapsed() < args.duration && !sys::signalled() {
+        engines.check()?;
+        std::thread::sleep(Duration::from_millis(50));
+        if Instant::now() >= next {
+            next += pause;
+            figures.update(sink.stats()?, fleet.report(None)?, engines.usage());
+            figures.matched = engines.matched();
+            display.show(&figures, start.elapsed(), args.duration)?;
         }
-        let early = sys::signalled();
-        figures.matched = self.engines.matched().or(figures.matched);
-        let usage = self.engines.usage();
-        let ended = self.engines.stop();
-        // The engines have stopped, so nothing more can arrive.
-        let sink = self.sink.stop()?;
-        let fleet = self.fleet.stop()?;
-        figures.update(&sink, &fleet, usage, figures.matched);
-        let mut reasons = reasons(&sink, &fleet);
-        if let Err(error) = ended {
-            reasons.push(error.to_string());
-        }
-        display.show(&figures, start.elapsed(), self.args.duration)?;
-        verdict(&sink, &fleet, &reasons, early)?;
-        Ok(if reasons.is_empty() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        })
     }
+    let early = sys::signalled();
+    figures.matched = engines.matched().or(figures.matched);
+    let usage = engines.usage();
+    let ended = engines.stop();
+    // The engines have stopped, so nothing more can arrive.
+    figures.update(sink.stop()?, fleet.stop()?, usage);
+    let mut reasons = reasons(&figures.sink, &figures.fleet);
+    reasons.extend(ended.err().map(|error| error.to_string()));
+    display.show(&figures, start.elapsed(), args.duration)?;
+    verdict(&figures, &reasons, early)?;
+    Ok(if reasons.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Why a run is not verified; empty if it is.
@@ -184,30 +166,18 @@ fn reasons(sink: &SinkReport, fleet: &FleetReport) -> Vec<String> {
     if !sink.verified {
         reasons.push(sink.reason.clone());
     }
-    if sink.inexact_values > 0 {
-        reasons.push(format!(
-            "{} values off in the last bits",
-            sink.inexact_values
-        ));
-    }
-    if fleet.slots_missed > 0 {
-        reasons.push(format!("{} slots without a scrape", fleet.slots_missed));
-    }
-    if fleet.slots_doubled > 0 {
-        reasons.push(format!(
-            "{} scrapes too many in a slot",
-            fleet.slots_doubled
-        ));
+    for (count, what) in [
+        (sink.inexact_values, "values off in the last bits"),
+        (fleet.slots_missed, "slots without a scrape"),
+        (fleet.slots_doubled, "scrapes too many in a slot"),
+    ] {
+        reasons.extend((count > 0).then(|| format!("{count} {what}")));
     }
     reasons
 }
 
-fn verdict(
-    sink: &SinkReport,
-    fleet: &FleetReport,
-    reasons: &[String],
-    early: bool,
-) -> Result<(), Error> {
+fn verdict(figures: &Figures, reasons: &[String], early: bool) -> Result<(), Error> {
+    let Figures { sink, fleet, .. } = figures;
     let undelivered = fleet.completed.saturating_sub(sink.completeness.slots_seen);
     let samples = figures::thousands(sink.samples);
     let mut text = if reasons.is_empty() {
@@ -218,20 +188,15 @@ fn verdict(
     } else {
         let mut text = format!("NOT verified after {samples} samples:\n");
         for reason in reasons {
-            text.push_str(&format!("  {reason}\n"));
+            text += &format!("  {reason}\n");
         }
         for defect in sink.defects.iter().take(5) {
-            text.push_str(&format!(
-                "  {}: {} {}\n",
-                defect.kind, defect.series, defect.detail
-            ));
+            text += &format!("  {}: {} {}\n", defect.kind, defect.series, defect.detail);
         }
         text
     };
     if undelivered > 0 {
-        text.push_str(&format!(
-            "{undelivered} scrapes were under way when the engine was stopped\n"
-        ));
+        text += &format!("{undelivered} scrapes were under way when the engine was stopped\n");
     }
     output::print(&text)
 }

@@ -9,8 +9,7 @@ use crate::profile::scatter;
 use crate::units::{parse_duration, parse_percent};
 
 /// Faults, each as a share of the targets; the shares exclude each other. Which targets are hit is
-/// a
-/// function of their number alone.
+/// a function of their number alone.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Faults")]
 pub struct FaultArgs {
@@ -66,7 +65,7 @@ impl FaultArgs {
 
     /// The fault that `target` has, whether or not it strikes now.
     pub(super) fn of(&self, target: u32) -> Option<Fault> {
-        let mut lot = (scatter(u64::from(target) ^ 0xfa017) % 1_000_000) as f64 / 1e4;
+        let mut draw = (scatter(u64::from(target) ^ 0xfa017) % 1_000_000) as f64 / 1e4;
         for (share, fault) in [
             (self.status_500, Fault::Status500),
             (self.slow, Fault::Slow),
@@ -74,10 +73,10 @@ impl FaultArgs {
             (self.truncate, Fault::Truncate),
             (self.down, Fault::Down),
         ] {
-            if lot < share {
+            if draw < share {
                 return Some(fault);
             }
-            lot -= share;
+            draw -= share;
         }
         None
     }
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn window_and_rhythm() {
+    fn faults_strike_every_nth_request_within_their_time() {
         let second = Duration::from_secs;
         let args = FaultArgs {
             every: 3,

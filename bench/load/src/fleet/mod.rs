@@ -38,8 +38,7 @@ impl Fleet {
     ///
     /// # Errors
     /// `Invalid` when flags contradict each other or the limit of open files is too low; `Io` when
-    /// a
-    /// port is taken or a file cannot be written.
+    /// a port is taken or a file cannot be written.
     pub fn start(args: &FleetArgs) -> Result<Fleet, Error> {
         args.check()?;
         sys::need_open_files(
@@ -106,8 +105,7 @@ impl Fleet {
 }
 
 /// `ringscrape load fleet`: serves until the duration is over or SIGINT or SIGTERM comes, then
-/// prints
-/// the report as JSON. Exit code 0.
+/// prints the report as JSON. Exit code 0.
 ///
 /// # Errors
 /// As [`Fleet::start`], and when the report cannot be written.

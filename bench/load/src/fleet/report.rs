@@ -38,7 +38,7 @@ pub struct OffGrid {
 }
 
 /// What a fleet saw of its scraper.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FleetReport {
     /// The number of targets served.
     pub targets: u32,

@@ -64,7 +64,7 @@ impl FleetHandler {
         let mut scratch = Vec::new();
         let host = args.unlike.then(|| body::host(0));
         skeleton.render(0, Format::Text, host.as_deref(), &mut scratch);
-        let one = encoder.rest(&scratch, !args.no_gzip).bytes.len();
+        let one = encoder.encode(&scratch, !args.no_gzip).bytes.len();
         let cache_bytes_max = args.cache_mib as usize * 1024 * 1024;
         let prerender = args.prerender && !args.unlike;
         let copies = match args.unlike {
@@ -80,7 +80,7 @@ impl FleetHandler {
             cycle = (cycle / churn.life).max(2) * churn.life;
         }
         skeleton.set_cycle(cycle);
-        let mut serving = FleetHandler {
+        let mut handler = FleetHandler {
             args: args.clone(),
             file_sd,
             skeleton,
@@ -99,18 +99,18 @@ impl FleetHandler {
         if prerender {
             for place in 0..cycle {
                 for format in [Format::Text, Format::OpenMetrics] {
-                    serving.rest(0, place, format, !args.no_gzip);
+                    handler.shared_part(0, place, format, !args.no_gzip);
                 }
             }
         }
-        serving
+        handler
     }
 
     fn age(&self) -> Duration {
         Duration::from_nanos(wall_ns().saturating_sub(self.start_ns))
     }
 
-    fn rest(&mut self, target: u32, place: u32, format: Format, gzip: bool) -> SharedPart {
+    fn shared_part(&mut self, target: u32, place: u32, format: Format, gzip: bool) -> SharedPart {
         let owner = if self.args.unlike { target } else { 0 };
         let key = u64::from(owner) << 16
             | u64::from(place) << 2
@@ -123,7 +123,7 @@ impl FleetHandler {
         let host = self.args.unlike.then(|| body::host(target));
         self.skeleton
             .render(place, format, host.as_deref(), &mut self.scratch);
-        let rest = self.encoder.rest(&self.scratch, gzip);
+        let rest = self.encoder.encode(&self.scratch, gzip);
         if self.cached_bytes + rest.bytes.len() <= self.cache_bytes_max {
             self.cached_bytes += rest.bytes.len();
             self.cache.insert(key, rest.clone());
@@ -153,15 +153,15 @@ impl FleetHandler {
         let format = match self.args.format {
             ExpositionFormat::Text => Format::Text,
             ExpositionFormat::Openmetrics => Format::OpenMetrics,
-            ExpositionFormat::Auto if takes_openmetrics(request.headers.accept) => {
+            ExpositionFormat::Auto if accepts_openmetrics(request.headers.accept) => {
                 Format::OpenMetrics
             }
             ExpositionFormat::Auto => Format::Text,
         };
-        let gzip = !self.args.no_gzip && takes_gzip(request.headers.accept_encoding);
+        let gzip = !self.args.no_gzip && accepts_gzip(request.headers.accept_encoding);
         let number = self.args.first_target + target;
         let place = place(number, n, self.skeleton.cycle());
-        let rest = self.rest(number, place, format, gzip);
+        let rest = self.shared_part(number, place, format, gzip);
         let mut reply = response(number, n, format, gzip, rest, self.args.unlike);
         reply.delivery = match fault {
             None | Some(Fault::Status500) => Delivery::Plain,
@@ -191,13 +191,7 @@ impl FleetHandler {
             completed: self.completed,
             faults: self.faults,
             body_bytes: self.body_bytes,
-            targets_scraped: 0,
-            slots_missed: 0,
-            slots_doubled: 0,
-            lateness: Spread::default(),
-            jitter: Spread::default(),
-            off_grid: Vec::new(),
-            cpu_us_per_scrape: 0.0,
+            ..FleetReport::default()
         };
         for (target, state) in self.targets.iter().enumerate() {
             let start = state.arrivals.partition_point(|at| *at < from);
@@ -257,23 +251,16 @@ impl Handler for FleetHandler {
         if let Some(target) = target {
             return self.scrape(target, request);
         }
+        let since_ms = query.strip_prefix("since_ms=");
+        let since = since_ms.and_then(|ms| ms.parse().ok().map(Duration::from_millis));
         match path {
             "/sd" => Reply::new("200 OK", "application/json", self.file_sd.as_bytes()),
             "/-/ready" | "/-/healthy" => Reply::new("200 OK", "text/plain", b"ready\n"),
-            "/report" => {
-                let since = query
-                    .strip_prefix("since_ms=")
-                    .and_then(|ms| ms.parse().ok());
-                let report = self.report(since.map(Duration::from_millis));
-                Reply::json(&report)
-            }
-            "/arrivals" => {
-                let since = query.strip_prefix("since_ms=");
-                match since.and_then(|ms| ms.parse().ok()) {
-                    Some(ms) => self.arrivals(Duration::from_millis(ms)),
-                    None => Reply::new("400 Bad Request", "text/plain", b"since_ms=N is missing\n"),
-                }
-            }
+            "/report" => Reply::json(&self.report(since)),
+            "/arrivals" => match since {
+                Some(since) => self.arrivals(since),
+                None => Reply::new("400 Bad Request", "text/plain", b"since_ms=N is missing\n"),
+            },
             _ => Reply::new("404 Not Found", "text/plain", b"see /sd for the targets\n"),
         }
     }
@@ -340,14 +327,13 @@ fn contains(haystack: &[u8], needle: &[u8]) -> bool {
         .any(|window| window == needle)
 }
 
-fn takes_gzip(accept_encoding: &[u8]) -> bool {
+fn accepts_gzip(accept_encoding: &[u8]) -> bool {
     contains(accept_encoding, b"gzip")
 }
 
 /// Whether one of the media ranges is OpenMetrics 1.0.0. Scrapers list it first when they take it,
-/// so
-/// the q values need no reading.
-fn takes_openmetrics(accept: &[u8]) -> bool {
+/// so the q values need no reading.
+fn accepts_openmetrics(accept: &[u8]) -> bool {
     accept.split(|byte| *byte == b',').any(|range| {
         contains(range, b"application/openmetrics-text") && contains(range, b"version=1.0.0")
     })

@@ -17,8 +17,8 @@ pub(super) struct Deviations {
 ///
 /// The phase of the grid is the median of the arrivals' residuals modulo the interval, taken around
 /// the first arrival, so that a few late ones do not move it. An arrival belongs to the nearest
-/// slot:
-/// one that is late by less than half an interval is late, by more is a miss and an early next one.
+/// slot: one that is late by less than half an interval is late, by more is a miss and an early
+/// next one.
 pub(super) fn measure(arrivals: &[u32], interval: u32) -> Deviations {
     let (Some(&first), true) = (arrivals.first(), interval > 0) else {
         return Deviations::default();

@@ -80,7 +80,7 @@ pub(crate) fn serve<H: Handler>(
         generation: 0,
         timers: BinaryHeap::new(),
         scratch: vec![0; READ_BYTES],
-        full: false,
+        accept_failed: false,
     };
     server.run(stop)
 }
@@ -97,7 +97,7 @@ struct Server<'h, H> {
     timers: BinaryHeap<Reverse<(Instant, usize, u32)>>,
     scratch: Vec<u8>,
     /// Whether a failure to accept has been logged.
-    full: bool,
+    accept_failed: bool,
 }
 
 impl<H: Handler> Server<'_, H> {
@@ -122,7 +122,7 @@ impl<H: Handler> Server<'_, H> {
                     self.ready((token - LISTENERS_MAX) as usize, ready);
                 }
             }
-            self.fire();
+            self.fire_timers();
             let now = Instant::now();
             if count > 0 {
                 gap = (gap * 19 + (now - last) / count as u32) / 20;
@@ -142,7 +142,7 @@ impl<H: Handler> Server<'_, H> {
         (wait.as_micros().div_ceil(1000) as i32).min(POLL_MS)
     }
 
-    fn fire(&mut self) {
+    fn fire_timers(&mut self) {
         while let Some(Reverse((at, slot, generation))) = self.timers.peek().copied() {
             if at > Instant::now() {
                 return;
@@ -167,8 +167,8 @@ impl<H: Handler> Server<'_, H> {
                 Ok((stream, _)) => stream,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
-                    if !self.full {
-                        self.full = true;
+                    if !self.accept_failed {
+                        self.accept_failed = true;
                         tracing::error!(%error, "cannot accept a connection; it stays in the backlog");
                     }
                     // Level triggered: without a pause this would spin until a descriptor is free.
@@ -242,13 +242,13 @@ impl<H: Handler> Server<'_, H> {
             if connection.input.is_empty() {
                 // The usual case: one read, one request, nothing copied.
                 let scratch = std::mem::take(&mut self.scratch);
-                self.take(slot, &scratch[..length], arrival_ns);
+                self.answer(slot, &scratch[..length], arrival_ns);
                 self.scratch = scratch;
             } else {
                 connection.input.extend_from_slice(&self.scratch[..length]);
                 if connection.input.len() >= connection.wanted {
                     let input = std::mem::take(&mut connection.input);
-                    self.take(slot, &input, arrival_ns);
+                    self.answer(slot, &input, arrival_ns);
                 }
             }
             let reading = matches!(
@@ -264,7 +264,7 @@ impl<H: Handler> Server<'_, H> {
     }
 
     /// Answers the first request in `bytes` and keeps what follows.
-    fn take(&mut self, slot: usize, bytes: &[u8], arrival_ns: u64) {
+    fn answer(&mut self, slot: usize, bytes: &[u8], arrival_ns: u64) {
         let mut reply;
         let rest = match parse(bytes, self.settings.body_bytes_max, arrival_ns) {
             Parsed::Complete(request, used) => {
@@ -308,10 +308,10 @@ impl<H: Handler> Server<'_, H> {
         connection.state = State::Held(reply, sent);
         self.timers
             .push(Reverse((until, slot, connection.generation)));
-        self.interest(slot, HUNG_UP);
+        self.set_interest(slot, HUNG_UP);
     }
 
-    fn interest(&mut self, slot: usize, interest: u32) {
+    fn set_interest(&mut self, slot: usize, interest: u32) {
         let Some(connection) = self.connections[slot].as_mut() else {
             return;
         };
@@ -336,7 +336,7 @@ impl<H: Handler> Server<'_, H> {
         match connection.send(&reply, sent) {
             Sent::Part(sent) => {
                 connection.state = State::Writing(reply, sent);
-                self.interest(slot, WRITABLE);
+                self.set_interest(slot, WRITABLE);
             }
             Sent::Pause(sent, until) => self.hold(slot, reply, sent, until),
             Sent::Over => self.close(slot),
@@ -345,21 +345,21 @@ impl<H: Handler> Server<'_, H> {
                 if reply.close {
                     return self.close(slot);
                 }
-                self.interest(slot, READABLE);
-                self.next(slot);
+                self.set_interest(slot, READABLE);
+                self.answer_pipelined(slot);
             }
         }
     }
 
     /// Handles a pipelined request, if one is buffered.
-    fn next(&mut self, slot: usize) {
+    fn answer_pipelined(&mut self, slot: usize) {
         let Some(connection) = self.connections[slot].as_mut() else {
             return;
         };
         connection.state = State::Reading;
         if !connection.input.is_empty() {
             let input = std::mem::take(&mut connection.input);
-            self.take(slot, &input, wall_ns());
+            self.answer(slot, &input, wall_ns());
         }
     }
 }

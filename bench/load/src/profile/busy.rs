@@ -75,39 +75,29 @@ fn samples(name: &'static str, labels: Labels, index: usize) -> Vec<Sample> {
             ("method", METHODS[index % METHODS.len()].to_owned()),
         ]
     };
-    let one = |suffix: &str, more: Vec<(&'static str, String)>| Sample {
-        name: format!("{name}{suffix}"),
-        labels: common.iter().cloned().chain(more).collect(),
+    let one = |suffix: &str, more: Vec<(&'static str, String)>| {
+        Sample::new(
+            format!("{name}{suffix}"),
+            common.iter().cloned().chain(more).collect(),
+        )
     };
+    let route_and = |name, value: &str| one("", [&route()[..], &[(name, value.into())]].concat());
     match labels {
         Labels::Route => vec![one("", route().into())],
-        Labels::RouteAndCode => CODES
-            .map(|code| {
-                let mut labels = Vec::from(route());
-                labels.push(("code", code.to_owned()));
-                one("", labels)
-            })
-            .into(),
+        Labels::RouteAndCode => CODES.map(|code| route_and("code", code)).into(),
         Labels::Quantile => {
-            let mut all = Vec::from(QUANTILES.map(|quantile| {
-                let mut labels = Vec::from(route());
-                labels.push(("quantile", quantile.to_owned()));
-                one("", labels)
-            }));
-            all.push(one("_sum", route().into()));
-            all.push(one("_count", route().into()));
+            let mut all = Vec::from(QUANTILES.map(|quantile| route_and("quantile", quantile)));
+            all.extend(["_sum", "_count"].map(|suffix| one(suffix, route().into())));
             all
         }
-        Labels::Topic => vec![one(
-            "",
-            vec![
-                (
-                    "topic",
-                    format!("orders.events.v{}.{:08x}", index % 3 + 1, id >> 32),
-                ),
+        Labels::Topic => {
+            let topic = format!("orders.events.v{}.{:08x}", index % 3 + 1, id >> 32);
+            let labels = vec![
+                ("topic", topic),
                 ("partition", index.to_string()),
                 ("group", "fulfilment-settlement-consumer".to_owned()),
-            ],
-        )],
+            ];
+            vec![one("", labels)]
+        }
     }
 }

@@ -79,11 +79,8 @@ fn pod(name: &'static str, labels: Labels, index: usize, out: &mut Vec<Sample>) 
     let id = scatter(index as u64);
     let other = scatter(id);
     let app = APPS[(id % 6) as usize];
-    let node = format!(
-        "ip-10-{}-{}.eu-west-1.compute.internal",
-        index % 64,
-        index / 64 % 250
-    );
+    let (rack, host) = (index % 64, index / 64 % 250);
+    let node = format!("ip-10-{rack}-{host}.eu-west-1.compute.internal");
     let common = vec![
         ("namespace", NAMESPACES[index % 6].to_owned()),
         ("pod", format!("{app}-{:09x}-{:05x}", id >> 28, index)),
@@ -102,19 +99,13 @@ fn pod(name: &'static str, labels: Labels, index: usize, out: &mut Vec<Sample>) 
     let mut add = |more: Vec<(&'static str, String)>| {
         let mut labels = common.clone();
         labels.extend(more);
-        out.push(Sample {
-            name: name.to_owned(),
-            labels,
-        });
+        out.push(Sample::new(name, labels));
     };
     let container = ("container", app.to_owned());
     match labels {
         Labels::Pod => add(Vec::new()),
         Labels::Info => add(vec![
-            (
-                "host_ip",
-                format!("10.{}.{}.17", index % 64, index / 64 % 250),
-            ),
+            ("host_ip", format!("10.{rack}.{host}.17")),
             (
                 "pod_ip",
                 format!("172.20.{}.{}", index / 250 % 250, index % 250),
@@ -141,25 +132,18 @@ fn pod(name: &'static str, labels: Labels, index: usize, out: &mut Vec<Sample>) 
             }
         }
         Labels::Container => add(vec![container]),
-        Labels::ContainerInfo => add(vec![
-            container,
-            (
-                "image_spec",
-                format!("registry.example.com/platform/{app}:v2.{}.1", id % 90),
-            ),
-            (
-                "image",
-                format!("registry.example.com/platform/{app}:v2.{}.1", id % 90),
-            ),
-            (
-                "image_id",
-                format!("registry.example.com/platform/{app}@sha256:{id:016x}{other:016x}"),
-            ),
-            (
-                "container_id",
-                format!("containerd://{other:016x}{id:016x}"),
-            ),
-        ]),
+        Labels::ContainerInfo => {
+            let image = format!("registry.example.com/platform/{app}");
+            let tagged = format!("{image}:v2.{}.1", id % 90);
+            let container_id = format!("containerd://{other:016x}{id:016x}");
+            add(vec![
+                container,
+                ("image_spec", tagged.clone()),
+                ("image", tagged),
+                ("image_id", format!("{image}@sha256:{id:016x}{other:016x}")),
+                ("container_id", container_id),
+            ]);
+        }
         Labels::Resources => {
             for (resource, unit) in [("cpu", "core"), ("memory", "byte")] {
                 add(vec![

@@ -39,6 +39,13 @@ pub(crate) struct Sample {
     pub(crate) labels: Vec<(&'static str, String)>,
 }
 
+impl Sample {
+    fn new(name: impl Into<String>, labels: Vec<(&'static str, String)>) -> Sample {
+        let name = name.into();
+        Sample { name, labels }
+    }
+}
+
 /// One family: what the comments say and its samples in exposed order.
 pub(crate) struct Family {
     pub(crate) name: &'static str,
@@ -57,8 +64,7 @@ pub(crate) fn families(profile: Profile, series: usize) -> Vec<Family> {
 }
 
 /// Finds the smallest number of dimension values (disks, processors, pods) that yields enough
-/// series
-/// and takes the surplus off the family that has most.
+/// series and takes the surplus off the family that has most.
 fn fit(series: usize, make: impl Fn(usize) -> Vec<Family>) -> Vec<Family> {
     let total = |families: &[Family]| families.iter().map(|f| f.samples.len()).sum::<usize>();
     // Every family grows about linearly with its dimension, so two probes give a good first guess.
@@ -104,21 +110,10 @@ mod tests {
                 for sample in families.iter().flat_map(|f| &f.samples) {
                     let mut labels = sample.labels.clone();
                     labels.sort();
-                    assert!(
-                        labels.iter().all(|(_, value)| !value.is_empty()),
-                        "{}",
-                        sample.name
-                    );
-                    assert!(
-                        labels.windows(2).all(|pair| pair[0].0 != pair[1].0),
-                        "label twice in {}",
-                        sample.name
-                    );
-                    assert!(
-                        seen.insert((sample.name.clone(), labels)),
-                        "{profile:?} has {} twice",
-                        sample.name
-                    );
+                    let name = &sample.name;
+                    assert!(labels.iter().all(|(_, value)| !value.is_empty()), "{name}");
+                    assert!(labels.is_sorted_by(|a, b| a.0 < b.0), "{name}: label twice");
+                    assert!(seen.insert((name, labels)), "{profile:?} has {name} twice");
                 }
                 assert_eq!(seen.len(), series, "{profile:?}");
             }

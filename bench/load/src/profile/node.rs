@@ -170,10 +170,7 @@ pub(super) fn families(size: usize) -> Vec<Family> {
 }
 
 fn samples(name: &'static str, labels: Labels, size: usize) -> Vec<Sample> {
-    let plain = |labels| Sample {
-        name: name.to_owned(),
-        labels,
-    };
+    let plain = |labels| Sample::new(name, labels);
     let many = |one: &dyn Fn(usize) -> Vec<(&'static str, String)>| {
         (0..size).map(|i| plain(one(i))).collect::<Vec<_>>()
     };
@@ -195,10 +192,7 @@ fn samples(name: &'static str, labels: Labels, size: usize) -> Vec<Sample> {
             let id = scatter(i as u64);
             vec![
                 ("device", format!("/dev/nvme{}n{}p1", i / 4, i % 4 + 1)),
-                (
-                    "fstype",
-                    if i.is_multiple_of(3) { "xfs" } else { "ext4" }.into(),
-                ),
+                ("fstype", ["xfs", "ext4", "ext4"][i % 3].into()),
                 (
                     "mountpoint",
                     format!("/var/lib/kubelet/pods/{id:016x}/volumes/data-{i}"),
@@ -222,15 +216,7 @@ fn samples(name: &'static str, labels: Labels, size: usize) -> Vec<Sample> {
                 plain(vec![
                     ("name", format!("{stem}-{}.{kind}", unit / UNITS.len())),
                     ("state", state.into()),
-                    (
-                        "type",
-                        if unit.is_multiple_of(2) {
-                            "simple"
-                        } else {
-                            "notify"
-                        }
-                        .into(),
-                    ),
+                    ("type", ["simple", "notify"][unit % 2].into()),
                 ])
             })
             .collect(),
@@ -244,14 +230,8 @@ fn samples(name: &'static str, labels: Labels, size: usize) -> Vec<Sample> {
                 .map(|quantile| plain(vec![("quantile", quantile.into())]))
                 .into_iter()
                 .collect::<Vec<_>>();
-            all.push(Sample {
-                name: format!("{name}_sum"),
-                labels: Vec::new(),
-            });
-            all.push(Sample {
-                name: format!("{name}_count"),
-                labels: Vec::new(),
-            });
+            all.push(Sample::new(format!("{name}_sum"), Vec::new()));
+            all.push(Sample::new(format!("{name}_count"), Vec::new()));
             all
         }
     }
@@ -262,16 +242,13 @@ fn histogram(name: &str, size: usize) -> Vec<Sample> {
     for handler in 0..size {
         let path = ("handler", format!("/api/v1/query_{handler}"));
         for bound in BOUNDS {
-            all.push(Sample {
-                name: format!("{name}_bucket"),
-                labels: vec![path.clone(), ("le", bound.into())],
-            });
+            all.push(Sample::new(
+                format!("{name}_bucket"),
+                vec![path.clone(), ("le", bound.into())],
+            ));
         }
         for suffix in ["sum", "count"] {
-            all.push(Sample {
-                name: format!("{name}_{suffix}"),
-                labels: vec![path.clone()],
-            });
+            all.push(Sample::new(format!("{name}_{suffix}"), vec![path.clone()]));
         }
     }
     all

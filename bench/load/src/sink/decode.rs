@@ -333,4 +333,4 @@ fn put_varint(out: &mut Vec<u8>, mut value: usize) {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

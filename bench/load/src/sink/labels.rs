@@ -3,8 +3,7 @@
 use crate::scheme::{CYCLE, RESPONSES, Shape, label_hash, shape};
 
 /// What a series is to the verifier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Class {
     /// The `up` series.
     Up,
@@ -14,38 +13,18 @@ pub(super) enum Class {
     Responses,
     /// The length of the cycle.
     Cycle,
-    /// Histogram counts of the scheme.
-    Count,
-    /// Machine values of the scheme.
-    Machine,
-    /// Object states of the scheme.
-    Object,
-    /// Full-precision values of the scheme.
-    Busy,
+    /// Any other series of a fleet. Its values follow the scheme.
+    Scheme(Shape),
     /// Not of a fleet; only its order is verified.
+    #[default]
     Foreign,
 }
 
 impl Class {
-    pub(super) const ALL: [Class; 9] = [
-        Class::Up,
-        Class::Automatic,
-        Class::Responses,
-        Class::Cycle,
-        Class::Count,
-        Class::Machine,
-        Class::Object,
-        Class::Busy,
-        Class::Foreign,
-    ];
-
     /// The shape of its values if they follow the scheme.
     pub(super) fn shape(self) -> Option<Shape> {
         match self {
-            Class::Count => Some(Shape::Count),
-            Class::Machine => Some(Shape::Machine),
-            Class::Object => Some(Shape::Object),
-            Class::Busy => Some(Shape::Busy),
+            Class::Scheme(shape) => Some(shape),
             _ => None,
         }
     }
@@ -109,12 +88,7 @@ pub(super) fn classify(pairs: &[(&[u8], &[u8])], target_labels: &[String]) -> Cl
     } else if name == CYCLE.as_bytes() {
         Class::Cycle
     } else {
-        match shape(name) {
-            Shape::Count => Class::Count,
-            Shape::Machine => Class::Machine,
-            Shape::Object => Class::Object,
-            Shape::Busy => Class::Busy,
-        }
+        Class::Scheme(shape(name))
     };
     Classified {
         class,
@@ -141,7 +115,7 @@ pub(super) fn text(pairs: &[(&[u8], &[u8])]) -> String {
 mod tests {
     use super::*;
 
-    fn judged(pairs: &[(&str, &str)]) -> Classified {
+    fn classified(pairs: &[(&str, &str)]) -> Classified {
         let pairs: Vec<_> = pairs
             .iter()
             .map(|(a, b)| (a.as_bytes(), b.as_bytes()))
@@ -157,36 +131,44 @@ mod tests {
             ("scrape_duration_seconds", Class::Automatic),
             (RESPONSES, Class::Responses),
             (CYCLE, Class::Cycle),
-            ("node_load1", Class::Machine),
-            ("x_bucket", Class::Count),
-            ("kube_pod_info", Class::Object),
-            ("app_rpc_seconds_count", Class::Busy),
+            ("node_load1", Class::Scheme(Shape::Machine)),
+            ("x_bucket", Class::Scheme(Shape::Count)),
+            ("kube_pod_info", Class::Scheme(Shape::Object)),
+            ("app_rpc_seconds_count", Class::Scheme(Shape::Busy)),
         ] {
-            assert_eq!(judged(&[("__name__", name), node]).class, class, "{name}");
+            assert_eq!(
+                classified(&[("__name__", name), node]).class,
+                class,
+                "{name}"
+            );
         }
         assert_eq!(
-            judged(&[("__name__", "a"), ("instance", "b:1")]).class,
+            classified(&[("__name__", "a"), ("instance", "b:1")]).class,
             Class::Foreign
         );
     }
 
     #[test]
     fn target_labels_do_not_count_for_the_identity() {
-        let a = judged(&[
+        let a = classified(&[
             ("__name__", "a"),
             ("instance", "x"),
             ("job", "y"),
             ("z", "1"),
         ]);
-        let b = judged(&[("__name__", "a"), ("instance", "q"), ("z", "1")]);
-        let c = judged(&[("__name__", "a"), ("z", "2")]);
+        let b = classified(&[("__name__", "a"), ("instance", "q"), ("z", "1")]);
+        let c = classified(&[("__name__", "a"), ("z", "2")]);
         assert_eq!(a.label_hash_sum, b.label_hash_sum);
         assert_ne!(a.label_hash_sum, c.label_hash_sum);
     }
 
     #[test]
     fn problems() {
-        assert!(judged(&[("__name__", "a"), ("b", "1")]).problem.is_none());
+        assert!(
+            classified(&[("__name__", "a"), ("b", "1")])
+                .problem
+                .is_none()
+        );
         for pairs in [
             &[("__name__", "a"), ("b", "1"), ("b", "1")][..],
             &[("b", "1"), ("__name__", "a"), ("b", "1")],
@@ -194,9 +176,9 @@ mod tests {
             &[("b", "1")],
             &[],
         ] {
-            assert!(judged(pairs).problem.is_some(), "{pairs:?}");
+            assert!(classified(pairs).problem.is_some(), "{pairs:?}");
         }
-        let unsorted = judged(&[("b", "1"), ("__name__", "a")]);
+        let unsorted = classified(&[("b", "1"), ("__name__", "a")]);
         assert_eq!((unsorted.problem, unsorted.unsorted), (None, true));
     }
 }

@@ -125,9 +125,8 @@ impl Sink {
 }
 
 /// `ringscrape load sink`: receives until the duration is over or SIGINT or SIGTERM comes, then
-/// prints
-/// the report as JSON. Exit code 0 if everything was verified, else 1 with the reason on standard
-/// error.
+/// prints the report as JSON. Exit code 0 if everything was verified, else 1 with the reason on
+/// standard error.
 ///
 /// # Errors
 /// As [`Sink::start`], and when the report cannot be written.

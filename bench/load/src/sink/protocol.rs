@@ -104,14 +104,14 @@ impl Decompressor {
         let length = match protocol {
             Protocol::Snappy1 | Protocol::Snappy2 => {
                 let fail = |error: snap::Error| format!("snappy: {error}");
-                let room = self.room(snap::raw::decompress_len(body).map_err(fail)?)?;
+                let room = self.reserve(snap::raw::decompress_len(body).map_err(fail)?)?;
                 self.snappy
                     .decompress(body, &mut self.plain[..room])
                     .map_err(fail)?
             }
             Protocol::Zstd1 => match zstd_safe::get_frame_content_size(body) {
                 Ok(Some(length)) => {
-                    let room = self.room(usize::try_from(length).unwrap_or(usize::MAX))?;
+                    let room = self.reserve(usize::try_from(length).unwrap_or(usize::MAX))?;
                     let fail = |code| format!("zstd: {}", zstd_safe::get_error_name(code));
                     let buffer = &mut self.plain[..room];
                     self.zstd.decompress(buffer, body).map_err(fail)?
@@ -132,11 +132,11 @@ impl Decompressor {
             .take(PLAIN_BYTES_MAX as u64 + 1)
             .read_to_end(&mut self.plain)
             .map_err(fail)?;
-        self.room(self.plain.len())
+        self.reserve(self.plain.len())
     }
 
     /// Makes room for that many bytes.
-    fn room(&mut self, length: usize) -> Result<usize, String> {
+    fn reserve(&mut self, length: usize) -> Result<usize, String> {
         if length > PLAIN_BYTES_MAX {
             return Err(format!("more than {PLAIN_BYTES_MAX} bytes"));
         }

@@ -79,8 +79,8 @@ impl SinkHandler {
             reply.delivery = Delivery::HangUp;
             return reply;
         }
-        let lot = (scatter(self.posts) % 1_000_000) as f64 / 1e4;
-        let refused = lot < self.args.fault_share;
+        let draw = (scatter(self.posts) % 1_000_000) as f64 / 1e4;
+        let refused = draw < self.args.fault_share;
         let mut headers = String::new();
         if !refused || self.args.fault_stored {
             match self.store(request) {
@@ -122,7 +122,7 @@ impl SinkHandler {
         let plain = match self.decompressor.plain(protocol, request.body) {
             Ok(plain) => plain,
             Err(reason) => {
-                self.verifier.refuse();
+                self.verifier.count_bad_request();
                 return refuse("400 Bad Request", &format!("{reason}\n"));
             }
         };

@@ -4,6 +4,8 @@
 //! over them is open-addressed with one tag byte and one u32 per place. Senders repeat the order of
 //! the scrape, so the state after the last one found is tried before the index.
 
+use super::labels::Class;
+
 /// Hash of a series' encoded labels. 64 bits: a million series collide with probability 3e-8.
 pub(super) type Key = u64;
 
@@ -24,7 +26,7 @@ pub(super) struct Series {
     pub(super) target: u32,
     /// Place in the cycle of its last sample, if flag `PLACED` is set.
     pub(super) place: u8,
-    pub(super) class: u8,
+    pub(super) class: Class,
     pub(super) flags: u8,
 }
 

@@ -14,8 +14,6 @@ pub(super) struct Target {
     pub(super) scrapes: Vec<u32>,
     /// Times at which `up` was 0, ascending.
     pub(super) failures: Vec<u32>,
-    /// Counter of its first response that arrived; 0 for none.
-    pub(super) first_n: u64,
     /// Counter of its last response that arrived.
     pub(super) last_n: u64,
     /// How often `up` was 1.
@@ -31,8 +29,7 @@ impl Target {
     }
 
     /// Whether anything explains that a series was away between two of its samples: a failed
-    /// scrape,
-    /// or a scrape without it.
+    /// scrape, or a scrape without it.
     pub(super) fn explains_absence(&self, after: u32, before: u32) -> bool {
         Target::between(&self.failures, after, before) > 0
             || Target::between(&self.scrapes, after, before) > 0

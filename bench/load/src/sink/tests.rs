@@ -84,27 +84,22 @@ fn scrape(slot: i64) -> Vec<Sent> {
         .collect()
 }
 
-fn failed(slot: i64) -> Vec<Sent> {
-    let ms = START_MS + slot * INTERVAL_MS;
-    let mut out = scrape(slot);
-    for sent in &mut out {
-        let up = sent.labels[0].1 == "up";
-        sent.bits = if up { 0f64.to_bits() } else { STALE_NAN };
-        sent.ms = ms;
+/// Twelve scrapes with a failed one in the middle, at index 6. It does not count as a response.
+fn run_with_failure() -> Vec<Vec<Sent>> {
+    let (mut all, mut failed) = (run(12), scrape(6));
+    for sent in all[6..].iter_mut().flatten() {
+        sent.ms += INTERVAL_MS;
     }
-    out
+    failed.iter_mut().for_each(|sent| sent.bits = STALE_NAN);
+    failed[0].bits = 0f64.to_bits();
+    all.insert(6, failed);
+    all
 }
 
-fn take(scrapes: &[Vec<Sent>]) -> Verifier {
+fn verify(scrapes: &[Vec<Sent>]) -> Verifier {
     let mut verifier = Verifier::new(expect());
     for sent in scrapes.iter().flatten() {
-        let labels: Vec<_> = sent
-            .labels
-            .iter()
-            .map(|(a, b)| (a.as_str(), b.as_str()))
-            .collect();
-        let mut bytes = Vec::new();
-        encode::series(&mut bytes, &labels, &[(sent.bits, sent.ms)]);
+        let bytes = encode::request(&[(sent.labels.clone(), vec![(sent.bits, sent.ms)])]);
         verifier
             .request(&bytes, sent.ms.saturating_add(100))
             .unwrap();
@@ -113,7 +108,12 @@ fn take(scrapes: &[Vec<Sent>]) -> Verifier {
 }
 
 fn findings(scrapes: &[Vec<Sent>]) -> Findings {
-    take(scrapes).sweep(i64::MAX)
+    verify(scrapes).sweep(i64::MAX)
+}
+
+/// Names every finding that is not zero.
+fn summary(scrapes: &[Vec<Sent>]) -> String {
+    findings(scrapes).summary()
 }
 
 fn run(slots: i64) -> Vec<Vec<Sent>> {
@@ -126,7 +126,7 @@ const CONSTANT: usize = 4;
 #[test]
 fn a_healthy_stream_has_no_findings() {
     // Three times round the cycle.
-    let verifier = take(&run(50));
+    let verifier = verify(&run(50));
     assert_eq!(verifier.sweep(i64::MAX), Findings::default());
     let completeness = verifier.completeness(1, 4);
     assert_eq!(
@@ -147,14 +147,7 @@ fn gap_of_a_changing_series() {
     for slot in [2, 13, 20] {
         let mut all = run(40);
         all[slot].remove(CHANGING);
-        assert_eq!(
-            findings(&all),
-            Findings {
-                gaps: 1,
-                ..Findings::default()
-            },
-            "{slot}"
-        );
+        assert_eq!(summary(&all), "1 gaps", "{slot}");
     }
 }
 
@@ -163,13 +156,7 @@ fn gap_of_a_constant_series() {
     let mut all = run(20);
     all[7].remove(CONSTANT);
     all[8].remove(CONSTANT);
-    assert_eq!(
-        findings(&all),
-        Findings {
-            gaps: 2,
-            ..Findings::default()
-        }
-    );
+    assert_eq!(summary(&all), "2 gaps");
 }
 
 #[test]
@@ -190,13 +177,8 @@ fn gap_of_exactly_one_cycle() {
 fn lost_scrape() {
     let mut all = run(20);
     all.remove(9);
-    let verifier = take(&all);
-    let expected = Findings {
-        lost_scrapes: 1,
-        gaps: 1,
-        ..Findings::default()
-    };
-    assert_eq!(verifier.sweep(i64::MAX), expected);
+    let verifier = verify(&all);
+    assert_eq!(verifier.sweep(i64::MAX).summary(), "1 gaps, 1 lost scrapes");
     let lost = &verifier.lost[0];
     assert_eq!((lost.from_n, lost.to_n), (10, 10));
     assert_eq!(lost.before_ms, START_MS + 8 * INTERVAL_MS);
@@ -210,7 +192,7 @@ fn a_scraper_that_was_away_is_no_gap() {
     for sent in all[10..].iter_mut().flatten() {
         sent.ms += 50 * INTERVAL_MS;
     }
-    let verifier = take(&all);
+    let verifier = verify(&all);
     assert_eq!(verifier.sweep(i64::MAX), Findings::default());
     assert!(verifier.completeness(1, 4).share < 0.5);
 }
@@ -221,22 +203,14 @@ fn duplicates_same_and_different() {
         let mut all = run(20);
         let again = all[9][index].clone();
         all[9].push(again.clone());
-        let expected = Findings {
-            duplicates_identical: 1,
-            ..Findings::default()
-        };
-        assert_eq!(findings(&all), expected, "{index}");
+        assert_eq!(summary(&all), "1 identical duplicates", "{index}");
     }
     for index in [2, CHANGING, CONSTANT] {
         let mut all = run(20);
         let mut again = all[10][index].clone();
         again.bits ^= 1 << 51;
         all[10].push(again);
-        let expected = Findings {
-            duplicates_different: 1,
-            ..Findings::default()
-        };
-        assert_eq!(findings(&all), expected, "{index}");
+        assert_eq!(summary(&all), "1 different duplicates", "{index}");
     }
 }
 
@@ -245,13 +219,7 @@ fn out_of_order() {
     let mut all = run(20);
     let old = all[5][CONSTANT].clone();
     all[9].push(old);
-    assert_eq!(
-        findings(&all),
-        Findings {
-            out_of_order: 1,
-            ..Findings::default()
-        }
-    );
+    assert_eq!(summary(&all), "1 out of order");
 }
 
 #[test]
@@ -265,14 +233,7 @@ fn swapped_values_under_right_times() {
     assert_eq!(found.wrong_values, 0);
     let mut all = run(20);
     all[10][CHANGING].bits = all[9][CHANGING].bits;
-    assert_eq!(
-        findings(&all),
-        Findings {
-            repeated: 1,
-            gaps: 1,
-            ..Findings::default()
-        }
-    );
+    assert_eq!(summary(&all), "1 gaps, 1 repeated values");
 }
 
 #[test]
@@ -280,30 +241,16 @@ fn wrong_bit_and_inexact_bit() {
     for index in [1, 2, CONSTANT] {
         let mut all = run(20);
         all[9][index].bits ^= 1 << 51;
-        let expected = Findings {
-            wrong_values: 1,
-            ..Findings::default()
-        };
-        let mut found = findings(&all);
-        // The response counter is wrong, so its scrape counts as lost as well.
-        if index == 2 {
-            assert_eq!(found.lost_scrapes, 1);
-            found.lost_scrapes = 0;
-        }
-        assert_eq!(found, expected, "{index}");
+        // A scrape with a wrong response counter also counts as lost.
+        let lost = if index == 2 { "1 lost scrapes, " } else { "" };
+        assert_eq!(summary(&all), format!("{lost}1 wrong values"), "{index}");
     }
     let mut all = run(20);
     all[9][CHANGING].bits = (-5f64).to_bits();
-    assert_eq!(
-        findings(&all),
-        Findings {
-            wrong_values: 1,
-            ..Findings::default()
-        }
-    );
+    assert_eq!(summary(&all), "1 wrong values");
     let mut all = run(20);
     all[9][CONSTANT].bits ^= 1;
-    let verifier = take(&all);
+    let verifier = verify(&all);
     assert_eq!(verifier.sweep(i64::MAX), Findings::default());
     assert_eq!(verifier.totals.inexact, 1);
 }
@@ -323,7 +270,7 @@ fn wrong_label_shows_as_wrong_value() {
 }
 
 #[test]
-fn broken_label_sets_and_strangers() {
+fn unsorted_labels_and_foreign_series() {
     let mut all = run(5);
     all[1][CONSTANT].labels.reverse();
     assert_eq!(findings(&all).wrong_labels, 1);
@@ -348,38 +295,14 @@ fn other_targets_values() {
 }
 
 #[test]
-fn failed_scrape_with_markers_is_fine() {
-    let mut all = run(12);
-    all.truncate(6);
-    all.push(failed(6));
-    // The failed one did not count: number 7 comes a slot later.
-    for slot in 6..12 {
-        let mut next = scrape(slot);
-        next.iter_mut().for_each(|sent| sent.ms += INTERVAL_MS);
-        all.push(next);
-    }
-    let verifier = take(&all);
+fn a_failed_scrape_needs_markers() {
+    let mut all = run_with_failure();
+    let verifier = verify(&all);
     assert_eq!(verifier.sweep(i64::MAX), Findings::default());
     assert_eq!(verifier.totals.markers, 4);
     assert_eq!(verifier.ups_and_downs(), (12, 1));
-}
-
-#[test]
-fn failed_scrape_without_markers() {
-    let mut all = run(6);
-    all.push(vec![failed(6).swap_remove(0)]);
-    for slot in 6..12 {
-        let mut next = scrape(slot);
-        next.iter_mut().for_each(|sent| sent.ms += INTERVAL_MS);
-        all.push(next);
-    }
-    assert_eq!(
-        findings(&all),
-        Findings {
-            missing_markers: 2,
-            ..Findings::default()
-        }
-    );
+    all[6].truncate(1);
+    assert_eq!(summary(&all), "2 missing staleness markers");
 }
 
 #[test]
@@ -390,13 +313,7 @@ fn false_marker() {
         marker.bits = STALE_NAN;
         marker.ms += 5000;
         all[9].push(marker);
-        assert_eq!(
-            findings(&all),
-            Findings {
-                false_markers: 1,
-                ..Findings::default()
-            }
-        );
+        assert_eq!(summary(&all), "1 false staleness markers");
     }
 }
 
@@ -421,15 +338,9 @@ fn series_that_ends_without_a_marker() {
     for scrape in &mut all[15..] {
         scrape.remove(CONSTANT);
     }
-    assert_eq!(
-        findings(&all),
-        Findings {
-            missing_markers: 1,
-            ..Findings::default()
-        }
-    );
+    assert_eq!(summary(&all), "1 missing staleness markers");
     // Not judged while the next scrape is young.
-    let verifier = take(&all);
+    let verifier = verify(&all);
     let young = START_MS + 15 * INTERVAL_MS;
     assert_eq!(verifier.sweep(young), Findings::default());
 }

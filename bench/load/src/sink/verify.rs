@@ -115,7 +115,7 @@ impl Verifier {
     pub fn request(&mut self, bytes: &[u8], now_ms: i64) -> Result<(), DecodeError> {
         self.keys.get_or_insert(KeyKind::Fields);
         let result = self.all_series(WriteRequest::new(bytes), now_ms);
-        self.count_error(result)
+        result.inspect_err(|_| self.count_bad_request())
     }
 
     /// Takes one uncompressed 2.0 request that arrived at `now_ms`.
@@ -128,16 +128,11 @@ impl Verifier {
         let result = WriteRequest::new_v2(bytes, &mut symbols)
             .and_then(|request| self.all_series(request, now_ms));
         self.symbols = symbols;
-        self.count_error(result)
+        result.inspect_err(|_| self.count_bad_request())
     }
 
-    fn count_error(&mut self, result: Result<(), DecodeError>) -> Result<(), DecodeError> {
-        self.findings.bad_requests += u64::from(result.is_err());
-        result
-    }
-
-    /// Counts a request that could not even be decompressed.
-    pub(super) fn refuse(&mut self) {
+    /// Counts a request that could not be decompressed or decoded.
+    pub(super) fn count_bad_request(&mut self) {
         self.findings.bad_requests += 1;
     }
 
@@ -201,19 +196,14 @@ impl Verifier {
         }
         if classified.class == Class::Foreign && !self.expect.allow_foreign {
             self.findings.foreign_series += 1;
-            self.defect(
-                "foreign series",
-                series,
-                0,
-                0,
-                "no target of a fleet has this instance",
-            );
+            let detail = "no target of a fleet has this instance";
+            self.defect("foreign series", series, 0, 0, detail);
         }
         Ok(self.table.insert(Series {
             key,
             identity: identity(classified.label_hash_sum),
             target: self.targets.index(&classified.instance),
-            class: classified.class as u8,
+            class: classified.class,
             ..Series::default()
         }))
     }
@@ -231,17 +221,12 @@ impl Verifier {
         self.totals.samples += 1;
         let Some(at) = self.offset(sample.timestamp_ms) else {
             self.findings.wrong_timestamps += 1;
-            self.defect(
-                "wrong timestamps",
-                series,
-                0,
-                sample.timestamp_ms,
-                "out of range",
-            );
+            let detail = "out of range";
+            self.defect("wrong timestamps", series, 0, sample.timestamp_ms, detail);
             return;
         };
         let state = *self.table.get(index);
-        let class = Class::ALL[state.class as usize];
+        let class = state.class;
         let automatic = matches!(class, Class::Up | Class::Automatic);
         self.totals.automatic += u64::from(automatic);
         let marker = sample.bits == STALE_NAN;
@@ -265,19 +250,19 @@ impl Verifier {
         let mut next = state;
         let returned = state.flags & ENDED != 0;
         if returned && state.last != 0 {
-            self.returned(&state, class, at);
+            self.check_returned(&state, class, at);
         } else if state.last != 0 && class.shape().is_some() {
             self.check_continued(&state, at, series);
         }
         match class {
-            Class::Up => self.up(state.target, value, at),
+            Class::Up => self.count_up(state.target, value, at),
             Class::Automatic | Class::Foreign => {}
-            Class::Responses => self.responses(&state, value, at, series),
-            Class::Cycle => self.length(value, sample, series),
-            Class::Count | Class::Machine | Class::Object | Class::Busy => {
+            Class::Responses => self.check_responses(&state, value, at, series),
+            Class::Cycle => self.check_cycle_length(value, sample, series),
+            Class::Scheme(shape) => {
                 next.flags &= !PLACED;
                 let placed = state.flags & PLACED != 0 && !returned;
-                self.value(&mut next, class, value, placed, at, series);
+                self.check_value(&mut next, shape, value, placed, at, series);
             }
         }
         if returned || state.last == 0 {
@@ -300,64 +285,39 @@ impl Verifier {
         newest: u32,
         series: &TimeSeries<'_>,
     ) {
-        let before = self.ms(newest);
+        let (before, at_ms) = (self.ms(newest), sample.timestamp_ms);
         if at < newest {
             self.findings.out_of_order += 1;
-            self.defect(
-                "out of order",
-                series,
-                before,
-                sample.timestamp_ms,
-                "time goes back",
-            );
+            self.defect("out of order", series, before, at_ms, "time goes back");
             return;
         }
         let ended = state.flags & ENDED != 0;
         let marker = sample.bits == STALE_NAN;
-        let same = if ended || marker {
-            ended && marker
-        } else {
-            match class.shape() {
-                Some(shape) => {
-                    match law(shape, state.identity).check(f64::from_bits(sample.bits)) {
-                        Check::Right(Some(place)) => {
-                            state.flags & PLACED != 0 && place == u32::from(state.place)
-                        }
-                        Check::Right(None) => true,
-                        _ => false,
-                    }
+        let value = f64::from_bits(sample.bits);
+        let same = match class.shape() {
+            _ if ended || marker => ended && marker,
+            Some(shape) => match law(shape, state.identity).check(value) {
+                Check::Right(Some(place)) => {
+                    state.flags & PLACED != 0 && place == u32::from(state.place)
                 }
-                None => {
-                    class != Class::Responses
-                        || read_responses_value(f64::from_bits(sample.bits)).is_some_and(|read| {
-                            read.exact && read.n == self.targets.get(state.target).last_n
-                        })
-                }
-            }
+                check => check == Check::Right(None),
+            },
+            None if class == Class::Responses => read_responses_value(value)
+                .is_some_and(|read| read.exact && read.n == self.targets.get(state.target).last_n),
+            None => true,
         };
-        let (kind, count) = if same {
-            (
-                "identical duplicates",
-                &mut self.findings.duplicates_identical,
-            )
+        let kind = if same {
+            self.findings.duplicates_identical += 1;
+            "identical duplicates"
         } else {
-            (
-                "different duplicates",
-                &mut self.findings.duplicates_different,
-            )
+            self.findings.duplicates_different += 1;
+            "different duplicates"
         };
-        *count += 1;
-        self.defect(
-            kind,
-            series,
-            before,
-            sample.timestamp_ms,
-            "the same time again",
-        );
+        self.defect(kind, series, before, at_ms, "the same time again");
     }
 
     /// Checks a series that came back after its staleness marker.
-    fn returned(&mut self, state: &Series, class: Class, at: u32) {
+    fn check_returned(&mut self, state: &Series, class: Class, at: u32) {
         if class.shape().is_none() {
             return;
         }
@@ -380,13 +340,8 @@ impl Verifier {
         {
             self.findings.missing_markers += 1;
             let (before, at) = (self.ms(state.last), self.ms(at));
-            self.defect(
-                "missing markers",
-                series,
-                before,
-                at,
-                "went on over a failed scrape",
-            );
+            let detail = "went on over a failed scrape";
+            self.defect("missing markers", series, before, at, detail);
         }
     }
 

@@ -257,43 +257,36 @@ mod tests {
         }
     }
 
-    /// A change to a good result, and the shortcoming that it must cause.
-    type Case = (fn(&mut Drilled), &'static str);
+    /// Asserts that `change` gives a good result exactly this shortcoming.
+    #[track_caller]
+    fn causes(shortcoming: &str, change: fn(&mut Drilled)) {
+        let mut result = fine();
+        change(&mut result);
+        assert_eq!(result.shortcomings(), [shortcoming]);
+    }
 
     #[test]
     fn each_shortcoming_is_named() {
         assert_eq!(fine().shortcomings(), Vec::<&str>::new());
-        let cases: [Case; 9] = [
-            (|it| it.complaint = "x".into(), "it ended early"),
-            (|it| it.lost = 1, "samples were lost"),
-            (
-                |it| it.findings = "1 gaps".into(),
-                "the receiver has findings",
-            ),
-            (|it| it.memory_outage_bytes = 121, "memory grew"),
-            (|it| it.slots_missed = 1, "scrapes were missed"),
-            (
-                |it| it.catch_up_seconds = None,
-                "it did not catch up in time",
-            ),
-            (
-                |it| it.catch_up_samples_per_second = 499.0,
-                "catching up was slow",
-            ),
-            (
-                |it| it.lag_seconds.push(1.1),
-                "the lag did not fall all the time",
-            ),
-            (
-                |it| it.other_lag_ms = 1_001.0,
-                "the other receiver's lag grew",
-            ),
-        ];
-        for (spoil, text) in cases {
-            let mut drilled = fine();
-            spoil(&mut drilled);
-            assert_eq!(drilled.shortcomings(), [text]);
-        }
+        causes("it ended early", |it| it.complaint = "x".into());
+        causes("samples were lost", |it| it.lost = 1);
+        causes("the receiver has findings", |it| {
+            it.findings = "1 gaps".into()
+        });
+        causes("memory grew", |it| it.memory_outage_bytes = 121);
+        causes("scrapes were missed", |it| it.slots_missed = 1);
+        causes("it did not catch up in time", |it| {
+            it.catch_up_seconds = None
+        });
+        causes("catching up was slow", |it| {
+            it.catch_up_samples_per_second = 499.0
+        });
+        causes("the lag did not fall all the time", |it| {
+            it.lag_seconds.push(1.1)
+        });
+        causes("the other receiver's lag grew", |it| {
+            it.other_lag_ms = 1_001.0
+        });
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::compare::measure::{Bench, Load};
 use crate::error::Error;
 use crate::output;
 use crate::process::Process;
-use crate::sink::{Sink, SinkArgs, SinkReport, SinkWindow};
+use crate::sink::{Sink, SinkReport, SinkWindow};
 
 /// How often memory and receivers are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -163,7 +163,6 @@ fn arrived(report: &SinkReport) -> u64 {
 pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled, Error> {
     let load = Load {
         fleet: args.fleet(),
-        sink: SinkArgs::default(),
         second_endpoint: true,
         ..Load::default()
     };
@@ -196,17 +195,16 @@ pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled
     let slots = drill.bench.fleet.report(Some(began.elapsed()))?;
 
     // Stopping the fleet is the only way to stop new samples for every agent.
-    let Drill { bench, other } = drill;
-    let Bench {
-        fleet,
-        sink,
-        mut process,
-        ..
-    } = bench;
-    fleet.stop()?;
-    settle(&mut process, &sink, &other, args.scrape_interval)?;
-    let complaint = process.stop(STOP_MAX).err();
-    let (first, other) = (sink.stop()?, other.stop()?);
+    let Drill { mut bench, other } = drill;
+    bench.fleet.stop()?;
+    settle(
+        &mut bench.process,
+        &bench.sink,
+        &other,
+        args.scrape_interval,
+    )?;
+    let complaint = bench.process.stop(STOP_MAX).err();
+    let (first, other) = (bench.sink.stop()?, other.stop()?);
     let mut findings = first.findings;
     // Identical duplicates are reported separately.
     findings.duplicates_identical = 0;

@@ -34,12 +34,8 @@ const ROWS: &[Row<Drilled>] = &[
         format!("{:.3}", it.catch_up_cpu_seconds_per_million)
     }),
     ("lag by 10 s after the return, s", |it| {
-        let lags: Vec<String> = it
-            .lag_seconds
-            .iter()
-            .map(|lag| format!("{lag:.1}"))
-            .collect();
-        lags.join(" ")
+        let lags = it.lag_seconds.iter().map(|lag| format!("{lag:.1}"));
+        Vec::from_iter(lags).join(" ")
     }),
     ("lag falls all the time", |it| {
         let text = if it.lag_falls() { "yes" } else { "no" };
@@ -52,21 +48,16 @@ const ROWS: &[Row<Drilled>] = &[
     ("scrape jitter p99 since, ms", |it| {
         format!("{:.2}", it.jitter_ms)
     }),
-    ("findings", |it| plain(&it.findings)),
+    ("findings", |it| it.findings.clone()),
     ("shortcomings", |it| match it.shortcomings() {
         none if none.is_empty() => "none".into(),
         found => found.join(", "),
     }),
-    ("ended with", |it| plain(&it.complaint)),
+    ("ended with", |it| it.complaint.clone()),
 ];
 
 fn mib(bytes: u64) -> String {
     format!("{:.1}", bytes as f64 / f64::from(1 << 20))
-}
-
-/// Text that stays within its cell.
-fn plain(text: &str) -> String {
-    text.replace('|', "/").replace('\n', " ")
 }
 
 pub(super) fn markdown(record: &DrillRecord) -> String {

@@ -3,17 +3,18 @@
 use super::*;
 use proptest::prelude::*;
 
-pub(crate) type Plain = (Vec<(String, String)>, Vec<(u64, i64)>);
+/// Labels, and samples as value bits with their time in ms.
+pub(crate) type OwnedSeries = (Vec<(String, String)>, Vec<(u64, i64)>);
 
-fn read(bytes: &[u8]) -> Result<Vec<Plain>> {
+fn read(bytes: &[u8]) -> Result<Vec<OwnedSeries>> {
     read_all(WriteRequest::new(bytes))
 }
 
-fn read_v2(bytes: &[u8]) -> Result<Vec<Plain>> {
+fn read_v2(bytes: &[u8]) -> Result<Vec<OwnedSeries>> {
     read_all(WriteRequest::new_v2(bytes, &mut SymbolTable::default())?)
 }
 
-fn read_all(mut request: WriteRequest<'_>) -> Result<Vec<Plain>> {
+fn read_all(mut request: WriteRequest<'_>) -> Result<Vec<OwnedSeries>> {
     let mut all = Vec::new();
     while let Some(series) = request.next_series()? {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -30,19 +31,7 @@ fn read_all(mut request: WriteRequest<'_>) -> Result<Vec<Plain>> {
     Ok(all)
 }
 
-fn write(all: &[Plain]) -> Vec<u8> {
-    let mut out = Vec::new();
-    for (labels, samples) in all {
-        let labels: Vec<_> = labels
-            .iter()
-            .map(|(a, b)| (a.as_str(), b.as_str()))
-            .collect();
-        encode::series(&mut out, &labels, samples);
-    }
-    out
-}
-
-fn any_series() -> impl Strategy<Value = Vec<Plain>> {
+fn any_series() -> impl Strategy<Value = Vec<OwnedSeries>> {
     let label = ("[a-z_]{1,200}", "[ -~]{0,40}");
     let sample = (any::<u64>(), any::<i64>());
     let one = (
@@ -55,14 +44,14 @@ fn any_series() -> impl Strategy<Value = Vec<Plain>> {
 proptest! {
     #[test]
     fn reads_what_was_written(all in any_series()) {
-        prop_assert_eq!(read(&write(&all)), Ok(all.clone()));
+        prop_assert_eq!(read(&encode::request(&all)), Ok(all.clone()));
         prop_assert_eq!(read_v2(&encode::request_v2(&all)), Ok(all));
     }
 
     /// A series has one key of either kind, in whichever version it comes, and no two share one.
     #[test]
     fn keys_are_those_of_the_labels(all in any_series()) {
-        let (one, two) = (write(&all), encode::request_v2(&all));
+        let (one, two) = (encode::request(&all), encode::request_v2(&all));
         let mut table = SymbolTable::default();
         for kind in [KeyKind::Fields, KeyKind::Symbols] {
             let mut seen = std::collections::HashMap::new();
@@ -77,18 +66,18 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_end(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let _ = read(&bytes);
         let _ = read_v2(&bytes);
     }
 
     #[test]
-    fn damaged_requests_end(
+    fn damaged_requests_do_not_panic(
         all in any_series(), at in any::<prop::sample::Index>(), byte in any::<u8>(),
         cut in any::<prop::sample::Index>(),
     ) {
         for (mut bytes, read) in [
-            (write(&all), read as fn(&[u8]) -> Result<Vec<Plain>>),
+            (encode::request(&all), read as fn(&[u8]) -> Result<Vec<OwnedSeries>>),
             (encode::request_v2(&all), read_v2),
         ] {
             if !bytes.is_empty() {
@@ -185,47 +174,52 @@ pub(crate) mod encode {
         out.extend_from_slice(bytes);
     }
 
-    /// One time series with (bits, ms) samples, as field 1 of a request.
-    pub(crate) fn series(out: &mut Vec<u8>, labels: &[(&str, &str)], samples: &[(u64, i64)]) {
-        let mut body = Vec::new();
-        for (name, value) in labels {
-            let mut label = Vec::new();
-            field(&mut label, 1, name.as_bytes());
-            field(&mut label, 2, value.as_bytes());
-            field(&mut body, 1, &label);
-        }
+    fn put_samples(series: &mut Vec<u8>, samples: &[(u64, i64)]) {
         for (bits, ms) in samples {
             let mut sample = vec![1 << 3 | 1];
             sample.extend_from_slice(&bits.to_le_bytes());
             sample.push(2 << 3);
             varint(&mut sample, *ms as u64);
-            field(&mut body, 2, &sample);
+            field(series, 2, &sample);
         }
-        field(out, 1, &body);
     }
 
-    /// A 2.0 request with these time series, each text a symbol of its own, symbol 0 empty.
-    pub(crate) fn request_v2(all: &[super::Plain]) -> Vec<u8> {
-        let (mut symbols, mut series) = (vec![0x22, 0], Vec::new());
-        let mut count = 1;
+    /// A 1.0 request.
+    pub(crate) fn request(all: &[super::OwnedSeries]) -> Vec<u8> {
+        let mut out = Vec::new();
         for (labels, samples) in all {
-            let (mut body, mut references) = (Vec::new(), Vec::new());
-            for text in labels.iter().flat_map(|(name, value)| [name, value]) {
-                field(&mut symbols, 4, text.as_bytes());
-                varint(&mut references, count);
-                count += 1;
+            let mut series = Vec::new();
+            for (name, value) in labels {
+                let mut label = Vec::new();
+                field(&mut label, 1, name.as_bytes());
+                field(&mut label, 2, value.as_bytes());
+                field(&mut series, 1, &label);
             }
-            field(&mut body, 1, &references);
-            for (bits, ms) in samples {
-                let mut sample = vec![1 << 3 | 1];
-                sample.extend_from_slice(&bits.to_le_bytes());
-                sample.push(2 << 3);
-                varint(&mut sample, *ms as u64);
-                field(&mut body, 2, &sample);
-            }
-            field(&mut series, 5, &body);
+            put_samples(&mut series, samples);
+            field(&mut out, 1, &series);
         }
-        symbols.extend(series);
-        symbols
+        out
+    }
+
+    /// A 2.0 request. Symbol 0 is empty, equal names share a symbol, and each value has its own.
+    pub(crate) fn request_v2(all: &[super::OwnedSeries]) -> Vec<u8> {
+        let (mut symbols, mut body) = (vec![""], Vec::new());
+        for (labels, samples) in all {
+            let (mut series, mut references) = (Vec::new(), Vec::new());
+            for (name, value) in labels {
+                symbols.extend([name.as_str(), value]);
+                let first = symbols.iter().position(|symbol| symbol == name).unwrap();
+                varint(&mut references, first as u64);
+                varint(&mut references, symbols.len() as u64 - 1);
+            }
+            field(&mut series, 1, &references);
+            put_samples(&mut series, samples);
+            field(&mut body, 5, &series);
+        }
+        let mut out = Vec::new();
+        for symbol in symbols {
+            field(&mut out, 4, symbol.as_bytes());
+        }
+        [out, body].concat()
     }
 }

@@ -1,7 +1,6 @@
 //! Scans all series for the defects that only show when a whole target is considered.
 
 use super::{CHANGING, ENDED, Verifier};
-use crate::sink::labels::Class;
 use crate::sink::report::{Completeness, Findings};
 use crate::sink::table::Series;
 use crate::sink::targets::Target;
@@ -23,16 +22,10 @@ impl Verifier {
     /// scrape arrive in any order. Costs a pass over all series.
     pub fn sweep(&self, settled_ms: i64) -> Findings {
         let mut findings = self.findings;
-        let settled = self
-            .base_ms
-            .and_then(|base| u32::try_from(settled_ms.saturating_sub(base)).ok())
-            .unwrap_or(if self.base_ms.is_some_and(|base| settled_ms > base) {
-                u32::MAX
-            } else {
-                0
-            });
+        let since = |base| settled_ms.saturating_sub(base).clamp(0, u32::MAX.into()) as u32;
+        let settled = self.base_ms.map_or(0, since);
         for state in self.table.iter() {
-            if Class::ALL[state.class as usize].shape().is_none() || state.last == 0 {
+            if state.class.shape().is_none() || state.last == 0 {
                 continue;
             }
             let target = self.targets.get(state.target);

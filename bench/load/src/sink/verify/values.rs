@@ -1,9 +1,8 @@
 //! Checks a sample's value and derives which response of its target it came from.
 
 use super::{CHANGING, PLACED, Verifier};
-use crate::scheme::{CYCLE_MAX, Check, law, read_responses_value};
+use crate::scheme::{CYCLE_MAX, Check, Shape, law, read_responses_value};
 use crate::sink::decode::{Sample, TimeSeries};
-use crate::sink::labels::Class;
 use crate::sink::report::LostScrapes;
 use crate::sink::table::Series;
 use crate::sink::targets::Target;
@@ -11,7 +10,7 @@ use crate::sink::targets::Target;
 const LOST_MAX: usize = 10_000;
 
 impl Verifier {
-    pub(super) fn up(&mut self, target: u32, value: f64, at: u32) {
+    pub(super) fn count_up(&mut self, target: u32, value: f64, at: u32) {
         let target = self.targets.get_mut(target);
         if value == 1.0 {
             target.ups += 1;
@@ -20,7 +19,7 @@ impl Verifier {
         }
     }
 
-    pub(super) fn responses(
+    pub(super) fn check_responses(
         &mut self,
         state: &Series,
         value: f64,
@@ -33,91 +32,65 @@ impl Verifier {
         let read = read_responses_value(value).filter(|read| Some(read.target) == target.number);
         let Some(read) = read else {
             self.findings.wrong_values += 1;
-            return self.defect(
-                "wrong values",
-                series,
-                before_ms,
-                at_ms,
-                "not this target's count",
-            );
+            let detail = "not this target's count";
+            return self.defect("wrong values", series, before_ms, at_ms, detail);
         };
         self.totals.inexact += u64::from(!read.exact);
         let n = read.n;
         Target::add(&mut target.scrapes, at);
         let last = target.last_n;
         target.last_n = n.max(last);
-        if last == 0 {
-            target.first_n = n;
+        let (kind, detail) = if last == 0 || n == last + 1 {
+            return;
         } else if n == last {
             self.findings.repeated += 1;
-            self.defect(
-                "repeated values",
-                series,
-                before_ms,
-                at_ms,
-                "the same response again",
-            );
+            ("repeated values", "the same response again")
         } else if n < last {
             self.findings.swapped += 1;
-            self.defect(
-                "swapped values",
-                series,
-                before_ms,
-                at_ms,
-                "an older response",
-            );
-        } else if n > last + 1 {
+            ("swapped values", "an older response")
+        } else {
             self.findings.lost_scrapes += n - last - 1;
-            let lost = LostScrapes {
-                instance: target.instance.clone(),
-                from_n: last + 1,
-                to_n: n - 1,
-                before_ms,
-                after_ms: at_ms,
-            };
             if self.lost.len() < LOST_MAX {
-                self.lost.push(lost);
+                self.lost.push(LostScrapes {
+                    instance: target.instance.clone(),
+                    from_n: last + 1,
+                    to_n: n - 1,
+                    before_ms,
+                    after_ms: at_ms,
+                });
             }
-            self.defect(
-                "lost scrapes",
-                series,
-                before_ms,
-                at_ms,
-                "responses are missing",
-            );
-        }
+            ("lost scrapes", "responses are missing")
+        };
+        self.defect(kind, series, before_ms, at_ms, detail);
     }
 
-    pub(super) fn length(&mut self, value: f64, sample: Sample, series: &TimeSeries<'_>) {
+    pub(super) fn check_cycle_length(
+        &mut self,
+        value: f64,
+        sample: Sample,
+        series: &TimeSeries<'_>,
+    ) {
         let whole = value.fract() == 0.0 && (1.0..=f64::from(CYCLE_MAX)).contains(&value);
         if whole && (self.cycle == 0 || f64::from(self.cycle) == value) {
             self.cycle = value as u32;
         } else {
             self.findings.wrong_values += 1;
-            self.defect(
-                "wrong values",
-                series,
-                0,
-                sample.timestamp_ms,
-                "another cycle length",
-            );
+            let detail = "another cycle length";
+            self.defect("wrong values", series, 0, sample.timestamp_ms, detail);
         }
     }
 
     /// Verifies a value of the scheme and remembers its place; `placed` says that the place before
     /// is known and the series has not been away since.
-    pub(super) fn value(
+    pub(super) fn check_value(
         &mut self,
         next: &mut Series,
-        class: Class,
+        shape: Shape,
         value: f64,
         placed: bool,
         at: u32,
         series: &TimeSeries<'_>,
     ) {
-        let shape = class
-            .shape()
-            .expect("BUG: called for classes of the scheme only");
         let (before_ms, at_ms) = (self.ms(next.last), self.ms(at));
         let place = match law(shape, next.identity).check(value) {
             Check::Right(place) => place,

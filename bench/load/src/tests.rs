@@ -1,18 +1,17 @@
 //! Tests fleet and sink together through a minimal scraper, with and without injected faults.
 
-// Clippy does not recognise the helpers as test code.
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use ringscrape_load::Profile;
-use ringscrape_load::demo::{self, DemoArgs};
-use ringscrape_load::fleet::{Fleet, FleetArgs};
-use ringscrape_load::scheme::STALE_NAN;
-use ringscrape_load::sink::{Protocol, Sink, SinkArgs};
+use crate::Profile;
+use crate::demo::{self, DemoArgs};
+use crate::fleet::{Fleet, FleetArgs};
+use crate::portrait::sample_lines;
+use crate::scheme::STALE_NAN;
+use crate::sink::decode::tests::{OwnedSeries, encode};
+use crate::sink::{Protocol, Sink, SinkArgs};
 
 const INTERVAL_MS: i64 = 10_000;
 const START_MS: i64 = 1_700_000_000_000;
@@ -46,6 +45,16 @@ struct Target {
     address: SocketAddr,
     path: String,
     instance: String,
+}
+
+impl Target {
+    fn labels(&self, metric: &str) -> Labels {
+        Labels::from([
+            ("__name__".into(), metric.into()),
+            ("instance".into(), self.instance.clone()),
+            ("job".into(), "fleet".into()),
+        ])
+    }
 }
 
 fn targets(fleet: &Fleet) -> Vec<Target> {
@@ -83,97 +92,23 @@ fn scrape(target: &Target, headers: &str) -> Option<Vec<(Labels, f64)>> {
         text = String::from_utf8(body).unwrap();
     }
     assert_eq!(head.contains("openmetrics"), text.ends_with("# EOF\n"));
-    let samples = text
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .map(|line| {
-            let (series, value) = line.rsplit_once(' ').unwrap();
-            let (name, rest) = series.split_once('{').unwrap_or((series, "}"));
-            let mut labels = Labels::from([
-                ("__name__".to_owned(), name.to_owned()),
-                ("instance".to_owned(), target.instance.clone()),
-                ("job".to_owned(), "fleet".to_owned()),
-            ]);
-            for pair in rest
-                .strip_suffix('}')
-                .unwrap()
-                .split("\",")
-                .filter(|pair| !pair.is_empty())
-            {
-                let (name, value) = pair.split_once("=\"").unwrap();
-                labels.insert(name.to_owned(), value.trim_end_matches('"').to_owned());
-            }
-            (labels, value.parse().unwrap())
-        });
+    let samples = sample_lines(&text).into_iter().map(|(series, value)| {
+        let (name, rest) = series.split_once('{').unwrap_or((series, "}"));
+        let mut labels = target.labels(name);
+        for pair in rest.strip_suffix('}').unwrap().split_terminator("\",") {
+            let (name, value) = pair.split_once("=\"").unwrap();
+            labels.insert(name.to_owned(), value.trim_end_matches('"').to_owned());
+        }
+        (labels, value.parse().unwrap())
+    });
     Some(samples.collect())
 }
 
-fn field(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
-    out.push(number << 3 | 2);
-    varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-fn varint(out: &mut Vec<u8>, mut left: u64) {
-    while left >= 0x80 {
-        out.push(left as u8 | 0x80);
-        left >>= 7;
-    }
-    out.push(left as u8);
-}
-
-/// Samples of one time as one remote write 1.0 request.
-fn message(samples: &[(Labels, f64)], ms: i64) -> Vec<u8> {
-    let mut request = Vec::new();
-    for (labels, value) in samples {
-        let mut series = Vec::new();
-        for (name, value) in labels {
-            let mut label = Vec::new();
-            field(&mut label, 1, name.as_bytes());
-            field(&mut label, 2, value.as_bytes());
-            field(&mut series, 1, &label);
-        }
-        field(&mut series, 2, &sample(*value, ms));
-        field(&mut request, 1, &series);
-    }
-    request
-}
-
-/// Samples of one time as one remote write 2.0 request.
-fn message_v2(samples: &[(Labels, f64)], ms: i64) -> Vec<u8> {
-    let mut symbols = vec![String::new()];
-    let mut all = Vec::new();
-    for (labels, value) in samples {
-        let mut references = Vec::new();
-        for text in labels.iter().flat_map(|(name, value)| [name, value]) {
-            let known = symbols.iter().position(|symbol| symbol == text);
-            let index = known.unwrap_or_else(|| {
-                symbols.push(text.clone());
-                symbols.len() - 1
-            });
-            varint(&mut references, index as u64);
-        }
-        let mut series = Vec::new();
-        field(&mut series, 1, &references);
-        field(&mut series, 2, &sample(*value, ms));
-        all.push(series);
-    }
-    let mut request = Vec::new();
-    for symbol in symbols {
-        field(&mut request, 4, symbol.as_bytes());
-    }
-    for series in all {
-        field(&mut request, 5, &series);
-    }
-    request
-}
-
-fn sample(value: f64, ms: i64) -> Vec<u8> {
-    let mut sample = vec![9];
-    sample.extend_from_slice(&value.to_bits().to_le_bytes());
-    sample.push(16);
-    varint(&mut sample, ms as u64);
-    sample
+/// The series of one scrape, for the encoder.
+fn series(samples: &[(Labels, f64)], ms: i64) -> Vec<OwnedSeries> {
+    let one =
+        |(labels, value): (Labels, f64)| (Vec::from_iter(labels), vec![(value.to_bits(), ms)]);
+    samples.iter().cloned().map(one).collect()
 }
 
 fn snappy(message: &[u8]) -> Vec<u8> {
@@ -181,7 +116,7 @@ fn snappy(message: &[u8]) -> Vec<u8> {
 }
 
 fn write(address: SocketAddr, samples: &[(Labels, f64)], ms: i64) -> u16 {
-    post(address, &snappy(&message(samples, ms)))
+    post(address, &snappy(&encode::request(&series(samples, ms))))
 }
 
 fn post(address: SocketAddr, body: &[u8]) -> u16 {
@@ -214,13 +149,7 @@ fn agent(fleet: &Fleet, sink: &Sink, slots: i64, headers: &str) {
             for gone in last.difference(&now) {
                 samples.push((gone.clone(), f64::from_bits(STALE_NAN)));
             }
-            let labels = [
-                ("__name__", "up"),
-                ("instance", &target.instance),
-                ("job", "fleet"),
-            ];
-            let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            samples.push((Labels::from(labels), up));
+            samples.push((target.labels("up"), up));
             while write(sink.address(), &samples, ms) != 204 {}
             *last = now;
         }
@@ -307,11 +236,8 @@ fn churned_series_come_back_after_a_cycle() {
 #[test]
 fn faults_do_not_count_as_responses() {
     let mut args = fleet_args();
-    (
-        args.faults.status_500,
-        args.faults.truncate,
-        args.faults.every,
-    ) = (50.0, 50.0, 3);
+    (args.faults.status_500, args.faults.truncate) = (50.0, 50.0);
+    args.faults.every = 3;
     let fleet = Fleet::start(&args).unwrap();
     let sink = Sink::start(&sink_args()).unwrap();
     agent(&fleet, &sink, 12, GZIP);
@@ -380,8 +306,8 @@ fn a_series_goes_on_from_one_protocol_to_the_next() {
         for slot in 0..9i64 {
             for target in &targets {
                 let samples = scrape(target, "").unwrap();
-                let ms = START_MS + slot * INTERVAL_MS;
-                let (v1, v2) = (message(&samples, ms), message_v2(&samples, ms));
+                let all = series(&samples, START_MS + slot * INTERVAL_MS);
+                let (v1, v2) = (encode::request(&all), encode::request_v2(&all));
                 let (headers, body) = match (slot + first) % 3 {
                     0 => ("", snappy(&v1)),
                     1 => (ZSTD, zstd::bulk::compress(&v1, 1).unwrap()),
@@ -427,23 +353,14 @@ fn protocols_that_are_not_taken_are_answered_with_415() {
 fn bad_requests_are_refused_and_counted() {
     let sink = Sink::start(&sink_args()).unwrap();
     assert_eq!(post(sink.address(), b"not snappy"), 400);
-    let broken = snap::raw::Encoder::new()
-        .compress_vec(&[0x0a, 0x05, 0x0a])
-        .unwrap();
-    assert_eq!(post(sink.address(), &broken), 400);
+    assert_eq!(post(sink.address(), &snappy(&[0x0a, 0x05, 0x0a])), 400);
     // A snappy header that promises 4 GiB.
     assert_eq!(
         post(sink.address(), &[0xff, 0xff, 0xff, 0xff, 0x0f, 0x00]),
         400
     );
-    assert_eq!(
-        http(
-            sink.address(),
-            b"POST / HTTP/1.1\r\nContent-Length: 9999999999\r\n\r\n"
-        )
-        .0,
-        413
-    );
+    let too_long = b"POST / HTTP/1.1\r\nContent-Length: 9999999999\r\n\r\n";
+    assert_eq!(http(sink.address(), too_long).0, 413);
     assert_eq!(http(sink.address(), b"nonsense\r\n\r\n").0, 400);
     assert_eq!(get(sink.address(), "/nothing", "").0, 404);
     let got = sink.stop().unwrap();
@@ -475,6 +392,7 @@ fn a_demo_whose_engine_dies_says_so() {
     let args = DemoArgs {
         targets: 2,
         series: 10,
+        web_port: 0,
         engine: Some("/bin/false".into()),
         ..DemoArgs::default()
     };
