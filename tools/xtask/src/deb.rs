@@ -49,8 +49,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     if !built.is_empty() {
         return;
     }
-    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-    let target = root.join(target);
+    let target = run::target_dir(root);
     match pack(
         root,
         &target.join("release/ringscrape"),
@@ -70,7 +69,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
 /// A file cannot be copied, or `dpkg` cannot do it.
 fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
     let tree = folder.join("ringscrape");
-    let _not_there = fs::remove_dir_all(&tree);
+    let _ = fs::remove_dir_all(&tree);
     let put = |from: &Path, to: &str, mode: u32| {
         let to = tree.join(to);
         let parent = to.parent().unwrap_or(&tree);
@@ -85,7 +84,7 @@ fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
     put(program, "usr/bin/ringscrape", 0o755)?;
     let of_dpkg = |program: &str, words: &[&str]| run::output(Command::new(program).args(words));
     let architecture = of_dpkg("dpkg", &["--print-architecture"])?;
-    // What it was linked with here.
+    // The package depends on the libc that the program was linked with.
     let libc = of_dpkg(
         "dpkg-query",
         &["--show", "--showformat=${Version}", "libc6"],
@@ -133,7 +132,7 @@ mod tests {
             run::output(Command::new("dpkg-deb").args(words).arg(package)).expect("it can be read")
         };
         let (info, contents) = (look(&["--info"]), look(&["--contents"]));
-        let _in_the_way = fs::remove_dir_all(&folder);
+        let _ = fs::remove_dir_all(&folder);
         assert!(info.contains("Package: ringscrape\n"), "{info}");
         assert!(
             !info.contains("LIBC") && !info.contains("VERSION"),

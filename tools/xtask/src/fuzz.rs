@@ -42,20 +42,13 @@ pub(crate) fn run(root: &Path, seconds: u32, report: &mut Report) {
         return;
     }
     for pair in TARGETS.chunks(2) {
-        let results: Vec<Vec<String>> = std::thread::scope(|scope| {
-            let started: Vec<_> = pair
-                .iter()
-                .map(|name| scope.spawn(|| fuzz(root, name, seconds)))
-                .collect();
-            let panicked = |_| vec!["the runner panicked".to_owned()];
-            started
-                .into_iter()
-                .map(|t| t.join().unwrap_or_else(panicked))
-                .collect()
+        std::thread::scope(|scope| {
+            let start = |&name| (name, scope.spawn(move || fuzz(root, name, seconds)));
+            for (name, thread) in Vec::from_iter(pair.iter().map(start)) {
+                let complaints = thread.join().expect("BUG: the runner panicked");
+                report.step(&format!("fuzz {name} for {seconds} s"), &complaints);
+            }
         });
-        for (name, complaints) in pair.iter().zip(results) {
-            report.step(&format!("fuzz {name} for {seconds} s"), &complaints);
-        }
     }
 }
 
@@ -63,30 +56,18 @@ fn folder(root: &Path) -> PathBuf {
     root.join("target").join("fuzz")
 }
 
-/// Builds all targets in the time that others leave; returns what went wrong.
+/// Builds all targets at idle priority, and returns what went wrong.
 pub(crate) fn build(root: &Path) -> Vec<String> {
-    match build_command(root) {
-        Ok(command) => run::shown(&mut run::in_idle_time(&command)),
-        Err(error) => vec![error],
-    }
-}
-
-/// What builds all targets.
-///
-/// # Errors
-/// The lock file cannot be copied.
-pub(crate) fn build_command(root: &Path) -> Result<Command, String> {
-    let project = root.join("tests").join("fuzz");
+    let project = root.join("tests/fuzz");
     // The same versions as everything else is tested with.
-    std::fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock"))
-        .map_err(|error| format!("cannot copy Cargo.lock: {error}"))?;
-    let mut command = run::cargo(
-        &project,
-        &["build", "--release", "--bins", "--target", PLATFORM],
-    );
+    if let Err(error) = std::fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock")) {
+        return vec![format!("cannot copy Cargo.lock: {error}")];
+    }
+    let mut command = run::cargo(&project, &["build", "--release", "--bins"]);
+    command.args(["--target", PLATFORM]);
     command.arg("--target-dir").arg(folder(root));
     command.env("RUSTFLAGS", FLAGS).env("RUSTC_BOOTSTRAP", "1");
-    Ok(command)
+    run::shown(&mut run::in_idle_time(&command))
 }
 
 fn fuzz(root: &Path, name: &str, seconds: u32) -> Vec<String> {

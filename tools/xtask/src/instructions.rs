@@ -29,22 +29,19 @@ pub(crate) enum Purpose {
     /// Compare them with the budget; without valgrind that is a failure.
     Compare,
     /// Like `Compare`, but a missing valgrind is only noted.
-    CompareIfThere,
+    CompareIfInstalled,
     /// Make them the budget.
     Update,
 }
 
-/// Whether valgrind is there.
-pub(crate) fn are_countable() -> bool {
-    run::output(Command::new("valgrind").arg("--version")).is_ok()
-}
-
 /// Counts all workloads.
 pub(crate) fn run(root: &Path, purpose: Purpose, report: &mut Report) {
-    if !are_countable() {
+    if run::output(Command::new("valgrind").arg("--version")).is_err() {
         let text = "valgrind is missing (Debian: apt-get install valgrind)";
         match purpose {
-            Purpose::CompareIfThere => report.note(&format!("instructions not counted: {text}")),
+            Purpose::CompareIfInstalled => {
+                report.note(&format!("instructions not counted: {text}"))
+            }
             _ => report.step("instructions", &[text.to_owned()]),
         }
         return;
@@ -56,10 +53,8 @@ pub(crate) fn run(root: &Path, purpose: Purpose, report: &mut Report) {
     let path = root.join(BUDGET);
     if purpose == Purpose::Update {
         let written = std::fs::write(&path, text_of(&counts));
-        let complaints = written
-            .err()
-            .map(|error| format!("cannot write {BUDGET}: {error}"));
-        return report.step("instructions", &complaints.into_iter().collect::<Vec<_>>());
+        let written = written.map_err(|error| format!("cannot write {BUDGET}: {error}"));
+        return report.step("instructions", written.err().as_slice());
     }
     let budget = std::fs::read_to_string(&path).unwrap_or_default();
     let verdict = compare(&read(&budget), &counts);
@@ -71,26 +66,15 @@ pub(crate) fn run(root: &Path, purpose: Purpose, report: &mut Report) {
 
 type Counts = BTreeMap<String, f64>;
 
-/// What builds the workloads.
-pub(crate) fn build_command(root: &Path) -> Command {
-    let words = [
-        "build",
-        "--release",
-        "--package",
-        "ringscrape-micro",
-        "--example",
-        "workloads",
-    ];
-    run::cargo(root, &words)
-}
-
 fn count_all(root: &Path) -> Result<Counts, String> {
-    let complaints = run::shown(&mut run::in_idle_time(&build_command(root)));
+    let mut build = run::cargo(root, &["build", "--release", "--example=workloads"]);
+    let complaints = run::shown(&mut run::in_idle_time(
+        build.arg("--package=ringscrape-micro"),
+    ));
     if let Some(complaint) = complaints.first() {
         return Err(format!("the workloads do not build: {complaint}"));
     }
-    let target = std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| root.join("target"), |dir| root.join(dir));
+    let target = run::target_dir(root);
     let program = target.join("release").join("examples").join("workloads");
     let names = run::output(&mut Command::new(&program))?;
     let mut counts = Counts::new();

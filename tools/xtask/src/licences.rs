@@ -38,10 +38,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     let fuzz = root.join("tests").join("fuzz");
     let mut complaints = Vec::new();
     for project in [root, &fuzz] {
-        let arguments = ["metadata", "--format-version", "1"];
-        match run::output(&mut run::cargo(project, &arguments))
-            .and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()))
-        {
+        match run::metadata(project, &[]) {
             Ok(metadata) => complaints.extend(refused(&metadata)),
             Err(error) => complaints.push(error),
         }

@@ -12,7 +12,8 @@ const SLOWEST: usize = 20;
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     passed: usize,
-    ignored: usize,
+    /// Tests that were left out because of `#[ignore]`.
+    pub(crate) ignored: usize,
     failures: Vec<String>,
     notes: Vec<String>,
     /// Steps and suites.
@@ -63,7 +64,7 @@ impl Report {
         result
     }
 
-    /// Adds what was counted beside this one.
+    /// Adds the report of another thread.
     pub(crate) fn merge(&mut self, other: Self) {
         self.passed += other.passed;
         self.ignored += other.ignored;
@@ -85,10 +86,6 @@ impl Report {
         say("");
         for note in &self.notes {
             say(&format!("note: {note}"));
-        }
-        if self.ignored > 0 {
-            let ignored = self.ignored;
-            say(&format!("note: {ignored} more tests run with --deep"));
         }
         for failure in &self.failures {
             say(&format!("failed: {failure}"));

@@ -1,7 +1,7 @@
 //! Runs commands and gives their result or their output.
 
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
@@ -17,9 +17,20 @@ pub(crate) fn cargo(root: &Path, arguments: &[&str]) -> Command {
     command
 }
 
+/// The folder that cargo builds in.
+pub(crate) fn target_dir(root: &Path) -> PathBuf {
+    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// The output of `cargo metadata` with these flags.
+pub(crate) fn metadata(root: &Path, flags: &[&str]) -> Result<serde_json::Value, String> {
+    let text = output(cargo(root, &["metadata", "--format-version=1"]).args(flags))?;
+    serde_json::from_str(&text).map_err(|error| error.to_string())
+}
+
 /// Wraps a command to run under `SCHED_IDLE` (sched(7)), if `chrt` is there.
 pub(crate) fn in_idle_time(command: &Command) -> Command {
-    static CAN: LazyLock<bool> = LazyLock::new(|| {
+    static HAS_CHRT: LazyLock<bool> = LazyLock::new(|| {
         let can = output(Command::new("chrt").args(["--idle", "0", "true"]));
         if let Err(error) = &can {
             say(&format!(
@@ -28,32 +39,22 @@ pub(crate) fn in_idle_time(command: &Command) -> Command {
         }
         can.is_ok()
     });
-    if !*CAN {
-        return same(Command::new(command.get_program()), command);
+    if !*HAS_CHRT {
+        return with_settings_of(Command::new(command.get_program()), command);
     }
     let mut idle = Command::new("chrt");
     idle.args(["--idle", "0"]).arg(command.get_program());
-    same(idle, command)
+    with_settings_of(idle, command)
 }
 
-/// Moves a process and its descendants to `SCHED_IDLE`.
+/// Moves a process and its descendants to `SCHED_IDLE`. New children inherit the class.
 pub(crate) fn make_idle(id: u32) {
-    let one = |id: u32| {
-        let words = ["--all-tasks", "--idle", "--pid", "0", &id.to_string()];
-        // It may have ended meanwhile.
-        let _unchanged = output(Command::new("chrt").args(words));
-    };
-    // New children inherit the class.
-    one(id);
-    let parents = parents();
-    let mut ids = vec![id];
-    let mut next = 0;
-    while let Some(parent) = ids.get(next).copied() {
-        let children = parents.iter().filter(|(_, of)| *of == parent);
-        ids.extend(children.map(|(child, _)| *child));
-        next += 1;
+    let words = ["--all-tasks", "--idle", "--pid", "0", &id.to_string()];
+    // The process may have ended meanwhile.
+    let _ = output(Command::new("chrt").args(words));
+    for (child, _) in parents().into_iter().filter(|(_, parent)| *parent == id) {
+        make_idle(child);
     }
-    ids.into_iter().skip(1).for_each(one);
 }
 
 /// The ids of all processes, each with that of its parent.
@@ -70,7 +71,7 @@ fn parents() -> Vec<(u32, u32)> {
 }
 
 /// `start` with the arguments, variables and folder of `command`.
-fn same(mut start: Command, command: &Command) -> Command {
+fn with_settings_of(mut start: Command, command: &Command) -> Command {
     start.args(command.get_args());
     if let Some(folder) = command.get_current_dir() {
         start.current_dir(folder);
@@ -111,7 +112,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
 }
 
 /// Runs a command to its end: all that it wrote, both streams in order, and whether it succeeded.
-pub(crate) fn whole(command: &mut Command) -> (String, bool) {
+pub(crate) fn combined_output(command: &mut Command) -> (String, bool) {
     let mut run = || -> io::Result<(Vec<u8>, bool)> {
         let (mut reader, writer) = io::pipe()?;
         command.stdout(writer.try_clone()?).stderr(writer);

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::report::Report;
 use crate::run;
 
-/// As `tests/simulator/README.md` has them, where it says what each takes.
+/// The runs that `tests/simulator/README.md` describes, with their flags.
 const RUNS: [(&str, &str); 3] = [
     (
         "50 nodes, 300 faults",
@@ -31,7 +31,7 @@ pub(crate) fn run(programs: &Path, report: &mut Report) {
     let simulate = |flags: &str| -> Vec<String> {
         let mut command = Command::new(programs.join("ringscrape-simulator"));
         command.args(flags.split_whitespace());
-        let (output, is_sound) = run::whole(&mut run::in_idle_time(&command));
+        let (output, is_sound) = run::combined_output(&mut run::in_idle_time(&command));
         if is_sound { vec![] } else { vec![output] }
     };
     for (name, flags) in RUNS {

@@ -24,7 +24,7 @@ const AT_ONCE: usize = 3;
 /// Those that take longest, which begin first.
 const LONG: [&str; 5] = ["cluster", "surface", "crash", "service", "waltools"];
 /// How often the running suites are named.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How suites are started.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ pub(crate) struct Suite {
     pub(crate) name: String,
     manifest: PathBuf,
     program: PathBuf,
-    /// Benchmarks run each of theirs once, and know no arguments of tests.
+    /// A benchmark runs each case once, and does not accept libtest's arguments.
     is_bench: bool,
 }
 
@@ -154,52 +154,22 @@ pub(crate) fn build(command: &mut Command, mut take: impl FnMut(Built, u32)) -> 
     complaints
 }
 
-/// The result of one suite.
-struct Ended {
-    name: String,
-    took: Duration,
-    counts: Counts,
-    output: String,
-    is_success: bool,
-}
-
-/// Runs tests to their end, then shows and counts them.
+/// Runs a test program and counts its tests. Its output is shown only if it fails.
 pub(crate) fn run(name: &str, command: &mut Command, report: &mut Report) {
-    run_to_end(name, command).tell(report);
-}
-
-fn run_to_end(name: &str, command: &mut Command) -> Ended {
     let began = Instant::now();
-    let (output, is_success) = run::whole(command);
+    let (output, is_success) = run::combined_output(command);
     let mut counts = Counts::default();
     output.lines().for_each(|line| counts.take(line));
-    Ended {
-        name: name.to_owned(),
-        took: began.elapsed(),
-        counts,
-        output,
-        is_success,
+    if !is_success && counts.failed.is_empty() {
+        counts.failed.push("no test named".to_owned());
     }
-}
-
-impl Ended {
-    /// Shows it and counts it; all of its output if something failed.
-    fn tell(mut self, report: &mut Report) {
-        let seconds = self.took.as_secs_f64();
-        if self.is_success && self.counts.failed.is_empty() {
-            say(&format!(
-                "{}: {} passed in {seconds:.0} s",
-                self.name, self.counts.passed
-            ));
-        } else {
-            say(&format!("--- {} failed:\n{}---", self.name, self.output));
-            if self.counts.failed.is_empty() {
-                self.counts.failed.push("no test named".to_owned());
-            }
-        }
-        report.took(&self.name, self.took);
-        report.suite(&self.name, self.counts);
-    }
+    let seconds = began.elapsed().as_secs_f64();
+    say(&match counts.failed.is_empty() {
+        true => format!("{name}: {} passed in {seconds:.0} s", counts.passed),
+        false => format!("--- {name} failed:\n{output}---"),
+    });
+    report.took(name, began.elapsed());
+    report.suite(name, counts);
 }
 
 /// Runs suites side by side, as they come, and shows each when it ends.
@@ -216,16 +186,17 @@ pub(crate) fn side_by_side(suites: Receiver<Suite>, environment: &Environment) -
                 let ended = ended;
                 while let Some(suite) = next() {
                     lock(&running).push(suite.name.clone());
-                    let one = run_to_end(&suite.name, &mut suite.command(environment));
+                    let mut one = Report::default();
+                    run(&suite.name, &mut suite.command(environment), &mut one);
                     lock(&running).retain(|name| *name != suite.name);
-                    let _nobody_counts = ended.send(one);
+                    let _ = ended.send(one);
                 }
             });
         }
         drop(ended);
         loop {
-            match all.recv_timeout(SIGN_OF_LIFE) {
-                Ok(one) => one.tell(&mut report),
+            match all.recv_timeout(PROGRESS_INTERVAL) {
+                Ok(one) => report.merge(one),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {
                     let names = lock(&running).join(", ");
@@ -243,7 +214,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs suites one after another, as they come, in the time that others leave.
+/// Runs suites one after another, as they come, at idle priority.
 pub(crate) fn in_idle_time(
     suites: impl IntoIterator<Item = Suite>,
     environment: &Environment,

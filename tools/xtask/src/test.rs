@@ -22,9 +22,9 @@ const PROFILE: &str = "checked";
 pub(crate) enum Extent {
     /// Without the suites that drive whole processes.
     Quick,
-    /// What shows that the product works.
+    /// All tests that are not marked `#[ignore]`.
     Usual,
-    /// All of it, and more of what is random.
+    /// All tests with more random cases, and simulations, fuzzing and instruction counts.
     Deep,
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum Extent {
 const ALL: [&str; 5] = ["build", "--workspace", "--bins", "--tests", "--examples"];
 /// The program that suites drive.
 const PROGRAM: &str = "ringscrape";
-/// The usual run has the same random cases each time, so that one that fails tells of a change.
+/// The usual run has the same random cases each time, so a failure points to a change.
 const SAME_CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 /// Larger random runs for `--deep`, unless the environment sets these variables.
 const DEEP: [(&str, &str); 4] = [
@@ -60,14 +60,16 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     tests(root, extent, report);
     if extent == Extent::Deep {
         report.timed("fuzzing", |report| fuzz::run(root, fuzz::SECONDS, report));
+    } else if report.ignored > 0 {
+        report.note(&format!("{} more tests run with --deep", report.ignored));
     }
 }
 
-/// Builds and runs all tests, each suite as soon as it is there, and looks at all code.
+/// Builds and runs all tests, each suite as soon as it is built. The build also runs clippy.
 fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let environment = environment(root, extent);
     let (driving, driving_queue) = mpsc::channel();
-    let (busy, busy_queue) = mpsc::channel();
+    let (unit, unit_queue) = mpsc::channel();
     thread::scope(|scope| {
         let mut lanes = vec![
             scope.spawn(|| {
@@ -77,13 +79,13 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
                 }
                 report
             }),
-            scope.spawn(|| suites::in_idle_time(busy_queue, &environment)),
+            scope.spawn(|| suites::in_idle_time(unit_queue, &environment)),
         ];
         let mut dispatcher = Dispatcher {
             driving: (extent != Extent::Quick).then_some(driving),
-            busy,
+            unit,
             early: Vec::new(),
-            is_program_there: false,
+            is_program_built: false,
         };
         let is_built = report.timed("build", |report| {
             let mut command = cargo(root, &ALL);
@@ -105,7 +107,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
                 report
             }));
             report.timed("instructions", |report| {
-                instructions::run(root, Purpose::CompareIfThere, report);
+                instructions::run(root, Purpose::CompareIfInstalled, report);
             });
             // Ahead of fuzzing, which reports what went wrong.
             report.timed("fuzz build", |_| fuzz::build(root));
@@ -119,18 +121,16 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
     });
 }
 
-/// Suites that ran where the kernel allows io_uring, once more as where it does not.
+/// Repeats the usual tests of two suites with epoll in place of io_uring.
 fn over_epoll(root: &Path, report: &mut Report) {
-    let words = [
-        "test",
-        "--quiet",
-        "--workspace",
-        "--test=crash",
-        "--test=surface",
-    ];
-    let mut command = cargo(root, &words);
+    let mut command = cargo(root, &["test", "--quiet", "--workspace"]);
     command
-        .args(["--", suites::WAITING_THREADS])
+        .args([
+            "--test=crash",
+            "--test=surface",
+            "--",
+            suites::WAITING_THREADS,
+        ])
         .env("RINGSCRAPE_BIN", programs(root).join(PROGRAM))
         .env("RINGSCRAPE_TEST_IO", "epoll");
     suites::run("crash and surface over epoll", &mut command, report);
@@ -141,10 +141,10 @@ struct Dispatcher {
     /// The runner of suites that drive processes; `None` with `--quick`.
     driving: Option<Sender<Suite>>,
     /// The runner of unit tests.
-    busy: Sender<Suite>,
+    unit: Sender<Suite>,
     /// Suites that were built before the program that they drive.
     early: Vec<Suite>,
-    is_program_there: bool,
+    is_program_built: bool,
 }
 
 impl Dispatcher {
@@ -152,16 +152,16 @@ impl Dispatcher {
     fn take(&mut self, built: Built, cargo: u32) {
         match built {
             Built::Program(path) if path.ends_with(PROGRAM) && self.driving.is_some() => {
-                self.is_program_there = true;
+                self.is_program_built = true;
                 run::make_idle(cargo);
             }
             Built::Program(_) => {}
             Built::Tests(suite) if suite.drives_processes() => self.early.push(suite),
             Built::Tests(suite) => {
-                let _runner_is_gone = self.busy.send(suite);
+                let _runner_is_gone = self.unit.send(suite);
             }
         }
-        if let Some(driving) = self.driving.as_ref().filter(|_| self.is_program_there) {
+        if let Some(driving) = self.driving.as_ref().filter(|_| self.is_program_built) {
             self.early.sort_by_key(Suite::rank);
             for suite in self.early.drain(..) {
                 let _runner_is_gone = driving.send(suite);
@@ -185,8 +185,8 @@ fn environment(root: &Path, extent: Extent) -> Environment {
         Extent::Deep => &DEEP,
         Extent::Quick | Extent::Usual => &[SAME_CASES],
     };
-    let is_open = |(name, _): &&(&str, &str)| std::env::var_os(name).is_none();
-    let set = set.iter().filter(is_open);
+    let is_unset = |(name, _): &&(&str, &str)| std::env::var_os(name).is_none();
+    let set = set.iter().filter(is_unset);
     all.extend(set.map(|(name, value)| (*name, OsString::from(value))));
     if extent == Extent::Deep {
         let mut path = std::env::var_os("PATH").unwrap_or_default();
@@ -202,7 +202,7 @@ fn environment(root: &Path, extent: Extent) -> Environment {
 
 /// The folder of the servers that only `--deep` uses.
 fn servers(root: &Path) -> PathBuf {
-    programs(root).with_file_name("servers")
+    run::target_dir(root).join("servers")
 }
 
 /// Adds rustfmt and clippy where rustup is there and they are not.
@@ -222,11 +222,5 @@ fn components(report: &mut Report) {
 
 /// The folder of the built programs.
 fn programs(root: &Path) -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(
-        || root.join("target"),
-        |dir| {
-            root.join(dir) // An absolute path replaces the root.
-        },
-    );
-    target.join(PROFILE)
+    run::target_dir(root).join(PROFILE)
 }

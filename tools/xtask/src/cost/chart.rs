@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_bar_for_each_agent_in_each_panel_inside_of_the_picture() {
-        let content = serde_json::from_str(include_str!("fixture.json")).unwrap();
+        let content = crate::cost::tests::fixture();
         let record = record::read(&content).unwrap();
         let svg = svg(&record);
         let agents = record.loads[0].agents.len();

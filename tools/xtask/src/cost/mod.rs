@@ -4,7 +4,9 @@ mod chart;
 mod record;
 mod table;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -15,82 +17,54 @@ const README: &str = "README.md";
 const BEGIN: &str = "<!-- cost: written by `cargo xtask cost` -->";
 const END: &str = "<!-- /cost -->";
 
-/// A record and where it lies, relative to the root.
-#[derive(Debug)]
-struct Found {
-    path: String,
-    content: Value,
-}
-
-/// What the newest records say.
-#[derive(Debug)]
-struct Output {
-    /// The text between the README's markers.
-    section: String,
-    /// Path relative to the root, and content.
-    chart: (String, String),
-}
-
-/// Writes section and chart.
+/// Writes the section and the chart.
 pub(crate) fn write(root: &Path, report: &mut Report) {
-    let complaints = match output(root) {
-        Ok(Some(output)) => match replaced(root, &output) {
-            Ok((readme, _)) => [
-                (root.join(README), readme),
-                (root.join(&output.chart.0), output.chart.1.clone()),
-            ]
-            .into_iter()
-            .filter_map(|(path, text)| {
-                let error = std::fs::write(&path, text).err()?;
-                Some(format!("cannot write {}: {error}", path.display()))
-            })
-            .collect(),
-            Err(complaint) => vec![complaint],
-        },
-        Ok(None) => vec![format!(
-            "no record in {FOLDER}: `ringscrape load compare --report`"
-        )],
-        Err(complaint) => vec![complaint],
-    };
-    report.step("cost", &complaints);
+    let written = generate(root).and_then(|files| {
+        if files.is_empty() {
+            return Err(format!(
+                "no record in {FOLDER}: `ringscrape load compare --report`"
+            ));
+        }
+        files.iter().try_for_each(|(path, text)| {
+            fs::write(root.join(path), text)
+                .map_err(|error| format!("cannot write {path}: {error}"))
+        })
+    });
+    report.step("cost", written.err().as_slice());
 }
 
-/// What is not as the newest records say; without records nothing is checked.
+/// Names the files that differ from what the newest records give.
 pub(crate) fn stale(root: &Path) -> Vec<String> {
-    let output = match output(root) {
-        Ok(Some(output)) => output,
-        Ok(None) => return Vec::new(),
-        Err(complaint) => return vec![complaint],
-    };
-    let mut complaints = Vec::new();
-    match replaced(root, &output) {
-        Ok((_, true)) => {}
-        Ok((_, false)) => complaints.push(format!(
-            "{README}: the cost section is not what {FOLDER} says: `cargo xtask cost`"
-        )),
-        Err(complaint) => complaints.push(complaint),
+    match generate(root) {
+        Ok(files) => files
+            .iter()
+            .filter(|(path, text)| fs::read_to_string(root.join(path)).ok().as_ref() != Some(text))
+            .map(|(path, _)| format!("{path}: not what {FOLDER} says: `cargo xtask cost`"))
+            .collect(),
+        Err(complaint) => vec![complaint],
     }
-    let (path, text) = &output.chart;
-    if std::fs::read_to_string(root.join(path)).ok().as_ref() != Some(text) {
-        complaints.push(format!(
-            "{path}: not what its record says: `cargo xtask cost`"
-        ));
-    }
-    complaints
 }
 
-/// The README with its section replaced, and whether it was that already.
-fn replaced(root: &Path, output: &Output) -> Result<(String, bool), String> {
-    let text =
-        std::fs::read_to_string(root.join(README)).map_err(|error| format!("{README}: {error}"))?;
-    let new = between(&text, BEGIN, END, &output.section)
+/// The path and the new text of README and chart. Without records there are none.
+fn generate(root: &Path) -> Result<Vec<(String, String)>, String> {
+    let records = records(root)?;
+    let newest = |key: &str| records.iter().rfind(|(_, json)| !json[key].is_null());
+    let Some((path, json)) = newest("scenarios") else {
+        return Ok(Vec::new());
+    };
+    let record = record::read(json).ok_or_else(|| format!("{path}: lacks figures"))?;
+    let chart = Path::new(path).with_extension("svg").display().to_string();
+    let saturation = newest("saturation").map(|(_, json)| &json["saturation"]);
+    let section = table::section(&record, path, &chart, saturation);
+    let old =
+        fs::read_to_string(root.join(README)).map_err(|error| format!("{README}: {error}"))?;
+    let new = between(&old, BEGIN, END, &section)
         .ok_or_else(|| format!("{README}: no `{BEGIN}` with a `{END}` behind it"))?;
-    let same = new == text;
-    Ok((new, same))
+    Ok(vec![(README.to_owned(), new), (chart, chart::svg(&record))])
 }
 
 /// `text` with what is between two markers replaced; `None` without the markers.
-pub(crate) fn between(text: &str, begin: &str, end: &str, new: &str) -> Option<String> {
+fn between(text: &str, begin: &str, end: &str, new: &str) -> Option<String> {
     let start = text.find(begin)? + begin.len();
     let stop = start + text[start..].find(end)?;
     Some(format!(
@@ -101,55 +75,51 @@ pub(crate) fn between(text: &str, begin: &str, end: &str, new: &str) -> Option<S
     ))
 }
 
-fn output(root: &Path) -> Result<Option<Output>, String> {
-    let records = records(root)?;
-    let newest = |key: &str| {
-        records
-            .iter()
-            .rev()
-            .find(|found| !found.content[key].is_null())
-    };
-    let Some(found) = newest("scenarios") else {
-        return Ok(None);
-    };
-    let chart = Path::new(&found.path)
-        .with_extension("svg")
-        .display()
-        .to_string();
-    let measured =
-        record::read(&found.content).ok_or_else(|| format!("{}: lacks figures", found.path))?;
-    let saturation = newest("saturation");
-    Ok(Some(Output {
-        section: table::section(&measured, &found.path, &chart, saturation),
-        chart: (chart, chart::svg(&measured)),
-    }))
-}
-
-/// All records, by name, which begins with the date.
-fn records(root: &Path) -> Result<Vec<Found>, String> {
-    let entries = std::fs::read_dir(root.join(FOLDER)).into_iter().flatten();
-    let mut paths: Vec<PathBuf> = entries
+/// All records by path. Their names begin with the date, so the newest comes last.
+fn records(root: &Path) -> Result<BTreeMap<String, Value>, String> {
+    let entries = fs::read_dir(root.join(FOLDER))
+        .into_iter()
         .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|end| end == "json"))
-        .collect();
-    paths.sort();
-    let read = |path: PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let text = std::fs::read_to_string(&path).map_err(|error| format!("{name}: {error}"))?;
-        Ok(Found {
-            path: format!("{FOLDER}/{name}"),
-            content: serde_json::from_str(&text).map_err(|error| format!("{name}: {error}"))?,
-        })
+        .flatten();
+    let paths = entries.map(|entry| format!("{FOLDER}/{}", entry.file_name().display()));
+    let read = |path: String| {
+        let bytes = fs::read(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
+        let json = serde_json::from_slice(&bytes).map_err(|error| format!("{path}: {error}"))?;
+        Ok((path, json))
     };
-    paths.into_iter().map(read).collect()
+    paths
+        .filter(|path| path.ends_with(".json"))
+        .map(read)
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
-    const FIXTURE: &str = include_str!("fixture.json");
+    /// A record of three agents under two loads.
+    pub(super) fn fixture() -> Value {
+        let agents = [("ringscrape", 1.0), ("prometheus", 9.0), ("vmagent", 4.0)];
+        let agents = agents.map(|(name, cost)| {
+            json!({
+                "name": name, "version": "1.2+ds", "protocol": "snappy 1.0",
+                "samples_per_second": 5000, "cpu_seconds_per_million": cost,
+                "resident_bytes_per_series": cost * 400.0,
+                "wire_bytes_per_sample": cost * 3.0, "disk_bytes_per_sample": cost,
+                "lag": {"p50_ms": 90, "p99_ms": 106.5}, "jitter": {"p50_ms": 0, "p99_ms": 1.2},
+                "cold": {"all_targets_seconds": 2, "all_targets_cpu_seconds": cost},
+                "gaps": 0, "wrong_values": 0, "inexact_values": cost - 1.0, "slots_missed": 0,
+            })
+        });
+        let loads = ["1000x1000", "busy"].map(|name| {
+            json!({
+                "scenario": name, "targets": 1000, "series": 1000, "interval_seconds": 10,
+                "rounds": 2, "windows": 1, "window_seconds": 4, "agents": agents,
+            })
+        });
+        json!({"machine": {"cpu": "X", "cores": 2, "kernel": "6.1.0"}, "scenarios": loads})
+    }
 
     #[test]
     fn markers() {
@@ -163,11 +133,11 @@ mod tests {
     #[test]
     fn a_stale_section_is_found_and_written_anew() {
         let root = std::env::temp_dir().join(format!("xtask-cost-{}", std::process::id()));
-        let put = |path: &str, text: &str| std::fs::write(root.join(path), text).unwrap();
-        std::fs::create_dir_all(root.join(FOLDER)).unwrap();
+        let put = |path: &str, text: &str| fs::write(root.join(path), text).unwrap();
+        fs::create_dir_all(root.join(FOLDER)).unwrap();
         put(README, &format!("# x\n{BEGIN}\nold\n{END}\n"));
         assert!(stale(&root).is_empty(), "no records, nothing to check");
-        put("bench/records/2026-01-01-a.json", FIXTURE);
+        put("bench/records/2026-01-01-a.json", &fixture().to_string());
         assert_eq!(stale(&root).len(), 2);
         let mut report = Report::default();
         write(&root, &mut report);
@@ -175,11 +145,11 @@ mod tests {
         // A newer record makes both stale: the README and the chart that it now asks for.
         put(
             "bench/records/2026-01-02-b.json",
-            &FIXTURE.replace("\"6.1.0\"", "\"6.2.0\""),
+            &fixture().to_string().replace("\"6.1.0\"", "\"6.2.0\""),
         );
         assert_eq!(stale(&root).len(), 2);
         put("bench/records/2026-01-02-b.json", "{");
         assert_eq!(stale(&root).len(), 1);
-        std::fs::remove_dir_all(&root).unwrap();
+        fs::remove_dir_all(&root).unwrap();
     }
 }

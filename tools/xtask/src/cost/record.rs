@@ -29,7 +29,7 @@ pub(super) struct Agent {
     pub(super) resident_bytes_per_series: f64,
     pub(super) wire_bytes_per_sample: f64,
     pub(super) disk_bytes_per_sample: f64,
-    /// Nothing if it was not looked for.
+    /// `None` if it was not measured.
     pub(super) log_cpu_ns_per_sample: Option<f64>,
     pub(super) lag_ms: [f64; 2],
     pub(super) jitter_ms: [f64; 2],
@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn a_record_that_lacks_a_figure_is_none() {
-        let fixture = include_str!("fixture.json");
-        assert!(read(&serde_json::from_str(fixture).unwrap()).is_some());
+        let fixture = crate::cost::tests::fixture().to_string();
+        assert!(read(&serde_json::from_str(&fixture).unwrap()).is_some());
         let lacking = fixture.replace("\"wrong_values\"", "\"x\"");
         assert!(read(&serde_json::from_str(&lacking).unwrap()).is_none());
     }

@@ -1,9 +1,8 @@
 //! Takes a benchmark record and gives the Markdown of the README's cost section.
 
-use std::fmt::Write as _;
+use serde_json::Value;
 
-use super::Found;
-use super::record::{Agent, Load, Record, thousands};
+use super::record::{Agent, Record, thousands};
 
 /// Stands for the figures of an agent that delivered nothing.
 const FAILED: &str = "failed";
@@ -60,7 +59,7 @@ pub(super) fn section(
     record: &Record,
     path: &str,
     chart: &str,
-    saturation: Option<&Found>,
+    saturation: Option<&Value>,
 ) -> String {
     let Some((first, others)) = record.loads.split_first() else {
         return String::new();
@@ -71,85 +70,57 @@ pub(super) fn section(
          and what biases it.\n\n![CPU, memory and wire bytes by agent]({chart})\n\n",
         first.text, first.name, record.machine
     );
-    head(&mut out, first, "");
-    let has_log_cpu = first
-        .agents
-        .iter()
-        .any(|a| a.log_cpu_ns_per_sample.is_some());
-    for (name, cell) in ROWS {
-        if *name == LOG_CPU && !has_log_cpu {
-            continue;
-        }
-        let shown = |agent: &Agent| {
-            if agent.delivered {
-                cell(agent)
-            } else {
-                FAILED.to_owned()
-            }
-        };
-        let cells: Vec<String> = first.agents.iter().map(shown).collect();
-        row(&mut out, name, &cells);
+    let agents = &first.agents;
+    let row = |name: &str, cell: &dyn Fn(&Agent) -> String| {
+        let cells: Vec<String> = agents.iter().map(cell).collect();
+        format!("| {name} | {} |\n", cells.join(" | "))
+    };
+    let head = row("", &Agent::title) + "|---|" + &"---:|".repeat(agents.len()) + "\n";
+    out += &head;
+    let has_log_cpu = agents.iter().any(|a| a.log_cpu_ns_per_sample.is_some());
+    for (name, cell) in ROWS.iter().filter(|row| row.0 != LOG_CPU || has_log_cpu) {
+        out += &row(name, &|agent| match agent.delivered {
+            true => cell(agent),
+            false => FAILED.to_owned(),
+        });
     }
-    if let Some(found) = saturation {
-        let cells: Vec<String> = first
-            .agents
-            .iter()
-            .map(|agent| held(found, agent))
-            .collect();
-        row(&mut out, "most samples/s held on one core", &cells);
+    if let Some(results) = saturation {
+        out += &row("most samples/s held on one core", &|a| {
+            highest_rate(results, a)
+        });
     }
     if !others.is_empty() {
-        out.push_str(
-            "\nCPU-seconds per million samples / resident bytes per series of other loads:\n\n",
-        );
-        head(&mut out, first, "");
-        for load in others {
-            let cell = |agent: &Agent| {
-                let found = load.agents.iter().find(|other| other.name == agent.name);
-                found.map_or("not measured".to_owned(), |agent| {
-                    if !agent.delivered {
-                        return FAILED.to_owned();
-                    }
-                    format!(
-                        "{:.2} / {}",
-                        agent.cpu_seconds_per_million,
-                        thousands(agent.resident_bytes_per_series)
-                    )
-                })
-            };
-            let cells: Vec<String> = first.agents.iter().map(cell).collect();
-            row(&mut out, &load.name, &cells);
-        }
+        out += "\nCPU-seconds per million samples / resident bytes per series of other loads:\n\n";
+        out += &head;
+    }
+    for load in others {
+        out += &row(&load.name, &|a| cpu_and_memory(&load.agents, &a.name));
     }
     out
 }
 
-fn head(out: &mut String, load: &Load, corner: &str) {
-    let titles: Vec<String> = load.agents.iter().map(Agent::title).collect();
-    row(out, corner, &titles);
-    let _infallible = writeln!(out, "|---|{}", "---:|".repeat(titles.len()));
+fn cpu_and_memory(agents: &[Agent], name: &str) -> String {
+    match agents.iter().find(|agent| agent.name == name) {
+        None => "not measured".to_owned(),
+        Some(agent) if !agent.delivered => FAILED.to_owned(),
+        Some(agent) => {
+            let memory = thousands(agent.resident_bytes_per_series);
+            format!("{:.2} / {memory}", agent.cpu_seconds_per_million)
+        }
+    }
 }
 
-fn row(out: &mut String, name: &str, cells: &[String]) {
-    let _infallible = writeln!(out, "| {name} | {} |", cells.join(" | "));
-}
-
-/// What an agent held at most, with `≥` where the load was the limit.
-fn held(found: &Found, agent: &Agent) -> String {
-    let all = found.content["saturation"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    let own = all.iter().find(|one| one["name"] == agent.name.as_str());
-    own.map_or("not measured".to_owned(), |own| {
-        let rate = thousands(own["held_per_second"].as_f64().unwrap_or(0.0));
-        let limit = own["limit"].as_str().unwrap_or_default();
-        let sign = if limit.starts_with("at least") {
-            "≥ "
-        } else {
-            ""
-        };
-        format!("{sign}{rate}")
-    })
+/// The highest rate that an agent sustained, with `≥` where the load tool was the limit.
+fn highest_rate(saturation: &Value, agent: &Agent) -> String {
+    let mut results = saturation.as_array().into_iter().flatten();
+    let Some(result) = results.find(|result| result["name"] == agent.name) else {
+        return "not measured".to_owned();
+    };
+    let rate = thousands(result["held_per_second"].as_f64().unwrap_or(0.0));
+    match result["limit"].as_str() {
+        Some(limit) if limit.starts_with("at least") => format!("≥ {rate}"),
+        _ => rate,
+    }
 }
 
 #[cfg(test)]
@@ -159,14 +130,11 @@ mod tests {
 
     #[test]
     fn every_row_has_a_cell_for_each_agent() {
-        let content = serde_json::from_str(include_str!("fixture.json")).unwrap();
+        let mut content = crate::cost::tests::fixture();
         let record = record::read(&content).unwrap();
-        let saturation = Found {
-            path: String::new(),
-            content: serde_json::json!({"saturation": [
-                {"name": "ringscrape", "held_per_second": 1e6, "limit": "at least: x"},
-            ]}),
-        };
+        let saturation = serde_json::json!([
+            {"name": "ringscrape", "held_per_second": 1e6, "limit": "at least: x"},
+        ]);
         let text = section(&record, "p.json", "c.svg", Some(&saturation));
         let rows: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
         assert_eq!(rows.len(), ROWS.len() - 1 + 3 + 3);
@@ -180,7 +148,6 @@ mod tests {
             text.contains("| busy | ") && !text.contains(FAILED),
             "{text}"
         );
-        let mut content: serde_json::Value = content;
         content["scenarios"][0]["agents"][1]["log_cpu_ns_per_sample"] = 412.4.into();
         let with = section(&record::read(&content).unwrap(), "", "", None);
         assert!(!text.contains(LOG_CPU));

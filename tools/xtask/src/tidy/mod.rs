@@ -38,10 +38,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     complaints.extend(pure::check(&files));
     complaints.extend(circles::check(&files));
     complaints.extend(cost::stale(root));
-    let arguments = ["metadata", "--format-version", "1", "--no-deps"];
-    match run::output(&mut run::cargo(root, &arguments))
-        .and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()))
-    {
+    match run::metadata(root, &["--no-deps"]) {
         Ok(metadata) => complaints.extend(layers::check(&metadata)),
         Err(error) => complaints.push(error),
     }
