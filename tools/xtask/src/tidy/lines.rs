@@ -1,13 +1,9 @@
 //! Takes a text file and reports a missing head, excess length or width, and reminders.
 
-use super::{File, code_end, is_test_file};
+use super::File;
 
-/// Most lines of code in a file, its inner tests not counted.
-const CODE_LINES_MAX: usize = 500;
-/// Most lines of an inner `mod tests`; longer ones go to a `tests.rs` beside the file.
-const INNER_TEST_LINES_MAX: usize = 300;
-/// Most lines of a file that holds tests only.
-const TEST_LINES_MAX: usize = 800;
+/// Most lines of a Rust file, tests included.
+const LINES_MAX: usize = 500;
 /// Most characters in a line; one that holds a link or a text in quotes may be longer.
 const COLUMNS_MAX: usize = 100;
 /// Words that put something off.
@@ -48,29 +44,8 @@ pub(super) fn check(file: &File) -> Vec<String> {
         }
     }
     let total = file.text.lines().count();
-    if is_test_file(&file.path) {
-        if total > TEST_LINES_MAX {
-            complain(
-                total,
-                format!("{total} lines, at most {TEST_LINES_MAX} in a test file"),
-            );
-        }
-        return complaints;
-    }
-    let code = code_end(&file.text);
-    if code > CODE_LINES_MAX {
-        complain(
-            code,
-            format!("{code} lines of code, at most {CODE_LINES_MAX}"),
-        );
-    }
-    let inner = total - code;
-    if inner > INNER_TEST_LINES_MAX {
-        let limit = INNER_TEST_LINES_MAX;
-        complain(
-            total,
-            format!("{inner} lines of tests, over {limit}: move them to tests.rs"),
-        );
+    if total > LINES_MAX {
+        complain(total, format!("{total} lines, at most {LINES_MAX}"));
     }
     complaints
 }
@@ -79,11 +54,9 @@ pub(super) fn check(file: &File) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn complaints(path: &str, text: &str) -> Vec<String> {
-        check(&File {
-            path: path.to_owned(),
-            text: text.to_owned(),
-        })
+    fn complaints(path: &str, text: &str) -> usize {
+        let (path, text) = (path.to_owned(), text.to_owned());
+        check(&File { path, text }).len()
     }
 
     fn of_lines(count: usize) -> String {
@@ -92,54 +65,41 @@ mod tests {
 
     #[test]
     fn head() {
-        assert!(complaints("a.rs", "//! Head.\n").is_empty());
-        assert_eq!(complaints("a.rs", "use x;\n").len(), 1);
-        assert_eq!(complaints("a.rs", "\n//! Head.\n").len(), 1);
-        assert_eq!(complaints("a.rs", "//! Text -> samples.\n").len(), 1);
-        assert!(complaints("a.toml", "[package]\n").is_empty());
+        assert_eq!(complaints("a.rs", "//! Head.\n"), 0);
+        assert_eq!(complaints("a.rs", "use x;\n"), 1);
+        assert_eq!(complaints("a.rs", "\n//! Head.\n"), 1);
+        assert_eq!(complaints("a.rs", "//! Text -> samples.\n"), 1);
+        assert_eq!(complaints("a.toml", "[package]\n"), 0);
     }
 
     #[test]
-    fn length_of_code() {
-        assert!(complaints("a/src/b.rs", &of_lines(500)).is_empty());
-        assert_eq!(complaints("a/src/b.rs", &of_lines(501)).len(), 1);
-        let tests =
-            |count: usize| format!("#[cfg(test)]\nmod tests {{\n{}", "x\n".repeat(count - 2));
-        assert!(complaints("a/src/b.rs", &(of_lines(500) + &tests(300))).is_empty());
-        assert_eq!(
-            complaints("a/src/b.rs", &(of_lines(500) + &tests(301))).len(),
-            1
-        );
-    }
-
-    #[test]
-    fn length_of_tests() {
-        for path in ["a/src/b/tests.rs", "tests/x/main.rs", "a/tests/b.rs"] {
-            assert!(complaints(path, &of_lines(800)).is_empty());
-            assert_eq!(complaints(path, &of_lines(801)).len(), 1);
+    fn length() {
+        for path in ["a/src/b.rs", "a/src/b/tests.rs", "tests/x/main.rs"] {
+            assert_eq!(complaints(path, &of_lines(500)), 0);
+            assert_eq!(complaints(path, &of_lines(501)), 1);
         }
     }
 
     #[test]
     fn width() {
         let line = |count: usize| format!("//! {}\n", "é".repeat(count - 4));
-        assert!(complaints("a.rs", &line(100)).is_empty());
-        assert_eq!(complaints("a.rs", &line(101)).len(), 1);
-        assert!(complaints("a.rs", &line(101).replace("éé", "http://")).is_empty());
-        assert!(complaints("a.md", &line(300)).is_empty());
+        assert_eq!(complaints("a.rs", &line(100)), 0);
+        assert_eq!(complaints("a.rs", &line(101)), 1);
+        assert_eq!(complaints("a.rs", &line(101).replace("éé", "http://")), 0);
+        assert_eq!(complaints("a.md", &line(300)), 0);
         let code = |text: &str| format!("//! Head.\nlet x = {text};\n");
-        assert!(complaints("a.rs", &code(&format!("\"{}\"", "a".repeat(100)))).is_empty());
-        assert_eq!(complaints("a.rs", &code(&"a".repeat(100))).len(), 1);
+        assert_eq!(
+            complaints("a.rs", &code(&format!("\"{}\"", "a".repeat(100)))),
+            0
+        );
+        assert_eq!(complaints("a.rs", &code(&"a".repeat(100))), 1);
     }
 
     #[test]
     fn reminders() {
         for word in REMINDERS {
-            assert_eq!(
-                complaints("a.rs", &format!("//! Head.\n// {word}: x\n")).len(),
-                1
-            );
-            assert_eq!(complaints("a.md", &format!("{word}\n")).len(), 1);
+            assert_eq!(complaints("a.rs", &format!("//! Head.\n// {word}: x\n")), 1);
+            assert_eq!(complaints("a.md", &format!("{word}\n")), 1);
         }
     }
 }
