@@ -8,6 +8,8 @@
 
 mod compat;
 pub mod exchange;
+#[cfg(test)]
+mod fixtures;
 pub mod fuzz;
 pub mod key;
 pub mod limits;

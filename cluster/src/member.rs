@@ -95,7 +95,7 @@ pub(crate) struct Effect<'a> {
 
 impl Effect<'_> {
     /// Whether the node is active in any stage.
-    pub(crate) fn is_anything(&self) -> bool {
+    pub(crate) fn is_ever_active(&self) -> bool {
         self.now.is_active || self.agreed.is_some_and(|stage| stage.is_active)
     }
 }

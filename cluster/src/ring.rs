@@ -136,14 +136,12 @@ impl Ring {
     pub fn owners(&self, key: TargetKey, replicas: usize) -> Vec<&str> {
         let wanted = replicas.min(self.names.len());
         let mut found = Vec::<u32>::with_capacity(wanted);
-        let start = self.index_of(key);
-        let around = self.tokens[start..].iter().chain(&self.tokens[..start]);
-        for token in around {
+        for member in self.around(key) {
             if found.len() == wanted {
                 break;
             }
-            if !found.contains(&token.member) {
-                found.push(token.member);
+            if !found.contains(&member) {
+                found.push(member);
             }
         }
         found

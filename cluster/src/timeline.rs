@@ -195,29 +195,12 @@ impl JobTimeline<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{JobVersion, Stage};
-    use crate::view::Active;
+    use crate::fixtures::{JOB, active};
 
-    const JOB: JobId = JobId(7);
-    const HASH: u64 = 70;
+    const HASH: u64 = 1;
 
     fn view(names: &[&str]) -> Arc<View> {
-        let active = |name: &&str| Active {
-            name: Arc::from(*name),
-            zone: Arc::from(""),
-            stage: Stage {
-                from_ms: 0,
-                is_active: true,
-                weight: 1,
-                jobs: [JobVersion {
-                    job: JOB,
-                    config_hash: HASH,
-                    since_ms: 0,
-                }]
-                .into(),
-                heavy: [].into(),
-            },
-        };
+        let active = |name: &&str| active(name, "", 1, Vec::new());
         Arc::new(View::new(names.iter().map(active).collect()))
     }
 

@@ -52,7 +52,7 @@ pub struct Place {
 /// What decides where a target is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacedBy {
-    /// The ring alone: no node has told of costs.
+    /// The ring alone: no node has reported costs.
     Ring,
     /// The ring, balanced by the total cost of targets.
     Level,

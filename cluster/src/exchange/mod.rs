@@ -70,7 +70,7 @@ enum Step {
     /// Asker: the `Welcome` of the named node.
     Welcome(Arc<str>, Box<Body>),
     /// Answerer: the handover or question.
-    Matter(Speaker),
+    Request(Speaker),
     /// Answerer: the local engine's reply.
     Verdict,
     /// Asker: the peer's reply.
@@ -159,7 +159,7 @@ pub(crate) struct Conversation<'a> {
     pub(crate) heard: Option<Peer>,
     /// Members that came with this step.
     pub(crate) members: Vec<Peer>,
-    /// Whether this step told one side anything.
+    /// Whether this step transferred any entries.
     pub(crate) is_news: bool,
 }
 
@@ -188,7 +188,7 @@ impl Stream {
     pub fn frame_bytes_max(&self) -> usize {
         match self.step {
             Step::First => FIRST_FRAME_BYTES_MAX,
-            Step::Matter(_) => HANDOVER_FRAME_BYTES_MAX,
+            Step::Request(_) => HANDOVER_FRAME_BYTES_MAX,
             _ => FRAME_BYTES_MAX,
         }
     }
@@ -227,8 +227,9 @@ impl Conversation<'_> {
             Ok(frame) => frame,
             Err(cause) => {
                 // Traffic of other protocols gets no reply.
-                let is_kin = matches!(cause, Cause::Version | Cause::ClusterName | Cause::Key);
-                let answer = is_kin.then(|| refusal(cause));
+                let is_ringscrape =
+                    matches!(cause, Cause::Version | Cause::ClusterName | Cause::Key);
+                let answer = is_ringscrape.then(|| refusal(cause));
                 return failed(stream, answer, Failure::Unreadable(cause));
             }
         };
@@ -250,6 +251,7 @@ impl Conversation<'_> {
 
     fn take_body(&mut self, stream: &mut Stream, body: Body) -> Taken {
         let step = core::mem::replace(&mut stream.step, Step::Over);
+        let round_trip_ms = self.now.monotonic_ms.saturating_sub(stream.sent_ms);
         match (step, body) {
             (Step::First, Body::Compare(theirs, sketch)) => {
                 let (delta, part) = self.state.answer(&theirs, &sketch);
@@ -257,11 +259,13 @@ impl Conversation<'_> {
                 let own = self.state.summary(Some(&theirs.name), self.now);
                 self.send(stream, Body::Answer(own, delta, part), Step::Counter)
             }
+            (Step::Answer, Body::Answer(theirs, ..))
+            | (Step::Counter, Body::Counter(theirs, ..))
+                if self.is_own(&theirs.name, theirs.incarnation) =>
+            {
+                failed(stream, None, Failure::Own)
+            }
             (Step::Answer, Body::Answer(theirs, delta, part)) => {
-                if self.is_own(&theirs.name, theirs.incarnation) {
-                    return failed(stream, None, Failure::Own);
-                }
-                let round_trip_ms = self.now.monotonic_ms.saturating_sub(stream.sent_ms);
                 self.merge(delta);
                 self.heard(&theirs, round_trip_ms);
                 let (delta, wants) = self.state.counter(&theirs, &part);
@@ -273,10 +277,6 @@ impl Conversation<'_> {
                 self.send(stream, Body::Counter(own, delta, wants), Step::Done)
             }
             (Step::Counter, Body::Counter(theirs, delta, wants)) => {
-                if self.is_own(&theirs.name, theirs.incarnation) {
-                    return failed(stream, None, Failure::Own);
-                }
-                let round_trip_ms = self.now.monotonic_ms.saturating_sub(stream.sent_ms);
                 self.merge(delta);
                 self.heard(&theirs, round_trip_ms);
                 self.state.answered(round_trip_ms, self.now);
@@ -288,7 +288,6 @@ impl Conversation<'_> {
                 Taken { send, then }
             }
             (Step::Done, Body::Done(theirs, delta)) => {
-                let round_trip_ms = self.now.monotonic_ms.saturating_sub(stream.sent_ms);
                 self.merge(delta);
                 self.heard(&theirs, round_trip_ms);
                 self.state.answered(round_trip_ms, self.now);
@@ -300,22 +299,22 @@ impl Conversation<'_> {
                 }
                 let welcome = Body::Welcome(self.me());
                 // The name is believed when the asker has repeated our number.
-                self.send(stream, welcome, Step::Matter(speaker))
+                self.send(stream, welcome, Step::Request(speaker))
             }
-            (Step::Welcome(to, matter), Body::Welcome(speaker)) => {
+            (Step::Welcome(to, request), Body::Welcome(speaker)) => {
                 self.contact(&speaker);
                 if to != speaker.name {
                     return failed(stream, None, Failure::Another(speaker.name));
                 }
-                self.send(stream, *matter, Step::Reply)
+                self.send(stream, *request, Step::Reply)
             }
-            (Step::Matter(speaker), Body::Handover(bytes)) => {
+            (Step::Request(speaker), Body::Handover(bytes)) => {
                 self.contact(&speaker);
                 stream.step = Step::Verdict;
                 let from = speaker.name;
                 then(Then::Handover { from, bytes })
             }
-            (Step::Matter(speaker), Body::Question(bytes)) => {
+            (Step::Request(speaker), Body::Question(bytes)) => {
                 self.contact(&speaker);
                 stream.step = Step::Verdict;
                 let from = speaker.name;

@@ -1,7 +1,7 @@
 //! Tests streams between two nodes with valid, replayed and malformed frames.
 
 use super::*;
-use crate::member::{Founder, HeavyTarget, JobId, JobVersion, Planned, Stage, ZoneId};
+use crate::member::{Founder, HeavyTarget, JobId, Planned, Stage, ZoneId};
 use crate::membership::Detection;
 use crate::node::{Node, Outbox, Settings};
 use crate::packet::Key;
@@ -114,7 +114,7 @@ fn four_frames_each() {
 
 /// A name's address may be another node's by now: what is meant for one does not reach the other.
 #[test]
-fn what_is_meant_for_another_node_is_not_said() {
+fn no_request_is_sent_to_a_node_with_another_name() {
     for purpose in [
         Purpose::Handover("c".into(), b"targets".to_vec()),
         question("c", b"who"),
@@ -126,7 +126,7 @@ fn what_is_meant_for_another_node_is_not_said() {
 }
 
 #[test]
-fn strangers_are_told_why() {
+fn peers_of_other_clusters_get_the_cause_of_refusal() {
     let cases = [
         (node_with("b", "other", &[[1; 32]]), Cause::ClusterName),
         (node_with("b", "test", &[[2; 32]]), Cause::Key),
@@ -140,25 +140,16 @@ fn strangers_are_told_why() {
     }
     let (_, mut first) = node("b").ask(Purpose::Exchange, NOW);
     first[2] += 1;
-    let taken = node("a").take(
-        &mut Stream::answering(),
-        &first,
-        NOW,
-        &mut Outbox::default(),
-    );
+    let mut out = Outbox::default();
+    let mut take = |frame: &[u8]| node("a").take(&mut Stream::answering(), frame, NOW, &mut out);
+    let taken = take(&first);
     assert_eq!(
         taken.send.and_then(|frame| read_refusal(&frame)),
         Some(Cause::Version)
     );
     // What is not ours gets no answer.
     let garbage = b"GET /metrics HTTP/1.1\r\nHost: a\r\nAccept: */*\r\n\r\n and more";
-    let taken = node("a").take(
-        &mut Stream::answering(),
-        garbage,
-        NOW,
-        &mut Outbox::default(),
-    );
-    assert_eq!(taken.send, None);
+    assert_eq!(take(garbage).send, None);
 }
 
 #[test]
@@ -170,7 +161,7 @@ fn a_node_does_not_talk_to_itself() {
 }
 
 #[test]
-fn a_recorded_conversation_is_worth_nothing() {
+fn replayed_frames_are_refused() {
     for purpose in [Purpose::Exchange, handover(b"targets")] {
         let (mut a, mut b) = (node("a"), node("b"));
         let (frames, ..) = talk(&mut a, &mut b, purpose.clone());
@@ -213,11 +204,6 @@ fn frames_out_of_turn_end_the_stream() {
 }
 
 fn stage() -> Stage {
-    let job = |id| JobVersion {
-        job: JobId(id),
-        config_hash: 5,
-        since_ms: 6,
-    };
     let heavy = |key| HeavyTarget {
         key,
         job: JobId(1),
@@ -229,7 +215,7 @@ fn stage() -> Stage {
         from_ms: 5,
         is_active: true,
         weight: 2,
-        jobs: [job(1), job(2)].into(),
+        jobs: [JobId(1), JobId(2)].map(crate::fixtures::job).into(),
         heavy: [heavy(1), heavy(9)].into(),
     }
 }

@@ -47,14 +47,8 @@ impl foca::Identity for Identity {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        let rank = |identity: &Self| {
-            (
-                identity.incarnation,
-                identity.renewal,
-                identity.name.clone(),
-            )
-        };
-        rank(self) > rank(adversary)
+        (self.incarnation, self.renewal, &self.name)
+            > (adversary.incarnation, adversary.renewal, &adversary.name)
     }
 }
 

@@ -95,7 +95,7 @@ impl Membership {
         }
     }
 
-    /// Who this node is to the others.
+    /// This node's identity in the protocol.
     pub fn identity(&self) -> &Identity {
         self.foca.identity()
     }
@@ -115,12 +115,12 @@ impl Membership {
         self.errors
     }
 
-    /// What is to be sent.
+    /// Takes the messages to send.
     pub fn take_messages(&mut self) -> Vec<Message> {
         core::mem::take(&mut self.messages)
     }
 
-    /// What was found, in order.
+    /// Takes the reports of members that are up or down, in order.
     pub fn take_findings(&mut self) -> Vec<Finding> {
         core::mem::take(&mut self.findings)
     }
@@ -140,7 +140,7 @@ impl Membership {
     /// Fires the due timers. After a pause it postpones them instead, so that replies waiting in
     /// the socket are read first.
     pub fn tick(&mut self, now_ms: u64) {
-        self.allow_for_standstill(now_ms);
+        self.allow_for_pause(now_ms);
         while let Some(timer) = self.timers.take_due(now_ms) {
             let suspect = match &timer {
                 Timer::ChangeSuspectToDown { member_id, .. } => Some(member_id.clone()),
@@ -184,12 +184,12 @@ impl Membership {
         self.run(now_ms, |foca, collected| foca.leave_cluster(collected));
     }
 
-    fn allow_for_standstill(&mut self, now_ms: u64) {
+    fn allow_for_pause(&mut self, now_ms: u64) {
         let due_ms = self.timers.next_due_ms().unwrap_or(now_ms);
         let late_ms = now_ms.saturating_sub(due_ms);
         if late_ms > self.late_ms_max {
             let answers_ms = self.late_ms_max;
-            self.timers.stood_still(late_ms.saturating_add(answers_ms));
+            self.timers.postpone(late_ms.saturating_add(answers_ms));
         }
     }
 
@@ -201,7 +201,7 @@ impl Membership {
             &mut Collected<'_>,
         ) -> Result<(), foca::Error>,
     ) {
-        self.allow_for_standstill(now_ms);
+        self.allow_for_pause(now_ms);
         let mut renamed = Vec::new();
         let mut collected = Collected {
             renamed: &mut renamed,
@@ -272,7 +272,7 @@ const HELPERS: NonZeroUsize = NonZeroUsize::new(3).expect("3 is not 0");
 /// some loss.
 const TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(10).expect("10 is not 0");
 const PAYLOAD: NonZeroUsize = NonZeroUsize::new(PAYLOAD_BYTES_MAX).expect("not 0");
-/// How long a dead identity is remembered. Later news of it are older than any that still travels.
+/// How long a dead identity is remembered: longer than any gossip about it circulates.
 const REMEMBER_DOWN: Duration = Duration::from_secs(3_600);
 
 fn config(detection: Detection) -> foca::Config {

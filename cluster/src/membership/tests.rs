@@ -137,7 +137,7 @@ fn loss_alone_kills_nobody() {
 }
 
 #[test]
-fn who_stood_still_accuses_nobody() {
+fn a_paused_member_accuses_nobody() {
     for paused_ms in [1_000, 10_000, 30_000] {
         let mut network = Network::joined(4, 0.0, paused_ms);
         network.is_paused[2] = true;
@@ -173,7 +173,7 @@ fn a_restart_is_seen_at_once() {
 }
 
 #[test]
-fn a_new_life_is_seen_by_all() {
+fn all_see_a_new_incarnation_and_a_leave() {
     let mut network = Network::joined(4, 0.05, 1);
     let now_ms = network.now_ms;
     network.members[3].begin_life(9, now_ms);

@@ -27,7 +27,7 @@ const DIFFERENCES_MAX: usize = 32;
 /// A queued comparison is dropped after this time; another node will bring the same news.
 const DIFFERENCE_MS: u64 = 1_000;
 /// The back-off stops growing after this many comparisons without news.
-const FRUITLESS_MAX: u32 = 5;
+const BACKOFF_STEPS_MAX: u32 = 5;
 /// How often nodes unknown to the failure detector are greeted.
 const GREET_EVERY_MS: u64 = 1_000;
 /// The fewest nodes greeted in one round.
@@ -147,7 +147,7 @@ impl Contacts {
         let known = self.peers.get(name);
         let last_ms = known.and_then(|known| known.compared_ms);
         let address = known.and_then(|known| known.address).unwrap_or(from);
-        let fruitless = known.map_or(0, |known| known.fruitless.min(FRUITLESS_MAX));
+        let fruitless = known.map_or(0, |known| known.fruitless.min(BACKOFF_STEPS_MAX));
         let pause_ms = COMPARE_EVERY_MS << fruitless;
         let soonest_ms = last_ms.map_or(0, |last_ms| last_ms + pause_ms);
         let due_ms = soonest_ms.max(now_ms) + jitter % COMPARE_JITTER_MS;
@@ -252,7 +252,7 @@ impl Contacts {
     }
 
     /// The addresses of doubted nodes that are due for a probe.
-    pub(super) fn take_questions(&mut self, now_ms: u64) -> Vec<SocketAddr> {
+    pub(super) fn take_probes(&mut self, now_ms: u64) -> Vec<SocketAddr> {
         let again_ms = now_ms.saturating_add((self.answer_ms / 2).max(1));
         let mut addresses = Vec::new();
         for (name, doubt) in &mut self.doubted {

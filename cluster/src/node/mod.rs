@@ -391,7 +391,7 @@ impl Node {
             is_news = true;
             self.state.down(&name, incarnation, now);
         }
-        for address in self.contacts.take_questions(now.monotonic_ms) {
+        for address in self.contacts.take_probes(now.monotonic_ms) {
             // An announcement is answered, and shows one that lives that it was thought dead.
             let whoever = Identity::unknown(address);
             self.membership.announce(whoever, now.monotonic_ms);

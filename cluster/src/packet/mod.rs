@@ -20,6 +20,7 @@ pub use keys::{Key, KeyId, Keys};
 pub use replay::{Fresh, Replays};
 
 use chacha20poly1305::{AeadInOut, Tag, XNonce};
+use core::array::from_fn;
 
 /// What each datagram and frame starts with.
 pub const MAGIC: [u8; 2] = [0xc7, 0x52];
@@ -164,7 +165,7 @@ pub fn seal(keys: &Keys, kind: Kind, nonce: &Nonce, plain: &[u8]) -> Vec<u8> {
 /// The first thing that is wrong with it.
 pub fn open(keys: &Keys, kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, Cause> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES).ok_or(Cause::Length)?;
-    let clear = Clear::read(header)?;
+    let clear = Header::read(header)?;
     if clear.version != PROTOCOL_VERSION {
         return Err(Cause::Version);
     }
@@ -199,7 +200,7 @@ pub fn refusal(cause: Cause) -> Vec<u8> {
     bytes
 }
 
-/// What a refusal says; `None`: it is none.
+/// The cause in a refusal; `None` if the bytes are not a refusal.
 pub fn read_refusal(bytes: &[u8]) -> Option<Cause> {
     let (header, code) = bytes.split_at_checked(CLEAR_BYTES)?;
     let is_refusal = header[..2] == MAGIC && header[3] == Kind::Refusal.code();
@@ -223,7 +224,7 @@ fn header(kind: Kind, key_id: KeyId, cluster_hash: u32) -> [u8; CLEAR_BYTES] {
 }
 
 /// A header's fields.
-struct Clear {
+struct Header {
     version: u8,
     kind: u8,
     key_id: KeyId,
@@ -231,33 +232,18 @@ struct Clear {
     nonce: Nonce,
 }
 
-impl Clear {
+impl Header {
     fn read(header: &[u8]) -> Result<Self, Cause> {
         let header: &[u8; HEADER_BYTES] = header.try_into().map_err(|_| Cause::Length)?;
-        let [
-            m0,
-            m1,
-            version,
-            kind,
-            k0,
-            k1,
-            k2,
-            k3,
-            c0,
-            c1,
-            c2,
-            c3,
-            nonce @ ..,
-        ] = *header;
-        if [m0, m1] != MAGIC {
+        if header[..2] != MAGIC {
             return Err(Cause::Magic);
         }
         Ok(Self {
-            version,
-            kind,
-            key_id: [k0, k1, k2, k3],
-            cluster_hash: u32::from_be_bytes([c0, c1, c2, c3]),
-            nonce,
+            version: header[2],
+            kind: header[3],
+            key_id: from_fn(|at| header[4 + at]),
+            cluster_hash: u32::from_be_bytes(from_fn(|at| header[8 + at])),
+            nonce: from_fn(|at| header[CLEAR_BYTES + at]),
         })
     }
 }

@@ -38,24 +38,16 @@ fn refusals_say_why() {
     assert_eq!(open(&other, Kind::Frame, &sealed), Err(Cause::ClusterName));
     assert_eq!(open(&keys(&[NEW]), Kind::Frame, &sealed), Err(Cause::Key));
     assert_eq!(open(&keys(&[]), Kind::Frame, &sealed), Err(Cause::Key));
-    assert_eq!(
-        open(&keys(&[OLD]), Kind::Datagram, &sealed),
-        Err(Cause::Kind)
-    );
     let mut later = sealed.clone();
     later[2] += 1;
-    assert_eq!(
-        open(&keys(&[OLD]), Kind::Frame, &later),
-        Err(Cause::Version)
-    );
-    assert_eq!(
-        open(&keys(&[OLD]), Kind::Frame, b"GET / HTTP/1.1\r\n"),
-        Err(Cause::Length)
-    );
-    assert_eq!(
-        open(&keys(&[OLD]), Kind::Frame, &[b'x'; 99]),
-        Err(Cause::Magic)
-    );
+    for (kind, bytes, cause) in [
+        (Kind::Datagram, &sealed[..], Cause::Kind),
+        (Kind::Frame, &later, Cause::Version),
+        (Kind::Frame, b"GET / HTTP/1.1\r\n", Cause::Length),
+        (Kind::Frame, &[b'x'; 99], Cause::Magic),
+    ] {
+        assert_eq!(open(&keys(&[OLD]), kind, bytes), Err(cause));
+    }
     for cause in Cause::ALL {
         assert_eq!(read_refusal(&refusal(cause)), Some(cause));
     }

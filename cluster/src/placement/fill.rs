@@ -21,7 +21,7 @@ const LEVEL_STEPS: u32 = 100;
 
 /// A member that takes a part of an amount.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Taker {
+pub(super) struct MemberLoad {
     /// Must be positive.
     pub(super) weight: f64,
     /// The load that it already has.
@@ -30,7 +30,7 @@ pub(super) struct Taker {
     pub(super) most: f64,
 }
 
-impl Taker {
+impl MemberLoad {
     /// How much it takes if it is filled up to a level by weight.
     fn room(&self, level: f64) -> f64 {
         let least = level * self.weight;
@@ -40,17 +40,17 @@ impl Taker {
 
 /// Splits `amount` so that load per weight becomes as equal as the limits allow. The parts add up
 /// to less if all members are full.
-pub(super) fn rooms(takers: &[Taker], amount: f64) -> Vec<f64> {
-    let at = |level: f64| takers.iter().map(move |taker| taker.room(level));
-    let alone = |taker: &Taker| (taker.load.max(0.0) + amount) / taker.weight;
+pub(super) fn rooms(members: &[MemberLoad], amount: f64) -> Vec<f64> {
+    let at = |level: f64| members.iter().map(move |member| member.room(level));
+    let alone = |member: &MemberLoad| (member.load.max(0.0) + amount) / member.weight;
     // At this level one of them would take all of it, if it may.
-    let (mut low, mut high) = (0.0, takers.iter().map(alone).fold(0.0, f64::max));
+    let (mut low, mut high) = (0.0, members.iter().map(alone).fold(0.0, f64::max));
     if at(f64::INFINITY).sum::<f64>() <= amount {
         return at(f64::INFINITY).collect();
     }
     if at(high).sum::<f64>() < amount {
         // Members at their limit push the others to a higher level.
-        high *= takers.len() as f64 + 1.0;
+        high *= members.len() as f64 + 1.0;
     }
     for _ in 0..LEVEL_STEPS {
         let middle = low + (high - low) / 2.0;
@@ -62,32 +62,32 @@ pub(super) fn rooms(takers: &[Taker], amount: f64) -> Vec<f64> {
     at(high).collect()
 }
 
-/// Gives the owner of each bucket, as an index of `takers` or `NOBODY`, and the load that each
+/// Gives the owner of each bucket, as an index of `members` or `NOBODY`, and the load that each
 /// member takes.
 ///
 /// `index` is the replica being placed. `has_lower` says whether a member has a lower replica of a
 /// bucket. To keep replicas apart a member may exceed the common level, but never its limit.
 pub(super) fn buckets(
     ring: &Ring,
-    takers: &[Taker],
+    members: &[MemberLoad],
     amount: f64,
     index: u8,
     has_lower: impl Fn(usize, u32) -> bool,
 ) -> (Vec<u32>, Vec<f64>) {
-    let mut rooms = rooms(takers, amount);
+    let mut rooms = rooms(members, amount);
     let of_all = BUCKETS as f64 / amount;
     let is_enough = rooms.iter().sum::<f64>() >= amount * (1.0 - 1e-9);
-    let most = |taker: &Taker| ((taker.most - taker.load).max(0.0) * of_all).floor();
-    let count = |(taker, room): (&Taker, &f64)| {
+    let most = |member: &MemberLoad| ((member.most - member.load).max(0.0) * of_all).floor();
+    let count = |(member, room): (&MemberLoad, &f64)| {
         let wanted = match is_enough {
             true => (room * of_all * (1.0 + BUCKET_SLACK)).ceil(),
             false => (room * of_all).floor(),
         };
-        wanted.min(most(taker)) as u32
+        wanted.min(most(member)) as u32
     };
-    let left: Vec<u32> = takers.iter().zip(&rooms).map(count).collect();
-    let above = |(taker, left): (&Taker, &u32)| (most(taker) - f64::from(*left)) as u32;
-    let mut above = Left::new(takers.iter().zip(&left).map(above).collect());
+    let left: Vec<u32> = members.iter().zip(&rooms).map(count).collect();
+    let above = |(member, left): (&MemberLoad, &u32)| (most(member) - f64::from(*left)) as u32;
+    let mut above = Left::new(members.iter().zip(&left).map(above).collect());
     let mut left = Left::new(left);
     let mut owners = vec![NOBODY; BUCKETS];
     for number in 0..BUCKETS as u64 {
@@ -163,23 +163,23 @@ mod tests {
             amount in 1u32..5_000,
             is_bounded: bool,
         ) {
-            let taker = |(weight, load, most): (u32, u32, u32)| Taker {
+            let member = |(weight, load, most): (u32, u32, u32)| MemberLoad {
                 weight: weight.into(),
                 load: load.into(),
                 most: if is_bounded { most.into() } else { f64::INFINITY },
             };
-            let takers: Vec<Taker> = members.into_iter().map(taker).collect();
-            let rooms = rooms(&takers, amount.into());
-            let most: f64 = takers.iter().map(|t| (t.most - t.load).max(0.0)).sum();
+            let members: Vec<MemberLoad> = members.into_iter().map(member).collect();
+            let rooms = rooms(&members, amount.into());
+            let most: f64 = members.iter().map(|t| (t.most - t.load).max(0.0)).sum();
             let sum: f64 = rooms.iter().sum();
             prop_assert!((sum - f64::from(amount).min(most)).abs() < 1e-6, "{sum}");
-            let after = |at: usize| (takers[at].load + rooms[at]) / takers[at].weight;
-            let is_full = |at: usize| takers[at].load + rooms[at] >= takers[at].most - 1e-6;
-            for at in 0..takers.len() {
-                let filled = takers[at].load + rooms[at];
-                prop_assert!(rooms[at] == 0.0 || filled <= takers[at].most + 1e-6);
+            let after = |at: usize| (members[at].load + rooms[at]) / members[at].weight;
+            let is_full = |at: usize| members[at].load + rooms[at] >= members[at].most - 1e-6;
+            for at in 0..members.len() {
+                let filled = members[at].load + rooms[at];
+                prop_assert!(rooms[at] == 0.0 || filled <= members[at].most + 1e-6);
                 // Nobody is above one that has room left, unless it was before.
-                for other in (0..takers.len()).filter(|other| !is_full(*other)) {
+                for other in (0..members.len()).filter(|other| !is_full(*other)) {
                     prop_assert!(rooms[at] == 0.0 || after(at) <= after(other) + 1e-6);
                 }
             }

@@ -1,6 +1,6 @@
 //! Takes the members that have the same jobs, and gives the owner of each target that is not heavy.
 
-use super::fill::{self, Taker, bucket_of};
+use super::fill::{self, MemberLoad, bucket_of};
 use super::{Loads, NOBODY};
 use crate::key::TargetKey;
 use crate::member::{Active, ZoneId};
@@ -183,17 +183,17 @@ impl Part {
         if amount <= 0.0 || self.indexes.is_empty() {
             return amount.max(0.0);
         }
-        let taker = |index: &u32| Taker {
+        let member = |index: &u32| MemberLoad {
             weight: loads.weights[*index as usize],
             load: load[*index as usize],
             most: most[*index as usize],
         };
-        let takers: Vec<Taker> = self.indexes.iter().map(taker).collect();
+        let members: Vec<MemberLoad> = self.indexes.iter().map(member).collect();
         let has_lower = |bucket: usize, at: u32| {
             let mut lower = self.buckets.values();
             lower.any(|buckets| buckets[bucket] == self.indexes[at as usize])
         };
-        let (mut buckets, rooms) = fill::buckets(&self.ring, &takers, amount, index, has_lower);
+        let (mut buckets, rooms) = fill::buckets(&self.ring, &members, amount, index, has_lower);
         for owner in buckets.iter_mut().filter(|owner| **owner != NOBODY) {
             *owner = self.indexes[*owner as usize];
         }

@@ -1,7 +1,7 @@
 //! Takes the costs of targets and the capacity of members, and gives the owners of heavy targets
 //! and each member's part of the others.
 //!
-//! A target that costs much goes to the first member at or after it on the ring that has room for
+//! A heavy target goes to the first member at or after it on the ring that has room for
 //! it: a share by weight of all load, and a little more. The others fill the members up to one
 //! level, bucket by bucket. So load is level by cost, and little moves when it changes.
 //!
@@ -28,14 +28,14 @@ pub use group::ZoneFit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-/// By how much a member's share may be exceeded by targets that cost much.
+/// By how much a member's share may be exceeded by heavy targets.
 const HEAVY_SLACK: f64 = 0.05;
 /// How far above a level load a member without a budget is filled with targets of its own zone.
 const ZONE_STRETCH: f64 = 1.5;
 /// In the place of a member: none has room.
 pub(crate) const NOBODY: u32 = u32::MAX;
 
-/// What members have told of the costs of targets.
+/// The costs of targets that the members have reported.
 #[derive(Debug)]
 pub(crate) struct Costs {
     /// Sorted by descending cost, then by job and key; each target once.
@@ -52,7 +52,7 @@ pub(crate) struct Loads {
     budgets: Vec<f64>,
     /// Up to where it is filled with targets of its own zone.
     most_in_zone: Vec<f64>,
-    /// What it has got of the targets that cost much.
+    /// Its load from heavy targets.
     heavy: Vec<f64>,
 }
 
@@ -60,19 +60,19 @@ impl Costs {
     /// `None` if no member has reported costs.
     pub(crate) fn new(members: &[Active]) -> Option<Self> {
         let mut heavy = BTreeMap::<(JobId, u64), (i64, HeavyTarget)>::new();
-        let (mut rest, mut tellers) = (BTreeMap::<(u8, ZoneId), f64>::new(), 0usize);
+        let (mut rest, mut reporters) = (BTreeMap::<(u8, ZoneId), f64>::new(), 0usize);
         for stage in members.iter().map(|member| &member.stage) {
             for target in stage.heavy.iter().filter(|target| target.is_target()) {
                 // The old and the new owner may both report a target; the later report wins.
-                let word = (stage.from_ms, *target);
-                let last = heavy.entry((target.job, target.key)).or_insert(word);
+                let report = (stage.from_ms, *target);
+                let last = heavy.entry((target.job, target.key)).or_insert(report);
                 let order = |one: &(i64, HeavyTarget)| (one.0, one.1.samples_per_s, one.1.zone);
-                if order(&word) > order(last) {
-                    *last = word;
+                if order(&report) > order(last) {
+                    *last = report;
                 }
             }
             let of_rest = |target: &&HeavyTarget| target.job == HeavyTarget::REST;
-            tellers += usize::from(stage.heavy.iter().any(|target| of_rest(&target)));
+            reporters += usize::from(stage.heavy.iter().any(|target| of_rest(&target)));
             for target in stage.heavy.iter().filter(of_rest) {
                 let index = target.replica.index.min(REPLICAS_MAX - 1);
                 let sum = rest.entry((index, target.zone)).or_default();
@@ -81,7 +81,7 @@ impl Costs {
         }
         // Each member estimates the whole cluster's load, so take the mean.
         rest.values_mut()
-            .for_each(|sum| *sum /= tellers.max(1) as f64);
+            .for_each(|sum| *sum /= reporters.max(1) as f64);
         // Replicas that there are not enough members for are nobody's load.
         let takers = members.iter().filter(|member| member.stage.weight > 0);
         let takers = takers.count();
@@ -91,7 +91,7 @@ impl Costs {
         (!rest.is_empty() || !heavy.is_empty()).then_some(Self { heavy, rest })
     }
 
-    /// Who gets which of the targets that cost much. `group_of`: the members that scrape a job.
+    /// Chooses the owners of the heavy targets. `group_of`: the members that scrape a job.
     pub(crate) fn place<'a>(
         &self,
         members: &[Active],
@@ -198,7 +198,7 @@ impl Costs {
     }
 }
 
-/// A target that costs much, and who has other replicas of it.
+/// A heavy target, and who has other replicas of it.
 struct Heavy<'a> {
     target: &'a HeavyTarget,
     taken: Vec<u32>,

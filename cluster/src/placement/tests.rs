@@ -2,15 +2,15 @@
 
 mod replicas;
 
+use crate::fixtures::{JOB, active, heavy_target, job};
 use crate::key::TargetKey;
-use crate::member::{HeavyTarget, JobId, JobVersion, Stage, ZoneId};
+use crate::member::{HeavyTarget, JobId, ZoneId};
 use crate::placement_key::{PlacementKey, Replica};
 use crate::view::{Active, PlacedBy, View, ZoneFit};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const JOB: JobId = JobId(9);
 const NODES: usize = 50;
 
 /// Costs with a heavy tail: a few targets make up much of all.
@@ -25,22 +25,7 @@ fn targets(count: u64, seed: u64) -> Vec<(TargetKey, u32)> {
 }
 
 fn member(node: usize, zone: &str, weight: u32, heavy: Vec<HeavyTarget>) -> Active {
-    let job = JobVersion {
-        job: JOB,
-        config_hash: 1,
-        since_ms: 0,
-    };
-    Active {
-        name: format!("node-{node}").into(),
-        zone: zone.into(),
-        stage: Stage {
-            from_ms: 0,
-            is_active: true,
-            weight,
-            jobs: [job].into(),
-            heavy: heavy.into(),
-        },
-    }
+    active(&format!("node-{node}"), zone, weight, heavy)
 }
 
 /// Each node lists what costs more than a 300th of a share.
@@ -50,13 +35,7 @@ fn view(nodes: &[usize], targets: &[(TargetKey, u32)], weight: impl Fn(usize) ->
     let mut heavy = vec![Vec::new(); nodes.len()];
     for (n, (key, cost)) in targets.iter().enumerate() {
         if u64::from(*cost) > least {
-            heavy[n % nodes.len()].push(HeavyTarget {
-                key: key.0,
-                job: JOB,
-                zone: ZoneId::NONE,
-                replica: Replica::ONLY,
-                samples_per_s: *cost,
-            });
+            heavy[n % nodes.len()].push(heavy_target(PlacementKey::plain(*key), *cost));
         }
     }
     let listed: u64 = heavy
@@ -67,7 +46,6 @@ fn view(nodes: &[usize], targets: &[(TargetKey, u32)], weight: impl Fn(usize) ->
     let rest = (total - listed) as u32;
     let active = |(node, mut heavy): (&usize, Vec<HeavyTarget>)| {
         heavy.push(HeavyTarget::rest(ZoneId::NONE, 0, rest));
-        heavy.sort();
         member(*node, "", weight(*node), heavy)
     };
     View::new(nodes.iter().zip(heavy).map(active).collect())
@@ -103,7 +81,7 @@ fn costs_with_a_heavy_tail_are_level() {
 }
 
 #[test]
-fn who_has_a_huge_target_gets_less_of_the_rest() {
+fn the_owner_of_a_huge_target_gets_fewer_others() {
     let mut targets: Vec<_> = targets(2_000, 2)
         .into_iter()
         .map(|(key, _)| (key, 500))
@@ -145,32 +123,29 @@ struct Zoned {
     cost: u32,
 }
 
-/// Members of zones with budgets (0 = none); the first one tells of all costs, and lists what costs
+/// Members of zones with budgets (0 = none); the first one reports all costs, and lists what costs
 /// at least `least`.
 fn zoned_view(members: &[(&str, u32)], targets: &[Zoned], least: u32) -> View {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     let mut rest = BTreeMap::<ZoneId, u32>::new();
     for target in targets {
         let zone = ZoneId::new(target.zone);
         match target.cost >= least {
-            true => told.push(HeavyTarget {
-                key: target.key.0,
-                job: JOB,
-                zone,
-                replica: Replica::ONLY,
-                samples_per_s: target.cost,
-            }),
+            true => reported.push(heavy_target(placement(target), target.cost)),
             false => *rest.entry(zone).or_default() += target.cost,
         }
     }
-    told.extend(
+    reported.extend(
         rest.into_iter()
             .map(|(zone, sum)| HeavyTarget::rest(zone, 0, sum)),
     );
     let active = |(node, (zone, budget)): (usize, &(&str, u32))| {
-        let mut heavy = if node == 0 { told.clone() } else { Vec::new() };
+        let mut heavy = if node == 0 {
+            reported.clone()
+        } else {
+            Vec::new()
+        };
         heavy.extend((*budget > 0).then(|| HeavyTarget::budget(*budget)));
-        heavy.sort();
         member(node, zone, 1, heavy)
     };
     View::new(members.iter().enumerate().map(active).collect())
@@ -269,7 +244,7 @@ fn a_zone_scrapes_its_own_until_it_is_full() {
 }
 
 #[test]
-fn a_zone_that_dies_is_everybodys() {
+fn the_targets_of_a_dead_zone_spread_over_all_members() {
     let mut members = [("a", 0); 9];
     members[4..8].fill(("b", 0));
     members[8] = ("c", 0);
@@ -411,20 +386,13 @@ proptest! {
 fn a_job_that_few_members_have_is_not_refused_as_if_all_were_theirs() {
     let of_few = JobId(10);
     let members = (0..10).map(|node| {
-        let mut heavy = vec![
+        let heavy = vec![
             HeavyTarget::rest(ZoneId::NONE, 0, 1_000_000),
             HeavyTarget::budget(120_000),
         ];
-        heavy.sort();
         let mut member = member(node, "", 1, heavy);
         if node < 2 {
-            let more = JobVersion {
-                job: of_few,
-                config_hash: 1,
-                since_ms: 0,
-            };
-            let jobs = member.stage.jobs.iter().copied().chain([more]);
-            member.stage.jobs = jobs.collect();
+            member.stage.jobs = [JOB, of_few].map(job).into();
         }
         member
     });

@@ -29,11 +29,10 @@ pub enum Event {
         /// The former incarnation.
         former: u64,
     },
-    /// Whether the node reaches too few to judge who is dead: it keeps its share and takes over
-    /// nothing.
+    /// Whether the node has lost its quorum. It then keeps its targets and takes over no others.
     Isolated(bool),
-    /// The node itself stood still for so long that others may hold its targets: it scrapes
-    /// nothing until `GoOn`.
+    /// The process was paused for so long that others may own its targets. It scrapes nothing
+    /// until `GoOn`.
     StoodStill {
         /// How late the clock tick was.
         late_ms: u64,

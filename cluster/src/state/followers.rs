@@ -123,7 +123,7 @@ mod tests {
         /// Whatever datagrams are passed on in whatever order: who is known to follow has itself
         /// had the table; and when all have heard all, all are known.
         #[test]
-        fn only_who_follows_is_known_to(
+        fn only_real_confirmations_spread(
             count in 2usize..40,
             steps in prop::collection::vec((any::<u16>(), any::<u16>(), any::<bool>()), 0..300),
         ) {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn another_order_says_nothing() {
+    fn bits_of_another_table_are_ignored() {
         let mut followers = Confirmations::default();
         followers.begin_epoch(1, (1, 1), roster(20), Some(0));
         let never = |_: &MemberId, _| panic!("said something");

@@ -27,13 +27,13 @@ const SAMPLE_MAX: usize = 32;
 /// When all of a larger cluster are asked, answers count for at least this long.
 const ANSWERS_OF_MANY_MS: u64 = 10_000;
 /// A node that wakes from a pause and is isolated resumes scraping after this time.
-const STILL_ISOLATED_MS: u64 = 10_000;
+const RESUME_ISOLATED_MS: u64 = 10_000;
 /// The shortest time that a member reported as down gets to answer.
-const SETTLE_MS: u64 = 100;
+const GRACE_MS: u64 = 100;
 /// Its time to answer, in round trips of the slowest peer.
-const SETTLE_ROUND_TRIPS: u64 = 3;
+const GRACE_ROUND_TRIPS: u64 = 3;
 /// The longest time that it gets to answer.
-const SETTLE_MS_MAX: u64 = 1_000;
+const GRACE_MS_MAX: u64 = 1_000;
 /// A member known only from the table counts as silent after this many detection times.
 const UNKNOWN_DETECTIONS: u64 = 5;
 /// The shortest time until such a member counts as silent.
@@ -42,12 +42,12 @@ const UNKNOWN_MS_MIN: u64 = 10_000;
 const RETRY_MS: u64 = 150;
 /// The retry interval while this node is isolated.
 const RETRY_ISOLATED_MS: u64 = 1_000;
-/// Peers that are asked after this node stood still.
+/// How many peers are polled after a pause.
 const WAKE_PEERS: usize = 5;
 
 /// The members that are polled to check the quorum.
 #[derive(Debug)]
-struct Asked<'a> {
+struct Poll<'a> {
     names: Vec<&'a Arc<str>>,
     /// Whether that is everybody.
     is_all: bool,
@@ -55,7 +55,7 @@ struct Asked<'a> {
     heard_ms: Vec<u64>,
 }
 
-impl Asked<'_> {
+impl Poll<'_> {
     /// How many were heard since then, this node included, and of how many.
     fn reached(&self, since_ms: u64) -> (usize, usize) {
         let before = self
@@ -74,12 +74,12 @@ struct Silent {
     /// When it began to count as silent; monotonic.
     since_ms: u64,
     /// The failure detector has not reported it, so it has to be probed first.
-    is_guess: bool,
+    needs_probe: bool,
 }
 
 impl State {
     /// Detects that the process was paused. Every input calls this first.
-    pub(super) fn notice_standstill(&mut self, now: Now) {
+    pub(super) fn detect_pause(&mut self, now: Now) {
         let late_ms = now.monotonic_ms.saturating_sub(self.due_ms);
         self.due_ms = self.due_ms.max(now.monotonic_ms);
         if late_ms <= self.own.detection_ms / 2 {
@@ -89,11 +89,11 @@ impl State {
         for peer in self.peers.iter_mut() {
             peer.since_ms = now.monotonic_ms;
         }
-        if self.is_member_scraping(now) && self.stood_still_ms.is_none() {
+        if self.is_member_scraping(now) && self.woke_ms.is_none() {
             self.events.push(Event::StoodStill { late_ms });
-            self.stood_still_ms = Some(now.monotonic_ms);
-        } else if self.stood_still_ms.is_some() {
-            self.stood_still_ms = Some(now.monotonic_ms);
+            self.woke_ms = Some(now.monotonic_ms);
+        } else if self.woke_ms.is_some() {
+            self.woke_ms = Some(now.monotonic_ms);
         }
     }
 
@@ -105,63 +105,63 @@ impl State {
 
     /// Whether it scrapes nothing until a peer has answered.
     pub fn is_standing_still(&self) -> bool {
-        self.stood_still_ms.is_some()
+        self.woke_ms.is_some()
     }
 
     /// A peer has answered a question of this node.
     pub(super) fn wake(&mut self, round_trip_ms: u64, now: Now) {
-        let woken = self.stood_still_ms.filter(|woke_ms| {
-            // An answer to a question from before might be as old as this node's own knowledge.
+        let woken = self.woke_ms.filter(|woke_ms| {
+            // An answer to a request from before the pause may be outdated.
             now.monotonic_ms.saturating_sub(round_trip_ms) >= *woke_ms
         });
         if woken.is_some() {
-            self.go_on();
+            self.resume();
         }
     }
 
-    fn go_on(&mut self) {
-        self.stood_still_ms = None;
+    fn resume(&mut self) {
+        self.woke_ms = None;
         self.events.push(Event::GoOn);
     }
 
     /// Finds out who is dead and whether this node is cut off. Returns whether there is something
     /// to wait for.
-    pub(super) fn judge(&mut self, now: Now) -> bool {
+    pub(super) fn detect_crashes(&mut self, now: Now) -> bool {
         if !self.start.is_published || self.start.is_refused {
-            return self.stood_still_ms.is_some() || self.is_isolated;
+            return self.woke_ms.is_some() || self.is_isolated;
         }
-        if self.stood_still_ms.is_some() && self.living(now).next().is_none() {
-            self.go_on();
+        if self.woke_ms.is_some() && self.living(now).next().is_none() {
+            self.resume();
         }
         let silent = self.silent(now);
         if silent.is_empty() {
             self.set_isolated(false, now);
-            return self.stood_still_ms.is_some();
+            return self.woke_ms.is_some();
         }
-        let settle_ms = self.settle_ms(now);
+        let grace_ms = self.grace_ms(now);
         let counted = self.counted(now);
-        let asked = self.asked(&counted, &silent, settle_ms, now);
+        let poll = self.choose_poll(&counted, &silent, grace_ms, now);
         let was_isolated = self.is_isolated;
         let mut is_isolated = false;
         let (mut accused, mut forgotten) = (Vec::new(), Vec::new());
         for one in &silent {
             let quiet_ms = now.monotonic_ms.saturating_sub(one.since_ms);
-            let since_ms = self.heard_since_ms(&asked, one, now);
-            let (reached, of) = asked.reached(since_ms);
+            let since_ms = self.heard_since_ms(&poll, one, now);
+            let (reached, of) = poll.reached(since_ms);
             if reached * 2 < of {
                 is_isolated |= self.is_isolated || quiet_ms >= self.own.detection_ms / 2;
                 // If this process started in the minority, the other side has never heard of it
                 // and could not void its entries.
-                let has_had_quorum = asked.reached(0).0 * 2 >= of;
+                let has_had_quorum = poll.reached(0).0 * 2 >= of;
                 if has_had_quorum && self.is_forget_due(quiet_ms, reached, of, now) {
-                    forgotten.push(self.accusation(&counted, &asked, one, now));
+                    forgotten.push(self.accusation(&counted, &poll, one, now));
                 }
-            } else if quiet_ms >= settle_ms && self.has_not_answered(one, settle_ms, now) {
-                accused.push(self.accusation(&counted, &asked, one, now));
+            } else if quiet_ms >= grace_ms && self.has_not_answered(one, grace_ms, now) {
+                accused.push(self.accusation(&counted, &poll, one, now));
             }
         }
         self.set_isolated(is_isolated, now);
-        self.go_on_isolated(now);
+        self.resume_if_isolated(now);
         for crash in forgotten {
             self.events.push(Event::Forgot {
                 name: crash.name.clone(),
@@ -192,35 +192,35 @@ impl State {
         self.silence(member, now).is_some()
     }
 
-    fn has_not_answered(&self, silent: &Silent, settle_ms: u64, now: Now) -> bool {
+    fn has_not_answered(&self, silent: &Silent, grace_ms: u64, now: Now) -> bool {
         let peer = self.peers.get(&silent.member.name);
         let asked_ms = peer.and_then(|peer| peer.unanswered_ms);
-        let is_long = |ms: u64| now.monotonic_ms.saturating_sub(ms) >= settle_ms;
-        !silent.is_guess || asked_ms.is_some_and(is_long)
+        let is_long = |ms: u64| now.monotonic_ms.saturating_sub(ms) >= grace_ms;
+        !silent.needs_probe || asked_ms.is_some_and(is_long)
     }
 
     /// How long others have to answer before somebody is found dead.
-    fn settle_ms(&self, now: Now) -> u64 {
+    fn grace_ms(&self, now: Now) -> u64 {
         let round_trips = self.peers.iter().filter_map(|(_, peer)| peer.round_trip_ms);
-        let round_trip_ms = round_trips.max().unwrap_or(0).min(SETTLE_MS_MAX);
-        let settle_ms = SETTLE_MS
-            .max(SETTLE_ROUND_TRIPS * round_trip_ms)
-            .min(SETTLE_MS_MAX);
+        let round_trip_ms = round_trips.max().unwrap_or(0).min(GRACE_MS_MAX);
+        let grace_ms = GRACE_MS
+            .max(GRACE_ROUND_TRIPS * round_trip_ms)
+            .min(GRACE_MS_MAX);
         // The failure detector may have counted our own pause as a peer's silence.
-        if self.stood_still_ms.is_some() || now.monotonic_ms < self.trusts_from_ms {
-            settle_ms.max(self.own.detection_ms)
+        if self.woke_ms.is_some() || now.monotonic_ms < self.trusts_from_ms {
+            grace_ms.max(self.own.detection_ms)
         } else {
-            settle_ms
+            grace_ms
         }
     }
 
     /// Resumes scraping after a pause if no peer answers, like any other isolated node.
-    fn go_on_isolated(&mut self, now: Now) {
+    fn resume_if_isolated(&mut self, now: Now) {
         let is_over =
-            |since_ms: u64| now.monotonic_ms.saturating_sub(since_ms) >= STILL_ISOLATED_MS;
-        let is_still = self.stood_still_ms.is_some_and(is_over);
+            |since_ms: u64| now.monotonic_ms.saturating_sub(since_ms) >= RESUME_ISOLATED_MS;
+        let is_still = self.woke_ms.is_some_and(is_over);
         if is_still && self.is_isolated && is_over(self.isolated_ms) {
-            self.go_on();
+            self.resume();
         }
     }
 
@@ -290,14 +290,14 @@ impl State {
                 member: member.clone(),
                 until_ms: contact_ms.min(now.unix_ms),
                 since_ms: silent_ms,
-                is_guess: true,
+                needs_probe: true,
             });
         };
         (waited_ms >= patience_ms).then(|| Silent {
             member: member.clone(),
             until_ms: until_ms.min(now.unix_ms),
             since_ms: peer.since_ms.saturating_add(patience_ms),
-            is_guess: patience_ms > 0,
+            needs_probe: patience_ms > 0,
         })
     }
 
@@ -319,40 +319,40 @@ impl State {
     }
 
     /// Chooses the members to poll.
-    fn asked<'a>(
+    fn choose_poll<'a>(
         &self,
         counted: &'a BTreeSet<Arc<str>>,
         silent: &[Silent],
-        settle_ms: u64,
+        grace_ms: u64,
         now: Now,
-    ) -> Asked<'a> {
+    ) -> Poll<'a> {
         let others = counted.iter().filter(|name| **name != self.own.name);
         let mut all: Vec<&Arc<str>> = others.collect();
         if all.len() <= SAMPLE_MAX {
-            return self.of(all, true);
+            return self.poll_of(all, true);
         }
         let first_ms = silent.iter().map(|one| one.since_ms).min().unwrap_or(0);
         let seed = self.own.seed ^ first_ms;
         all.sort_by_cached_key(|name| xxh3_64_with_seed(name.as_bytes(), seed));
-        let sample = self.of(all[..SAMPLE_MAX].to_vec(), false);
+        let sample = self.poll_of(all[..SAMPLE_MAX].to_vec(), false);
         let is_close = |one: &Silent| {
             let (reached, of) = sample.reached(self.heard_since_ms(&sample, one, now));
             let quiet_ms = now.monotonic_ms.saturating_sub(one.since_ms);
-            quiet_ms >= settle_ms && reached * 4 < of * 3 && reached * 4 > of
+            quiet_ms >= grace_ms && reached * 4 < of * 3 && reached * 4 > of
         };
         if silent.iter().any(is_close) {
-            self.of(all, true)
+            self.poll_of(all, true)
         } else {
             sample
         }
     }
 
-    fn of<'a>(&self, names: Vec<&'a Arc<str>>, is_all: bool) -> Asked<'a> {
+    fn poll_of<'a>(&self, names: Vec<&'a Arc<str>>, is_all: bool) -> Poll<'a> {
         let contact = |name: &&Arc<str>| self.peers.get(name)?.contact;
         let heard = names.iter().filter_map(contact);
         let mut heard_ms: Vec<u64> = heard.map(|at| at.monotonic_ms).collect();
         heard_ms.sort_unstable();
-        Asked {
+        Poll {
             names,
             is_all,
             heard_ms,
@@ -360,8 +360,8 @@ impl State {
     }
 
     /// The time from which answers count: they must be recent, and newer than the silence.
-    fn heard_since_ms(&self, asked: &Asked<'_>, silent: &Silent, now: Now) -> u64 {
-        let is_many = asked.is_all && asked.names.len() > SAMPLE_MAX;
+    fn heard_since_ms(&self, poll: &Poll<'_>, silent: &Silent, now: Now) -> u64 {
+        let is_many = poll.is_all && poll.names.len() > SAMPLE_MAX;
         let answers_ms = match is_many {
             true => self.own.detection_ms.max(ANSWERS_OF_MANY_MS),
             false => self.own.detection_ms,
@@ -373,16 +373,16 @@ impl State {
     fn accusation(
         &self,
         counted: &BTreeSet<Arc<str>>,
-        asked: &Asked<'_>,
+        poll: &Poll<'_>,
         silent: &Silent,
         now: Now,
     ) -> Crash {
-        let since_ms = self.heard_since_ms(asked, silent, now);
+        let since_ms = self.heard_since_ms(poll, silent, now);
         // For members outside the sample, trust the failure detector.
         let is_reached = |name: &&Arc<str>| {
             **name == self.own.name
                 || self.peers.is_heard_since(name, since_ms)
-                || !asked.is_all && self.peers.get(name).is_some_and(|peer| peer.is_up)
+                || !poll.is_all && self.peers.get(name).is_some_and(|peer| peer.is_up)
         };
         let reached: Vec<&Arc<str>> = counted.iter().filter(is_reached).collect();
         let lowest = reached.first().copied().unwrap_or(&self.own.name);
@@ -400,13 +400,13 @@ impl State {
         }
     }
 
-    /// Whom to ask because somebody is silent, or this node was.
-    pub(super) fn to_ask_for_judgement(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
-        if !self.start.is_published || self.start.is_refused || !self.was_judging {
+    /// The peers to poll because a member is silent, or because this node was paused.
+    pub(super) fn to_ask_for_quorum(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
+        if !self.start.is_published || self.start.is_refused || !self.is_polling_quorum {
             return Vec::new();
         }
         let mut names = BTreeSet::new();
-        if self.stood_still_ms.is_some() {
+        if self.woke_ms.is_some() {
             let mut others: Vec<&Arc<str>> = self.living(now).map(|m| &m.name).collect();
             // Pick other peers on each try, since the chosen ones may be dead.
             let round = now.monotonic_ms / RETRY_MS;
@@ -416,15 +416,15 @@ impl State {
         let silent = self.silent(now);
         if !silent.is_empty() {
             let counted = self.counted(now);
-            let asked = self.asked(&counted, &silent, self.settle_ms(now), now);
+            let poll = self.choose_poll(&counted, &silent, self.grace_ms(now), now);
             let since_ms = silent
                 .iter()
-                .map(|one| self.heard_since_ms(&asked, one, now));
+                .map(|one| self.heard_since_ms(&poll, one, now));
             let since_ms = since_ms.max().unwrap_or(0);
-            let unheard = asked.names.iter();
+            let unheard = poll.names.iter();
             let unheard = unheard.filter(|name| !self.peers.is_heard_since(name, since_ms));
             names.extend(unheard.copied().cloned());
-            let guessed = silent.iter().filter(|one| one.is_guess);
+            let guessed = silent.iter().filter(|one| one.needs_probe);
             names.extend(guessed.map(|one| one.member.name.clone()));
         }
         let retry_ms = if self.is_isolated {

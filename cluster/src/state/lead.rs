@@ -76,7 +76,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn half_of_it_outlasts_what_clocks_differ_by(
+        fn half_the_lead_time_covers_the_clock_skew(
             count in 0_usize..2_000,
             round_trip_ms in any::<u64>(),
             skew_ms in 0..=SKEW_MS_MAX,

@@ -106,8 +106,8 @@ pub struct State {
     forget_after_ms: u64,
     /// Until this monotonic time, silent members get longer to answer.
     trusts_from_ms: u64,
-    /// When this node found that it had stood still; monotonic. `None`: it did not, or goes on.
-    stood_still_ms: Option<u64>,
+    /// When this node noticed that it had been paused; monotonic. `None` once it scrapes again.
+    woke_ms: Option<u64>,
     /// The table has changed since `dead` and `timeline` were computed.
     is_changed: bool,
     /// Only other members' entries have changed. A large cluster batches such changes.
@@ -136,7 +136,7 @@ pub struct State {
     /// When a large cluster may next poll for confirmations; monotonic.
     ask_ms: u64,
     /// When a large cluster may next poll for the quorum; monotonic.
-    judge_ask_ms: u64,
+    quorum_poll_ms: u64,
     /// In a large cluster: a version of our entry, and the peers that it is pushed to.
     pushed_to: (u64, Vec<Arc<str>>),
     /// The member whose confirmation was missing at the last check.
@@ -150,7 +150,7 @@ pub struct State {
     /// When it was found that this node is cut off; monotonic.
     isolated_ms: u64,
     /// Whether the last check found a silent member or a pause.
-    was_judging: bool,
+    is_polling_quorum: bool,
     due_ms: u64,
     tidy_ms: u64,
     events: Vec<Event>,
@@ -158,16 +158,16 @@ pub struct State {
 
 /// A cluster with more members is large: it samples and gossips instead of asking everybody.
 const SMALL_CLUSTER_MAX: usize = 33;
-/// After a change nodes of a large cluster tell each other of their tables for so long.
+/// How long a large cluster sends extra gossip after a change.
 const SPREAD_MS: u64 = 4_000;
 /// The least time between two polls for the quorum in a large cluster.
-const JUDGE_ASK_MS: u64 = 50;
+const QUORUM_POLL_MS: u64 = 50;
 /// How often old entries are looked for.
 const TIDY_MS: u64 = 10_000;
 /// The most concurrent exchanges.
 const EXCHANGES_MAX: usize = 32;
 /// The most concurrent exchanges while a large cluster polls for the quorum.
-const EXCHANGES_TO_JUDGE_MAX: usize = 64;
+const QUORUM_EXCHANGES_MAX: usize = 64;
 /// An exchange that was not answered within this time is no longer counted as under way.
 const EXCHANGE_PATIENCE_MS: u64 = 1_000;
 /// The same peer is asked again for its cluster after this time.
@@ -191,7 +191,7 @@ impl State {
             is_isolated: false,
             forget_after_ms: 0,
             trusts_from_ms: 0,
-            stood_still_ms: None,
+            woke_ms: None,
             is_changed: false,
             is_stale: false,
             refreshed_ms: 0,
@@ -206,14 +206,14 @@ impl State {
             epoch_ms: 0,
             written_ms: 0,
             ask_ms: 0,
-            judge_ask_ms: 0,
+            quorum_poll_ms: 0,
             pushed_to: (0, Vec::new()),
             lacking: None,
             wanted_ms: None,
             late: Vec::new(),
             had_jobs: [].into(),
             isolated_ms: 0,
-            was_judging: false,
+            is_polling_quorum: false,
             due_ms: now.monotonic_ms,
             tidy_ms: now.monotonic_ms.saturating_add(TIDY_MS),
             events: Vec::new(),
@@ -245,8 +245,7 @@ impl State {
         })
     }
 
-    /// Whether this is a large cluster in which something is new: nodes tell each other of their
-    /// tables beside what the failure detector sends.
+    /// Whether extra gossip is due, because the table of a large cluster has just changed.
     pub fn is_spreading(&self, now: Now) -> bool {
         let is_new = now.monotonic_ms.saturating_sub(self.news_ms) < SPREAD_MS;
         is_new && self.is_large() && self.may_gossip()
@@ -270,7 +269,7 @@ impl State {
         followers: &[u8],
         now: Now,
     ) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         let Some(peer) = self.peer(name, incarnation, now) else {
             return;
         };
@@ -280,7 +279,7 @@ impl State {
 
     /// The failure detector says that a node is there.
     pub fn up(&mut self, name: &str, incarnation: u64, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
             peer.record_verdict(true, now);
         }
@@ -289,11 +288,11 @@ impl State {
 
     /// The failure detector says that a node is gone.
     pub fn down(&mut self, name: &str, incarnation: u64, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
             peer.record_verdict(false, now);
             // Schedules an early tick.
-            self.was_judging = true;
+            self.is_polling_quorum = true;
         }
         self.settle_all(true, now);
     }
@@ -301,7 +300,7 @@ impl State {
     /// Raises and returns the incarnation, keeping the node's targets. For when a peer's failure
     /// detector reports this node as down but no crash entry exists.
     pub fn renew(&mut self, now: Now) -> u64 {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         self.renew_incarnation(now);
         self.settle(now);
         self.own.incarnation
@@ -309,7 +308,7 @@ impl State {
 
     /// Raises the incarnation if void crash entries name it. They would become valid once the
     /// entries that void them expire.
-    fn leave_void_crashes_behind(&mut self, now: Now) {
+    fn renew_if_accused(&mut self, now: Now) {
         let (name, incarnation) = (&self.own.name, self.own.incarnation);
         let is_me = |one: &Arc<Crash>| one.name == *name && one.incarnation == incarnation;
         let is_accused = self.table.crashes().any(is_me);
@@ -339,14 +338,14 @@ impl State {
     /// Records that every join address has answered or timed out. If no cluster was found, this
     /// node founds one, unless a node with a lower name is also looking.
     pub fn join_round_over(&mut self, now: Now) {
-        self.notice_standstill(now);
-        self.end_join_round();
+        self.detect_pause(now);
+        self.start.is_round_over = true;
         self.settle(now);
     }
 
     /// Sets the state that this node proposes to the cluster.
     pub fn set_desired(&mut self, mut desired: DesiredState, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         // Peers would reject a larger entry.
         if desired.jobs.len() > JOBS_MAX {
             desired.jobs = desired.jobs[..JOBS_MAX].into();
@@ -364,7 +363,7 @@ impl State {
 
     /// Does the work that is due at `next_due_ms`.
     pub fn tick(&mut self, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         if now.monotonic_ms >= self.tidy_ms {
             self.tidy_ms = now.monotonic_ms.saturating_add(TIDY_MS);
             self.table.forget(&self.own.name, now.unix_ms);
@@ -385,9 +384,9 @@ impl State {
     /// each tick and exchange. A peer is returned again only after its retry interval.
     pub fn to_exchange_with(&mut self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         let mut to_ask = Vec::new();
-        if !self.is_large() || now.monotonic_ms >= self.judge_ask_ms {
-            self.judge_ask_ms = now.monotonic_ms.saturating_add(JUDGE_ASK_MS);
-            to_ask = self.to_ask_for_judgement(now);
+        if !self.is_large() || now.monotonic_ms >= self.quorum_poll_ms {
+            self.quorum_poll_ms = now.monotonic_ms.saturating_add(QUORUM_POLL_MS);
+            to_ask = self.to_ask_for_quorum(now);
         }
         to_ask.extend(self.ask_for_plan(now));
         for (name, address) in self.to_ask_for_start(now) {
@@ -397,8 +396,8 @@ impl State {
             }
         }
         let under_way = |(_, peer): &(_, &Peer)| peer.is_being_asked(EXCHANGE_PATIENCE_MS, now);
-        let most = match self.was_judging && self.is_large() {
-            true => EXCHANGES_TO_JUDGE_MAX,
+        let most = match self.is_polling_quorum && self.is_large() {
+            true => QUORUM_EXCHANGES_MAX,
             false => EXCHANGES_MAX,
         };
         if to_ask.is_empty() {
@@ -423,8 +422,7 @@ impl State {
         &self.timeline
     }
 
-    /// Whether the table has changed since the timeline was made: in a large cluster that waits
-    /// until more has changed, for a moment.
+    /// Whether the timeline lags behind the table, because a large cluster batches changes.
     pub fn is_timeline_stale(&self) -> bool {
         self.is_stale
     }

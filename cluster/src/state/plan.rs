@@ -178,7 +178,7 @@ impl State {
 
     /// Dates each job's settings to their earliest known use, so that a restart does not make them
     /// look newer.
-    fn settled(&mut self, jobs: &[JobVersion]) -> Arc<[JobVersion]> {
+    fn backdate_jobs(&mut self, jobs: &[JobVersion]) -> Arc<[JobVersion]> {
         let mut first = HashMap::<(JobId, u64), i64>::new();
         for version in jobs {
             first.insert((version.job, version.config_hash), version.since_ms);
@@ -232,7 +232,7 @@ impl State {
             from_ms: now.unix_ms,
             is_active: desired.is_active,
             weight: desired.weight,
-            jobs: self.settled(&desired.jobs),
+            jobs: self.backdate_jobs(&desired.jobs),
             heavy: costs_to_publish(&desired, &before),
         };
         self.wanted_ms = None;
@@ -258,7 +258,7 @@ impl State {
             && before.weight == stage.weight
             && before.heavy == stage.heavy
             && !self.is_large()
-            && !self.is_any_listed(&changed_jobs(&before.jobs, &stage.jobs));
+            && !self.has_heavy_target(&changed_jobs(&before.jobs, &stage.jobs));
         let lead = match is_of_jobs {
             true => lead::OF_JOBS,
             false => lead::OF_MEMBERS,
@@ -291,7 +291,7 @@ impl State {
 
     /// Whether one of these jobs has a heavy target. Moving it would move targets of other jobs
     /// too.
-    fn is_any_listed(&self, jobs: &[JobId]) -> bool {
+    fn has_heavy_target(&self, jobs: &[JobId]) -> bool {
         let mut stages = self.table.members().flat_map(|member| {
             let next = member.next.as_ref().map(|next| &next.stage);
             next.into_iter().chain([&member.now])
@@ -432,14 +432,14 @@ impl State {
             return lack.map(address).collect();
         }
         // Rely on gossip first: if every proposer asked every member, the cost would be quadratic.
-        let is_rumour = now.monotonic_ms.saturating_sub(self.written_ms) < POLL_AFTER_MS;
-        if !is_rumour && now.monotonic_ms < self.ask_ms {
+        let is_gossiping = now.monotonic_ms.saturating_sub(self.written_ms) < POLL_AFTER_MS;
+        if !is_gossiping && now.monotonic_ms < self.ask_ms {
             return Vec::new();
         }
         let by_chance = |member: &Member, seed: u64| {
             xxh3_64_with_seed(member.name.as_bytes(), self.own.seed ^ seed)
         };
-        if is_rumour {
+        if is_gossiping {
             if self.pushed_to.0 != entry.1 {
                 let mut others: Vec<&Arc<Member>> = self.others(now).collect();
                 others.sort_by_cached_key(|other| by_chance(other, entry.1));

@@ -18,7 +18,7 @@ const REFRESH_MS: u64 = 200;
 const REFRESH_MS_PER_MEMBER: f64 = 0.5;
 
 impl State {
-    /// Does what follows from what was heard.
+    /// Updates everything that is derived from the table, after any input.
     pub(super) fn settle(&mut self, now: Now) {
         self.settle_all(!self.is_large(), now);
     }
@@ -31,14 +31,15 @@ impl State {
         self.start_step(now);
         self.refresh(now);
         if is_tick {
-            self.was_judging = self.judge(now);
+            self.is_polling_quorum = self.detect_crashes(now);
             self.refresh(now);
             self.plan_step(now);
             self.refresh(now);
         }
         self.begin_epoch(now);
         let is_asked = self.proposal.is_some() || !self.start.is_published || self.is_ahead(now);
-        let is_busy = is_asked || self.was_judging || self.is_stale || self.wanted_ms.is_some();
+        let is_busy =
+            is_asked || self.is_polling_quorum || self.is_stale || self.wanted_ms.is_some();
         let wait_ms = match (is_busy, self.is_large()) {
             (true, false) => BUSY_TICK_MS,
             (true, true) => BUSY_TICK_OF_MANY_MS,
@@ -59,7 +60,7 @@ impl State {
         next.is_some_and(|next| next.is_agreed && next.stage.from_ms > now.unix_ms)
     }
 
-    /// What follows from the table: who is dead, this node among them, and the timeline.
+    /// Recomputes the dead members and the timeline, and handles this node's own death.
     pub(super) fn refresh(&mut self, now: Now) {
         let every_ms = REFRESH_MS.max((self.table.len() as f64 * REFRESH_MS_PER_MEMBER) as u64);
         let is_late = now.monotonic_ms.saturating_sub(self.refreshed_ms) >= every_ms;
@@ -97,7 +98,7 @@ impl State {
                 incarnation: self.own.incarnation,
             });
         }
-        self.leave_void_crashes_behind(now);
+        self.renew_if_accused(now);
         self.note_size(now);
         let before = &self.timeline;
         // Until this node has published its entry, the entry with its name is another process's.

@@ -88,7 +88,7 @@ impl State {
         };
         let own = (own.incarnation, own.version);
         if self.roster.0 != self.table.roster() {
-            self.roster = (self.table.roster(), self.lives(|_| true));
+            self.roster = (self.table.roster(), self.member_ids(|_| true));
         }
         let roster = self.roster.1.clone();
         let me = self.is_in_time(now).then(|| place(&roster, &self.own.name));
@@ -122,14 +122,14 @@ impl State {
         // proposal.
         let asked = own.filter(|own| own.next.as_ref().is_some_and(|next| !next.is_agreed));
         let own = asked.map_or((0, 0), |own| (own.incarnation, own.version));
-        let roster = self.lives(|member| member.aim().is_some());
+        let roster = self.member_ids(|member| member.aim().is_some());
         self.aims_unconfirmed = place(&roster, &self.own.name);
         self.aim_confirmations
             .begin_epoch(digest, own, roster, None);
         self.begin_aims_epoch(now);
     }
 
-    fn lives(&self, is_one: impl Fn(&Member) -> bool) -> Arc<[MemberId]> {
+    fn member_ids(&self, is_one: impl Fn(&Member) -> bool) -> Arc<[MemberId]> {
         let members = self.table.members().filter(|member| is_one(member));
         members
             .map(|member| (member.name.clone(), member.incarnation))

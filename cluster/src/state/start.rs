@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A node that looks for a cluster, too, counts for this long after it was heard.
 const CANDIDATE_MS: u64 = 3_000;
-/// Until this node has entered its cluster it asks one node after another what is new.
+/// Until its entry is published, this node polls a different member at this interval.
 const ASK_ANOTHER_MS: u64 = 1_000;
 /// After this many clashes over a name, one of the two nodes gives up.
 const CLASHES_MAX: usize = 3;
@@ -33,7 +33,7 @@ pub(super) struct Start {
     /// Whether this node's own entry is in the table.
     pub(super) is_published: bool,
     pub(super) is_refused: bool,
-    is_round_over: bool,
+    pub(super) is_round_over: bool,
     /// Until when the node that had this name before, at another address, may answer.
     name_check_until_ms: Option<u64>,
     is_name_free: bool,
@@ -66,8 +66,8 @@ impl State {
         self.start.size_class = self.start.size_class.max(size_class);
     }
 
-    /// A delta came from a live node of another cluster, or this node has none. Returns whether the
-    /// delta belongs to the cluster that this node is in now.
+    /// Joins the sender's cluster if this node has none, or if that one takes precedence. Returns
+    /// whether the delta belongs to this node's cluster afterwards.
     pub(super) fn meet(&mut self, delta: &Delta, now: Now) -> bool {
         let Some(theirs) = delta.cluster else {
             return false;
@@ -113,7 +113,7 @@ impl State {
     }
 
     /// A node with this node's name has spoken.
-    pub(super) fn meet_namesake(&mut self, theirs: &Summary) {
+    pub(super) fn check_name_conflict(&mut self, theirs: &Summary) {
         let mine = (self.own.incarnation, self.own.gossip_address);
         let other = (theirs.incarnation, theirs.gossip_address);
         if mine == other {
@@ -178,11 +178,6 @@ impl State {
             self.events
                 .push(Event::Refused(Refusal::DuplicateName { name, address }));
         }
-    }
-
-    /// See [`State::join_round_over`].
-    pub(super) fn end_join_round(&mut self) {
-        self.start.is_round_over = true;
     }
 
     /// Founds a cluster or publishes this node's entry, as soon as that is possible.

@@ -263,7 +263,8 @@ impl Table {
         }
         let entry = Entry::of_member(member.clone());
         let have = self.members.get(&entry.value.name);
-        let is_same_life = have.is_some_and(|have| have.value.incarnation == member.incarnation);
+        let is_same_incarnation =
+            have.is_some_and(|have| have.value.incarnation == member.incarnation);
         let (before, matters) = match have {
             Some(have) if have.version() >= entry.version() => return Put::Known,
             Some(have) => (
@@ -271,13 +272,13 @@ impl Table {
                 have.value.effect() != member.effect(),
             ),
             None if self.members.len() >= MEMBERS_MAX => return Put::Known,
-            None => (None, member.effect().is_anything()),
+            None => (None, member.effect().is_ever_active()),
         };
         if let Some((before, aim)) = before {
             self.subtract(entry.place, before);
             self.aims = self.aims.wrapping_sub(aim);
         }
-        self.roster += u64::from(!is_same_life);
+        self.roster += u64::from(!is_same_incarnation);
         self.aims = self.aims.wrapping_add(entry.aim);
         self.add(entry.place, entry.hash);
         self.members.insert(entry.value.name.clone(), entry);
@@ -293,8 +294,8 @@ impl Table {
             KEEP_MS
         };
         let age_ms = now_ms.saturating_sub(crash.made_ms);
-        let is_life = is_incarnation(crash.incarnation.max(crash.by_incarnation), now_ms);
-        if age_ms >= keep_ms || age_ms < -KEEP_MS || !is_life {
+        let is_plausible = is_incarnation(crash.incarnation.max(crash.by_incarnation), now_ms);
+        if age_ms >= keep_ms || age_ms < -KEEP_MS || !is_plausible {
             return false;
         }
         let entry = Entry::new(&of.0, crash);

@@ -39,8 +39,8 @@ impl State {
         self.table.sketch()
     }
 
-    /// What the asker of an exchange is told: all, if it has nothing of this cluster; else what
-    /// this node has where the tables differ.
+    /// The reply to a sketch: the whole table for a peer outside this cluster, or else a listing
+    /// of the parts that differ.
     pub fn answer(&self, theirs: &Summary, sketch: &Sketch) -> (Delta, Part) {
         let Some(mine) = self.cluster() else {
             return (Delta::nothing(None), Part::default());
@@ -93,7 +93,7 @@ impl State {
 
     /// Merges entries from a peer. Call it before `heard` with the same frame's summary.
     pub fn merge(&mut self, delta: Delta, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         if self.start.is_refused || !self.meet(&delta, now) {
             return;
         }
@@ -128,14 +128,14 @@ impl State {
         self.settle(now);
     }
 
-    /// A peer told in an exchange who it is and what it knows of this node.
+    /// Records a peer's summary.
     ///
-    /// `round_trip_ms`: from sending a frame to this answer; `None` if this was no answer. If that
-    /// was all that the peer had to tell, [`State::answered`] is to be called then.
+    /// `round_trip_ms` is `None` unless the summary answers a frame of this node. Call
+    /// [`State::answered`] too if the peer has nothing more to send.
     pub fn heard(&mut self, theirs: &Summary, round_trip_ms: Option<u64>, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         if theirs.name == self.own.name {
-            self.meet_namesake(theirs);
+            self.check_name_conflict(theirs);
             self.refresh(now);
             return;
         }
@@ -172,7 +172,7 @@ impl State {
 
     /// Records that a peer has sent everything that this node lacked.
     pub fn answered(&mut self, round_trip_ms: u64, now: Now) {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         self.wake(round_trip_ms, now);
         self.settle(now);
     }

@@ -1,8 +1,7 @@
 //! Takes writes of named configurations on any member, and gives every member the same set of them.
 //!
-//! Each member has all of it. A write is sent to all members at once, and counts when a majority
-//! of them has it on disk; whoever missed it gets it from any other member, because members compare
-//! what they have all the time. Nothing depends on a message arriving.
+//! Each member has a full replica. A write is sent to all members, and is confirmed when a majority
+//! has it on disk. Members compare their replicas continuously, which repairs lost messages.
 //!
 //! - **Winner.** Of two entries of one name the one with the higher revision stays, then the one of
 //!   the higher node name. A writer's revision is higher than all that it knows, so only writers
@@ -10,16 +9,15 @@
 //!   member that sees both.
 //! - **Batches.** The entries of one batch have one version, and are stored, sent and taken
 //!   together. Of two batches that do not know of each other, each name has its own winner.
-//! - **Removals** are entries without content. A member forgets one after it was in touch with a
-//!   majority for [`REMOVAL_LIFETIME_MS`] with it; how old it was goes with it from member to
-//!   member. No clock is asked: time counts as each member's own timer measures it, and whether a
-//!   member was away for too long follows from revisions. One that lacks what others have forgotten
-//!   may hold what was removed by it; it is told so, and has to forget all that it has before it
-//!   takes part ([`Past`]). So is one that has not been there for long enough to say what it lacks,
-//!   once it tells an entry that is not newer than what was forgotten, and that others lack.
-//! - **Majority** of the members that scrape, or did within the last hour and have not left by
-//!   plan, as far as this node knows or has on its disk: of a cluster that is cut in two at most
-//!   one side takes writes, and a node that is started alone takes none.
+//! - **Removals** are tombstones: entries without content. They expire after
+//!   [`REMOVAL_LIFETIME_MS`] in contact with a majority. Their age travels with them, so no wall
+//!   clock is involved.
+//! - **Stale replicas.** A member that missed an expired tombstone could bring the entry back. Its
+//!   peers detect this by revisions ([`Past`]), and it must discard its replica. The same applies
+//!   to a new member that sends an unknown entry no newer than the expired tombstones.
+//! - **Majority.** The voters are the members that scrape, or did within the last hour and have not
+//!   left by plan. They are kept on disk. So at most one side of a partition accepts writes, and a
+//!   node that restarts alone accepts none.
 //!
 //! In reading order: one entry (`entry`), all of a member (`replica`), what members ask each other
 //! (`message`), who counts (`members`).

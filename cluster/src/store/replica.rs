@@ -30,7 +30,7 @@ pub struct Digest {
     pub mark: Option<u64>,
     /// See [`Past`].
     pub forgotten: u64,
-    /// The highest revision of removals that are too old to be told, or are forgotten.
+    /// The highest revision of removals that are too old to be sent, or are forgotten.
     pub old: u64,
     /// For each bucket of names the sum of the entries' hashes.
     buckets: Vec<u64>,
@@ -95,7 +95,7 @@ pub struct Replica {
     entries: BTreeMap<Arc<str>, Kept>,
     revision: u64,
     past: Past,
-    told: VecDeque<(Arc<str>, Version)>,
+    reported: VecDeque<(Arc<str>, Version)>,
 }
 
 #[derive(Debug, Clone)]
@@ -114,7 +114,7 @@ impl Replica {
             entries: BTreeMap::new(),
             revision: 0,
             past: Past::default(),
-            told: VecDeque::new(),
+            reported: VecDeque::new(),
         }
     }
 
@@ -171,17 +171,17 @@ impl Replica {
         if is_stale(self.past.mark, theirs.forgotten) {
             return Meeting::WeAreStale;
         }
-        // Who has taken entries from others lacks the removals that those have forgotten.
+        // Entries copied from the peer come without the removals that it has forgotten.
         self.past.forgotten = self.past.forgotten.max(theirs.forgotten);
         // Count the peer's old removals as known, or this replica would look stale later.
         self.revision = self.revision.max(theirs.old);
         Meeting::Good
     }
 
-    /// Whether another member, by its mark or what it tells, may hold what was removed and
+    /// Whether another member, by its mark or its entries, may hold what was removed and
     /// forgotten meanwhile.
-    pub fn finds_stale(&self, their_mark: Option<u64>, told: &[Held]) -> bool {
-        let mut stored = told.iter().filter(|held| held.entry.content.is_some());
+    pub fn finds_stale(&self, their_mark: Option<u64>, sent: &[Held]) -> bool {
+        let mut stored = sent.iter().filter(|held| held.entry.content.is_some());
         their_mark.is_some_and(|mark| mark < self.past.forgotten)
             || stored.any(|held| self.is_gone(&held.entry.name, &held.entry.version))
     }
@@ -276,13 +276,13 @@ impl Replica {
         let mut news = Vec::new();
         for lost in &verdict.lost {
             let loser = (lost.loser.name.clone(), lost.loser.version.clone());
-            if !self.told.contains(&loser) {
-                self.told.push_back(loser);
+            if !self.reported.contains(&loser) {
+                self.reported.push_back(loser);
                 news.push(lost.clone());
             }
         }
-        while self.told.len() > REPORTED_CONFLICTS_MAX {
-            self.told.pop_front();
+        while self.reported.len() > REPORTED_CONFLICTS_MAX {
+            self.reported.pop_front();
         }
         news
     }
@@ -307,8 +307,8 @@ impl Replica {
         }
     }
 
-    /// What it has where another member has something else, old removals too; `None`: both have the
-    /// same.
+    /// Lists the entries, including old removals, in the buckets that differ from a peer's. `None`
+    /// if all are equal.
     pub fn differences(&self, theirs: &Digest) -> Option<Vec<Known>> {
         let own = self.digest();
         if own.buckets == theirs.buckets {
@@ -319,8 +319,8 @@ impl Replica {
         Some(known.map(|entry| Known::of(entry)).collect())
     }
 
-    /// What to tell the other one, and to ask it for: as much as goes at once, whole batches only.
-    /// Nothing: both have the same, but for old removals.
+    /// The entries to send and to request, in whole batches that fit one message. Empty if the
+    /// replicas differ only in old removals.
     pub fn exchange(&self, digest: &Digest, known: &[Known]) -> Exchange {
         let own = self.digest();
         let theirs: BTreeMap<&str, &Known> = known.iter().map(|one| (&*one.name, one)).collect();

@@ -50,7 +50,7 @@ fn all(replica: &Replica) -> Vec<Arc<Entry>> {
     replica.entries().cloned().collect()
 }
 
-/// Members without what no majority needs.
+/// Members of which all voters are present.
 fn known(counted: &[&str], others: &[&str]) -> Members {
     let names = |names: &[&str]| names.iter().map(|name| Arc::from(*name)).collect();
     Members {
@@ -63,7 +63,7 @@ fn known(counted: &[&str], others: &[&str]) -> Members {
 }
 
 #[test]
-fn who_is_started_alone_does_not_take_itself_for_all() {
+fn a_node_restarted_alone_has_no_majority() {
     let me: Arc<str> = "a".into();
     let mut remembered = Remembered::default();
     let mut three = known(&["a", "b", "c"], &["b", "c"]);
@@ -149,7 +149,7 @@ proptest! {
     }
 }
 
-/// As two members do it, by their messages. Whether they ended equal.
+/// Synchronises two replicas through their messages. Returns whether they ended equal.
 fn sync(one: &mut Replica, other: &mut Replica) -> bool {
     for _ in 0..20 {
         let question = Question::Compare(one.digest()).write();
@@ -244,7 +244,7 @@ fn a_loser_is_reported_also_if_the_other_side_wrote_twice() {
 proptest! {
     /// Two sides write, each after some of what there is; the model keeps all ancestors.
     #[test]
-    fn who_knew_of_whom_is_known_exactly(
+    fn version_vectors_detect_exactly_the_concurrent_writes(
         writes in prop::collection::vec((0..12_u8, any::<prop::sample::Index>()), 1..30)
     ) {
         let mut all: Vec<(Arc<Entry>, BTreeSet<usize>)> = Vec::new();

@@ -15,11 +15,8 @@ fn a_million_hostile_packets_change_nothing() {
     network.run_for(20_000);
     let recorded = network.recorded.take().unwrap_or_default();
     assert!(recorded.len() > 100);
+    let now = network.now();
     let node = network.hosts[0].node.as_mut().unwrap();
-    let now = crate::now::Now {
-        unix_ms: 1_700_000_000_000 + network.now_ms as i64,
-        monotonic_ms: network.now_ms,
-    };
     let seen = |node: &crate::node::Node| {
         let snapshot = node.snapshot(now);
         let members: Vec<_> = snapshot

@@ -32,10 +32,7 @@ fn a_join_is_agreed_on_in_spite_of_loss() {
         network.broken = 0.33;
         let index = network.add("n4", &[KEY]);
         network.start(index, &[0, 1, 2]);
-        let took_ms = network.run_until("five are active", 30_000, |network| {
-            let active = |host: &network::Host| host.active(network.unix_ms()).len() == 5;
-            network.hosts.iter().all(active)
-        });
+        let took_ms = network.run_until_active(5, 30_000);
         assert!(took_ms < 15_000, "{took_ms} ms");
         network.run_for(30_000);
         for host in &network.hosts {
@@ -118,18 +115,10 @@ fn two_clusters_become_one() {
         network.hosts[4].active(network.unix_ms()) == ["x", "y"]
     });
     network.join(3, &[0]);
-    network.run_until("one cluster", 30_000, |network| {
-        let all = |host: &network::Host| host.active(network.unix_ms()).len() == 5;
-        network.hosts.iter().all(all)
-    });
-    let merged = |e: &Event| {
-        matches!(
-            e,
-            Event::Died {
-                reason: Death::Merged { .. },
-                ..
-            }
-        )
+    network.run_until_active(5, 30_000);
+    let merged = |event: &Event| match event {
+        Event::Died { reason, .. } => matches!(reason, Death::Merged { .. }),
+        _ => false,
     };
     for host in &network.hosts[3..] {
         assert!(host.has_seen(merged), "{:?}", host.events);
@@ -155,10 +144,7 @@ fn a_paused_node_dies_and_comes_back() {
     network.run_for(30_000);
     let woke_ms = network.now_ms;
     network.hosts[1].is_paused = false;
-    network.run_until("it is back", 20_000, |network| {
-        let all = |host: &network::Host| host.active(network.unix_ms()).len() == 4;
-        network.hosts.iter().all(all)
-    });
+    network.run_until_active(4, 20_000);
     let events = &network.hosts[1].events;
     let after_ms = |event: fn(&Event) -> bool| {
         let found = events.iter().find(|(at, e)| *at >= woke_ms && event(e));
@@ -176,7 +162,7 @@ fn a_paused_node_dies_and_comes_back() {
 
 /// Most streams break, and many datagrams are lost.
 #[test]
-fn who_cannot_hear_kills_nobody() {
+fn a_node_that_cannot_receive_evicts_nobody() {
     for seed in 0..40 {
         one_cannot_hear(seed, 0.9);
     }

@@ -1,7 +1,8 @@
 //! Runs nodes on a virtual network that delays and loses datagrams and streams.
 
 use crate::exchange::{Purpose, Stream, Then};
-use crate::member::{JobId, JobVersion};
+use crate::fixtures::{START_MS, job};
+use crate::member::JobId;
 use crate::membership::Detection;
 use crate::node::{Node, Outbox, Settings};
 use crate::now::Now;
@@ -14,7 +15,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) const DETECTION_MS: u64 = 2_000;
-const START_MS: i64 = 1_700_000_000_000;
 const LATENCY_MS: u64 = 1;
 const CONNECT_PATIENCE_MS: u64 = 2_000;
 
@@ -101,15 +101,10 @@ pub(super) fn settings(index: usize, name: &str, keys: &[Key]) -> Settings {
 }
 
 pub(super) fn desired(is_active: bool) -> DesiredState {
-    let job = JobVersion {
-        job: JobId(1),
-        config_hash: 1,
-        since_ms: 1,
-    };
     DesiredState {
         is_active,
         weight: 1,
-        jobs: [job].into(),
+        jobs: [job(JobId(1))].into(),
         heavy: None,
     }
 }
@@ -137,12 +132,7 @@ impl Network {
             network.add(&format!("n{index}"), &[[1; 32]]);
             network.start(index, &[0]);
         }
-        let names: Vec<String> = (0..count).map(|index| format!("n{index}")).collect();
-        let all = |network: &Self| {
-            let is_complete = |host: &Host| host.active(network.unix_ms()) == names;
-            network.hosts.iter().all(is_complete)
-        };
-        network.run_until("all have joined", 60_000, all);
+        network.run_until_active(count, 60_000);
         network
     }
 
@@ -245,6 +235,14 @@ impl Network {
             self.run_for(10);
         }
         self.now_ms - from_ms
+    }
+
+    /// Runs until every host sees `count` active members; returns how long that took.
+    pub(super) fn run_until_active(&mut self, count: usize, patience_ms: u64) -> u64 {
+        self.run_until("all are active", patience_ms, |network| {
+            let sees_all = |host: &Host| host.active(network.unix_ms()).len() == count;
+            network.hosts.iter().all(sees_all)
+        })
     }
 
     /// Does what is due next, if it is due until then.

@@ -1,16 +1,11 @@
 //! Tests that replicas land on different members, with even loads and few moves.
 
-use crate::key::TargetKey;
-use crate::member::{HeavyTarget, JobId, JobVersion, Stage, ZoneId};
-use crate::placement_key::{PlacementKey, REPLICAS_MAX, Replica};
-use crate::view::{Active, PlacedBy, View};
-use proptest::prelude::*;
-use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
+use super::*;
+use crate::placement_key::REPLICAS_MAX;
+use std::collections::HashSet;
 
-const JOB: JobId = JobId(9);
 const ZONES: [&str; 4] = ["", "a", "b", "c"];
-/// What costs at least so much is told of by itself.
+/// Targets with at least this cost are reported individually.
 const HEAVY: u32 = 1_000;
 
 #[derive(Debug, Clone, Copy)]
@@ -57,20 +52,14 @@ fn nodes(count: usize) -> Vec<Node> {
     (0..count).map(node).collect()
 }
 
-/// The first node tells of all costs; `tells_some`: of every other replica that costs much.
-fn view(nodes: &[Node], targets: &[Target], tells_some: bool) -> View {
-    let (mut told, mut rest) = (Vec::new(), BTreeMap::<(ZoneId, u8), u32>::new());
+/// The first node reports all costs. With `reports_some` it lists only half of the heavy replicas.
+fn view(nodes: &[Node], targets: &[Target], reports_some: bool) -> View {
+    let (mut reported, mut rest) = (Vec::new(), BTreeMap::<(ZoneId, u8), u32>::new());
     for target in targets {
         for placement in target.placements() {
-            let is_told = !tells_some || (placement.key.0 >> 7) % 2 == 0;
-            if target.cost >= HEAVY && is_told {
-                told.push(HeavyTarget {
-                    key: placement.key.0,
-                    job: JOB,
-                    zone: placement.zone,
-                    replica: placement.replica,
-                    samples_per_s: target.cost,
-                });
+            let is_reported = !reports_some || (placement.key.0 >> 7) % 2 == 0;
+            if target.cost >= HEAVY && is_reported {
+                reported.push(heavy_target(placement, target.cost));
             } else {
                 *rest
                     .entry((placement.zone, placement.replica.index))
@@ -79,40 +68,24 @@ fn view(nodes: &[Node], targets: &[Target], tells_some: bool) -> View {
         }
     }
     let rest = rest.into_iter();
-    told.extend(rest.map(|((zone, index), sum)| HeavyTarget::rest(zone, index, sum)));
-    with_told(nodes, &told)
+    reported.extend(rest.map(|((zone, index), sum)| HeavyTarget::rest(zone, index, sum)));
+    with_reported(nodes, &reported)
 }
 
-/// Nobody tells of costs.
+/// Nobody reports costs.
 fn plain(nodes: &[Node]) -> View {
-    with_told(nodes, &[])
+    with_reported(nodes, &[])
 }
 
-fn with_told(nodes: &[Node], told: &[HeavyTarget]) -> View {
+fn with_reported(nodes: &[Node], reported: &[HeavyTarget]) -> View {
     let active = |(place, node): (usize, &Node)| {
         let mut heavy = if place == 0 {
-            told.to_vec()
+            reported.to_vec()
         } else {
             Vec::new()
         };
         heavy.extend((node.budget > 0).then(|| HeavyTarget::budget(node.budget)));
-        heavy.sort();
-        Active {
-            name: format!("node-{}", node.number).into(),
-            zone: node.zone.into(),
-            stage: Stage {
-                from_ms: 0,
-                is_active: true,
-                weight: node.weight,
-                jobs: [JobVersion {
-                    job: JOB,
-                    config_hash: 1,
-                    since_ms: 0,
-                }]
-                .into(),
-                heavy: heavy.into(),
-            },
-        }
+        member(node.number, node.zone, node.weight, heavy)
     };
     View::new(nodes.iter().enumerate().map(active).collect())
 }
@@ -203,31 +176,25 @@ fn budgets_hold_where_not_even_one_of_each_has_room() {
     }
 }
 
-/// What was told when there were fewer replicas is read as it was told.
+/// A report may date from a time when the job had fewer replicas.
 #[test]
-fn a_target_told_of_as_one_of_fewer_shares_no_member() {
+fn replicas_stay_apart_despite_outdated_cost_reports() {
     for target in targets(50, "", 3, HEAVY) {
-        let told: Vec<HeavyTarget> = target
+        let reported: Vec<HeavyTarget> = target
             .placements()
-            .map(|placement| HeavyTarget {
-                key: placement.key.0,
-                job: JOB,
-                zone: placement.zone,
-                replica: Replica {
-                    index: placement.replica.index,
-                    count: placement.replica.index + 1,
-                },
-                samples_per_s: target.cost,
+            .map(|mut placement| {
+                placement.replica.count = placement.replica.index + 1;
+                heavy_target(placement, target.cost)
             })
             .collect();
-        let view = with_told(&nodes(3), &told);
+        let view = with_reported(&nodes(3), &reported);
         let owners: HashSet<Option<&str>> = owners(&view, target).into_iter().collect();
         assert_eq!(owners.len(), 3, "{owners:?}");
     }
 }
 
 #[test]
-fn who_is_one_too_many_waits() {
+fn a_replica_beyond_the_number_of_members_has_no_owner() {
     let target = targets(1, "", 3, 10)[0];
     let placements: Vec<PlacementKey> = target.placements().collect();
     let mut two = nodes(3);
@@ -280,7 +247,7 @@ fn a_join_moves_what_it_must() {
 
 /// What a zone had no room for is elsewhere, and stays there when the last of the zone dies.
 #[test]
-fn who_got_a_target_of_the_dead_keeps_it_when_its_zone_dies() {
+fn overflow_targets_stay_put_when_their_zone_dies() {
     let mut all_nodes = nodes(6);
     for node in &mut all_nodes {
         node.zone = if node.number == 0 { "a" } else { "b" };
@@ -338,13 +305,13 @@ proptest! {
     #[test]
     fn no_member_has_two_of_a_target(
         (has_budgets, (nodes, all)) in any::<bool>().prop_flat_map(|has| (Just(has), fleet(has))),
-        tells_some: bool,
+        reports_some: bool,
         turn: usize,
     ) {
         let with_weight = nodes.iter().filter(|node| node.weight > 0).count();
         let mut turned = nodes.clone();
         turned.rotate_left(turn % nodes.len());
-        let by_cost = view(&nodes, &all, tells_some);
+        let by_cost = view(&nodes, &all, reports_some);
         let again = View::new({
             let mut members = by_cost.members().to_vec();
             members.rotate_left(turn % nodes.len());
@@ -375,9 +342,9 @@ proptest! {
         (has_budgets, (nodes, all)) in any::<bool>().prop_flat_map(|has| (Just(has), fleet(has))),
         // In which round each dies, if it does.
         deaths in prop::collection::vec(prop::option::weighted(0.5, 0..2), 9),
-        tells_costs: bool,
+        reports_costs: bool,
     ) {
-        let before = if tells_costs { view(&nodes, &all, false) } else { plain(&nodes) };
+        let before = if reports_costs { view(&nodes, &all, false) } else { plain(&nodes) };
         let before = Arc::new(before);
         let [(anew, after), (_, then)] = [0, 1].map(|round| {
             let of_all = before.members().iter().zip(&deaths);
@@ -406,7 +373,7 @@ proptest! {
             // With budgets another replica may be the one that nobody has room for.
             let count = |owners: &[Option<&str>]| owners.iter().flatten().count();
             prop_assert!(count(&have) >= count(&will), "{:?}: {:?}, {:?}", target, have, will);
-            if !tells_costs && !has_budgets && have.len() == 1 {
+            if !reports_costs && !has_budgets && have.len() == 1 {
                 // Nothing moves a second time.
                 prop_assert_eq!(&have, &will);
             }
@@ -417,7 +384,7 @@ proptest! {
         }
     }
 
-    /// Where a target would be alone, its first replica is, if nobody tells of costs.
+    /// Where a target would be alone, its first replica is, if nobody reports costs.
     #[test]
     fn the_first_is_where_a_target_alone_would_be(
         members in prop::collection::vec((0usize..4, 0u32..3), 1..9),

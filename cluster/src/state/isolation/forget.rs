@@ -36,7 +36,7 @@ impl State {
     /// # Errors
     /// The name is not that of another member, or the member still answers.
     pub fn forget(&mut self, name: &str, now: Now) -> Result<(), ForgetError> {
-        self.notice_standstill(now);
+        self.detect_pause(now);
         if *name == *self.own.name {
             return Err(ForgetError::ThisNode);
         }
@@ -48,8 +48,8 @@ impl State {
         };
         let silent = [self.silence(member, now).ok_or(ForgetError::StillAnswers)?];
         let counted = self.counted(now);
-        let asked = self.asked(&counted, &silent, self.settle_ms(now), now);
-        let crash = self.accusation(&counted, &asked, &silent[0], now);
+        let poll = self.choose_poll(&counted, &silent, self.grace_ms(now), now);
+        let crash = self.accusation(&counted, &poll, &silent[0], now);
         self.events.push(Event::Forgot {
             name: crash.name.clone(),
             by_command: true,

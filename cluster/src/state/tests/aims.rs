@@ -1,32 +1,13 @@
 //! Tests that only proposals change the aims, and that their bits differ from a table's.
 
-use super::network::START_MS;
-use super::own;
-use crate::member::{Founder, Member, Planned, Stage};
+use super::{CLUSTER, own};
+use crate::fixtures::{self, START_MS, stage};
+use crate::member::{Member, Planned, Stage};
 use crate::now::Now;
 use crate::state::State;
-use crate::state::messages::{Cluster, Delta};
+use crate::state::messages::Delta;
 use crate::state::table::Table;
 use std::sync::Arc;
-
-const FOUNDER: Founder = Founder {
-    founded_ms: START_MS,
-    id: 7,
-};
-const CLUSTER: Cluster = Cluster {
-    founder: FOUNDER,
-    size_class: 0,
-};
-
-fn stage(from_ms: i64, is_active: bool) -> Stage {
-    Stage {
-        from_ms: START_MS + from_ms,
-        is_active,
-        weight: u32::from(is_active),
-        jobs: [].into(),
-        heavy: [].into(),
-    }
-}
 
 fn member(name: &str, version: u64, now: Stage, next: Option<(Stage, bool)>) -> Arc<Member> {
     let next = next.map(|(stage, is_agreed)| Planned {
@@ -35,16 +16,9 @@ fn member(name: &str, version: u64, now: Stage, next: Option<(Stage, bool)>) -> 
         proposed_ms: START_MS,
     });
     Arc::new(Member {
-        name: name.into(),
-        incarnation: 1,
         version,
-        founder: FOUNDER,
-        gossip_address: ([10, 0, 0, 2], 1).into(),
-        http_address: "".into(),
-        zone: "".into(),
-        software: "".into(),
-        now,
         next,
+        ..fixtures::member(name, now)
     })
 }
 
@@ -87,7 +61,7 @@ fn node_among(count: usize) -> (State, usize) {
     (state, (count + 1).div_ceil(8))
 }
 
-/// Releases that know bits of whole tables only tell them by their number.
+/// Older releases know only the table's bits, and recognise them by their length.
 #[test]
 fn bits_of_the_two_kinds_have_different_lengths() {
     for count in [40, 64, 129, 1_000] {

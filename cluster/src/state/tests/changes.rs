@@ -1,6 +1,7 @@
 //! Tests that planned changes leave every slot scraped exactly once, despite lost messages.
 
-use super::network::{JOB, Network, START_MS, desired};
+use super::network::{JOB, Network, desired};
+use crate::fixtures::START_MS;
 use crate::member::JobVersion;
 use crate::state::Event;
 use proptest::prelude::*;
@@ -32,8 +33,7 @@ fn changes(seed: u64, lost_percent: u32, skew_ms: i64) -> (usize, usize) {
     network.kill(0);
     network.run(10_000);
     assert_eq!(network.active(), [1, 2, new]);
-    let until_ms = network.time_ms - 3_000;
-    let slots = network.missed_and_double(from_ms, until_ms);
+    let slots = network.missed_and_double(from_ms);
     for index in 1..4 {
         assert!(network.deaths(index).is_empty());
     }
@@ -79,8 +79,7 @@ proptest! {
         }
         network.run(60_000);
         prop_assert_eq!(network.active(), [0, 1, 2, 3, 4, 5, 6]);
-        let until_ms = network.time_ms - 3_000;
-        prop_assert_eq!(network.missed_and_double(from_ms, until_ms), (0, 0));
+                prop_assert_eq!(network.missed_and_double(from_ms), (0, 0));
     }
 
     /// A process that is back before it was missed moves nothing; its own slots meanwhile are
@@ -100,8 +99,7 @@ proptest! {
         network.run(20_000);
         prop_assert!(network.state(0).timeline().is_same(&before));
         prop_assert_eq!(network.active(), [0, 1, 2]);
-        let until_ms = network.time_ms - 1_000;
-        prop_assert_eq!(network.missed_and_double(from_ms, until_ms), (0, 0));
+                prop_assert_eq!(network.missed_and_double(from_ms), (0, 0));
     }
 }
 
@@ -123,8 +121,7 @@ fn a_rolling_restart_misses_nothing() {
         network.run(15_000);
         assert_eq!(network.active(), [0, 1, 2]);
     }
-    let until_ms = network.time_ms - 3_000;
-    assert_eq!(network.missed_and_double(from_ms, until_ms), (0, 0));
+    assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
 /// What is agreed lies ahead of all clocks, also of one that is minutes ahead and that the others
@@ -223,14 +220,13 @@ fn change_of_a_job_ms(seed: u64, held_up_after_ms: u64, held_up_ms: u64) -> u64 
     }
     let took_ms = network.time_ms - from_ms;
     network.run(3_000);
-    let until_ms = network.time_ms - 1_000;
-    assert_eq!(network.missed_and_double(from_ms, until_ms), (0, 0));
+    assert_eq!(network.missed_and_double(from_ms), (0, 0));
     took_ms
 }
 
 /// It had confirmed a change and heard only after its time that the change holds.
 #[test]
-fn who_is_held_up_after_a_confirmation_hears_of_the_change_in_time() {
+fn a_node_paused_after_confirming_learns_of_the_agreement_in_time() {
     change_of_a_job_ms(5_728_416_014_474_539_115, 221, 391);
 }
 

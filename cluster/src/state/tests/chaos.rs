@@ -125,6 +125,6 @@ proptest! {
         prop_assert_eq!(network.digests().len(), 1);
         let from_ms = network.time_ms;
         network.run(20_000);
-        prop_assert_eq!(network.missed_and_double(from_ms, network.time_ms - 1_000), (0, 0));
+        prop_assert_eq!(network.missed_and_double(from_ms), (0, 0));
     }
 }

@@ -23,10 +23,10 @@ fn a_split_in_halves_heals_without_a_gap() {
         network.lost_percent = 20;
         network.run(30_000);
         assert_eq!(network.active(), [0, 1, 2, 3]);
-        let (missed, _) = network.missed_and_double(from_ms, network.time_ms - 1_000);
+        let (missed, _) = network.missed_and_double(from_ms);
         assert_eq!(missed, 0);
         let settled_ms = network.time_ms - 15_000;
-        let (_, double) = network.missed_and_double(settled_ms, network.time_ms - 1_000);
+        let (_, double) = network.missed_and_double(settled_ms);
         assert_eq!(double, 0);
         assert!(network.deaths(0).is_empty() && network.deaths(2).is_empty());
         assert!(!network.deaths(1).is_empty() && !network.deaths(3).is_empty());
@@ -52,7 +52,7 @@ fn a_healed_split_stays_healed() {
 }
 
 #[test]
-fn who_is_cut_off_keeps_its_share() {
+fn an_isolated_node_keeps_its_share() {
     for seed in 0..10 {
         let mut network = Network::cluster(seed, 3);
         let timeline = network.state(0).timeline().clone();
@@ -71,10 +71,10 @@ fn who_is_cut_off_keeps_its_share() {
         network.cut.clear();
         network.run(30_000);
         assert_eq!(network.active(), [0, 1, 2]);
-        let (missed, _) = network.missed_and_double(from_ms, network.time_ms - 1_000);
+        let (missed, _) = network.missed_and_double(from_ms);
         assert_eq!(missed, 0);
         let settled_ms = network.time_ms - 15_000;
-        let settled = network.missed_and_double(settled_ms, network.time_ms - 1_000);
+        let settled = network.missed_and_double(settled_ms);
         assert_eq!(settled, (0, 0));
         assert!(network.has_event(0, |event| *event == Event::Isolated(false)));
         assert!(network.deaths(1).is_empty() && network.deaths(2).is_empty());
@@ -94,14 +94,11 @@ fn a_network_that_is_gone_moves_nothing() {
     network.cut.clear();
     network.run(30_000);
     assert_eq!(network.active(), [0, 1, 2, 3, 4]);
-    assert_eq!(
-        network.missed_and_double(from_ms, network.time_ms - 1_000),
-        (0, 0)
-    );
+    assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
 #[test]
-fn who_stood_still_scrapes_nothing_twice() {
+fn a_paused_node_doubles_no_slot() {
     for seed in 0..10 {
         let mut network = Network::cluster(seed, 3);
         let before_ms = network.time_ms;
@@ -111,11 +108,11 @@ fn who_stood_still_scrapes_nothing_twice() {
         network.nodes[1].is_paused = false;
         network.run(30_000);
         assert_eq!(network.active(), [0, 1, 2]);
-        let (missed, double) = network.missed_and_double(before_ms, network.time_ms - 1_000);
+        let (missed, double) = network.missed_and_double(before_ms);
         assert_eq!(double, 0);
         assert!(missed > 0);
         let from_ms = before_ms + DETECTION_MS + 1_000;
-        let since = network.missed_and_double(from_ms, network.time_ms - 1_000);
+        let since = network.missed_and_double(from_ms);
         assert_eq!(since, (0, 0));
         assert_eq!(network.deaths(1).len(), 1);
         let still = |event: &Event| matches!(event, Event::StoodStill { .. });
@@ -148,7 +145,7 @@ fn an_accuser_that_dies_later_was_right() {
 
 /// Nobody may ever answer: then its share is not left alone for ever.
 #[test]
-fn who_stood_still_and_is_cut_off_goes_on() {
+fn a_paused_node_resumes_even_if_it_is_isolated() {
     let mut network = Network::cluster(2, 3);
     network.nodes[1].is_paused = true;
     network.run(30_000);
@@ -166,7 +163,7 @@ fn who_stood_still_and_is_cut_off_goes_on() {
 
 /// Also who did not find the dead itself knows that it did not leave.
 #[test]
-fn all_are_told_of_a_crash() {
+fn every_node_reports_a_crash_once() {
     let mut network = Network::cluster(5, 4);
     let killed_ms = network.now(2).unix_ms;
     network.kill(2);

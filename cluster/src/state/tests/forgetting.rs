@@ -39,10 +39,7 @@ fn a_command_to_one_survivor_reaches_the_other() {
     network.leave(1);
     network.run(20_000);
     assert_eq!(network.active(), [0]);
-    assert_eq!(
-        network.missed_and_double(from_ms, network.time_ms - 1_000),
-        (0, 0)
-    );
+    assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
 #[test]
@@ -70,12 +67,8 @@ fn a_minority_that_was_only_cut_off_yields_without_a_gap() {
         network.cut.clear();
         network.run(40_000);
         assert_eq!(network.active(), [0, 1, 2]);
-        let until_ms = network.time_ms - 1_000;
-        assert_eq!(network.missed_and_double(from_ms, until_ms).0, 0);
-        assert_eq!(
-            network.missed_and_double(until_ms - 20_000, until_ms),
-            (0, 0)
-        );
+        assert_eq!(network.missed_and_double(from_ms).0, 0);
+        assert_eq!(network.missed_and_double(network.time_ms - 21_000), (0, 0));
         let yielded = [0, 1, 2].map(|index| !network.deaths(index).is_empty());
         assert_eq!(yielded, [has_majority, !has_majority, !has_majority]);
     }

@@ -9,7 +9,12 @@ mod network;
 mod starts;
 mod tables;
 
-use crate::state::Own;
+use crate::state::{Cluster, Own};
+
+const CLUSTER: Cluster = Cluster {
+    founder: crate::fixtures::FOUNDER,
+    size_class: 0,
+};
 
 /// A node of this name.
 fn own(name: &str) -> Own {

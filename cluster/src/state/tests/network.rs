@@ -2,6 +2,7 @@
 //! each slot.
 
 use super::own;
+use crate::fixtures::START_MS;
 use crate::key::TargetKey;
 use crate::member::{JobId, JobVersion};
 use crate::now::Now;
@@ -12,7 +13,6 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) const START_MS: i64 = 1_700_000_000_000;
 const STEP_MS: u64 = 10;
 const GOSSIP_MS: u64 = 200;
 pub(super) const DETECTION_MS: u64 = 2_000;
@@ -257,8 +257,14 @@ impl Network {
         }
     }
 
-    /// Slots between two times that were not scraped exactly once: missed ones, double ones.
-    pub(super) fn missed_and_double(&self, from_ms: u64, until_ms: u64) -> (usize, usize) {
+    /// The missed and the doubled slots from `from_ms` until a second ago by the slowest clock.
+    pub(super) fn missed_and_double(&self, from_ms: u64) -> (usize, usize) {
+        let behind_ms = self
+            .nodes
+            .iter()
+            .map(|node| -node.skew_ms)
+            .fold(0, i64::max);
+        let until_ms = self.time_ms - 1_000 - behind_ms as u64;
         let (mut missed, mut double) = (0, 0);
         for key in 0..KEYS {
             let phase_ms = key as i64 * INTERVAL_MS / KEYS as i64;

@@ -5,7 +5,7 @@ use crate::state::snapshot::MemberStatus;
 use crate::state::{Death, Delta, Event, MemberState};
 
 #[test]
-fn who_is_alone_scrapes_at_once() {
+fn a_single_node_scrapes_at_once() {
     let mut network = Network::new(1);
     network.start("a", 0, &[]);
     network.run(1_000);
@@ -46,10 +46,7 @@ fn nodes_that_start_together_found_one_cluster() {
         assert_eq!((0..4).filter(|index| founded(*index)).count(), 1);
         let from_ms = network.time_ms;
         network.run(10_000);
-        assert_eq!(
-            network.missed_and_double(from_ms, network.time_ms - 1_000),
-            (0, 0)
-        );
+        assert_eq!(network.missed_and_double(from_ms), (0, 0));
     }
 }
 
@@ -73,10 +70,10 @@ fn clusters_that_were_founded_apart_become_one() {
         let from_ms = network.time_ms;
         network.run(30_000);
         assert_eq!(network.active(), [0, 1, 2, 3]);
-        let (missed, _) = network.missed_and_double(from_ms, network.time_ms - 1_000);
+        let (missed, _) = network.missed_and_double(from_ms);
         assert_eq!(missed, 0);
         let settled_ms = network.time_ms - 10_000;
-        let settled = network.missed_and_double(settled_ms, network.time_ms - 1_000);
+        let settled = network.missed_and_double(settled_ms);
         assert_eq!(settled, (0, 0));
         assert!(network.deaths(0).is_empty() && network.deaths(1).is_empty());
         for index in 2..4 {
@@ -104,7 +101,7 @@ fn a_node_may_come_back_at_another_address() {
 /// A node that founded a cluster of its own, with a clock that is behind, joins the larger one,
 /// which has lost nobody.
 #[test]
-fn who_is_alone_joins_those_who_are_not_whatever_its_clock_says() {
+fn a_single_node_joins_the_larger_cluster_despite_its_clock() {
     for seed in 0..5 {
         let mut network = Network::cluster(seed, 3);
         let alone = network.start("z", -600_000, &[]);
@@ -119,14 +116,14 @@ fn who_is_alone_joins_those_who_are_not_whatever_its_clock_says() {
         assert_eq!(network.active(), [0, 1, 2, alone]);
         assert!((0..3).all(|index| network.deaths(index).is_empty()));
         assert!(matches!(network.deaths(alone)[..], [Death::Merged { .. }]));
-        let (missed, _) = network.missed_and_double(from_ms, network.time_ms - 1_000);
+        let (missed, _) = network.missed_and_double(from_ms);
         assert_eq!(missed, 0);
     }
 }
 
 /// An entry of a life that cannot be is not taken: it would shut out the lives that can.
 #[test]
-fn lives_of_the_far_future_are_not_believed() {
+fn incarnations_far_in_the_future_are_ignored() {
     let mut network = Network::cluster(1, 3);
     let now = network.now(0);
     let cluster = network.state(0).summary(None, now).cluster;

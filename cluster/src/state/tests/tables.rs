@@ -1,54 +1,33 @@
 //! Tests that merging tables depends neither on order nor on repetition.
 
-use super::network::START_MS;
-use super::own;
+use super::{CLUSTER, own};
 use crate::exchange::{Body, Frame};
+use crate::fixtures::{START_MS, member, stage};
 use crate::limits::{
     CRASHES_MAX, DELTA_BYTES_MAX, FIRST_FRAME_BYTES_MAX, FRAME_BYTES_MAX, HEAVY_MAX, JOBS_MAX,
     MEMBERS_MAX, NUMBER_MAX, TEXT_BYTES_MAX, WEIGHT_MAX,
 };
-use crate::member::{Founder, HeavyTarget, JobId, JobVersion, Member, Planned, Stage};
+use crate::member::{HeavyTarget, JobId, JobVersion, Member, Planned, Stage};
 use crate::name::NAME_BYTES_MAX;
 use crate::now::Now;
 use crate::packet::OVERHEAD_BYTES;
 use crate::state::State;
-use crate::state::messages::{Cluster, Crash, Delta, Known, Part, Side, Sketch};
+use crate::state::messages::{Crash, Delta, Known, Part, Side, Sketch};
 use crate::state::table::{KEEP_MS, Put, Table};
 use proptest::prelude::*;
 use std::sync::Arc;
 
-const FOUNDER: Founder = Founder {
-    founded_ms: START_MS,
-    id: 1,
-};
 const NOW: Now = Now {
     unix_ms: START_MS,
     monotonic_ms: 1,
 };
-const CLUSTER: Cluster = Cluster {
-    founder: FOUNDER,
-    size_class: 0,
-};
 
 fn members() -> impl Strategy<Value = Member> {
     let parts = ("[a-d]", 0u64..3, 0u64..3, any::<bool>(), 0u32..2);
-    parts.prop_map(|(name, incarnation, version, is_active, weight)| Member {
-        name: name.as_str().into(),
-        incarnation,
-        version,
-        founder: FOUNDER,
-        gossip_address: ([127, 0, 0, 1], 1).into(),
-        http_address: "".into(),
-        zone: "".into(),
-        software: "".into(),
-        now: Stage {
-            from_ms: START_MS,
-            is_active,
-            weight,
-            jobs: [].into(),
-            heavy: [].into(),
-        },
-        next: None,
+    parts.prop_map(|(name, incarnation, version, is_active, weight)| {
+        let mut member = member(&name, stage(0, is_active));
+        (member.incarnation, member.version, member.now.weight) = (incarnation, version, weight);
+        member
     })
 }
 
@@ -113,22 +92,12 @@ fn exchange(asker: &mut Table, answerer: &mut Table) -> bool {
 }
 
 fn take(table: &mut Table, delta: Delta) {
-    put_all(
-        table,
-        &delta
-            .members
-            .into_iter()
-            .map(Entry::Member)
-            .collect::<Vec<_>>(),
-    );
-    put_all(
-        table,
-        &delta
-            .crashes
-            .into_iter()
-            .map(Entry::Crash)
-            .collect::<Vec<_>>(),
-    );
+    for member in delta.members {
+        table.put(member, START_MS);
+    }
+    for crash in delta.crashes {
+        table.put_crash(crash, START_MS);
+    }
 }
 
 proptest! {
@@ -229,20 +198,15 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
     for n in 0..16 {
         let name = format!("{n:0width$}", width = NAME_BYTES_MAX);
         let member = Member {
-            name: name.as_str().into(),
-            incarnation: 1,
-            version: 1,
-            founder: FOUNDER,
-            gossip_address: ([127, 0, 0, 1], 1).into(),
             http_address: "h".repeat(TEXT_BYTES_MAX).into(),
             zone: name.as_str().into(),
             software: name.as_str().into(),
-            now: stage.clone(),
             next: Some(Planned {
                 stage: stage.clone(),
                 is_agreed: true,
                 proposed_ms: START_MS,
             }),
+            ..member(&name, stage.clone())
         };
         a.put(Arc::new(member), START_MS);
     }
@@ -273,7 +237,7 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
 
 /// As many members and crash entries as there may be: what is listed of them fits, too.
 #[test]
-fn a_table_with_all_there_may_be_can_be_told() {
+fn the_listing_of_a_full_table_fits_a_frame() {
     let known = |place| Known {
         place,
         incarnation: NUMBER_MAX,

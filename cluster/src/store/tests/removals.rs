@@ -241,7 +241,7 @@ proptest! {
 }
 
 #[test]
-fn who_was_away_for_too_long_forgets() {
+fn a_stale_replica_is_discarded() {
     let mut world = World::new();
     world.write(0, 0, false, NOW_MS);
     world.pass();
@@ -257,7 +257,7 @@ fn who_was_away_for_too_long_forgets() {
 }
 
 #[test]
-fn what_is_forgotten_does_not_come_back_through_who_has_no_mark() {
+fn a_new_replica_does_not_bring_back_removed_entries() {
     for is_stopped in [false, true] {
         let mut world = World::new();
         world.write(0, 0, false, NOW_MS);
@@ -277,7 +277,7 @@ fn what_is_forgotten_does_not_come_back_through_who_has_no_mark() {
 }
 
 #[test]
-fn old_removals_are_of_use_but_not_told_again() {
+fn old_removals_apply_but_are_left_out_of_digests() {
     let (mut one, mut other) = (replica(0), replica(1));
     let old = entry(1, 10, 0, Some(1));
     let removal = entry(1, 20, 0, None);
