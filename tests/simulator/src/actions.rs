@@ -57,7 +57,7 @@ impl Simulation {
             cause,
             doubled_from_ms: first_ms - UNHEARD_MS,
             missed_from_ms: first_ms - 100,
-            until_ms: (!self.director.is_shaken)
+            until_ms: (!self.director.is_unstable)
                 .then(|| true_ms.max(own_ms) + self.skew_ms() + for_ms),
             of: Scope::Of(Victim {
                 node: id,
@@ -69,7 +69,7 @@ impl Simulation {
 
     /// A node does not scrape what it owned, for a reason that came of many faults at once.
     pub(crate) fn note_harm(&mut self, id: NodeId, cause: &'static str) {
-        if self.director.is_shaken {
+        if self.director.is_unstable {
             self.excuse_node(id, cause, 0);
         }
     }

@@ -7,12 +7,12 @@ use ringscrape_cluster::{Replica, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A node tells of each target that costs more than this part of what a node has on average.
+/// A target is heavy if it costs more than the mean load of a node divided by this.
 const HEAVY_PART: f64 = 300.0;
 
 impl Simulation {
-    /// What a node tells of its own targets that cost much, and of all that cost little; `None`: it
-    /// does not know.
+    /// A node's cost report: its own heavy targets, and the total of all light ones. `None` until
+    /// it is in an agreed view.
     pub(crate) fn costs_of(&mut self, id: NodeId) -> Option<Arc<[HeavyTarget]>> {
         let (number, view) = self.agreement.last.clone()?;
         if self

@@ -22,7 +22,7 @@ pub(crate) struct Director {
     /// The newest settings of each job, which starting nodes get.
     pub(crate) config_hashes: BTreeMap<usize, u64>,
     /// Whether many faults have been at once and not all agree again.
-    pub(crate) is_shaken: bool,
+    pub(crate) is_unstable: bool,
     /// When a clock was last set.
     pub(crate) clock_set: Option<Micros>,
     /// Whether the run is over.
@@ -63,7 +63,7 @@ impl Director {
             rules: 0,
             config_hash: 1,
             config_hashes: BTreeMap::new(),
-            is_shaken: false,
+            is_unstable: false,
             clock_set: None,
             is_done: false,
         }
@@ -124,7 +124,7 @@ impl Simulation {
                 if self.agreement.is_settled {
                     self.figures.agreed.add(now - since);
                     self.judge.end_all(unix_ms(now) + 1_000 + self.skew_ms());
-                    self.director.is_shaken = false;
+                    self.director.is_unstable = false;
                     self.director.phase = Phase::Calm { until: now + CALM };
                 } else {
                     self.must_agree(since);
@@ -245,7 +245,7 @@ impl Simulation {
                 }
                 until = CHAOS;
                 is_chaos = true;
-                self.director.is_shaken = true;
+                self.director.is_unstable = true;
             }
         }
         let until = self.now + until + SECOND / 2;

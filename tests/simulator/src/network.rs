@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_and_copies_are_as_told() {
+    fn loss_and_duplication_have_the_configured_rates() {
         let links = Links {
             loss: 0.2,
             duplication: 0.1,

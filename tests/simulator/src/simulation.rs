@@ -420,7 +420,7 @@ impl Simulation {
         self.trace.note(
             self.now,
             id,
-            format!("wishes active={is_active} weight={weight}"),
+            format!("desires active={is_active} weight={weight}"),
         );
         self.drive(id, |node, now, out| node.set_desired(desired, now, out));
     }

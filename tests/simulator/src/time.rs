@@ -1,7 +1,6 @@
 //! Defines the simulation's true time, and a queue that gives events in its order.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 /// True time since the run began, in microseconds.
 pub type Micros = u64;
@@ -19,25 +18,18 @@ pub fn text(at: Micros) -> String {
     format!("{}:{:02}.{:03}", ms / 60_000, ms / 1_000 % 60, ms % 1_000)
 }
 
-/// What happens when; of one time in the order of adding.
+/// Events ordered by time, and first in, first out at equal times.
 #[derive(Debug)]
 pub struct Queue<E> {
-    heap: BinaryHeap<Reverse<Entry<E>>>,
+    events: BTreeMap<(Micros, u64), E>,
     added: u64,
 }
 
-#[derive(Debug)]
-struct Entry<E> {
-    at: Micros,
-    number: u64,
-    event: E,
-}
-
 impl<E> Queue<E> {
-    /// With nothing in it.
+    /// An empty queue.
     pub fn new() -> Self {
         Self {
-            heap: BinaryHeap::new(),
+            events: BTreeMap::new(),
             added: 0,
         }
     }
@@ -45,14 +37,13 @@ impl<E> Queue<E> {
     /// Adds an event.
     pub fn add(&mut self, at: Micros, event: E) {
         self.added += 1;
-        let number = self.added;
-        self.heap.push(Reverse(Entry { at, number, event }));
+        self.events.insert((at, self.added), event);
     }
 
     /// Takes the first one.
     pub fn take(&mut self) -> Option<(Micros, E)> {
-        let Reverse(entry) = self.heap.pop()?;
-        Some((entry.at, entry.event))
+        let ((at, _), event) = self.events.pop_first()?;
+        Some((at, event))
     }
 }
 
@@ -61,26 +52,6 @@ impl<E> Default for Queue<E> {
         Self::new()
     }
 }
-
-impl<E> Ord for Entry<E> {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
-    }
-}
-
-impl<E> PartialOrd for Entry<E> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<E> PartialEq for Entry<E> {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl<E> Eq for Entry<E> {}
 
 #[cfg(test)]
 mod tests {

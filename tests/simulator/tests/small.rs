@@ -121,7 +121,7 @@ fn fifty_nodes_change_and_crash() {
 /// All at once, each tells of what its targets cost: these are as many changes as there are nodes.
 /// Costs have a heavy tail; the run fails if a node then has more than 1.10 of its share.
 #[test]
-fn load_is_level_by_samples_when_all_have_told_of_costs() {
+fn load_is_even_by_samples_after_all_report_costs() {
     let shape = Shape {
         targets: 50_000,
         ..with_rounds(3, 40, &[Round::Costs])
