@@ -7,13 +7,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ringscrape_tests::debian;
-use ringscrape_tests::wait;
+use ringscrape_tests::load::Size;
+use ringscrape_tests::node;
+use ringscrape_tests::place::Place;
+use ringscrape_tests::{debian, wait};
 
-use crate::Stage;
-use crate::load::Size;
-use crate::node::{self, Node};
-use crate::place::Place;
+use crate::Testbed;
 
 const SIZE: Size = Size {
     targets: 1_000,
@@ -41,11 +40,8 @@ fn clocks_2_s_apart_are_warned_of_and_miss_and_double_nothing() {
     let Some(library) = faketime() else {
         return;
     };
-    let stage = Stage::new(SIZE, &Place::Loopback);
-    let mut nodes: Vec<Node> = ["a", "b", "ahead"]
-        .iter()
-        .map(|name| stage.node(name, &[], Place::Loopback))
-        .collect();
+    let testbed = Testbed::new(SIZE, &Place::Loopback);
+    let mut nodes = testbed.nodes(&["a", "b", "ahead"], &[]);
     for (name, value) in [
         ("LD_PRELOAD", library.to_str().expect("the path is text")),
         ("FAKETIME", "+2.0"),
@@ -56,16 +52,11 @@ fn clocks_2_s_apart_are_warned_of_and_miss_and_double_nothing() {
     ] {
         nodes[2].set_variable(name, value);
     }
-    let peers: Vec<_> = nodes.iter().map(Node::gossip).collect();
-    for node in &mut nodes[..2] {
-        node.start(&peers);
-    }
-    node::wait_shared(&nodes, SIZE.targets);
-    stage.fleet.wait_all_scraped();
+    let peers = node::addresses(&nodes);
+    testbed.start(&mut nodes, 2);
     nodes[2].start(&peers);
-    node::wait_shared(&nodes, SIZE.targets);
-    stage.fleet.wait_rounds(1);
-    stage.assert_flawless("one whose clock is 2 s ahead joined");
+    testbed.wait_shared(&nodes, 1);
+    testbed.assert_exactly_once("one whose clock is 2 s ahead joined");
 
     let skew = || nodes[0].metric("ringscrape_cluster_clock_skew_seconds", &["node=\"ahead\""]);
     wait::until(
@@ -74,29 +65,22 @@ fn clocks_2_s_apart_are_warned_of_and_miss_and_double_nothing() {
         || format!("{} s", skew()),
         || (1.8..2.2).contains(&skew()).then_some(()),
     );
-    let log = nodes[0].log();
-    assert!(
-        log.lines()
-            .any(|line| line.contains("WARN") && line.contains("clock") && line.contains("ahead")),
-        "no warning: {log}"
-    );
+    let warning = ["WARN", "clock", "ahead"];
+    nodes[0].process().wait_for_line(&warning);
 
     nodes[2].stop();
-    node::wait_shared(&nodes, SIZE.targets);
-    stage.fleet.wait_rounds(1);
-    stage.assert_flawless("it left");
+    testbed.wait_shared(&nodes, 1);
+    testbed.assert_exactly_once("it left");
     nodes[2].start(&peers);
     node::wait_shared(&nodes, SIZE.targets);
     nodes[0].stop();
-    node::wait_shared(&nodes, SIZE.targets);
-    stage.fleet.wait_rounds(2);
-    stage.assert_flawless("it came back, and another one left");
-    stage.assert_received("at the end");
+    testbed.wait_shared(&nodes, 2);
+    testbed.assert_exactly_once("it came back, and another one left");
+    testbed.assert_received("at the end");
 
     nodes[2].kill();
-    node::wait_shared(&nodes, SIZE.targets);
-    stage.fleet.wait_rounds(2);
-    let (missed, doubled, _) = stage.slots("it was killed");
+    testbed.wait_shared(&nodes, 2);
+    let (missed, doubled, _) = testbed.slots("it was killed");
     let share = SIZE.targets as u64;
     assert!(
         missed + doubled <= share,

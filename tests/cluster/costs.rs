@@ -6,13 +6,13 @@ use std::fs;
 use std::time::Duration;
 
 use ringscrape_cluster::{Ring, TargetKey};
+use ringscrape_tests::load::{Fleet, Size};
+use ringscrape_tests::node::{self, Node};
+use ringscrape_tests::place::Place;
 use ringscrape_tests::wait;
 use serde_json::Value;
 
-use crate::Stage;
-use crate::load::{Fleet, Size};
-use crate::node::{self, Node};
-use crate::place::Place;
+use crate::Testbed;
 
 const SMALL: Size = Size {
     targets: 2_000,
@@ -50,10 +50,10 @@ fn samples(nodes: &[Node]) -> BTreeMap<String, f64> {
 }
 
 /// By node: what it logs a second, over some rounds.
-fn measured(stage: &Stage, nodes: &[Node], rounds: u64) -> BTreeMap<String, f64> {
+fn measured(testbed: &Testbed, nodes: &[Node], rounds: u64) -> BTreeMap<String, f64> {
     let before = samples(nodes);
     let began = std::time::Instant::now();
-    stage.fleet.wait_rounds(rounds);
+    testbed.fleet.wait_rounds(rounds);
     let seconds = began.elapsed().as_secs_f64();
     let rate = |(name, total): (String, f64)| {
         let rate = (total - before[&name]) / seconds;
@@ -64,26 +64,24 @@ fn measured(stage: &Stage, nodes: &[Node], rounds: u64) -> BTreeMap<String, f64>
 
 #[test]
 fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
-    let stage = Stage::new(SMALL, &Place::Loopback);
-    let dir = stage.path().join("giant");
+    let testbed = Testbed::new(SMALL, &Place::Loopback);
+    let dir = testbed.path().join("giant");
     fs::create_dir_all(&dir).expect("cannot make a directory");
-    let giant = Fleet::start_from(SMALL.targets, &dir, GIANT, &Place::Loopback);
+    let first = format!("--first-target={}", SMALL.targets);
+    let giant = Fleet::start_with(&dir, GIANT, &Place::Loopback, &[&first]);
     let all = SMALL.targets + GIANT.targets;
     let files = dir.join("targets.json");
-    let config = stage.config("").replace(
+    let config = testbed.config("").replace(
         "targets.json']",
         &format!("targets.json', '{}']", files.display()),
     );
-    let mut nodes: Vec<Node> = ["a", "b", "c"]
-        .iter()
-        .map(|name| Node::new(stage.path(), name, &config, &[], Place::Loopback))
-        .collect();
-    let peers: Vec<_> = nodes.iter().map(Node::gossip).collect();
+    let mut nodes = node::on_loopback(testbed.path(), &["a", "b", "c"], &config, &[]);
+    let peers = node::addresses(&nodes);
     for index in 0..nodes.len() {
         nodes[index].start(&peers);
         node::wait_shared(&nodes[..=index], all);
     }
-    stage.fleet.wait_all_scraped();
+    testbed.fleet.wait_all_scraped();
     giant.wait_all_scraped();
 
     let text = fs::read_to_string(&files).expect("the fleet has written its targets");
@@ -120,13 +118,13 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
         listed.sum::<f64>() >= 1.0
     };
     wait::until(
-        "the giant is made up for",
+        "the planned loads are even",
         LIMIT,
         || format!("{:?}", planned()),
         || (is_listed() && planned().len() == 3 && skew(&planned()) <= 1.10).then_some(()),
     );
-    stage.fleet.wait_rounds(1);
-    let weighted = measured(&stage, &nodes, 3);
+    testbed.fleet.wait_rounds(1);
+    let weighted = measured(&testbed, &nodes, 3);
     eprintln!(
         "samples a second by the ring alone: {unweighted:.0?}, max / mean {:.3}",
         skew(&unweighted)
@@ -138,11 +136,9 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
     );
     assert!(skew(&weighted) <= 1.10, "{weighted:?}");
     node::wait_shared(&nodes, all);
-    stage.assert_flawless("targets were placed by their costs");
-    let seen = giant.report();
-    assert_eq!(seen["slots_missed"], 0, "{seen}");
-    assert_eq!(seen["slots_doubled"], 0, "{seen}");
-    stage.assert_received("at the end");
+    testbed.assert_exactly_once("targets were placed by their costs");
+    assert_eq!(giant.missed_and_doubled(), (0, 0), "{}", giant.report());
+    testbed.assert_received("at the end");
 }
 
 /// So many that a third of them is a third within a few percent, wherever hashes put them.
@@ -155,19 +151,16 @@ const BUDGETED: Size = Size {
 const BUDGET: f64 = 2_400.0;
 
 #[test]
-fn what_no_budget_has_room_for_is_refused_loudly_by_all_alike() {
-    let stage = Stage::new(BUDGETED, &Place::Loopback);
+fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
+    let testbed = Testbed::new(BUDGETED, &Place::Loopback);
     let flag = format!("--cluster.samples-per-second-max={BUDGET}");
-    let mut nodes: Vec<Node> = ["a", "b"]
-        .iter()
-        .map(|name| stage.node(name, &[&flag], Place::Loopback))
-        .collect();
-    let peers: Vec<_> = nodes.iter().map(Node::gossip).collect();
+    let mut nodes = testbed.nodes(&["a", "b"], &[&flag]);
+    let peers = node::addresses(&nodes);
     for node in &mut nodes {
         node.start(&peers);
     }
     // As long as costs are not known, everything is scraped.
-    stage.fleet.wait_all_scraped();
+    testbed.fleet.wait_all_scraped();
     let refused = |node: &Node| {
         let labels = ["cause=\"budget\""];
         node.metric("ringscrape_cluster_refused_targets", &labels)
@@ -178,8 +171,8 @@ fn what_no_budget_has_room_for_is_refused_loudly_by_all_alike() {
         let is_third = |node: &Node| (refused(node) / expected - 1.0).abs() < 0.2;
         nodes.iter().all(is_third).then_some(())
     });
-    stage.fleet.wait_rounds(1);
-    let measured = measured(&stage, &nodes, 2);
+    testbed.fleet.wait_rounds(1);
+    let measured = measured(&testbed, &nodes, 2);
     eprintln!(
         "{} and {} targets refused, {measured:.0?} samples a second of {BUDGET} each",
         refused(&nodes[0]),
@@ -188,24 +181,21 @@ fn what_no_budget_has_room_for_is_refused_loudly_by_all_alike() {
     for (node, load) in &measured {
         assert!((0.8..1.1).contains(&(load / BUDGET)), "{node}: {load}");
     }
-    let fleets = [nodes[0].fleet(), nodes[1].fleet()];
-    for (one, other) in fleets[0].iter().zip(&fleets[1]) {
-        assert_eq!(
-            (&one["key"], &one["owner"]),
-            (&other["key"], &other["owner"])
-        );
+    // A change may take effect between the two listings.
+    let owners = |node: &Node| -> Vec<_> {
+        let owner = |mut target: Value| (target["key"].take(), target["owner"].take());
+        node.fleet().into_iter().map(owner).collect()
+    };
+    wait::until_true("both nodes name the same owners", LIMIT, || {
+        owners(&nodes[0]) == owners(&nodes[1])
+    });
+    for one in nodes[0].fleet() {
         let why = one["whyUnowned"].as_str().unwrap_or_default();
         let is_said = why.contains("--cluster.samples-per-second-max");
         assert_eq!(one["owner"].is_null(), is_said, "{one}");
     }
-    let said = |node: &Node| {
-        node.log_tail()
-            .contains("no node has room for some targets")
-    };
-    let tail = || nodes[0].log_tail();
-    wait::until("it is in the log", LIMIT, tail, || {
-        nodes.iter().all(said).then_some(())
-    });
-    let doubled = stage.fleet.report()["slots_doubled"].clone();
-    assert_eq!(doubled, 0);
+    for process in nodes.iter().map(Node::process) {
+        process.wait_for_log("no node has room for some targets");
+    }
+    assert_eq!(testbed.fleet.missed_and_doubled().1, 0);
 }

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::Stage;
-use crate::load::Size;
-use crate::node;
-use crate::place::Place;
+use ringscrape_tests::load::Size;
+use ringscrape_tests::node;
+use ringscrape_tests::place::Place;
+
+use crate::Testbed;
 use crate::planned::three;
 
 const SIZE: Size = Size {
@@ -18,9 +19,9 @@ const DETECTION_MS: f64 = 3_000.0;
 
 #[test]
 fn a_killed_node_is_taken_over_within_the_detection_time() {
-    let stage = Stage::new(SIZE, &Place::Loopback);
-    let mut nodes = three(&stage, &[]);
-    stage.fleet.wait_rounds(1);
+    let testbed = Testbed::new(SIZE, &Place::Loopback);
+    let mut nodes = three(&testbed, &[]);
+    testbed.fleet.wait_rounds(1);
     node::wait_settled(&nodes[0]);
     let orphans = nodes[1].instances();
     assert!(
@@ -32,11 +33,11 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
     nodes[1].kill();
     node::wait_shared(&nodes, SIZE.targets);
     // Each target is scraped by its new owner, and once more: a gap shows at its end.
-    stage.fleet.wait_rounds(2);
+    testbed.fleet.wait_rounds(2);
 
     let before = Duration::from_secs(2 * SIZE.interval_s);
     let since = killed_at.elapsed();
-    let arrivals = stage.fleet.arrivals_ago_ms(since + before);
+    let arrivals = testbed.fleet.arrivals_ago_ms(since + before);
     let killed_ago_ms = since.as_secs_f64() * 1e3;
     let interval_ms = SIZE.interval_s as f64 * 1e3;
     let (mut takeover_ms, mut overdue_ms) = (Vec::new(), Vec::new());
@@ -65,7 +66,7 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
     let worst = overdue_ms.last().copied().unwrap_or_default();
     assert!(worst <= DETECTION_MS, "a target waited {worst:.0} ms");
 
-    let seen = stage.fleet.report();
+    let seen = testbed.fleet.report();
     eprintln!(
         "slots missed: {}, doubled: {}",
         seen["slots_missed"], seen["slots_doubled"]

@@ -6,22 +6,23 @@
 //! nothing is missed and that a healed cluster doubles nothing is asserted; the rest is printed.
 
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use ringscrape_tests::lan::{Lan, Wire};
+use ringscrape_tests::load::Size;
+use ringscrape_tests::node::{self, Node};
+use ringscrape_tests::place::Place;
 use ringscrape_tests::wait;
 
-use crate::Stage;
-use crate::load::Size;
-use crate::node::{self, Node};
-use crate::place::Place;
+use crate::Testbed;
 
 const SIZE: Size = Size {
     targets: 600,
     series: 10,
     interval_s: 5,
 };
-/// Where a dead node is taken over: its slots are still current when that is found out.
+/// The interval is longer than the detection time, so a dead node's slots can be caught up.
 const SIZE_OF_CRASHES: Size = Size {
     interval_s: 10,
     ..SIZE
@@ -30,7 +31,7 @@ const SIZE_OF_CRASHES: Size = Size {
 /// Nodes on hosts of their own, the fleet and the receiver on another one.
 struct Network {
     nodes: Vec<Node>,
-    stage: Stage,
+    testbed: Testbed,
     lan: Arc<Lan>,
 }
 
@@ -40,36 +41,24 @@ impl Network {
         Self::with_flag(nodes, size, "--cluster.forget-after=0")
     }
 
-    fn with_flag(nodes: usize, size: Size, flag: &str) -> Option<Self> {
-        let lan = match Lan::new(nodes + 1) {
-            Ok(lan) => Arc::new(lan),
-            Err(error) => {
-                eprintln!("skipped: no network namespaces here: {error}");
-                return None;
-            }
-        };
-        let stage = Stage::new(size, &Place::Host(Arc::clone(&lan), nodes));
-        let nodes = (0..nodes)
+    fn with_flag(count: usize, size: Size, flag: &str) -> Option<Self> {
+        let lan = Lan::or_skip(count + 1)?;
+        let testbed = Testbed::new(size, &Place::Host(Arc::clone(&lan), count));
+        let mut nodes: Vec<Node> = (0..count)
             .map(|host| {
                 let name = format!("node-{host}");
                 let flags = ["--cluster.insecure", flag];
-                stage.node(&name, &flags, Place::Host(Arc::clone(&lan), host))
+                testbed.node(&name, &flags, Place::Host(Arc::clone(&lan), host))
             })
             .collect();
-        let mut network = Self { lan, stage, nodes };
-        network.start_all();
-        Some(network)
-    }
-
-    fn start_all(&mut self) {
-        let peers: Vec<_> = self.nodes.iter().map(Node::gossip).collect();
-        for node in &mut self.nodes {
-            node.start(&peers);
-        }
-        node::wait_shared(&self.nodes, SIZE.targets);
-        self.stage.fleet.wait_all_scraped();
-        self.stage.fleet.wait_rounds(1);
-        self.stage.assert_flawless("started");
+        testbed.start(&mut nodes, count);
+        testbed.fleet.wait_rounds(1);
+        testbed.assert_exactly_once("started");
+        Some(Self {
+            lan,
+            testbed,
+            nodes,
+        })
     }
 
     fn cut(&self, some: &[usize], others: &[usize]) {
@@ -84,22 +73,17 @@ impl Network {
     /// Waits until nobody scrapes what another one scrapes, then that nothing more is doubled.
     fn assert_heals(&self, when: &str) {
         node::wait_shared(&self.nodes, SIZE.targets);
-        let (doubled, _) = self.stage.assert_none_missed(&format!("{when}, healed"));
-        self.stage.fleet.wait_rounds(2);
-        self.stage.assert_all_scraped(when);
+        let (doubled, _) = self.testbed.assert_none_missed(&format!("{when}, healed"));
+        self.testbed.fleet.wait_rounds(2);
+        self.testbed.assert_all_scraped(when);
         let (after, first) = self
-            .stage
+            .testbed
             .assert_none_missed(&format!("{when}, two rounds on"));
         assert_eq!(
             after, doubled,
             "{when}: doubled after the cluster had healed; {first}"
         );
     }
-}
-
-/// Lets what was set last for a while: nothing is expected of the time itself.
-fn lasts(time: Duration) {
-    std::thread::sleep(time);
 }
 
 #[test]
@@ -114,13 +98,12 @@ fn loss_and_delay_miss_and_double_nothing() {
         .set_between(&all, &all, Wire { loss: 0.1, delay });
     network.nodes[1].stop();
     node::wait_shared(&network.nodes, SIZE.targets);
-    let peers: Vec<_> = network.nodes.iter().map(Node::gossip).collect();
+    let peers = node::addresses(&network.nodes);
     network.nodes[1].start(&peers);
-    node::wait_shared(&network.nodes, SIZE.targets);
-    network.stage.fleet.wait_rounds(2);
+    network.testbed.wait_shared(&network.nodes, 2);
     network
-        .stage
-        .assert_flawless("a restart with a tenth of all packets lost, 30 ms late");
+        .testbed
+        .assert_exactly_once("a restart with a tenth of all packets lost, 30 ms late");
 }
 
 #[test]
@@ -130,16 +113,11 @@ fn partitions_miss_nothing_and_heal() {
     };
     network.cut(&[0], &[1, 2]);
     let majority = |node: &Node| node.targets() as usize * 2 > SIZE.targets / 2;
-    wait::until(
-        "the majority takes over",
-        Duration::from_secs(20),
-        || network.nodes[1].log_tail(),
-        || {
-            let taken = network.nodes[1].targets() + network.nodes[2].targets();
-            (taken == SIZE.targets as u64 && majority(&network.nodes[1])).then_some(())
-        },
-    );
-    network.stage.fleet.wait_rounds(2);
+    wait::until_true("the majority takes over", Duration::from_secs(20), || {
+        let taken = network.nodes[1].targets() + network.nodes[2].targets();
+        taken == SIZE.targets as u64 && majority(&network.nodes[1])
+    });
+    network.testbed.fleet.wait_rounds(2);
     let alone = network.nodes[0].targets() as usize;
     assert!(
         alone > 0 && alone < SIZE.targets,
@@ -150,7 +128,7 @@ fn partitions_miss_nothing_and_heal() {
 
     network.cut(&[0], &[1, 2]);
     network.cut(&[1], &[2]);
-    network.stage.fleet.wait_rounds(2);
+    network.testbed.fleet.wait_rounds(2);
     network.heal();
     network.assert_heals("all were cut off from each other");
 }
@@ -164,32 +142,32 @@ fn a_cut_off_node_that_took_over_yields_to_the_majority() {
     node::wait_settled(cut_off);
     network.cut(&[0], &[1, 2]);
     let mut own = std::collections::HashSet::new();
-    let (what, limit) = (
-        "the cut-off node forgets the others",
-        Duration::from_secs(120),
-    );
-    wait::until(
-        what,
-        limit,
-        || cut_off.log_tail(),
-        || {
-            lasts(Duration::from_secs(1));
-            let seen = network.stage.fleet.report();
-            own.extend(cut_off.instances());
-            if cut_off.log().contains("a silent node is forgotten") {
-                return Some(());
-            }
-            assert!(own.len() < SIZE.targets / 2, "it took over too early");
-            for doubled in seen["off_grid"].as_array().into_iter().flatten() {
-                let instance = doubled["instance"].as_str().unwrap_or_default();
-                assert!(
-                    own.contains(instance),
-                    "{doubled} was not the cut-off node's"
-                );
-            }
-            None
-        },
-    );
+    let limit = Duration::from_secs(120);
+    wait::until_some("the cut-off node forgets the others", limit, || {
+        sleep(Duration::from_secs(1));
+        let seen = network.testbed.fleet.report();
+        own.extend(cut_off.instances());
+        let has_forgotten = || {
+            cut_off
+                .process()
+                .log()
+                .contains("a silent node is forgotten")
+        };
+        // The log line may arrive a moment after the targets.
+        let grace = Duration::from_secs(if own.len() < SIZE.targets / 2 { 0 } else { 2 });
+        if wait::within(grace, || has_forgotten().then_some(())).is_some() {
+            return Some(());
+        }
+        assert!(own.len() < SIZE.targets / 2, "it took over too early");
+        for doubled in seen["off_grid"].as_array().into_iter().flatten() {
+            let instance = doubled["instance"].as_str().unwrap_or_default();
+            assert!(
+                own.contains(instance),
+                "{doubled} was not the cut-off node's"
+            );
+        }
+        None
+    });
     node::wait_shared(&network.nodes[..1], SIZE.targets);
     node::wait_shared(&network.nodes[1..], SIZE.targets);
     network.heal();
@@ -209,16 +187,16 @@ fn one_way_cuts_and_flapping_links_miss_nothing() {
     for other in [1, 2] {
         network.lan.set_path(other, 0, Wire::CUT);
     }
-    network.stage.fleet.wait_rounds(2);
+    network.testbed.fleet.wait_rounds(2);
     network.heal();
     network.assert_heals("the first one could send and not receive");
 
     let end = Instant::now() + Duration::from_secs(20);
     while Instant::now() < end {
         network.cut(&[0], &[1, 2]);
-        lasts(Duration::from_millis(1_500));
+        sleep(Duration::from_millis(1_500));
         network.heal();
-        lasts(Duration::from_millis(700));
+        sleep(Duration::from_millis(700));
     }
     network.assert_heals("a link that flapped for 20 s");
 }
@@ -229,13 +207,13 @@ fn a_paused_node_doubles_nothing_when_it_wakes() {
         return;
     };
     network.nodes[0].signal(libc::SIGSTOP);
-    lasts(Duration::from_secs(30));
+    sleep(Duration::from_secs(30));
     let (before, _) = network
-        .stage
+        .testbed
         .assert_none_missed("a node stood still for 30 s");
     network.nodes[0].signal(libc::SIGCONT);
     network.assert_heals("it woke");
-    let (_, after, first) = network.stage.slots("at the end");
+    let (_, after, first) = network.testbed.slots("at the end");
     assert_eq!(after, before, "doubled by the one that woke; {first}");
 }
 
@@ -245,7 +223,6 @@ fn one_of_two_takes_over_when_the_other_is_killed() {
         return;
     };
     network.nodes[0].kill();
-    node::wait_shared(&network.nodes, SIZE.targets);
-    network.stage.fleet.wait_rounds(2);
-    network.stage.assert_none_missed("one of two was killed");
+    network.testbed.wait_shared(&network.nodes, 2);
+    network.testbed.assert_none_missed("one of two was killed");
 }

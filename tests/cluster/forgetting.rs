@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::load::Size;
+use ringscrape_tests::node::{self, Node};
+use ringscrape_tests::place::Place;
 use ringscrape_tests::{http, wait};
 
-use crate::Stage;
-use crate::load::Size;
-use crate::node::{self, Node};
-use crate::place::Place;
+use crate::Testbed;
 use crate::planned::three;
 
 const SIZE: Size = Size {
@@ -17,14 +18,7 @@ const SIZE: Size = Size {
 };
 const UNSCRAPED: &str = "ringscrape_cluster_unscraped_targets";
 
-fn wait_for(what: &str, node: &Node, holds: impl Fn() -> bool) {
-    wait::until(
-        what,
-        Duration::from_secs(180),
-        || node.log_tail(),
-        || holds().then_some(()),
-    );
-}
+const LIMIT: Duration = Duration::from_secs(180);
 
 /// Both stop within microseconds, so neither helps to declare the other dead.
 fn kill_all_but_the_first(nodes: &mut [Node]) {
@@ -35,58 +29,62 @@ fn kill_all_but_the_first(nodes: &mut [Node]) {
     nodes[1..].iter_mut().for_each(Node::kill);
 }
 
-fn assert_takes_over(stage: &Stage, survivor: &Node, since: Instant) {
-    wait_for("the survivor has all targets", survivor, || {
+fn assert_takes_over(testbed: &Testbed, survivor: &Node, since: Instant) {
+    wait::until_true("the survivor has all targets", LIMIT, || {
         survivor.targets() == SIZE.targets as u64
     });
     eprintln!("the survivor has all targets after {:?}", since.elapsed());
-    stage.fleet.wait_rounds(2);
-    stage.assert_all_scraped("after the take-over");
+    testbed.fleet.wait_rounds(2);
+    testbed.assert_all_scraped("after the take-over");
     assert_eq!(survivor.metric(UNSCRAPED, &[]), 0.0);
 }
 
 #[test]
 fn the_survivor_counts_unscraped_targets_and_takes_them_by_command() {
-    let stage = Stage::new(SIZE, &Place::Loopback);
-    let mut nodes = three(&stage, &["--cluster.forget-after=0"]);
+    let testbed = Testbed::new(SIZE, &Place::Loopback);
+    let mut nodes = three(&testbed, &["--cluster.forget-after=0"]);
     for (name, reason) in [
         ("a", "was asked"),
         ("b", "still answers"),
         ("x", "no member"),
     ] {
-        let (code, text) = nodes[0].command(&["forget", name]);
-        assert!(code == Some(1) && text.contains(reason), "{text}");
+        let refused = nodes[0].command(&["forget", name]).expect(1);
+        assert_contains(&refused.text(), reason);
     }
     kill_all_but_the_first(&mut nodes);
     let survivor = &nodes[0];
-    wait_for("the gap is reported", survivor, || {
+    wait::until_true("the gap is reported", LIMIT, || {
         let unscraped = SIZE.targets as u64 - survivor.targets();
-        let (code, status) = survivor.command(&["status", "--check"]);
-        let ready = http::get(survivor.web(), "/-/ready");
+        let status = survivor.command(&["status", "--check"]);
+        let ready = http::get(survivor.web, "/-/ready");
         survivor.metric(UNSCRAPED, &[]) == unscraped as f64
-            && code == Some(1)
-            && status.contains(&format!("nobody scrapes {unscraped} targets"))
+            && status.code == Some(1)
+            && status
+                .text()
+                .contains(&format!("nobody scrapes {unscraped} targets"))
             && ready.is_ok_and(|ready| ready.status == 200 && ready.text().contains("unscraped"))
     });
 
     let asked_at = Instant::now();
-    let (code, text) = survivor.command(&["forget", "b"]);
-    assert_eq!(code, Some(0), "{text}");
-    let answer = http::post(survivor.web(), "/debug/ring?forget=c").expect("an answer");
-    assert_eq!(answer.status, 302, "{}", answer.text());
-    assert_takes_over(&stage, survivor, asked_at);
+    survivor.command(&["forget", "b"]).expect(0);
+    survivor
+        .send("POST", "/debug/ring?forget=c", &[], "")
+        .expect(302);
+    assert_takes_over(&testbed, survivor, asked_at);
 
     // A forgotten node may come back.
-    let peers = [survivor.gossip()];
+    let peers = survivor.gossip.to_string();
     nodes[1].start(&peers);
     node::wait_shared(&nodes, SIZE.targets);
 }
 
 #[test]
 fn the_survivor_takes_over_by_itself_by_default() {
-    let stage = Stage::new(SIZE, &Place::Loopback);
-    let mut nodes = three(&stage, &[]);
+    let testbed = Testbed::new(SIZE, &Place::Loopback);
+    let mut nodes = three(&testbed, &[]);
     kill_all_but_the_first(&mut nodes);
-    assert_takes_over(&stage, &nodes[0], Instant::now());
-    assert!(nodes[0].log().contains("a silent node is forgotten"));
+    assert_takes_over(&testbed, &nodes[0], Instant::now());
+    nodes[0]
+        .process()
+        .wait_for_log("a silent node is forgotten");
 }

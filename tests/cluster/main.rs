@@ -8,11 +8,8 @@ mod demo;
 mod discovery;
 mod faults;
 mod forgetting;
-mod load;
 mod names;
-mod node;
 mod pages;
-mod place;
 mod planned;
 mod replicas;
 
@@ -20,74 +17,69 @@ use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::time::Duration;
 
-use load::{Fleet, Sink, Size};
-use node::Node;
-use place::Place;
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::load::{Fleet, Sink, Size};
+use ringscrape_tests::node::{self, Node};
+use ringscrape_tests::place::Place;
 use ringscrape_tests::wait;
 use serde_json::Value;
 
-/// Most tests wait most of their time: as many run side by side as the harness has threads. What
-/// keeps the cores busy by itself runs alone, when the others are through.
-static TURN: RwLock<()> = RwLock::new(());
+/// Most tests mainly wait, and share this lock. A test that needs all cores takes it exclusively.
+static CPU_LOCK: RwLock<()> = RwLock::new(());
 
 /// A test's shared or exclusive use of the machine.
 #[expect(dead_code, reason = "held, never read")]
-enum Turn {
-    Beside(RwLockReadGuard<'static, ()>),
-    Alone(RwLockWriteGuard<'static, ()>),
+enum CpuLock {
+    Shared(RwLockReadGuard<'static, ()>),
+    Exclusive(RwLockWriteGuard<'static, ()>),
 }
 
-impl Turn {
-    fn beside_others() -> Self {
-        Self::Beside(TURN.read().unwrap_or_else(PoisonError::into_inner))
+impl CpuLock {
+    fn shared() -> Self {
+        Self::Shared(CPU_LOCK.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits until no other test runs. Polls, because a waiting writer would block later readers.
-    fn alone() -> Self {
-        let free = || match TURN.try_write() {
-            Ok(turn) => Some(turn),
+    fn exclusive() -> Self {
+        let free = || match CPU_LOCK.try_write() {
+            Ok(lock) => Some(lock),
             Err(TryLockError::Poisoned(error)) => Some(error.into_inner()),
             Err(TryLockError::WouldBlock) => None,
         };
         let what = "all other tests have ended";
-        Self::Alone(wait::until(
-            what,
-            Duration::from_mins(20),
-            String::new,
-            free,
-        ))
+        Self::Exclusive(wait::until_some(what, Duration::from_mins(20), free))
     }
 }
 
 /// A fleet, a receiver, and the configuration of the nodes between them.
-struct Stage {
+struct Testbed {
     dir: tempfile::TempDir,
     fleet: Fleet,
     sink: Sink,
-    /// Dropped last: what the stage has started is gone then.
-    _turn: Turn,
+    /// Released last, after the processes have ended.
+    _lock: CpuLock,
 }
 
-impl Stage {
+impl Testbed {
     /// `place`: where the fleet and the receiver are.
     fn new(size: Size, place: &Place) -> Self {
-        Self::of(Turn::beside_others(), size, place)
+        Self::of(CpuLock::shared(), size, place)
     }
 
-    /// The same, with the machine for itself.
-    fn alone(size: Size, place: &Place) -> Self {
-        Self::of(Turn::alone(), size, place)
+    /// Like `new`, but waits until no other test runs.
+    fn exclusive(size: Size, place: &Place) -> Self {
+        Self::of(CpuLock::exclusive(), size, place)
     }
 
-    fn of(turn: Turn, size: Size, place: &Place) -> Self {
-        let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+    fn of(lock: CpuLock, size: Size, place: &Place) -> Self {
+        let dir = temp_dir();
         let fleet = Fleet::start(dir.path(), size, place);
-        let sink = Sink::start(dir.path(), size, place);
+        let sink = Sink::start(dir.path(), size, place, &[]);
         Self {
             dir,
             fleet,
             sink,
-            _turn: turn,
+            _lock: lock,
         }
     }
 
@@ -97,15 +89,12 @@ impl Stage {
 
     /// A node's configuration; `settings` are further lines of its one job, indented by 4.
     fn config(&self, settings: &str) -> String {
-        let file = self.path().join("targets.json");
-        let discovery = format!(
-            "    file_sd_configs:\n      - files: ['{}']\n",
-            file.display()
-        );
+        let file = self.fleet.targets_file.display();
+        let discovery = format!("    file_sd_configs:\n      - files: ['{file}']\n");
         self.config_with(&discovery, settings)
     }
 
-    /// Same; `discovery` are the lines that say where the targets are.
+    /// Like `config`, with these lines for the job's discovery.
     fn config_with(&self, discovery: &str, settings: &str) -> String {
         format!(
             "global:\n  scrape_interval: {0}s\n  scrape_timeout: {0}s\n\
@@ -120,8 +109,29 @@ impl Stage {
         Node::new(self.path(), name, &self.config(""), flags, place)
     }
 
-    /// Everything has been scraped once a slot, up to now.
-    fn assert_flawless(&self, when: &str) {
+    fn nodes(&self, names: &[&str], flags: &[&str]) -> Vec<Node> {
+        node::on_loopback(self.path(), names, &self.config(""), flags)
+    }
+
+    /// Starts the first `count` nodes, and waits until they have scraped the whole fleet.
+    fn start(&self, nodes: &mut [Node], count: usize) {
+        let peers = node::addresses(nodes);
+        for node in &mut nodes[..count] {
+            node.start(&peers);
+        }
+        self.wait_shared(nodes, 0);
+        self.fleet.wait_all_scraped();
+    }
+
+    /// Waits until the running nodes share the fleet, and then for `rounds` rounds of scrapes.
+    #[track_caller]
+    fn wait_shared(&self, nodes: &[Node], rounds: u64) {
+        node::wait_shared(nodes, self.fleet.size.targets);
+        self.fleet.wait_rounds(rounds);
+    }
+
+    /// Asserts that every slot so far was scraped exactly once.
+    fn assert_exactly_once(&self, when: &str) {
         self.assert_all_scraped(when);
         let (doubled, first) = self.assert_none_missed(when);
         assert_eq!(doubled, 0, "{when}: slots doubled; {first}");

@@ -1,19 +1,18 @@
 //! Tests that nodes find each other through a DNS server that goes down and changes its answers.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringscrape_tests::debian;
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::lan::Lan;
+use ringscrape_tests::node::Node;
+use ringscrape_tests::place::Place;
 use ringscrape_tests::process::Process;
-use ringscrape_tests::wait;
+use ringscrape_tests::{debian, wait};
 
-use crate::Turn;
-use crate::node::Node;
-use crate::place::Place;
+use crate::CpuLock;
 
 /// The host of the server; the others are nodes.
 const SERVER: usize = 0;
@@ -36,7 +35,7 @@ impl Server {
         self.stop();
         let file = dir.join("hosts");
         let lines = hosts.iter().map(|(ip, name)| format!("{ip} {name}\n"));
-        fs::write(&file, lines.collect::<String>()).expect("cannot write the names");
+        write_file(&file, lines.collect::<String>());
         let mut command = self.lan.command(SERVER, &self.program);
         command.args([
             "--keep-in-foreground",
@@ -57,9 +56,7 @@ impl Server {
     }
 
     fn stop(&mut self) {
-        if let Some(mut running) = self.running.take() {
-            running.kill();
-        }
+        self.running = None;
     }
 }
 
@@ -68,13 +65,9 @@ fn members(node: &Node) -> u64 {
     node.metric("cluster_node_gossip_alive_peers", &[]) as u64
 }
 
-fn wait_members(nodes: &[&Node], count: u64, server: &Server) {
+fn wait_members(nodes: &[&Node], count: u64) {
     let seen = || nodes.iter().map(|node| members(node)).collect::<Vec<_>>();
-    let state = || {
-        let logs = nodes.iter().map(|node| node.log_tail());
-        let server = server.running.as_ref().map(Process::log_tail);
-        format!("{:?}; {server:?}\n{}", seen(), logs.collect::<String>())
-    };
+    let state = || format!("{:?}", seen());
     wait::until("the nodes find each other", LIMIT, state, || {
         seen().iter().all(|seen| *seen == count).then_some(())
     });
@@ -82,7 +75,7 @@ fn wait_members(nodes: &[&Node], count: u64, server: &Server) {
 
 #[test]
 fn nodes_find_each_other_by_names() {
-    let _turn = Turn::beside_others();
+    let _lock = CpuLock::shared();
     let Some(program) = debian::program("dnsmasq", "dnsmasq-base") else {
         return;
     };
@@ -90,7 +83,7 @@ fn nodes_find_each_other_by_names() {
         Ok(lan) => Arc::new(lan),
         Err(error) => return debian::skip(&format!("no network namespaces here: {error}")),
     };
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let mut server = Server {
         program,
         lan: Arc::clone(&lan),
@@ -112,25 +105,19 @@ fn nodes_find_each_other_by_names() {
     let address = |host: usize| lan.address(host);
 
     // Nobody answers: a node is a cluster of its own.
-    first.start_joining("dnssrv+_gossip._udp.peers.test");
-    let failed = || first.log().contains("a join address is not found");
-    wait::until(
-        "the look-up fails",
-        LIMIT,
-        || first.log_tail(),
-        || failed().then_some(()),
-    );
-    assert_eq!(members(first), 1);
+    first.start("dnssrv+_gossip._udp.peers.test");
+    first.process().wait_for_log("a join address is not found");
+    wait_members(&[first], 1);
 
     // A service leads to a host and its port.
     let service = "_gossip._udp.peers.test,first.test,7946";
     server.start(dir.path(), &[(address(1), "first.test")], &[service]);
-    second.start_joining("dnssrv+_gossip._udp.peers.test");
-    wait_members(&[first, second], 2, &server);
+    second.start("dnssrv+_gossip._udp.peers.test");
+    wait_members(&[first, second], 2);
 
     // The server is down, then a name leads to nobody, then to nodes: addresses are looked up anew.
     server.stop();
-    third.start_joining("dns+all.test");
+    third.start("dns+all.test");
     std::thread::sleep(ROUNDS);
     assert_eq!((members(third), members(first)), (1, 2));
     server.start(dir.path(), &[(NOBODY, "all.test")], &[]);
@@ -138,13 +125,13 @@ fn nodes_find_each_other_by_names() {
     assert_eq!((members(third), members(first)), (1, 2));
     let both = [(address(2), "all.test"), (address(1), "all.test")];
     server.start(dir.path(), &both, &[]);
-    wait_members(&[first, second, third], 3, &server);
+    wait_members(&[first, second, third], 3);
 
-    // Down, it parts nobody, and who comes back is found by those who know where it was.
+    // Without DNS the cluster stays together, and finds a restarted node at its old address.
     server.stop();
     third.stop();
-    third.start_joining("dns+all.test:7946");
-    wait_members(&[first, second, third], 3, &server);
+    third.start("dns+all.test:7946");
+    wait_members(&[first, second, third], 3);
 
     // The service leads to other hosts now: one without an address, one that is away, and a node.
     let services = [
@@ -154,6 +141,6 @@ fn nodes_find_each_other_by_names() {
     ];
     let hosts = [(NOBODY, "gone.test"), (address(3), "third.test")];
     server.start(dir.path(), &hosts, &services);
-    fourth.start_joining("dnssrv+_gossip._udp.peers.test");
-    wait_members(&[first, second, third, fourth], 4, &server);
+    fourth.start("dnssrv+_gossip._udp.peers.test");
+    wait_members(&[first, second, third, fourth], 4);
 }

@@ -5,11 +5,10 @@ mod browser;
 
 use browser::Browser;
 use ringscrape_tests::debian;
+use ringscrape_tests::load::Size;
+use ringscrape_tests::place::Place;
 
-use crate::Stage;
-use crate::load::Size;
-use crate::node::{self, Node};
-use crate::place::Place;
+use crate::Testbed;
 
 const SIZE: Size = Size {
     targets: 10_000,
@@ -51,22 +50,14 @@ fn pages_at_10_000_targets_do_not_stall_scraping() {
     let Some(chromium) = debian::program("chromium", "chromium") else {
         return;
     };
-    let stage = Stage::alone(SIZE, &Place::Loopback);
-    let mut nodes: Vec<Node> = ["a", "b", "c"]
-        .iter()
-        .map(|name| stage.node(name, &[], Place::Loopback))
-        .collect();
-    let peers: Vec<_> = nodes.iter().map(Node::gossip).collect();
-    for node in &mut nodes {
-        node.start(&peers);
-    }
-    node::wait_shared(&nodes, SIZE.targets);
-    stage.fleet.wait_all_scraped();
-    stage.fleet.wait_rounds(1);
+    let testbed = Testbed::exclusive(SIZE, &Place::Loopback);
+    let mut nodes = testbed.nodes(&["a", "b", "c"], &[]);
+    testbed.start(&mut nodes, 3);
+    testbed.fleet.wait_rounds(1);
 
-    let mut browser = Browser::start(&chromium, stage.path());
+    let mut browser = Browser::start(&chromium, testbed.path());
     for (node, width) in nodes.iter().zip([1_000, 400]) {
-        browser.open(&format!("http://{}/", node.web()), width);
+        browser.open(&format!("http://{}/", node.web), width);
         click_through(&mut browser);
     }
     assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
@@ -74,8 +65,8 @@ fn pages_at_10_000_targets_do_not_stall_scraping() {
     browser.click("Stored configs");
     browser.expect(&["The scraping service is off"]);
     drop(browser);
-    stage.fleet.wait_rounds(1);
-    stage.assert_flawless("the pages were looked at");
-    let report = stage.fleet.report();
+    testbed.fleet.wait_rounds(1);
+    testbed.assert_exactly_once("the pages were looked at");
+    let report = testbed.fleet.report();
     eprintln!("distance from the slot: {}", report["jitter"]);
 }

@@ -1,16 +1,16 @@
 //! Tests that both replicas of each target continue when a node dies.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::Instant;
 
-use ringscrape_tests::engine::ringscrape;
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::load::{Fleet, Size};
+use ringscrape_tests::node::{self, Node};
+use ringscrape_tests::place::Place;
 use ringscrape_tests::recorder::{Recorder, Sample};
 
-use crate::Turn;
-use crate::load::{Fleet, Size};
-use crate::node::{self, Node};
-use crate::place::Place;
+use crate::CpuLock;
 
 const TARGETS: usize = 12;
 const INTERVAL_MS: i64 = 4_000;
@@ -72,8 +72,8 @@ fn owners(node: &Node) -> BTreeMap<(String, String), String> {
 
 #[test]
 fn replicas_go_on_when_a_node_dies() {
-    let _turn = Turn::beside_others();
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+    let _lock = CpuLock::shared();
+    let dir = temp_dir();
     // Two replicas are two scrapes in an interval, evenly spread. What is scraped is sent at once:
     // a node that is killed keeps the rest.
     let size = Size {
@@ -92,11 +92,8 @@ fn replicas_go_on_when_a_node_dies() {
         dir.path().join("targets.json").display(),
         recorder.url("write"),
     );
-    let mut nodes: Vec<Node> = ["a", "b", "c"]
-        .iter()
-        .map(|name| Node::new(dir.path(), name, &config, &[], Place::Loopback))
-        .collect();
-    let peers: Vec<_> = nodes.iter().map(Node::gossip).collect();
+    let mut nodes = node::on_loopback(dir.path(), &["a", "b", "c"], &config, &[]);
+    let peers = node::addresses(&nodes);
     nodes[0].start(&peers);
     node::wait_shared(&nodes, TARGETS);
     for index in 1..nodes.len() {
@@ -116,14 +113,9 @@ fn replicas_go_on_when_a_node_dies() {
         );
     }
     let instance = &before.keys().next().expect("there are targets").0;
-    let answer = Command::new(ringscrape())
-        .args(["cluster", "owner", instance, "--address"])
-        .arg(format!("http://{}", nodes[0].web()))
-        .output()
-        .expect("the program runs");
-    let answer = String::from_utf8_lossy(&answer.stdout).into_owned();
+    let answer = nodes[0].command(&["owner", instance]).stdout;
     for replica in ["replica 0 (of 2): ", "replica 1 (of 2): "] {
-        assert!(answer.contains(replica), "{answer}");
+        assert_contains(&answer, replica);
     }
     let times = scrapes(&recorder);
     assert_eq!(times.len(), 2 * TARGETS);

@@ -1,9 +1,12 @@
 //! Uses a real node's API as a client of Grafana Agent does, and checks the answers.
 
-use crate::{LIMIT, Node, with_job};
+use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::wait;
+
+use crate::{LIMIT, Node, TOKEN_HASH, with_job};
 
 #[test]
 fn a_configuration_is_put_scraped_updated_and_deleted() {
@@ -18,16 +21,12 @@ fn a_configuration_is_put_scraped_updated_and_deleted() {
             recorder.url("w")
         )
     };
-    let of = |job: &'static str| {
-        recorder.count("w", |sample| {
-            sample.name() == "x" && sample.label("job") == Some(job)
-        })
+    let wait_for_samples = |job| {
+        recorder.wait_for("w", 2, |s| s.name() == "x" && s.label("job") == Some(job));
     };
-    assert_eq!(
-        node.ask("PUT", "config/team%2Fa", &text("one"), &[]).status,
-        201
-    );
-    assert!(wait::within(LIMIT, || (of("one") > 1).then_some(())).is_some());
+    node.ask("PUT", "config/team%2Fa", &text("one"), &[])
+        .expect(201);
+    wait_for_samples("one");
     assert_eq!(node.names(), ["team/a"]);
     let instances = node.ask("GET", "metrics/instances", "", &[]).json();
     assert_eq!(instances["data"][0], "team/a");
@@ -45,63 +44,46 @@ fn a_configuration_is_put_scraped_updated_and_deleted() {
                 .as_object()
                 .is_some_and(|all| all.len() == 1)
     });
-    assert_eq!(
-        node.ask("POST", "config/team%2Fa", &text("two"), &[])
-            .status,
-        200
-    );
-    assert!(wait::within(LIMIT, || (of("two") > 1).then_some(())).is_some());
+    node.ask("POST", "config/team%2Fa", &text("two"), &[])
+        .expect(200);
+    wait_for_samples("two");
     let shown = node.ask("GET", "configs/team%2Fa", "", &[]);
-    assert!(shown.text().contains("job_name: two"), "{}", shown.text());
-    assert_eq!(node.ask("DELETE", "config/team%2Fa", "", &[]).status, 200);
-    assert_eq!(node.ask("DELETE", "config/team%2Fa", "", &[]).status, 404);
+    assert_contains(&shown.text(), "job_name: two");
+    node.ask("DELETE", "config/team%2Fa", "", &[]).expect(200);
+    node.ask("DELETE", "config/team%2Fa", "", &[]).expect(404);
     node.wait_for("metrics/targets", |targets| {
         *targets == serde_json::json!([])
     });
-    for (name, count) in [("created", 1.0), ("updated", 1.0), ("deleted", 1.0)] {
+    for name in ["created", "updated", "deleted"] {
         let metric = format!("agent_metrics_ha_configs_{name}_total");
-        assert_eq!(node.running.metric(&metric, &[]), count, "{metric}");
+        assert_eq!(node.running.wait_for_metric(&metric, &[], 1.0), 1.0);
     }
-    let log = node.running.process.log();
-    for part in [
+    node.running.process.wait_for_line(&[
         "audit: configuration changed",
         "config=\"team/a\"",
         "who=\"127.0.0.1\"",
-    ] {
-        assert!(log.contains(part), "{part} is not in the log:\n{log}");
-    }
+    ]);
 }
 
 #[test]
 fn what_is_stored_outlives_the_process() {
     let mut node = Node::start(&[]);
-    assert_eq!(node.ask("PUT", "config/a", &with_job("a"), &[]).status, 201);
+    node.ask("PUT", "config/a", &with_job("a"), &[]).expect(201);
     node.running.process.kill();
-    let file = node.running.config.clone();
-    let address = node.running.address;
-    node.running = ringscrape_tests::engine::Running::start_on(
-        ringscrape_tests::engine::Engine::Ringscrape,
-        node.dir.path(),
-        &file,
-        address,
-        &[],
-    );
-    node.running.wait_ready();
+    node.running.restart();
     assert_eq!(node.names(), ["a"]);
 }
 
 #[test]
 fn tokens_are_read_again_on_a_reload() {
-    let dir = tempfile::TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let tokens = dir.path().join("tokens");
-    std::fs::write(&tokens, "# nobody yet\n").expect("written");
+    write_file(&tokens, "# nobody yet\n");
     let mut node = Node::start(&[&format!("--config-api.tokens-file={}", tokens.display())]);
     let headers = [("Authorization", "Bearer abc")];
     let put = |node: &Node| node.ask("PUT", "config/a", &with_job("a"), &headers).status;
     assert_eq!(put(&node), 401);
-    // SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
-    let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-    std::fs::write(&tokens, format!("ci write {hash}\n")).expect("written");
+    write_file(&tokens, format!("ci write {TOKEN_HASH}\n"));
     node.running.process.signal(libc::SIGHUP);
     assert!(wait::within(LIMIT, || (put(&node) == 201).then_some(())).is_some());
 }
@@ -110,10 +92,6 @@ fn tokens_are_read_again_on_a_reload() {
 fn the_page_of_configurations_is_served() {
     let node = Node::start(&[]);
     for path in ["/configs", "/web/configs.js"] {
-        assert_eq!(
-            node.running.get(path).expect("an answer").status,
-            200,
-            "{path}"
-        );
+        node.running.send("GET", path, "").expect(200);
     }
 }

@@ -5,50 +5,33 @@ mod api;
 mod sync;
 mod tls;
 
-use ringscrape_tests::engine::{Engine, Running, ringscrape};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ringscrape_tests::command::{Output, cli, run};
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::files::write_file;
 use ringscrape_tests::{http, wait};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
-use tempfile::TempDir;
 
 /// How long anything may take here.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// A node with the scraping service, and a directory for files.
+/// SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
+const TOKEN_HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+
+/// A node with the scraping service.
 struct Node {
     running: Running,
-    dir: TempDir,
-}
-
-/// The exit code and output of a command.
-struct Ran {
-    code: Option<i32>,
-    out: String,
-    errors: String,
-}
-
-impl Ran {
-    #[track_caller]
-    fn expect(self, code: i32) -> Self {
-        let (out, errors) = (&self.out, &self.errors);
-        assert_eq!(self.code, Some(code), "out:\n{out}\nerrors:\n{errors}");
-        self
-    }
 }
 
 impl Node {
     fn start(extra: &[&str]) -> Self {
-        let dir = TempDir::new().expect("cannot make a temporary directory");
         let config = "global: {scrape_interval: 1s, scrape_timeout: 900ms}\n\
                       scraping_service: {enabled: true, kvstore: {store: local}}\n";
-        let file = dir.path().join("config.yml");
-        std::fs::write(&file, config).expect("cannot write a configuration file");
-        let address = ringscrape_tests::net::free_address();
-        let mut running = Running::start_on(Engine::Ringscrape, dir.path(), &file, address, extra);
-        running.wait_ready();
-        Self { running, dir }
+        let command = cli(&[&["run"], extra].concat());
+        let running = Running::start_command(Engine::Ringscrape, command, config).ready();
+        Self { running }
     }
 
     fn ask(
@@ -83,36 +66,21 @@ impl Node {
 
     /// A directory with these files.
     fn files(&self, name: &str, files: &[(&str, &str)]) -> PathBuf {
-        let path = self.dir.path().join(name);
+        let path = self.running.dir().join(name);
         std::fs::create_dir_all(&path).expect("cannot make a directory");
         for (file, text) in files {
-            std::fs::write(path.join(file), text).expect("cannot write a file");
+            write_file(path.join(file), text);
         }
         path
     }
 
     /// `ringscrape config-sync`, against this node if no other address is given.
-    fn sync(&self, directory: &Path, arguments: &[&str]) -> Ran {
-        let address = format!("http://{}", self.running.address);
-        let mut command = Command::new(ringscrape());
-        if arguments.contains(&"--address") {
-            return run(command.arg("config-sync").arg(directory).args(arguments));
+    fn sync(&self, directory: &Path, arguments: &[&str]) -> Output {
+        let mut command = cli(&["config-sync"]);
+        if !arguments.contains(&"--address") {
+            command.arg(format!("--address=http://{}", self.running.address));
         }
-        command
-            .arg("config-sync")
-            .arg(directory)
-            .arg("--address")
-            .arg(address);
-        run(command.args(arguments))
-    }
-}
-
-fn run(command: &mut Command) -> Ran {
-    let output = command.output().expect("cannot start the program");
-    Ran {
-        code: output.status.code(),
-        out: String::from_utf8_lossy(&output.stdout).into_owned(),
-        errors: String::from_utf8_lossy(&output.stderr).into_owned(),
+        run(command.arg(directory).args(arguments))
     }
 }
 

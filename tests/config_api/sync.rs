@@ -1,14 +1,16 @@
 //! Runs `ringscrape config-sync` on directories, and checks its output and the stored result.
 
-use crate::{Node, Ran, run, with_job};
-use ringscrape_tests::engine::ringscrape;
+use ringscrape_tests::command::{assert_contains, cli};
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::http;
 use ringscrape_tests::server::{Server, answer};
 use serde_json::{Value, json};
-use std::process::Command;
 
-fn json(ran: &Ran) -> Value {
-    serde_json::from_str(&ran.out).unwrap_or_else(|error| panic!("{error}: {}", ran.out))
+use crate::{Node, Output, TOKEN_HASH, run, with_job};
+
+fn json(output: &Output) -> Value {
+    serde_json::from_str(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {}", output.stdout))
 }
 
 #[test]
@@ -22,37 +24,32 @@ fn a_plan_is_shown_then_made_then_there_is_nothing_to_do() {
     let plan = node.sync(&dir, &["--dry-run"]).expect(0);
     let wanted =
         "+ create a\n+ create b\nto do: 2 to create, 0 to update, 0 to delete, 0 unchanged\n";
-    assert_eq!(plan.out, wanted, "no colours, as this is no terminal");
+    assert_eq!(plan.stdout, wanted, "no colours, as this is no terminal");
     assert!(node.names().is_empty(), "a dry run changes nothing");
     let checked = node.sync(&dir, &["--check"]).expect(1);
-    assert_eq!(checked.out, wanted);
+    assert_eq!(checked.stdout, wanted);
     let done = node.sync(&dir, &[]).expect(0);
     assert!(
-        done.out
+        done.stdout
             .ends_with("done: 2 created, 0 updated, 0 deleted, 0 unchanged\n")
     );
     assert_eq!(node.names(), ["a", "b"]);
     let nothing = "nothing to do, 2 unchanged\n";
-    assert_eq!(node.sync(&dir, &["--check"]).expect(0).out, nothing);
-    assert_eq!(node.sync(&dir, &[]).expect(0).out, nothing);
+    assert_eq!(node.sync(&dir, &["--check"]).expect(0).stdout, nothing);
+    assert_eq!(node.sync(&dir, &[]).expect(0).stdout, nothing);
 
-    std::fs::write(dir.join("a.yml"), with_job("other")).expect("written");
+    write_file(dir.join("a.yml"), with_job("other"));
     std::fs::remove_file(dir.join("b.yaml")).expect("removed");
     let changed = node.sync(&dir, &[]).expect(0);
-    assert!(
-        changed.out.contains("~ update a\n    --- stored\n"),
-        "{}",
-        changed.out
+    assert_contains(&changed.stdout, "~ update a\n    --- stored\n");
+    assert_contains(
+        &changed.stdout,
+        "    -- job_name: a\n    +- job_name: other\n",
     );
-    assert!(
-        changed
-            .out
-            .contains("    -- job_name: a\n    +- job_name: other\n")
-    );
-    assert!(changed.out.contains("- delete b\n"), "{}", changed.out);
+    assert_contains(&changed.stdout, "- delete b\n");
     assert_eq!(node.names(), ["a"]);
     let shown = node.ask("GET", "configs/a", "", &[]).text();
-    assert!(shown.contains("job_name: other"), "{shown}");
+    assert_contains(&shown, "job_name: other");
 }
 
 #[test]
@@ -60,13 +57,9 @@ fn the_flags_of_agentctl_are_known() {
     let node = Node::start(&[]);
     let dir = node.files("configs", &[("a.yml", &with_job("a"))]);
     for flag in ["-a", "--addr"] {
-        let mut command = Command::new(ringscrape());
-        command
-            .arg("config-sync")
-            .arg(flag)
-            .arg(format!("http://{}", node.running.address));
-        let ran = run(command.arg("-d").arg(&dir)).expect(0);
-        assert!(ran.out.contains("+ create a"), "{}", ran.out);
+        let address = format!("http://{}", node.running.address);
+        let output = run(cli(&["config-sync", flag, &address, "-d"]).arg(&dir)).expect(0);
+        assert_contains(&output.stdout, "+ create a");
     }
 }
 
@@ -98,17 +91,19 @@ fn files_that_cannot_be_used_stop_everything() {
     ] {
         let dir = node.files(name, &files);
         for arguments in [&["--dry-run"][..], &[]] {
-            let ran = node.sync(&dir, arguments).expect(1);
-            assert!(ran.errors.contains(part), "{name}: {}", ran.errors);
+            let output = node.sync(&dir, arguments).expect(1);
+            assert!(output.stderr.contains(part), "{name}: {}", output.stderr);
         }
     }
     assert!(node.names().is_empty());
-    let ran = node.sync(&node.dir.path().join("nowhere"), &[]).expect(1);
-    assert!(ran.errors.contains("cannot read"), "{}", ran.errors);
+    let output = node
+        .sync(&node.running.dir().join("nowhere"), &[])
+        .expect(1);
+    assert_contains(&output.stderr, "cannot read");
 }
 
 #[test]
-fn empty_directories_and_mass_deletes_need_a_word() {
+fn empty_directories_and_mass_deletes_need_a_flag() {
     let node = Node::start(&[]);
     let texts: Vec<(String, String)> = (0..4)
         .map(|n| (format!("c{n}.yml"), with_job(&format!("j{n}"))))
@@ -121,19 +116,11 @@ fn empty_directories_and_mass_deletes_need_a_word() {
     node.sync(&all, &[]).expect(0);
     let few = node.files("few", &files[..1]);
     let refused = node.sync(&few, &[]).expect(1);
-    assert!(refused.errors.contains("3 of 4"), "{}", refused.errors);
-    assert!(
-        refused.errors.contains("--allow-mass-delete"),
-        "{}",
-        refused.errors
-    );
+    assert_contains(&refused.stderr, "3 of 4");
+    assert_contains(&refused.stderr, "--allow-mass-delete");
     let empty = node.files("empty", &[]);
     let refused = node.sync(&empty, &[]).expect(1);
-    assert!(
-        refused.errors.contains("--allow-empty"),
-        "{}",
-        refused.errors
-    );
+    assert_contains(&refused.stderr, "--allow-empty");
     assert_eq!(node.names().len(), 4, "nothing was deleted");
     let half = node.files("half", &files[..2]);
     node.sync(&half, &[]).expect(0);
@@ -144,7 +131,7 @@ fn empty_directories_and_mass_deletes_need_a_word() {
 }
 
 #[test]
-fn only_what_bears_the_label_is_touched() {
+fn only_configurations_with_the_same_manager_are_changed() {
     let node = Node::start(&[]);
     node.ask("PUT", "config/by-hand", &with_job("hand"), &[]);
     node.ask(
@@ -161,32 +148,24 @@ fn only_what_bears_the_label_is_touched() {
         "others' are not deleted"
     );
 
-    std::fs::write(dir.join("by-hand.yml"), with_job("hand")).expect("written");
+    write_file(dir.join("by-hand.yml"), with_job("hand"));
     let refused = node.sync(&dir, &[]).expect(1);
-    assert!(refused.errors.contains("--take-over"), "{}", refused.errors);
+    assert_contains(&refused.stderr, "--take-over");
     node.sync(&dir, &["--take-over"]).expect(0);
     std::fs::remove_file(dir.join("by-hand.yml")).expect("removed");
-    let ran = node.sync(&dir, &[]).expect(0);
-    assert!(
-        ran.out.contains("- delete by-hand"),
-        "it is managed now: {}",
-        ran.out
-    );
+    let output = node.sync(&dir, &[]).expect(0);
+    assert_contains(&output.stdout, "- delete by-hand");
 
-    std::fs::write(dir.join("of-team.yml"), with_job("team")).expect("written");
+    write_file(dir.join("of-team.yml"), with_job("team"));
     let refused = node.sync(&dir, &["--take-over"]).expect(1);
-    assert!(
-        refused.errors.contains("others manage of-team"),
-        "{}",
-        refused.errors
-    );
+    assert_contains(&refused.stderr, "others manage of-team");
     let of_team = node.files("team", &[("of-team.yml", &with_job("other"))]);
     node.sync(&of_team, &["--managed-by", "team"]).expect(0);
     assert_eq!(node.names(), ["mine", "of-team"]);
 }
 
 #[test]
-fn json_tells_the_same() {
+fn plans_and_refusals_are_printed_as_json() {
     let node = Node::start(&[]);
     let dir = node.files("configs", &[("a.yml", &with_job("a"))]);
     let plan = json(&node.sync(&dir, &["--check", "--output=json"]).expect(1));
@@ -212,21 +191,15 @@ fn json_tells_the_same() {
 
 #[test]
 fn a_token_is_needed_where_there_are_some() {
-    let token_dir = tempfile::TempDir::new().expect("cannot make a temporary directory");
-    // SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
-    let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    let token_dir = temp_dir();
     let tokens = token_dir.path().join("tokens");
-    std::fs::write(&tokens, format!("ci write {hash}\n")).expect("written");
+    write_file(&tokens, format!("ci write {TOKEN_HASH}\n"));
     let node = Node::start(&[&format!("--config-api.tokens-file={}", tokens.display())]);
     let dir = node.files("configs", &[("a.yml", &with_job("a"))]);
     let refused = node.sync(&dir, &[]).expect(1);
-    assert!(
-        refused.errors.contains("--token-file"),
-        "{}",
-        refused.errors
-    );
+    assert_contains(&refused.stderr, "--token-file");
     let token = token_dir.path().join("token");
-    std::fs::write(&token, "abc\n").expect("written");
+    write_file(&token, "abc\n");
     let flag = format!("--token-file={}", token.display());
     node.sync(&dir, &[&flag]).expect(0);
     node.running.process.wait_for_log("who=\"ci\"");
@@ -237,7 +210,7 @@ fn a_token_is_needed_where_there_are_some() {
 
 /// Another client changes the store between the plan and its execution.
 #[test]
-fn a_conflict_is_told_and_nothing_is_changed() {
+fn a_conflict_is_reported_and_nothing_is_changed() {
     let node = Node::start(&["--config.enable-read-api"]);
     let (a, b) = (with_job("a"), with_job("b"));
     let dir = node.files("configs", &[("a.yml", &a), ("b.yml", &b)]);
@@ -253,9 +226,9 @@ fn a_conflict_is_told_and_nothing_is_changed() {
         answer(stream, got.status, &[], &got.body)
     });
     for (file, job) in [("a.yml", "new-a"), ("b.yml", "new-b")] {
-        std::fs::write(dir.join(file), with_job(job)).expect("written");
+        write_file(dir.join(file), with_job(job));
     }
-    let ran = node
+    let output = node
         .sync(&dir, &["--address", &between.address().to_string()])
         .expect(1);
     for part in [
@@ -264,32 +237,21 @@ fn a_conflict_is_told_and_nothing_is_changed() {
         "configuration a",
         "its revision is",
     ] {
-        assert!(ran.errors.contains(part), "{part}: {}", ran.errors);
+        assert!(output.stderr.contains(part), "{part}: {}", output.stderr);
     }
     let b = node.ask("GET", "configs/b", "", &[]).text();
-    assert!(b.contains("job_name: b"), "{b}");
+    assert_contains(&b, "job_name: b");
     node.sync(&dir, &[]).expect(0);
 }
 
 #[test]
-fn nobody_there_is_told_from_a_no() {
-    let dir = tempfile::TempDir::new().expect("cannot make a temporary directory");
-    std::fs::write(dir.path().join("a.yml"), with_job("a")).expect("written");
-    let mut command = Command::new(ringscrape());
-    let address = ringscrape_tests::net::free_address().to_string();
-    command
-        .arg("config-sync")
-        .arg(dir.path())
-        .args(["--address", &address]);
-    let ran = run(&mut command).expect(3);
-    assert!(ran.errors.contains("no answer from"), "{}", ran.errors);
-    let mut wrong = Command::new(ringscrape());
-    run(wrong.args(["config-sync", "--nonsense"])).expect(2);
-    let mut nobodys = Command::new(ringscrape());
-    nobodys
-        .arg("config-sync")
-        .arg(dir.path())
-        .arg("--managed-by=");
-    // Else it would delete what was made by hand.
-    run(&mut nobodys).expect(2);
+fn connection_and_usage_errors_have_their_own_exit_codes() {
+    let dir = temp_dir();
+    write_file(dir.path().join("a.yml"), with_job("a"));
+    let address = format!("--address={}", ringscrape_tests::net::free_address());
+    let sync = |flags: &[&str]| run(cli(&["config-sync", &address]).arg(dir.path()).args(flags));
+    sync(&[]).expect_message(3, "no answer from");
+    sync(&["--nonsense"]).expect(2);
+    // An empty owner would delete the configurations that were made by hand.
+    sync(&["--managed-by="]).expect(2);
 }

@@ -1,18 +1,24 @@
 //! Connects to the web server with certificates, passwords or in silence, and checks who is served.
 
-use crate::{LIMIT, Ran, run, with_job};
-use ringscrape_tests::certificates::{Authority, Issued};
-use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
-use ringscrape_tests::{debian, http, net, wait};
 use std::io::Read;
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
+
+use ringscrape_tests::certificates::{Authority, Issued};
+use ringscrape_tests::command::{assert_contains, cli};
+use ringscrape_tests::engine::{Engine, Running, sum_of_metric};
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::{debian, http, net, wait};
 use tempfile::TempDir;
+
+use crate::{LIMIT, Output, TOKEN_HASH, run, with_job};
 
 /// bcrypt of `open sesame`, by crypt(3).
 const HASH: &str = "$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy";
+
+const ANN: [&str; 2] = ["-u", "ann:open sesame"];
 
 /// A node with TLS, its authority, and a server's certificate for 127.0.0.1.
 struct Secured {
@@ -27,12 +33,12 @@ impl Secured {
         for program in ["openssl", "curl", "faketime"] {
             debian::program(program, program)?;
         }
-        let dir = TempDir::new().expect("a temporary directory");
+        let dir = temp_dir();
         let authority = Authority::new(dir.path(), "ca");
         authority.issue("server", "/CN=server", "IP:127.0.0.1,DNS:node.example");
         let write = |name: &str, text: &str| {
             let path = dir.path().join(name);
-            std::fs::write(&path, text).expect("written");
+            write_file(&path, text);
             path
         };
         let config = "scraping_service: {enabled: true, kvstore: {store: local}}\n";
@@ -53,8 +59,14 @@ impl Secured {
             authority,
             dir,
         };
-        let started = wait::within(LIMIT, || TcpStream::connect(address).ok());
-        assert!(started.is_some(), "{}", node.running.process.log_tail());
+        let user: &[&str] = if web.contains("basic_auth_users") {
+            &ANN
+        } else {
+            &[]
+        };
+        wait::until_true("it is ready", LIMIT, || {
+            node.curl("/-/ready", None, user).0 == 200
+        });
         Some(node)
     }
 
@@ -83,18 +95,18 @@ impl Secured {
             command.arg("--key").arg(&own.key);
         }
         command.args(more);
-        let ran = run(command.arg(format!("{}{path}", self.address())));
-        let (text, status) = ran.out.rsplit_once('\n').unwrap_or_default();
-        (status.parse().unwrap_or(0), format!("{text}{}", ran.errors))
+        let output = run(command.arg(format!("{}{path}", self.address())));
+        let (text, status) = output.stdout.rsplit_once('\n').unwrap_or_default();
+        (
+            status.parse().unwrap_or(0),
+            format!("{text}{}", output.stderr),
+        )
     }
 
     /// `ringscrape` with this node's authority.
-    fn ringscrape(&self, words: &[&str], own: Option<&Issued>) -> Ran {
-        let mut command = Command::new(ringscrape());
-        command
-            .args(words)
-            .arg("--ca-file")
-            .arg(self.authority.file());
+    fn ringscrape(&self, words: &[&str], own: Option<&Issued>) -> Output {
+        let mut command = cli(words);
+        command.arg("--ca-file").arg(self.authority.file());
         if let Some(own) = own {
             command.arg("--cert-file").arg(&own.certificate);
             command.arg("--key-file").arg(&own.key);
@@ -111,13 +123,8 @@ impl Secured {
     }
 
     #[track_caller]
-    fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let found = wait::within(LIMIT, || condition().then_some(()));
-        assert!(
-            found.is_some(),
-            "{what}; {}",
-            self.running.process.log_tail()
-        );
+    fn wait_for_metric(&self, name: &str, labels: &[&str], least: f64) {
+        wait::until_true(name, LIMIT, || self.metric(name, labels) >= least);
     }
 }
 
@@ -137,7 +144,6 @@ fn certificates_have_roles() {
     let expired = authority.issue_expired("expired", "/O=Example Inc/CN=ci", "DNS:ci.example");
     let strange = Authority::new(node.dir.path(), "strange");
     let forged = strange.issue("forged", "/O=Example Inc/CN=ci", "DNS:ci.example");
-    node.wait_for("it is ready", || node.curl("/-/ready", None, &[]).0 == 200);
 
     let configs = "/agent/api/v1/configs";
     assert_eq!(node.curl(configs, Some(&ci), &[]).0, 200);
@@ -154,80 +160,48 @@ fn certificates_have_roles() {
 
     let files = node.path("configs");
     std::fs::create_dir(&files).expect("a directory");
-    std::fs::write(files.join("a.yml"), with_job("a")).expect("written");
+    write_file(files.join("a.yml"), with_job("a"));
     let sync = ["config-sync", files.to_str().expect("a path of UTF-8")];
     let no = node.ringscrape(&sync, Some(&eye)).expect(1);
-    assert!(
-        no.errors.contains("the certificate of eye may read only"),
-        "{}",
-        no.errors
-    );
+    assert_contains(&no.stderr, "the certificate of eye may read only");
     let no = node.ringscrape(&sync, None).expect(1);
-    assert!(
-        no.errors.contains("a bearer token is needed"),
-        "{}",
-        no.errors
-    );
+    assert_contains(&no.stderr, "a bearer token is needed");
     for refused in [&expired, &forged] {
         node.ringscrape(&sync, Some(refused)).expect(3);
     }
     node.ringscrape(&sync, Some(&ci)).expect(0);
-    let changed = "audit: configuration changed";
-    let log = || node.running.process.log();
-    node.wait_for("the change is written down", || log().contains(changed));
-    let log = log();
-    let line = log.lines().find(|line| line.contains(changed));
-    let line = line.unwrap_or_default();
-    for part in [
+    node.running.process.wait_for_line(&[
+        "audit: configuration changed",
         "who=\"ci\"",
         "certificate=\"CN=ci,O=Example Inc\"",
         "config=\"a\"",
-    ] {
-        assert!(line.contains(part), "{part}: {line}");
-    }
-    assert!(node.metric("ringscrape_web_handshakes_total", &["result=\"refused\""]) >= 4.0);
+    ]);
+    node.wait_for_metric(
+        "ringscrape_web_handshakes_total",
+        &["result=\"refused\""],
+        4.0,
+    );
 }
 
 #[test]
-fn clients_check_whom_they_speak_to() {
+fn clients_verify_the_server_certificate() {
     let Some(node) = Secured::start(IF_GIVEN, "") else {
         return;
     };
-    node.wait_for("it is ready", || node.curl("/-/ready", None, &[]).0 == 200);
     let status = ["cluster", "status"];
     // Without a cluster the answer is empty, but it is not a refusal.
-    let ran = node.ringscrape(&status, None);
-    assert!(matches!(ran.code, Some(0 | 1)), "{}", ran.errors);
+    let output = node.ringscrape(&status, None);
+    assert!(matches!(output.code, Some(0 | 1)), "{}", output.stderr);
     let port = node.running.address.port();
     let named = format!("https://localhost:{port}");
-    let wrong = node
-        .ringscrape(&["cluster", "status", "--address", &named], None)
-        .expect(3);
-    assert!(
-        wrong.errors.contains("not valid for name"),
-        "{}",
-        wrong.errors
-    );
-    let right = [
-        "cluster",
-        "status",
-        "--address",
-        &named,
-        "--server-name",
-        "node.example",
-    ];
-    assert_eq!(node.ringscrape(&right, None).code, ran.code);
-    let address = node.address();
-    let unknown = run(Command::new(ringscrape())
-        .args(status)
-        .args(["--address", &address]));
-    assert!(unknown.expect(3).errors.contains("UnknownIssuer"));
-    let plain = format!("http://{}", node.running.address);
-    let plain = run(Command::new(ringscrape())
-        .args(status)
-        .args(["--address", &plain]))
-    .expect(1);
-    assert!(plain.errors.contains("use https"), "{}", plain.errors);
+    let by_name = ["cluster", "status", "--address", &named];
+    node.ringscrape(&by_name, None)
+        .expect_message(3, "not valid for name");
+    let right = [&by_name[..], &["--server-name", "node.example"]].concat();
+    assert_eq!(node.ringscrape(&right, None).code, output.code);
+    let without_ca = |address: &str| run(cli(&status).args(["--address", address]));
+    without_ca(&node.address()).expect_message(3, "UnknownIssuer");
+    without_ca(&format!("http://{}", node.running.address)).expect_message(1, "use https");
     let answer = http::get(node.running.address, "/metrics").expect("an answer");
     assert_eq!(answer.status, 400);
     let old = node.curl("/-/ready", None, &["--tls-max", "1.1"]);
@@ -247,7 +221,7 @@ fn certificates_are_renewed_and_bad_ones_refused() {
     let Some(mut node) = Secured::start(IF_GIVEN, "") else {
         return;
     };
-    node.wait_for("the first", || shown(&node).ends_with("CN=server"));
+    wait::until_true("the first", LIMIT, || shown(&node).ends_with("CN=server"));
     let renew = |node: &Secured, name: &str| {
         let issued = node
             .authority
@@ -257,11 +231,11 @@ fn certificates_are_renewed_and_bad_ones_refused() {
     };
     renew(&node, "second");
     node.running.process.signal(libc::SIGHUP);
-    node.wait_for("the second, by SIGHUP", || {
+    wait::until_true("the second, by SIGHUP", LIMIT, || {
         shown(&node).ends_with("CN=second")
     });
     renew(&node, "third");
-    node.wait_for("the third, by itself", || {
+    wait::until_true("the third, by itself", LIMIT, || {
         shown(&node).ends_with("CN=third")
     });
 
@@ -269,16 +243,14 @@ fn certificates_are_renewed_and_bad_ones_refused() {
     let key = std::fs::read(node.path("server.key")).expect("read");
     std::fs::copy(node.path("ca.key"), node.path("server.key")).expect("copied");
     let loaded = "ringscrape_web_config_last_reload_successful";
-    node.wait_for("it is noticed", || node.metric(loaded, &[]) == 0.0);
+    wait::until_true("it is noticed", LIMIT, || node.metric(loaded, &[]) == 0.0);
     assert!(shown(&node).ends_with("CN=third"));
-    assert!(
-        node.running
-            .process
-            .log()
-            .contains("the old one stays in force")
-    );
-    std::fs::write(node.path("server.key"), key).expect("written");
-    node.wait_for("it is good again", || node.metric(loaded, &[]) == 1.0);
+    let warning = "the old one stays in force";
+    node.running.process.wait_for_log(warning);
+    write_file(node.path("server.key"), key);
+    wait::until_true("it is good again", LIMIT, || {
+        node.metric(loaded, &[]) == 1.0
+    });
     assert!(node.metric("ringscrape_web_certificate_expiry_timestamp_seconds", &[]) > 1e9);
 
     // Replace both the names and the authority while the node runs.
@@ -287,9 +259,9 @@ fn certificates_are_renewed_and_bad_ones_refused() {
     let good = node.authority.issue("good", "/CN=x", "DNS:good.example");
     let bad = node.authority.issue("bad", "/CN=x", "DNS:bad.example");
     assert_eq!(node.curl("/-/healthy", Some(&bad), &[]).0, 200);
-    std::fs::write(node.path("web.yml"), web).expect("written");
+    write_file(node.path("web.yml"), web);
     node.running.process.signal(libc::SIGHUP);
-    node.wait_for("the other", || {
+    wait::until_true("the other", LIMIT, || {
         node.curl("/-/healthy", Some(&bad), &[]).0 == 0
     });
     assert_eq!(node.curl("/-/healthy", Some(&good), &[]).0, 200);
@@ -297,39 +269,38 @@ fn certificates_are_renewed_and_bad_ones_refused() {
 }
 
 #[test]
-fn who_says_nothing_holds_nothing() {
+fn idle_connections_are_evicted_or_time_out() {
     let Some(node) = Secured::start(IF_GIVEN, "") else {
         return;
     };
-    node.wait_for("it is ready", || node.curl("/-/ready", None, &[]).0 == 200);
     let connect = || TcpStream::connect(node.running.address).expect("a connection");
     let begun = Instant::now();
     let mut silent: Vec<TcpStream> = (0..300).map(|_| connect()).collect();
     assert_eq!(node.curl("/-/ready", None, &[]).0, 200);
     assert!(node.metric("ringscrape_web_connections", &[]) <= 128.0);
-    assert!(node.metric("ringscrape_web_connections_evicted_total", &[]) >= 172.0);
+    node.wait_for_metric("ringscrape_web_connections_evicted_total", &[], 172.0);
     let mut newest = silent.pop().expect("one");
     newest.set_read_timeout(Some(LIMIT)).expect("a timeout");
     // The server must have closed the connection; a timeout does not count.
     assert_eq!(newest.read(&mut [0]).unwrap_or(0), 0);
     assert!(begun.elapsed() < Duration::from_secs(25));
-    assert!(node.metric("ringscrape_web_handshakes_total", &["result=\"timeout\""]) >= 1.0);
+    node.wait_for_metric(
+        "ringscrape_web_handshakes_total",
+        &["result=\"timeout\""],
+        1.0,
+    );
 }
 
 #[test]
 fn users_have_passwords() {
-    // SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
-    let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let web = format!(
         "{IF_GIVEN}basic_auth_users: {{ann: {HASH}}}\n\
          http_server_config: {{headers: {{X-Frame-Options: deny}}}}\n"
     );
-    let tokens = format!("bot write {hash}\nann read user:ann\nci write san:ci.example\n");
+    let tokens = format!("bot write {TOKEN_HASH}\nann read user:ann\nci write san:ci.example\n");
     let Some(node) = Secured::start(&web, &tokens) else {
         return;
     };
-    let ann = ["-u", "ann:open sesame"];
-    node.wait_for("it is ready", || node.curl("/-/ready", None, &ann).0 == 200);
     let (status, text) = node.curl("/metrics", None, &["-i"]);
     assert_eq!(status, 401);
     let head = text.to_lowercase();
@@ -355,7 +326,7 @@ fn users_have_passwords() {
             .0,
         401
     );
-    assert_eq!(node.curl(configs, None, &ann).0, 200);
+    assert_eq!(node.curl(configs, None, &ANN).0, 200);
     let put = [
         "-u",
         "ann:open sesame",
@@ -370,9 +341,9 @@ fn users_have_passwords() {
     assert_eq!(node.curl("/metrics", Some(&ci), &[]).0, 401);
 
     let password = node.path("password");
-    std::fs::write(&password, "open sesame\n").expect("written");
+    write_file(&password, "open sesame\n");
     let no = node.ringscrape(&["cluster", "status"], None).expect(1);
-    assert!(no.errors.contains("--username"), "{}", no.errors);
+    assert_contains(&no.stderr, "--username");
     let file = password.to_str().expect("a path of UTF-8");
     let words = [
         "cluster",
@@ -382,36 +353,24 @@ fn users_have_passwords() {
         "--password-file",
         file,
     ];
-    let ran = node.ringscrape(&words, None);
-    assert!(!ran.errors.contains("401"), "{}", ran.errors);
+    let output = node.ringscrape(&words, None);
+    assert!(!output.stderr.contains("401"), "{}", output.stderr);
 }
 
 #[test]
 fn a_file_is_checked_before_it_is_used() {
-    let dir = TempDir::new().expect("a temporary directory");
+    let dir = temp_dir();
     let file = dir.path().join("web.yml");
     let check = |text: &str| {
-        std::fs::write(&file, text).expect("written");
-        run(Command::new(ringscrape())
-            .args(["check", "web-config"])
-            .arg(&file))
+        write_file(&file, text);
+        run(cli(&["check", "web-config"]).arg(&file))
     };
     check(&format!("basic_auth_users: {{ann: {HASH}}}")).expect(0);
     let missing = check("tls_server_config: {cert_file: a.pem, key_file: a.key}").expect(1);
-    assert!(missing.errors.contains("a.pem"), "{}", missing.errors);
-    assert!(
-        check("rate_limit: {}")
-            .expect(1)
-            .errors
-            .contains("no meaning here")
-    );
-    let config = dir.path().join("config.yml");
-    std::fs::write(&config, "{}").expect("written");
-    let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
-    let refused = run(Command::new(ringscrape())
-        .arg("run")
-        .args([flag("config.file", &config), flag("web.config.file", &file)])
-        .arg(flag("storage.path", &dir.path().join("data"))))
-    .expect(1);
-    assert!(refused.errors.contains("rate_limit"), "{}", refused.errors);
+    assert_contains(&missing.stderr, "a.pem");
+    check("rate_limit: {}").expect_message(1, "no meaning here");
+    let flag = format!("--web.config.file={}", file.display());
+    let mut refused = Running::start_temp(Engine::Ringscrape, "{}", &[&flag]);
+    assert_eq!(refused.process.wait(LIMIT).code(), Some(1));
+    assert_contains(&refused.process.log(), "rate_limit");
 }

@@ -16,19 +16,17 @@ mod shards;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use order::Order;
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page, Served};
-use ringscrape_tests::recorder::{Answer, Recorder, Sample};
-use ringscrape_tests::{net, wait};
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::recorder::{Recorder, Sample};
+use ringscrape_tests::wait;
 
 const KILLS: usize = 40;
-const TARGETS: usize = 100;
+const TARGETS: u64 = 100;
 const SERIES: usize = 50;
 /// What was scraped at least that long before a kill must arrive: the sync interval of 1 s, and
 /// half a second for the scrape and the sync themselves. What was sent at least that long before it
@@ -113,90 +111,45 @@ fn synced_samples_survive_kills() {
     let rounds = rounds.and_then(|n| n.parse().ok()).unwrap_or(KILLS);
     let mut random = Random::new();
     eprintln!("seed {}, {rounds} kills", random.seed);
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
-    let exporter = exporter();
-    let (recorder, refuses) = receiver();
-    let path = dir.path().join("config.yml");
-    let config = configuration(&exporter, &recorder.url("w"), TARGETS);
-    std::fs::write(&path, config).expect("cannot write a configuration file");
+    let setup = Setup::new(engine);
+    let Setup {
+        exporter, recorder, ..
+    } = &setup;
 
     let mut interruptions = Vec::new();
-    let mut running = start(engine, dir.path(), &path, &exporter, &[]);
+    let mut running = setup.start(&[]);
     let mut held_since = None;
     for round in 0..rounds {
         if round % 2 == 1 {
             held_since = held_since.or(Some(Instant::now()));
-            refuses.store(true, Ordering::SeqCst);
+            recorder.set_unavailable(true);
         }
         // The moment is random on purpose; nothing is expected of what happens until then.
         std::thread::sleep(ROUND_MIN + Duration::from_millis(random.below(ROUND_MORE_MS)));
-        let mut interruption = interrupt(&mut random, &mut running, &interruptions);
+        let mut interruption = interrupt(&setup, &mut random, &mut running, &interruptions);
         interruption.held_since = held_since;
         interruptions.push(interruption);
-        refuses.store(false, Ordering::SeqCst);
+        recorder.set_unavailable(false);
         if interruption.signal != Signal::StopContinue {
             held_since = None;
-            running = start(engine, dir.path(), &path, &exporter, &[]);
+            running = setup.start(&[]);
         }
     }
-    let is_required = |scrape: &Served| {
-        !interruptions
-            .iter()
-            .any(|interruption| interruption.excuses(scrape.at))
-    };
-    let mut required = exporter.served();
-    let served = required.len();
-    required.retain(is_required);
-    // The check reads all samples, so it does not run at every poll.
-    let mut looked = Instant::now();
-    let arrived = wait::within(LIMIT, || {
-        let is_due = looked.elapsed() > Duration::from_secs(1);
-        let lacks = |samples: &[Sample]| !missing(&required, samples).is_empty();
-        let is_complete = is_due && !recorder.with("w", lacks);
-        if is_due {
-            looked = Instant::now();
-        }
-        is_complete.then_some(())
-    });
+    let served = exporter.served().len();
+    let required = required_scrapes(exporter, &interruptions);
+    setup.wait_for(&required);
     let status = running.process.terminate(LIMIT);
 
     let samples = recorder.samples("w");
-    let missing = missing(&required, &samples);
     let order = Order::of(&samples);
     let (late, earliest) = repeated_without_cause(&order, &recorder.arrivals("w"), &interruptions);
+    let signals: Vec<Signal> = interruptions.iter().map(|one| one.signal).collect();
     eprintln!(
-        "seed {}: {served} scrapes served, {} of them required, {} lost; {} samples received, {} \
-         of them again ({} not explained by a kill within {SYNCED_AFTER:?}; sent {earliest:?} \
-         before the kill or the refusals at most), {} out of order, {} under labels of another \
-         target",
-        random.seed,
+        "{signals:?}\n{} of {served} scrapes required; {} of {} samples repeated, first sent at \
+         most {earliest:?} before a kill or the refusals",
         required.len(),
-        missing.len(),
-        samples.len(),
         order.again.len(),
-        late.len(),
-        order.faults.len(),
-        order.mislabelled.len(),
-    );
-    for signal in [
-        Signal::Kill,
-        Signal::Terminate,
-        Signal::StopKill,
-        Signal::StopContinue,
-    ] {
-        let count = interruptions
-            .iter()
-            .filter(|interruption| interruption.signal == signal)
-            .count();
-        eprintln!("{signal:?}: {count}");
-    }
-    let failed = recorder.count("w", |s| s.name() == "up" && s.value() == 0.0);
-    eprintln!("{failed} scrapes failed by the engine's own account");
-    assert!(
-        arrived.is_some() && missing.is_empty(),
-        "{} synced scrapes lost, such as {:?}",
-        missing.len(),
-        missing.iter().take(5).collect::<Vec<_>>()
+        samples.len()
     );
     let first = |faults: &[String]| faults.iter().take(5).cloned().collect::<Vec<_>>();
     assert_eq!(first(&order.faults), [""; 0], "out of order");
@@ -208,6 +161,7 @@ fn synced_samples_survive_kills() {
 
 /// Interrupts the process in a random way.
 fn interrupt(
+    setup: &Setup,
     random: &mut Random,
     running: &mut Running,
     interruptions: &[Interruption],
@@ -232,6 +186,9 @@ fn interrupt(
             assert!(status.success(), "ended with {status}");
         }
         Signal::StopContinue => running.process.signal(libc::SIGCONT),
+    }
+    if signal != Signal::StopContinue {
+        setup.wait_idle();
     }
     Interruption::new(signal, from, interruptions)
 }
@@ -263,12 +220,7 @@ fn repeated_without_cause(
                     .iter()
                     .filter(|interruption| (first..=again).contains(&interruption.to));
                 let between: Vec<_> = between
-                    .map(|interruption| {
-                        (
-                            interruption.signal,
-                            interruption.from.saturating_duration_since(first),
-                        )
-                    })
+                    .map(|one| (one.signal, one.from.saturating_duration_since(first)))
                     .collect();
                 let after = again - first;
                 without.push(format!(
@@ -280,17 +232,11 @@ fn repeated_without_cause(
     (without, longest)
 }
 
-/// Targets by path, `/0` and so on; each of their series tells target and scrape, and has the
-/// target in its exposed labels.
+/// Serves targets at `/0`, `/1` and so on. Each value encodes the target and the scrape number.
 fn exporter() -> Exporter {
     Exporter::start(|scrape| {
         let mut body = String::with_capacity(SERIES * 24);
-        let target: u64 = scrape
-            .request
-            .path()
-            .trim_start_matches('/')
-            .parse()
-            .unwrap_or(0);
+        let target: u64 = scrape.request.path()[1..].parse().unwrap_or(0);
         for series in 0..SERIES {
             let value = value_of(target, scrape.number);
             let _ = writeln!(body, "load{{i=\"{series}\",of=\"{target}\"}} {value}");
@@ -299,52 +245,71 @@ fn exporter() -> Exporter {
     })
 }
 
-/// A receiver that refuses everything while the flag is set.
-fn receiver() -> (Recorder, Arc<AtomicBool>) {
-    let refuses = Arc::new(AtomicBool::new(false));
-    let script = Arc::clone(&refuses);
-    let recorder = Recorder::scripted(move |_| {
-        Answer::status(if script.load(Ordering::SeqCst) {
-            503
-        } else {
-            204
-        })
-    });
-    (recorder, refuses)
-}
-
-fn configuration(exporter: &Exporter, url: &str, targets: usize) -> String {
-    let mut text = format!(
+fn configuration(exporter: &Exporter, url: &str, targets: u64) -> String {
+    format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms, external_labels: {{from: x}}}}\n\
          remote_write:\n- url: {url}\n  queue_config: {{batch_send_deadline: 100ms}}\n\
-         scrape_configs:\n- job_name: load\n  static_configs:\n"
-    );
-    for target in 0..targets {
-        let address = exporter.address();
-        let _ = writeln!(
-            text,
-            "  - {{targets: ['{address}'], labels: {{t: '{target}', __metrics_path__: /{target}}}}}"
-        );
-    }
-    text
+         scrape_configs:\n- job_name: load\n  static_configs: {}\n",
+        exporter.static_configs(targets, "t")
+    )
 }
 
-/// Starts an engine and waits until it has scraped.
-fn start(
+/// The targets, the receiver and the storage, which outlive each process of the engine.
+struct Setup {
     engine: Engine,
-    dir: &Path,
-    config: &Path,
-    exporter: &Exporter,
-    extra: &[&str],
-) -> Running {
-    let before = exporter.served().len();
-    let mut running = Running::start_on(engine, dir, config, net::free_address(), extra);
-    let found = wait::within(LIMIT, || {
-        assert!(running.process.is_alive(), "{} ended early", engine.name());
-        (exporter.served().len() > before).then_some(())
-    });
-    assert!(found.is_some(), "no scrape within {LIMIT:?} of a start");
-    running
+    dir: tempfile::TempDir,
+    exporter: Exporter,
+    recorder: Recorder,
+    config: String,
+}
+
+impl Setup {
+    fn new(engine: Engine) -> Self {
+        let (exporter, recorder) = (exporter(), Recorder::start());
+        Self {
+            engine,
+            dir: temp_dir(),
+            config: configuration(&exporter, &recorder.url("w"), TARGETS),
+            exporter,
+            recorder,
+        }
+    }
+
+    /// Starts the engine and waits until it has scraped.
+    fn start(&self, flags: &[&str]) -> Running {
+        let before = self.exporter.served().len();
+        let mut running = Running::start(self.engine, self.dir.path(), &self.config, flags);
+        wait::until_true("the engine scrapes", LIMIT, || {
+            assert!(running.process.is_alive(), "the engine ended early");
+            self.exporter.served().len() > before
+        });
+        running
+    }
+
+    /// Waits until the last requests of an ended process are recorded, so that they do not count as
+    /// those of the next one.
+    fn wait_idle(&self) {
+        self.exporter.wait_idle();
+        self.recorder.wait_idle();
+    }
+
+    /// Waits until every sample of these scrapes has arrived.
+    fn wait_for(&self, required: &[Served]) {
+        let lost = || self.recorder.with("w", |all| missing(required, all));
+        let state = || format!("lost, as target and number: {:?}", lost());
+        wait::until("all required scrapes arrive", LIMIT, state, || {
+            // The check reads all samples, so it runs rarely.
+            std::thread::sleep(Duration::from_secs(1));
+            lost().is_empty().then_some(())
+        });
+    }
+}
+
+/// The scrapes so far whose loss no interruption excuses.
+fn required_scrapes(exporter: &Exporter, interruptions: &[Interruption]) -> Vec<Served> {
+    let mut scrapes = exporter.served();
+    scrapes.retain(|scrape| !interruptions.iter().any(|one| one.excuses(scrape.at)));
+    scrapes
 }
 
 /// What a target exposes in its scrape of that number.
@@ -358,43 +323,30 @@ fn scrape_of(sample: &Sample) -> (u64, u64) {
 }
 
 fn scrape_of_value(value: f64) -> (u64, u64) {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "small counts"
-    )]
     let value = value as u64;
     (value / 1_000_000, value % 1_000_000)
 }
 
 /// Required scrapes of which a sample has not arrived, as target and number.
-fn missing(required: &[Served], samples: &[Sample]) -> Vec<(String, u64)> {
-    let mut arrived: HashMap<(&str, u64), BTreeSet<&str>> = HashMap::new();
-    for sample in samples
-        .iter()
-        .filter(|sample| sample.name() == "load" && !sample.is_stale())
-    {
-        let (target, series) = (sample.label("t"), sample.label("i"));
-        let (Some(target), Some(series)) = (target, series) else {
-            continue;
-        };
-        let number = scrape_of(sample).1;
-        arrived.entry((target, number)).or_default().insert(series);
+fn missing(required: &[Served], samples: &[Sample]) -> Vec<(u64, u64)> {
+    let mut arrived: HashMap<(u64, u64), BTreeSet<&str>> = HashMap::new();
+    for sample in samples {
+        if sample.name() == "load"
+            && !sample.is_stale()
+            && let Some(Ok(target)) = sample.label("t").map(str::parse)
+        {
+            let series = arrived.entry((target, scrape_of(sample).1)).or_default();
+            series.extend(sample.label("i"));
+        }
     }
-    required
-        .iter()
-        .map(|scrape| {
-            (
-                scrape.target.1.trim_start_matches('/').to_owned(),
-                scrape.number,
-            )
-        })
-        .filter(|(target, number)| {
-            arrived
-                .get(&(target.as_str(), *number))
-                .is_none_or(|series| series.len() < SERIES)
-        })
-        .collect()
+    let mut scrapes: Vec<_> = required.iter().map(target_and_number).collect();
+    scrapes.retain(|scrape| arrived.get(scrape).map_or(0, BTreeSet::len) < SERIES);
+    scrapes
+}
+
+fn target_and_number(scrape: &Served) -> (u64, u64) {
+    let target = scrape.target.1[1..].parse();
+    (target.expect("the path is a number"), scrape.number)
 }
 
 /// Numbers from a seed; `RINGSCRAPE_TEST_SEED` repeats a run's moments.

@@ -4,18 +4,14 @@
 //! It refuses a whole request if one sample of it is older than what it has: so what is sent again
 //! after a kill must not cost others their samples, nor many requests.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-
 use ringscrape_tests::engine::{Engine, sum_of_metric};
-use ringscrape_tests::exporter::Served;
 use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::{http, wait};
 
-use crate::{Interruption, LIMIT, Random, Signal, configuration, exporter, scrape_of_value, start};
+use super::*;
 
 const KILLS: usize = 10;
-const TARGETS: usize = 30;
+const TARGETS: u64 = 30;
 /// How many refused requests one restart may cause.
 const REFUSED_MAX: f64 = 100.0;
 
@@ -44,14 +40,12 @@ fn promql_finds_every_scrape_after_kill_9() {
         return;
     };
     let mut random = Random::new();
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
-    let exporter = exporter();
-    let path = dir.path().join("config.yml");
+    eprintln!("seed {}", random.seed);
+    let mut setup = Setup::new(engine);
     let url = format!("http://{}/api/v1/write", receiver.address);
-    std::fs::write(&path, configuration(&exporter, &url, TARGETS))
-        .expect("cannot write a configuration file");
+    setup.config = configuration(&setup.exporter, &url, TARGETS);
 
-    let mut running = start(engine, dir.path(), &path, &exporter, &[]);
+    let mut running = setup.start(&[]);
     let (mut interruptions, mut refused, mut extra) = (Vec::new(), 0.0, Vec::new());
     for _ in 0..KILLS {
         // The moment is random on purpose; nothing is expected of what happens until then.
@@ -61,15 +55,11 @@ fn promql_finds_every_scrape_after_kill_9() {
         refused = now;
         let from = Instant::now();
         running.process.kill();
+        setup.wait_idle();
         interruptions.push(Interruption::new(Signal::Kill, from, &[]));
-        running = start(engine, dir.path(), &path, &exporter, &[]);
+        running = setup.start(&[]);
     }
-    let mut required = exporter.served();
-    required.retain(|scrape| {
-        !interruptions
-            .iter()
-            .any(|interruption| interruption.excuses(scrape.at))
-    });
+    let required = required_scrapes(&setup.exporter, &interruptions);
     let missing = || {
         let found = found(&receiver);
         let wanted = required.iter().map(target_and_number);
@@ -77,32 +67,16 @@ fn promql_finds_every_scrape_after_kill_9() {
             .filter(|one| !found.contains(one))
             .collect::<Vec<_>>()
     };
-    let arrived = wait::within(LIMIT, || {
+    let state = || format!("not found: {:?}", missing());
+    wait::until("PromQL finds all required scrapes", LIMIT, state, || {
         std::thread::sleep(Duration::from_millis(200));
         missing().is_empty().then_some(())
     });
-    let missing = missing();
     extra.push(refused_requests(&receiver) - refused);
-    eprintln!(
-        "seed {}: {} scrapes required, {} not found; requests refused after each start: {extra:?}",
-        random.seed,
-        required.len(),
-        missing.len(),
-    );
-    assert!(
-        arrived.is_some(),
-        "{} scrapes not found, such as {:?}",
-        missing.len(),
-        missing.iter().take(5).collect::<Vec<_>>()
-    );
+    eprintln!("requests refused after each start: {extra:?}");
     assert!(
         extra.iter().all(|refused| *refused <= REFUSED_MAX),
         "{extra:?}"
     );
     assert!(running.process.terminate(LIMIT).success());
-}
-
-fn target_and_number(scrape: &Served) -> (u64, u64) {
-    let path = scrape.target.1.trim_start_matches('/');
-    (path.parse().unwrap_or(u64::MAX), scrape.number)
 }

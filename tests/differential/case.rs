@@ -27,7 +27,7 @@ use ringscrape_tests::engine::Engine;
 pub(crate) type Keys = Vec<(Option<Engine>, String)>;
 
 /// One configuration with its bodies.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Case {
     /// File name without `.case`: job name, first path element and label to attribute by.
     pub(crate) name: String,
@@ -95,17 +95,7 @@ pub(crate) fn read_corpus(folder: &Path) -> Vec<Case> {
 pub(crate) fn parse(name: &str, text: &str) -> Result<Case, String> {
     let mut case = Case {
         name: name.to_owned(),
-        scrapes: 0,
-        solo: false,
-        collapsed: false,
-        ipv6: false,
-        extra_metrics: false,
-        job: Vec::new(),
-        global: Vec::new(),
-        remote_write: Vec::new(),
-        discovery: Vec::new(),
-        bodies: Vec::new(),
-        differences: Vec::new(),
+        ..Case::default()
     };
     let mut section: Option<(usize, &str)> = None;
     let mut content = String::new();
@@ -142,6 +132,11 @@ pub(crate) fn parse(name: &str, text: &str) -> Result<Case, String> {
 }
 
 impl Case {
+    /// The name of the process that runs this case.
+    pub(crate) fn group(&self) -> &str {
+        if self.solo { &self.name } else { "shared" }
+    }
+
     /// The body of scrape `number` of the target at `host` whose path ends in `path`.
     pub(crate) fn body(&self, host: IpAddr, path: &str, number: u64) -> Option<&Body> {
         let pick = |wanted: Option<IpAddr>| {

@@ -110,11 +110,7 @@ impl<'a> Clock<'a> {
         let has_up = samples.iter().any(|sample| sample.name() == "up");
         for sample in samples {
             let is_explicit = explicit.contains(&(sample.timestamp_ms - start_ms));
-            if if has_up {
-                sample.name() == "up"
-            } else {
-                !is_explicit
-            } {
+            if sample.name() == "up" || !has_up && !is_explicit {
                 let instance = if has_up {
                     sample.label("instance")
                 } else {

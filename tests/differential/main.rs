@@ -10,10 +10,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
 
+use case::Case;
 use ringscrape_tests::engine::Engine;
 use ringscrape_tests::{exporter, net};
-
-use case::Case;
 use run::Outcome;
 
 fn folder() -> PathBuf {
@@ -62,19 +61,18 @@ fn reference() -> &'static Outcome {
     REFERENCE.get_or_init(|| run(Engine::Agent).0)
 }
 
+fn lines(case: &Case, outcome: &Outcome, port: u16) -> Vec<String> {
+    let samples = outcome.samples.get(&case.name);
+    compare::lines(case, samples.map_or(&[], |all| all), outcome.start_ms, port)
+}
+
 /// Runs `engine` and lists, by case, what differs from the reference beyond what `expected` says.
 fn unexplained(engine: Engine, expected: impl Fn(&Case) -> Vec<String>) -> Vec<String> {
     let reference = reference();
     let (outcome, port) = run(engine);
     let mut report = Vec::new();
     for case in corpus() {
-        let lines_of = |outcome: &Outcome| {
-            let samples = outcome
-                .samples
-                .get(&case.name)
-                .map_or(&[][..], Vec::as_slice);
-            compare::lines(&case, samples, outcome.start_ms, port)
-        };
+        let lines_of = |outcome| lines(&case, outcome, port);
         let (left, right) = (lines_of(reference), lines_of(&outcome));
         assert!(
             !left.is_empty(),
@@ -176,13 +174,7 @@ fn print_outcome() {
     let port = *PORT.lock().expect("BUG: not poisoned here");
     let subject = std::env::var_os("RINGSCRAPE_TEST_DIFFERENCES").map(|_| run(Engine::Ringscrape));
     for case in corpus() {
-        let lines_of = |outcome: &Outcome| {
-            let samples = outcome
-                .samples
-                .get(&case.name)
-                .map_or(&[][..], Vec::as_slice);
-            compare::lines(&case, samples, outcome.start_ms, port)
-        };
+        let lines_of = |outcome| lines(&case, outcome, port);
         let mut lines = lines_of(reference);
         if let Some((outcome, _)) = &subject {
             lines = compare::difference(&lines, &lines_of(outcome));

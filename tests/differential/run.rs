@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{self, Exporter, Page};
+use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::wait;
 
@@ -39,15 +40,10 @@ pub(crate) fn run(engine: Engine, cases: &[Case], port: u16) -> Outcome {
     let start_ms = now_ms();
     let exporter = serve(cases, port, start_ms);
     let recorder = Recorder::start();
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let mut groups: BTreeMap<String, Vec<&Case>> = BTreeMap::new();
     for case in cases {
-        let group = if case.solo {
-            case.name.clone()
-        } else {
-            "shared".to_owned()
-        };
-        groups.entry(group).or_default().push(case);
+        groups.entry(case.group().into()).or_default().push(case);
     }
     let mut discovery = Discovery::default();
     let mut running: Vec<Running> = Vec::new();
@@ -142,10 +138,7 @@ fn serve(cases: &[Case], port: u16, start_ms: i64) -> Exporter {
             .and_then(|case| case.body(scrape.request.local.ip(), rest, scrape.number));
         match body {
             Some(body) => script::page(body, scrape.request, start_ms),
-            None => Page {
-                status: 404,
-                ..Page::text("no such page\n")
-            },
+            None => Page::error(404),
         }
     })
 }
@@ -191,23 +184,24 @@ fn push_keys(text: &mut String, engine: Engine, keys: &Keys) {
     }
 }
 
+fn up_samples(case: &Case, recorder: &Recorder) -> Vec<Sample> {
+    let is_own =
+        |s: &&Sample| s.name() == "up" && (case.solo || s.label("job") == Some(&case.name));
+    recorder.with(case.group(), |all| {
+        all.iter().filter(is_own).cloned().collect()
+    })
+}
+
 /// Whether a case was scraped often enough, by what the targets served and what arrived.
 fn is_complete(case: &Case, exporter: &Exporter, recorder: &Recorder) -> bool {
     if case.discovery.len() > 1 {
         return true; // `Discovery::advance` has waited for it.
     }
     let wanted = case.scrapes + SCRAPES_EXTRA;
-    let group = if case.solo {
-        case.name.as_str()
-    } else {
-        "shared"
-    };
     let mut ups: HashMap<String, u64> = HashMap::new();
-    for sample in recorder.samples(group) {
-        if sample.name() == "up" && (case.solo || sample.label("job") == Some(&case.name)) {
-            *ups.entry(sample.label("instance").unwrap_or_default().to_owned())
-                .or_insert(0) += 1;
-        }
+    for sample in up_samples(case, recorder) {
+        let instance = sample.label("instance").unwrap_or_default();
+        *ups.entry(instance.to_owned()).or_default() += 1;
     }
     if !ups.is_empty() {
         return ups.values().all(|count| *count >= wanted);
@@ -258,16 +252,7 @@ impl Discovery {
             let Some(step) = self.steps.get_mut(&case.name).filter(|step| !step.done) else {
                 continue;
             };
-            let group = if case.solo {
-                case.name.as_str()
-            } else {
-                "shared"
-            };
-            let ups: Vec<Sample> = recorder
-                .samples(group)
-                .into_iter()
-                .filter(|s| s.name() == "up" && (case.solo || s.label("job") == Some(&case.name)))
-                .collect();
+            let ups = up_samples(case, recorder);
             let shown = if case.discovery[step.version].contains("127.") {
                 ups.len() >= step.ups_before + 3
             } else {

@@ -56,8 +56,7 @@ fn run(engine: Engine, count: u32) -> io::Result<()> {
         )?;
         std::fs::rename(dir.path().join("new"), dir.path().join("targets.json"))
     };
-    let mut running = Running::start(engine, dir.path(), &config("none"), &[]);
-    running.wait_ready();
+    let mut running = Running::start(engine, dir.path(), &config("none"), &[]).ready();
     let row = |step, figures| {
         writeln!(
             io::stdout(),
@@ -82,7 +81,7 @@ fn measure(running: &Running, targets: u32) -> String {
         let mut longest = Duration::ZERO;
         while !is_over.load(Relaxed) && began.elapsed() < LIMIT {
             let asked = Instant::now();
-            wait::until("it answers", LIMIT, String::new, || running.get(path).ok());
+            wait::until_some("it answers", LIMIT, || running.get(path).ok());
             longest = longest.max(asked.elapsed());
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -90,15 +89,10 @@ fn measure(running: &Running, targets: u32) -> String {
     };
     std::thread::scope(|scope| {
         let waits = ["/-/healthy", "/-/ready"].map(|path| scope.spawn(move || longest_wait(path)));
-        wait::until(
-            "the targets are there",
-            LIMIT,
-            || running.process.log_tail(),
-            || {
-                let found = running.metric("prometheus_target_scrape_pool_targets", &[]);
-                (found == f64::from(targets)).then_some(())
-            },
-        );
+        wait::until_true("the targets are there", LIMIT, || {
+            let found = running.metric("prometheus_target_scrape_pool_targets", &[]);
+            found == f64::from(targets)
+        });
         let seconds = began.elapsed().as_secs_f64();
         // What is freed afterwards belongs to the step, and both pause between two updates.
         std::thread::sleep(Duration::from_secs(5));

@@ -33,7 +33,6 @@ fn every_sample_of_node_exporter_is_found_by_a_query() {
     if debian::program("prometheus-node-exporter", "prometheus-node-exporter").is_none() {
         return;
     }
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
     let (mut node, node_address) = start_node_exporter();
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
@@ -53,8 +52,6 @@ fn every_sample_of_node_exporter_is_found_by_a_query() {
             ..Page::text(error.to_string())
         },
     });
-    let folder = dir.path().join("engine");
-    std::fs::create_dir(&folder).expect("cannot make a directory");
     let instance = target.address();
     let config = format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms}}\n\
@@ -62,8 +59,7 @@ fn every_sample_of_node_exporter_is_found_by_a_query() {
          \x20 queue_config: {{batch_send_deadline: 100ms}}\n\
          scrape_configs:\n- job_name: node\n  static_configs: [{{targets: ['{instance}']}}]\n"
     );
-    let mut running = Running::start(engine, &folder, &config, &[]);
-    running.wait_ready();
+    let mut running = Running::start_temp(engine, &config, &[]).ready();
 
     let state = || format!("up at the receiver: {:?}", ups(receiver));
     let good = |count| move || (ups(receiver).len() >= count).then_some(());
@@ -140,18 +136,8 @@ fn start_node_exporter() -> (Process, SocketAddr) {
     let mut command = Command::new("prometheus-node-exporter");
     command.arg(format!("--web.listen-address={address}"));
     let mut process = Process::spawn("node exporter", &mut command);
-    wait_for("node exporter answers", &mut process, address, "/metrics");
+    process.wait_serving(|| http::get(address, "/metrics"));
     (process, address)
-}
-
-fn wait_for(what: &str, process: &mut Process, address: SocketAddr, path: &str) {
-    let found = wait::within(LIMIT, || {
-        assert!(process.is_alive(), "ended before {what}");
-        http::get(address, path)
-            .is_ok_and(|answer| answer.status == 200)
-            .then_some(())
-    });
-    assert!(found.is_some(), "waited {LIMIT:?} in vain until {what}");
 }
 
 /// Samples that took the fast path and those that took the slow one.
@@ -191,7 +177,7 @@ fn expected(page: &str, engine: Engine, instance: SocketAddr) -> BTreeMap<Vec<St
 /// Compares all that is stored at one scrape's time with what the scrape must have yielded.
 fn compare(receiver: SocketAddr, time: i64, expected: &BTreeMap<Vec<String>, f64>, is_first: bool) {
     let mut found = at(receiver, time);
-    let total = number_of(expected.len());
+    let total = expected.len() as f64;
     for name in AUTOMATIC {
         let key = found
             .keys()
@@ -230,10 +216,6 @@ fn compare(receiver: SocketAddr, time: i64, expected: &BTreeMap<Vec<String>, f64
 
 fn same(one: f64, other: f64) -> bool {
     one.to_bits() == other.to_bits() || (one.is_nan() && other.is_nan())
-}
-
-fn number_of(count: usize) -> f64 {
-    f64::from(u32::try_from(count).expect("BUG: a page has fewer lines than that"))
 }
 
 /// Every sample stored with exactly that timestamp.
@@ -297,9 +279,7 @@ fn values(series: &Value) -> Vec<(i64, f64)> {
             let seconds = pair[0].as_f64().expect("a time");
             let text = pair[1].as_str().expect("a value");
             let value = text.trim_start_matches('+').parse().expect("a float");
-            #[expect(clippy::cast_possible_truncation, reason = "milliseconds fit")]
-            let time = (seconds * 1000.0).round() as i64;
-            (time, value)
+            ((seconds * 1000.0).round() as i64, value)
         })
         .collect()
 }

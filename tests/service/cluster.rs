@@ -2,27 +2,23 @@
 //! each target has one owner.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::net;
 use ringscrape_tests::recorder::Recorder;
+use ringscrape_tests::{net, wait};
 
-use super::{LIMIT, delete, put, status, until};
+use super::{LIMIT, delete, status};
 
 /// How soon a change has to be effective on all nodes.
 const SOON: Duration = Duration::from_secs(2);
 const TARGETS: usize = 12;
 
-fn start(dir: &Path, name: &str, gossip: SocketAddr, join: SocketAddr) -> Running {
-    let dir = dir.join(name);
-    std::fs::create_dir(&dir).expect("cannot make a folder");
+fn start(name: &str, gossip: SocketAddr, join: SocketAddr) -> Running {
     let file = "scraping_service: {enabled: true, kvstore: {store: gossip}}\n";
-    Running::start(
+    Running::start_temp(
         Engine::Ringscrape,
-        &dir,
         file,
         &[
             "--cluster.enabled",
@@ -66,12 +62,11 @@ fn is_effective(nodes: &[Running], name: &str, job: &str) -> Option<usize> {
 
 #[test]
 fn each_change_is_effective_on_all_nodes_within_two_seconds() {
-    let dir = tempfile::tempdir().unwrap();
     let gossip: Vec<SocketAddr> = (0..3).map(|_| net::free_address()).collect();
     let target = Exporter::start(|_| Page::text("m 1\n"));
     let receiver = Recorder::start();
     let mut nodes: Vec<Running> = (0..3)
-        .map(|n| start(dir.path(), &format!("n{n}"), gossip[n], gossip[(n + 1) % 3]))
+        .map(|n| start(&format!("n{n}"), gossip[n], gossip[(n + 1) % 3]))
         .collect();
     for node in &mut nodes {
         node.wait_ready();
@@ -84,37 +79,33 @@ fn each_change_is_effective_on_all_nodes_within_two_seconds() {
     };
     assert!(!nodes.iter().all(has_timed_out));
     let text = |job: &str, more: &str| config(target.address(), &receiver.url("/w"), job, more);
-    until("the members are there", LIMIT, || {
-        (put(nodes[1].address, "first", &text("first", "")).0 == 201).then_some(())
+    wait::until_true("the members are there", LIMIT, || {
+        nodes[1].put_config("first", &text("first", "")).status == 201
     });
-    until("the first one runs on all", LIMIT, || {
+    wait::until_some("the first one runs on all", LIMIT, || {
         is_effective(&nodes, "first", "first").filter(|owners| *owners > 1)
     });
     // Effective on one node only is not yet on all: its targets have to be shared.
     let soon = |what: &str, name: &str, job: &str| {
         let began = Instant::now();
-        until(what, SOON, || {
+        wait::until_some(what, SOON, || {
             is_effective(&nodes, name, job).filter(|owners| *owners > 1)
         });
         eprintln!("{what}: {:?}", began.elapsed());
     };
-    assert_eq!(put(nodes[2].address, "a", &text("ja", "")).0, 201);
+    nodes[2].put_config("a", &text("ja", "")).expect(201);
     soon("a new one", "a", "ja");
-    assert_eq!(put(nodes[0].address, "a", &text("jb", "")).0, 200);
+    nodes[0].put_config("a", &text("jb", "")).expect(200);
     soon("another job", "a", "jb");
     let unit = text("jb", "distribute_by: config\n");
-    assert_eq!(put(nodes[1].address, "a", &unit).0, 200);
-    until("one node has all of it", LIMIT, || {
+    nodes[1].put_config("a", &unit).expect(200);
+    wait::until_some("one node has all of it", LIMIT, || {
         (is_effective(&nodes, "a", "jb")? == 1).then_some(())
     });
-    assert_eq!(delete(nodes[2].address, "a").0, 200);
-    until("it is gone from all nodes", SOON, || {
+    delete(&nodes[2], "a").expect(200);
+    wait::until_true("it is gone from all nodes", SOON, || {
         let is_gone = |node: &Running| status(node.address, "a").is_none();
-        nodes.iter().all(is_gone).then_some(())
+        nodes.iter().all(is_gone)
     });
-    assert!(
-        receiver.violations().is_empty(),
-        "{:?}",
-        receiver.violations()
-    );
+    assert_eq!(receiver.violations(), [""; 0]);
 }

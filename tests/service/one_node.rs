@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::http;
 use ringscrape_tests::recorder::{Recorder, Sample};
+use ringscrape_tests::wait;
 
-use super::{LIMIT, delete, put, status, until};
+use super::{LIMIT, delete, status};
 
 /// How soon a change has to be effective.
 const SOON: Duration = Duration::from_secs(2);
@@ -17,7 +18,7 @@ const SERVICE: &str = "scraping_service:
   enabled: true
   kvstore: {store: local}
   limits: {targets: 3, jobs: 2}
-  allow_networks: [127.0.0.0/8]
+  allow_networks: [127.0.0.1]
 ";
 
 fn config(target: &str, receiver: &str, job: &str, more: &str) -> String {
@@ -36,7 +37,6 @@ fn is_up(job: &'static str) -> impl Fn(&Sample) -> bool {
 
 #[test]
 fn configurations_come_change_and_go_beside_those_of_the_file() {
-    let dir = tempfile::tempdir().unwrap();
     let target = Exporter::start(|_| Page::text("m 1\n"));
     let target = target.address().to_string();
     let receiver = Recorder::start();
@@ -45,19 +45,14 @@ fn configurations_come_change_and_go_beside_those_of_the_file() {
 {SERVICE}{}",
         config(&target, &receiver.url("/file"), "of-file", "")
     );
-    let mut node = Running::start(Engine::Ringscrape, dir.path(), &file, &[]);
-    node.wait_ready();
+    let node = Running::start_temp(Engine::Ringscrape, &file, &[]).ready();
     let address = node.address;
     let own = |path: &str, job: &str, more: &str| config(&target, &receiver.url(path), job, more);
-    assert_eq!(put(address, "x", &own("/x", "jx", "")).0, 201);
-    assert_eq!(
-        put(address, "y", &own("/y", "jy", "external_labels: {dc: b}\n")).0,
-        201
-    );
-    until("both run", LIMIT, || {
-        let x = receiver.count("/x", is_up("jx")) > 0;
-        (x && receiver.count("/y", is_up("jy")) > 0).then_some(())
-    });
+    node.put_config("x", &own("/x", "jx", "")).expect(201);
+    node.put_config("y", &own("/y", "jy", "external_labels: {dc: b}\n"))
+        .expect(201);
+    receiver.wait_for("/x", 1, is_up("jx"));
+    receiver.wait_for("/y", 1, is_up("jy"));
     // Each configuration sends to its own receiver, with its own labels.
     let wrong = |path, job: &'static str, dc: &'static str| {
         receiver.count(path, move |sample| {
@@ -74,76 +69,49 @@ fn configurations_come_change_and_go_beside_those_of_the_file() {
     assert_eq!(view["jobs"][0], "jx");
 
     // Another job and another receiver within the time that a change may take.
-    assert_eq!(put(address, "x", &own("/x2", "jx2", "")).0, 200);
-    until("the change runs", SOON, || {
+    node.put_config("x", &own("/x2", "jx2", "")).expect(200);
+    wait::until_some("the change runs", SOON, || {
         let view = status(address, "x")?;
         (view["jobs"][0] == "jx2" && view["targets"] == 1).then_some(())
     });
-    until("its samples arrive", LIMIT, || {
-        (receiver.count("/x2", is_up("jx2")) > 0).then_some(())
-    });
-    until(
-        "the former series end at the former receiver",
-        LIMIT,
-        || {
-            let ended = |sample: &Sample| sample.name() == "m" && sample.is_stale();
-            (receiver.count("/x", ended) > 0).then_some(())
-        },
-    );
-    assert_eq!(delete(address, "x").0, 200);
-    until("it is gone", SOON, || {
-        status(address, "x").is_none().then_some(())
-    });
-    assert_eq!(delete(address, "x").0, 404);
+    receiver.wait_for("/x2", 1, is_up("jx2"));
+    // The old series end at the old receiver.
+    receiver.wait_for("/x", 1, |sample| sample.name() == "m" && sample.is_stale());
+    delete(&node, "x").expect(200);
+    wait::until_true("it is gone", SOON, || status(address, "x").is_none());
+    delete(&node, "x").expect(404);
 
     // If a reload gives the file the same name, the file wins and the stored one reports why.
-    let taken = file.replace("of-file", "jy");
-    std::fs::write(&node.config, taken).unwrap();
-    assert_eq!(http::post(address, "/-/reload").unwrap().status, 200);
+    node.reload(&file.replace("of-file", "jy")).expect(200);
     let view = status(address, "y").unwrap();
     assert_eq!(view["is_running"], false);
     let reason = view["refusals"][0].as_str().unwrap();
-    assert!(
-        reason.contains("taken by a job of the node's file"),
-        "{reason}"
-    );
-    std::fs::write(&node.config, &file).unwrap();
-    assert_eq!(http::post(address, "/-/reload").unwrap().status, 200);
-    until("it runs again", SOON, || {
+    assert_contains(reason, "taken by a job of the node's file");
+    node.reload(&file).expect(200);
+    wait::until_some("it runs again", SOON, || {
         (status(address, "y")?["is_running"] == true).then_some(())
     });
-    let none = file.replace(SERVICE, "");
-    std::fs::write(&node.config, none).unwrap();
-    assert_ne!(
-        http::post(address, "/-/reload").unwrap().status,
-        200,
-        "that needs a restart"
-    );
-    assert!(
-        receiver.violations().is_empty(),
-        "{:?}",
-        receiver.violations()
-    );
+    let without_service = node.reload(&file.replace(SERVICE, ""));
+    assert_ne!(without_service.status, 200, "that needs a restart");
+    assert_eq!(receiver.violations(), [""; 0]);
 }
 
 #[test]
 fn a_bad_configuration_harms_only_itself() {
-    let dir = tempfile::tempdir().unwrap();
     let target = Exporter::start(|_| Page::text("m 1\n"));
     let target = target.address().to_string();
     let receiver = Recorder::start();
-    let mut node = Running::start(Engine::Ringscrape, dir.path(), SERVICE, &[]);
-    node.wait_ready();
+    let mut node = Running::start_temp(Engine::Ringscrape, SERVICE, &[]).ready();
     let address = node.address;
     let url = receiver.url("/good");
-    assert_eq!(
-        put(address, "good", &config(&target, &url, "good", "")).0,
-        201
-    );
+    let forbidden = Exporter::start_on(&[[127, 0, 0, 2].into()], 0, |_| Page::text(""));
+    let outside = forbidden.address().to_string();
+    node.put_config("good", &config(&target, &url, "good", ""))
+        .expect(201);
     for (yaml, reason) in [
         (config(&target, &url, "good", ""), "good"),
         (
-            config(&target, "http://192.0.2.1/", "bad", ""),
+            config(&target, &format!("http://{outside}/"), "bad", ""),
             "none of the networks",
         ),
         (
@@ -159,9 +127,7 @@ fn a_bad_configuration_harms_only_itself() {
             "3 jobs",
         ),
     ] {
-        let (status, text) = put(address, "bad", &yaml);
-        assert_eq!(status, 400, "{text}");
-        assert!(text.contains(reason), "{text}");
+        assert_contains(&node.put_config("bad", &yaml).expect(400).text(), reason);
     }
     // Too many targets, an endpoint that takes nothing, and a target outside of the networks.
     let many = "scrape_configs:
@@ -170,17 +136,15 @@ fn a_bad_configuration_harms_only_itself() {
   http_sd_configs: [{url: 'http://TARGET/sd', refresh_interval: 1s}]
 remote_write: [{url: 'http://127.0.0.1:1/'}]
 ";
-    let list = Exporter::start(|_| Page {
-        content_type: "application/json".to_owned(),
-        ..Page::text(
-            r#"[{"targets": ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4"]}]"#,
-        )
+    let list = Exporter::start(|_| {
+        Page::text(r#"[{"targets": ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4"]}]"#)
+            .typed("application/json")
     });
     let many = many.replace("TARGET", &list.address().to_string());
-    assert_eq!(put(address, "many", &many).0, 201);
-    let outside = config("192.0.2.1:80", &receiver.url("/outside"), "outside", "");
-    assert_eq!(put(address, "outside", &outside).0, 201);
-    until("both fail, and say why", LIMIT, || {
+    node.put_config("many", &many).expect(201);
+    let outside = config(&outside, &receiver.url("/outside"), "outside", "");
+    node.put_config("outside", &outside).expect(201);
+    wait::until_some("both fail, and say why", LIMIT, || {
         let error = |name| {
             status(address, name)?["last_error"]
                 .as_str()
@@ -190,26 +154,12 @@ remote_write: [{url: 'http://127.0.0.1:1/'}]
         (many && error("outside")?.contains("none of the networks")).then_some(())
     });
     receiver.clear();
-    until("the good one goes on", LIMIT, || {
-        (receiver.count("/good", is_up("good")) >= 2).then_some(())
-    });
+    receiver.wait_for("/good", 2, is_up("good"));
+    assert_eq!(forbidden.scrapes(), 0);
     // The node starts again with all of it.
     node.process.terminate(LIMIT);
     receiver.clear();
-    let mut node = Running::start_on(
-        Engine::Ringscrape,
-        dir.path(),
-        &node.config,
-        address,
-        &["--web.enable-lifecycle"],
-    );
-    node.wait_ready();
-    until("the good one runs after the restart", LIMIT, || {
-        (receiver.count("/good", is_up("good")) > 0).then_some(())
-    });
-    assert!(
-        receiver.violations().is_empty(),
-        "{:?}",
-        receiver.violations()
-    );
+    node.restart();
+    receiver.wait_for("/good", 1, is_up("good"));
+    assert_eq!(receiver.violations(), [""; 0]);
 }

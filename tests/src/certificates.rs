@@ -113,6 +113,5 @@ impl Authority {
 }
 
 fn run(command: &mut Command) {
-    let made = command.output().expect("openssl starts");
-    assert!(made.status.success(), "{command:?}: {made:?}");
+    crate::command::run(command).expect(0);
 }

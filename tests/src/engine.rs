@@ -7,11 +7,13 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::debian;
-use crate::http;
-use crate::net;
+use tempfile::TempDir;
+
+use crate::files::{temp_dir, write_file};
 use crate::process::Process;
-use crate::wait;
+use crate::{debian, http, net, wait};
+
+const METRIC_LIMIT: Duration = Duration::from_secs(60);
 
 /// The program that a test runs as its scrape agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,27 +50,18 @@ impl Engine {
         }
     }
 
-    fn command(self, dir: &Path, config: &Path, listen: SocketAddr) -> Command {
-        let data = dir.join("data");
+    fn command(self) -> Command {
         match self {
             Self::Ringscrape => {
                 let mut command = Command::new(ringscrape());
-                command.arg("run");
-                command.arg(format!("--config.file={}", config.display()));
-                command.arg(format!("--storage.path={}", data.display()));
-                command.arg(format!("--web.listen-address={listen}"));
                 // Lets whole suites run on io_uring or on epoll.
-                if let Ok(io) = std::env::var("RINGSCRAPE_TEST_IO") {
-                    command.arg(format!("--io={io}"));
-                }
+                let io = std::env::var("RINGSCRAPE_TEST_IO");
+                command.arg("run").args(io.map(|io| format!("--io={io}")));
                 command
             }
             Self::Agent => {
                 let mut command = Command::new("prometheus");
                 command.arg("--enable-feature=agent");
-                command.arg(format!("--config.file={}", config.display()));
-                command.arg(format!("--storage.agent.path={}", data.display()));
-                command.arg(format!("--web.listen-address={listen}"));
                 command
             }
         }
@@ -84,7 +77,10 @@ pub struct Running {
     pub address: SocketAddr,
     /// Its configuration file, in a directory that holds its storage as well.
     pub config: PathBuf,
-    pub(crate) engine: Engine,
+    engine: Engine,
+    command: Command,
+    /// Set if the directory is removed with this value.
+    own_dir: Option<TempDir>,
 }
 
 impl Running {
@@ -95,7 +91,7 @@ impl Running {
     /// If the process cannot be started.
     pub fn start(engine: Engine, dir: &Path, config: &str, extra: &[&str]) -> Self {
         let path = dir.join("config.yml");
-        std::fs::write(&path, config).expect("cannot write a configuration file");
+        write_file(&path, config);
         let mut flags = vec!["--web.enable-lifecycle"];
         flags.extend(extra);
         Self::start_on(engine, dir, &path, net::free_address(), &flags)
@@ -113,38 +109,92 @@ impl Running {
         address: SocketAddr,
         extra: &[&str],
     ) -> Self {
-        let mut command = engine.command(dir, config, address);
+        let mut command = engine.command();
         command.args(extra);
-        let process = Process::spawn(engine.name(), &mut command);
+        Self::spawn(engine, command, dir, config, address)
+    }
+
+    /// Like [`Self::start`], in a temporary directory of its own.
+    pub fn start_temp(engine: Engine, config: &str, extra: &[&str]) -> Self {
+        let mut command = engine.command();
+        command.arg("--web.enable-lifecycle").args(extra);
+        Self::start_command(engine, command, config)
+    }
+
+    /// Starts a prepared command in a temporary directory. Appends the flags for the configuration,
+    /// the storage and the address.
+    pub fn start_command(engine: Engine, command: Command, config: &str) -> Self {
+        let dir = temp_dir();
+        let path = dir.path().join("config.yml");
+        write_file(&path, config);
+        let mut running = Self::spawn(engine, command, dir.path(), &path, net::free_address());
+        running.own_dir = Some(dir);
+        running
+    }
+
+    fn spawn(
+        engine: Engine,
+        mut command: Command,
+        dir: &Path,
+        config: &Path,
+        address: SocketAddr,
+    ) -> Self {
+        let storage = match engine {
+            Engine::Ringscrape => "storage.path",
+            Engine::Agent => "storage.agent.path",
+        };
+        command.arg(format!("--config.file={}", config.display()));
+        command.arg(format!("--{storage}={}/data", dir.display()));
+        command.arg(format!("--web.listen-address={address}"));
         Self {
-            process,
+            process: Process::spawn(engine.name(), &mut command),
             address,
             config: config.to_owned(),
             engine,
+            command,
+            own_dir: None,
         }
     }
 
-    /// Waits until `/-/ready` says so.
-    ///
-    /// # Panics
-    /// If the process ends or is not ready within 30 s.
+    /// Waits until `/-/ready` answers 200. Panics if the process ends first.
+    #[track_caller]
     pub fn wait_ready(&mut self) {
-        let what = format!("{} is ready", self.engine.name());
-        let limit = Duration::from_secs(30);
-        let (process, address) = (&mut self.process, self.address);
-        let found = wait::within(limit, || {
-            if !process.is_alive() {
-                return Some(false);
-            }
-            http::get(address, "/-/ready")
-                .is_ok_and(|r| r.status == 200)
-                .then_some(true)
-        });
-        assert!(
-            found == Some(true),
-            "{what}: not within {limit:?}; {}",
-            self.process.log_tail()
-        );
+        let ready = || http::get(self.address, "/-/ready");
+        self.process.wait_serving(ready);
+    }
+
+    /// Like [`Self::wait_ready`], for chaining.
+    #[track_caller]
+    pub fn ready(mut self) -> Self {
+        self.wait_ready();
+        self
+    }
+
+    /// Starts the ended process again with the same flags, and waits until it is ready.
+    pub fn restart(&mut self) {
+        self.process = Process::spawn(self.engine.name(), &mut self.command);
+        self.wait_ready();
+    }
+
+    /// The directory of its configuration file.
+    pub fn dir(&self) -> &Path {
+        self.config.parent().expect("a file is in a directory")
+    }
+
+    /// Replaces the configuration file and requests `/-/reload`.
+    pub fn reload(&self, config: &str) -> http::Response {
+        write_file(&self.config, config);
+        self.send("POST", "/-/reload", "")
+    }
+
+    /// Stores a configuration through the API of the scraping service.
+    pub fn put_config(&self, name: &str, text: &str) -> http::Response {
+        self.send("PUT", &format!("/agent/api/v1/config/{name}"), text)
+    }
+
+    /// Sends a request that must be answered.
+    pub fn send(&self, method: &str, path: &str, body: &str) -> http::Response {
+        http::send(self.address, method, path, &[], body).expect("the engine answers")
     }
 
     /// `GET path` of its API.
@@ -158,10 +208,32 @@ impl Running {
     /// The sum of one of its own metrics over all label sets that contain each of `labels`
     /// (`name="value"`); 0 if there is none.
     pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
-        let Ok(response) = self.get("/metrics") else {
-            return 0.0;
-        };
-        sum_of_metric(&response.text(), name, labels)
+        sum_of_metric(&self.metrics(), name, labels)
+    }
+
+    /// Waits until [`Self::metric`] is at least `least`, and returns it. A metric changes a moment
+    /// after the event that it counts.
+    #[track_caller]
+    pub fn wait_for_metric(&self, name: &str, labels: &[&str], least: f64) -> f64 {
+        let what = format!("{name}{labels:?} reaches {least}");
+        wait::until_some(&what, METRIC_LIMIT, || {
+            Some(self.metric(name, labels)).filter(|value| *value >= least)
+        })
+    }
+
+    /// Waits until [`metrics_above_zero`] finds a metric.
+    #[track_caller]
+    pub fn wait_for_metric_like(&self, groups: &[&str]) {
+        let what = format!("a metric like {groups:?} is above zero");
+        wait::until_true(&what, METRIC_LIMIT, || {
+            !metrics_above_zero(&self.metrics(), groups).is_empty()
+        });
+    }
+
+    /// The text of `/metrics`; empty if it does not answer.
+    pub fn metrics(&self) -> String {
+        let page = self.get("/metrics");
+        page.map(|page| page.text()).unwrap_or_default()
     }
 }
 

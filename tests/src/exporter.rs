@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::server::{After, Request, Server, answer, reason};
+use crate::server::{After, Request, Server, answer, response_head};
 
 /// Most bytes an endless body sends, so that a test that should stop reading cannot run for ever.
 pub const ENDLESS_BYTES_MAX: u64 = 10 << 30;
@@ -75,6 +75,21 @@ impl Page {
         }
     }
 
+    /// An empty page with this status.
+    pub fn error(status: u16) -> Self {
+        Self {
+            status,
+            ..Self::text("")
+        }
+    }
+
+    /// The same page with another Content-Type.
+    #[must_use]
+    pub fn typed(mut self, content_type: &str) -> Self {
+        content_type.clone_into(&mut self.content_type);
+        self
+    }
+
     /// The same page with another delivery.
     #[must_use]
     pub fn with(mut self, fault: Fault) -> Self {
@@ -113,6 +128,11 @@ impl Exporter {
     /// Serves `script` on 127.0.0.1 at a free port.
     pub fn start(script: impl Fn(&Scrape<'_>) -> Page + Send + Sync + 'static) -> Self {
         Self::start_on(&[IpAddr::V4(Ipv4Addr::LOCALHOST)], 0, script)
+    }
+
+    /// Serves one series, `x`, whose value is the number of the scrape.
+    pub fn counting() -> Self {
+        Self::start(|scrape| Page::text(format!("x {}\n", scrape.number)))
     }
 
     /// Serves `script` on each of `hosts` at one `port` (0: any free one).
@@ -164,6 +184,29 @@ impl Exporter {
             .unwrap_or(0)
     }
 
+    /// How many scrapes of `/metrics` have come in at the first address.
+    pub fn scrapes(&self) -> u64 {
+        self.count(self.address().ip(), "/metrics")
+    }
+
+    /// Waits until [`Self::scrapes`] has reached `count`.
+    #[track_caller]
+    pub fn wait_for_scrapes(&self, count: u64) {
+        let what = format!("the target is scraped {count} times");
+        crate::wait::until_true(&what, Duration::from_secs(90), || self.scrapes() >= count);
+    }
+
+    /// A value for `static_configs`: `count` targets with the paths `/0`, `/1` and so on, and their
+    /// number in `label`.
+    pub fn static_configs(&self, count: u64, label: &str) -> serde_json::Value {
+        let group = |n: u64| {
+            let labels =
+                serde_json::json!({label: n.to_string(), "__metrics_path__": format!("/{n}")});
+            serde_json::json!({"targets": [self.address()], "labels": labels})
+        };
+        (0..count).map(group).collect()
+    }
+
     /// All scrapes so far, in order of arrival.
     pub fn served(&self) -> Vec<Served> {
         self.log
@@ -176,6 +219,11 @@ impl Exporter {
     /// Bytes sent by endless bodies and bombs (compressed) so far.
     pub fn flood_bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// See [`Server::wait_idle`].
+    pub fn wait_idle(&self) {
+        self.server.wait_idle();
     }
 
     /// Stops serving; connects are refused from here on.
@@ -300,10 +348,5 @@ impl Write for Counted<'_> {
 }
 
 fn head(stream: &mut TcpStream, status: u16, headers: &[(&str, &str)]) -> io::Result<()> {
-    let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(status));
-    for (name, value) in headers {
-        head.push_str(&format!("{name}: {value}\r\n"));
-    }
-    head.push_str("\r\n");
-    stream.write_all(head.as_bytes())
+    stream.write_all(response_head(status, headers).as_bytes())
 }

@@ -16,6 +16,19 @@ pub struct Response {
 }
 
 impl Response {
+    /// The first header with this lower-case name.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let found = self.headers.iter().find(|(have, _)| have == name);
+        found.map(|(_, value)| value.as_str())
+    }
+
+    /// Asserts the status code.
+    #[track_caller]
+    pub fn expect(self, status: u16) -> Self {
+        assert_eq!(self.status, status, "{}", self.text());
+        self
+    }
+
     /// The body as text; invalid UTF-8 is replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
@@ -98,25 +111,18 @@ fn parse(bytes: &[u8]) -> Option<Response> {
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().to_owned()))
         .collect();
-    let field = |name: &str| {
-        headers
-            .iter()
-            .find(|(n, _)| n == name)
-            .map(|(_, v)| v.as_str())
-    };
-    let rest = &bytes[end + 4..];
-    let body = if field("transfer-encoding").is_some_and(|v| v.eq_ignore_ascii_case("chunked")) {
-        unchunk(rest)?
-    } else if let Some(length) = field("content-length") {
-        rest.get(..length.parse().ok()?)?.to_vec()
-    } else {
-        rest.to_vec()
-    };
-    Some(Response {
+    let body = bytes[end + 4..].to_vec();
+    let mut response = Response {
         status,
         headers,
         body,
-    })
+    };
+    if response.header("transfer-encoding") == Some("chunked") {
+        response.body = unchunk(&response.body)?;
+    } else if let Some(length) = response.header("content-length") {
+        response.body = response.body.get(..length.parse().ok()?)?.to_vec();
+    }
+    Some(response)
 }
 
 fn unchunk(mut rest: &[u8]) -> Option<Vec<u8>> {
@@ -151,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn content_length_cuts_what_follows_and_misses_what_lacks() {
+    fn content_length_limits_the_body_and_detects_a_short_one() {
         let whole = b"HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\nabc";
         let response = parse(whole).unwrap();
         assert_eq!(

@@ -3,7 +3,7 @@
 //! Each host is a namespace with one TUN device; a thread of the test passes the packets between
 //! them, or does not. Nothing leaves the namespaces. Needs the right to make namespaces (root).
 
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
@@ -79,7 +79,7 @@ impl Lan {
             ip(&["netns", "add", &name])?;
             // From here on it is removed when `lan` is dropped.
             lan.names.push(name.clone());
-            devices.push(lan.within(host, || open_device(&name))??);
+            devices.push(lan.within(host, || open_device(&name, host))??);
         }
         let (paths, ended) = (Arc::clone(&lan.paths), Arc::clone(&lan.ended));
         let thread = std::thread::Builder::new()
@@ -87,6 +87,12 @@ impl Lan {
             .spawn(move || pass_packets(devices, &paths, &ended))?;
         lan.thread = Some(thread);
         Ok(lan)
+    }
+
+    /// Like [`Self::new`], but prints why the test is skipped if that fails.
+    pub fn or_skip(hosts: usize) -> Option<Arc<Self>> {
+        let skip = |error| eprintln!("skipped: no network namespaces here: {error}");
+        Self::new(hosts).map(Arc::new).map_err(skip).ok()
     }
 
     /// Address of a host.
@@ -101,15 +107,14 @@ impl Lan {
         }
     }
 
-    /// From now on packets from `from` to `to` that are larger are lost, and nobody is told: a
-    /// short question passes, and a long answer does not.
+    /// Silently drops larger packets from `from` to `to`.
     pub fn set_packet_bytes_max(&self, from: usize, to: usize, bytes: usize) {
         if let Ok(mut paths) = self.paths.lock() {
             paths[from][to].packet_bytes_max = bytes;
         }
     }
 
-    /// The same in both directions, for each pair of a host of `some` and one of `others`.
+    /// Sets both directions between each host of `some` and each of `others`.
     pub fn set_between(&self, some: &[usize], others: &[usize], path: Wire) {
         for &from in some {
             for &to in others.iter().filter(|to| **to != from) {
@@ -201,7 +206,7 @@ fn ip(arguments: &[&str]) -> io::Result<()> {
 }
 
 /// Opens the TUN device of the namespace that this thread is in, and sets it up.
-fn open_device(name: &str) -> io::Result<File> {
+fn open_device(name: &str, host: usize) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -218,11 +223,6 @@ fn open_device(name: &str) -> io::Result<File> {
     if result != 0 {
         return Err(io::Error::last_os_error());
     }
-    let host = name
-        .rsplit('-')
-        .next()
-        .and_then(|host| host.parse().ok())
-        .unwrap_or(0);
     let address = format!("{}/24", address_of(host));
     ip(&["-n", name, "address", "add", &address, "dev", "lan0"])?;
     ip(&["-n", name, "link", "set", "lan0", "mtu", "1500", "up"])?;
@@ -230,37 +230,10 @@ fn open_device(name: &str) -> io::Result<File> {
     Ok(file)
 }
 
-/// A packet that arrives later; the earliest is the greatest.
-struct Delayed {
-    at: Instant,
-    number: u64,
-    to: usize,
-    bytes: Vec<u8>,
-}
-
-impl PartialEq for Delayed {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.number) == (other.at, other.number)
-    }
-}
-
-impl Eq for Delayed {}
-
-impl Ord for Delayed {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (other.at, other.number).cmp(&(self.at, self.number))
-    }
-}
-
-impl PartialOrd for Delayed {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
 fn pass_packets(mut devices: Vec<File>, paths: &Mutex<Vec<Vec<Path>>>, ended: &AtomicBool) {
     let mut buffer = [0; PACKET_BYTES_MAX];
-    let mut delayed = BinaryHeap::<Delayed>::new();
+    // The receiver and the bytes of each delayed packet, by due time and number.
+    let mut delayed = BTreeMap::<(Instant, u64), (usize, Vec<u8>)>::new();
     let mut number = 0_u64;
     let mut polled: Vec<libc::pollfd> = devices
         .iter()
@@ -271,8 +244,8 @@ fn pass_packets(mut devices: Vec<File>, paths: &Mutex<Vec<Vec<Path>>>, ended: &A
         })
         .collect();
     while !ended.load(Ordering::Relaxed) {
-        let wait_ms = delayed.peek().map_or(POLL_MS, |first| {
-            let wait = first.at.saturating_duration_since(Instant::now());
+        let wait_ms = delayed.keys().next().map_or(POLL_MS, |(due, _)| {
+            let wait = due.saturating_duration_since(Instant::now());
             (wait.as_micros().div_ceil(1_000) as i32).min(POLL_MS)
         });
         // SAFETY: the array lives across the call and has the length given.
@@ -297,22 +270,12 @@ fn pass_packets(mut devices: Vec<File>, paths: &Mutex<Vec<Vec<Path>>>, ended: &A
                 if path.delay.is_zero() {
                     let _ = devices[to].write(packet);
                 } else {
-                    delayed.push(Delayed {
-                        at: Instant::now() + path.delay,
-                        number,
-                        to,
-                        bytes: packet.to_vec(),
-                    });
+                    delayed.insert((Instant::now() + path.delay, number), (to, packet.to_vec()));
                 }
             }
         }
-        while delayed
-            .peek()
-            .is_some_and(|first| first.at <= Instant::now())
-        {
-            if let Some(packet) = delayed.pop() {
-                let _ = devices[packet.to].write(&packet.bytes);
-            }
+        for (_, (to, packet)) in delayed.extract_if(..(Instant::now(), 0), |_, _| true) {
+            let _ = devices[to].write(&packet);
         }
     }
 }
@@ -363,13 +326,7 @@ mod tests {
 
     #[test]
     fn packets_pass_are_lost_or_are_cut() {
-        let lan = match Lan::new(2) {
-            Ok(lan) => lan,
-            Err(error) => {
-                eprintln!("skipped: no network namespaces here: {error}");
-                return;
-            }
-        };
+        let Some(lan) = Lan::or_skip(2) else { return };
         assert_eq!(arrive(&lan), 100);
         let path = |loss, delay_ms| Wire {
             loss,

@@ -10,16 +10,21 @@
 //! 3. Waiting is for a condition, with a deadline and a description of what was missing.
 
 pub mod certificates;
+pub mod command;
 pub mod debian;
 pub mod engine;
+pub mod etcd;
 pub mod exporter;
 pub mod exposition;
 pub mod families;
+pub mod files;
 pub mod http;
 pub mod kubernetes;
 pub mod lan;
-
+pub mod load;
 pub mod net;
+pub mod node;
+pub mod place;
 pub mod process;
 pub mod prometheus;
 pub mod recorder;

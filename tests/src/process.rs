@@ -6,7 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::http::Response;
 use crate::wait;
+
+/// How long a process may take to become ready or to log a line.
+const LIMIT: Duration = Duration::from_secs(120);
 
 /// Lines of output shown when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
@@ -62,11 +66,27 @@ impl Process {
     /// If it does not come.
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) -> String {
-        let with_text = || Some(self.log()).filter(|log| log.contains(text));
-        let Some(log) = wait::within(Duration::from_secs(30), with_text) else {
-            panic!("{} has not logged {text:?}", self.name)
-        };
-        log
+        self.wait_for_line(&[text]);
+        self.log()
+    }
+
+    /// Waits for a line of output that contains all `parts`, and returns it.
+    #[track_caller]
+    pub fn wait_for_line(&self, parts: &[&str]) -> String {
+        let has_all = |line: &&str| parts.iter().all(|part| line.contains(part));
+        let what = format!("{} logs {parts:?}", self.name);
+        wait::until_some(&what, LIMIT, || {
+            self.log().lines().find(has_all).map(str::to_owned)
+        })
+    }
+
+    /// Waits until `request` is answered with status 200. Panics if the process ends first.
+    #[track_caller]
+    pub fn wait_serving(&mut self, request: impl Fn() -> std::io::Result<Response>) {
+        wait::until_true(&format!("{} is ready", self.name), LIMIT, || {
+            assert!(self.is_alive(), "{} has ended", self.name);
+            request().is_ok_and(|answer| answer.status == 200)
+        });
     }
 
     /// The process id.

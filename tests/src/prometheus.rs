@@ -1,16 +1,18 @@
 //! Starts Debian's Prometheus as a remote-write receiver, and gives the results of its queries.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::files::temp_dir;
 use crate::process::Process;
-use crate::{debian, http, net, wait};
+use crate::{debian, http, net};
 
-/// How long it may take to start or stop.
+/// How long it may take to stop.
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// A Prometheus server with a temporary storage.
@@ -30,14 +32,17 @@ impl Prometheus {
     /// # Panics
     /// If it does not become ready.
     pub fn start(flags: &[&str]) -> Option<Self> {
+        Self::with_config(Path::new("/dev/null"), flags)
+    }
+
+    /// Like [`Self::start`], with a configuration file.
+    pub fn with_config(config: &Path, flags: &[&str]) -> Option<Self> {
         let mut command = Command::new(debian::program("prometheus", "prometheus")?);
-        let dir = TempDir::new().expect("cannot make a temporary directory");
+        let dir = temp_dir();
         let address = net::free_address();
         command
-            .args([
-                "--web.enable-remote-write-receiver",
-                "--config.file=/dev/null",
-            ])
+            .arg("--web.enable-remote-write-receiver")
+            .arg(format!("--config.file={}", config.display()))
             .arg(format!("--storage.tsdb.path={}", dir.path().display()))
             .arg(format!("--web.listen-address={address}"))
             .args(flags);
@@ -77,8 +82,7 @@ impl Prometheus {
 }
 
 fn spawn(command: &mut Command, address: SocketAddr) -> Process {
-    let process = Process::spawn("prometheus", command);
-    let ready = || (http::get(address, "/-/ready").ok()?.status == 200).then_some(());
-    wait::until("prometheus is ready", LIMIT, || process.log_tail(), ready);
+    let mut process = Process::spawn("prometheus", command);
+    process.wait_serving(|| http::get(address, "/-/ready"));
     process
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::server::{After, Request, Server, answer};
 use crate::write_request;
+
 pub use crate::write_request::{Histogram, Labels, Series};
 
 /// The bits that mark a series as ended. Source: Prometheus `model/value`.
@@ -73,6 +74,13 @@ impl Answer {
             body: String::new(),
         }
     }
+
+    /// The same answer with a body.
+    #[must_use]
+    pub fn with_body(mut self, body: &str) -> Self {
+        body.clone_into(&mut self.body);
+        self
+    }
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +91,7 @@ struct State {
     known: HashMap<Labels, Arc<Labels>>,
     requests: u64,
     refused: u64,
+    is_unavailable: bool,
     violations: Vec<String>,
 }
 
@@ -122,12 +131,15 @@ impl Recorder {
         let shared = Arc::clone(&state);
         let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let server = Server::start(&[host], port, move |request, stream| {
-            let number = {
+            let (number, is_unavailable) = {
                 let mut state = shared.lock().map_err(|_| io::Error::other("poisoned"))?;
                 state.requests += 1;
-                state.requests
+                (state.requests, state.is_unavailable)
             };
-            let reply = script(number, request);
+            let reply = match is_unavailable {
+                true => Answer::status(503),
+                false => script(number, request),
+            };
             if !reply.delay.is_zero() {
                 std::thread::sleep(reply.delay);
             }
@@ -150,6 +162,11 @@ impl Recorder {
         Self { server, state }
     }
 
+    /// While set, every request is answered with 503.
+    pub fn set_unavailable(&self, is_unavailable: bool) {
+        self.lock().is_unavailable = is_unavailable;
+    }
+
     /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         self.server.address()
@@ -162,11 +179,23 @@ impl Recorder {
 
     /// Samples written to `path` so far, in order of arrival.
     pub fn samples(&self, path: &str) -> Vec<Sample> {
-        self.lock()
-            .by_path
-            .get(&format!("/{path}"))
-            .cloned()
-            .unwrap_or_default()
+        self.with(path, <[Sample]>::to_vec)
+    }
+
+    /// The values of a metric as integers, in order of arrival, without staleness markers.
+    pub fn values(&self, path: &str, name: &str) -> Vec<u64> {
+        self.with(path, |samples| {
+            let own = samples.iter().filter(|s| s.name() == name && !s.is_stale());
+            own.map(|sample| sample.value() as u64).collect()
+        })
+    }
+
+    /// Waits until `pick` accepts at least `count` of the samples written to `path`.
+    #[track_caller]
+    pub fn wait_for(&self, path: &str, count: usize, pick: impl Fn(&Sample) -> bool) {
+        let what = format!("{count} matching samples arrive at {path}");
+        let limit = Duration::from_secs(60);
+        crate::wait::until_true(&what, limit, || self.count(path, &pick) >= count);
     }
 
     /// Native histograms written to `path` so far, in order of arrival.
@@ -196,11 +225,7 @@ impl Recorder {
 
     /// Counts what `pick` accepts among the samples written to `path`.
     pub fn count(&self, path: &str, pick: impl Fn(&Sample) -> bool) -> usize {
-        let state = self.lock();
-        let samples = state.by_path.get(&format!("/{path}"));
-        samples.map_or(0, |samples| {
-            samples.iter().filter(|sample| pick(sample)).count()
-        })
+        self.with(path, |samples| samples.iter().filter(|s| pick(s)).count())
     }
 
     /// Requests so far, and how many of them were not answered with 2xx.
@@ -220,6 +245,11 @@ impl Recorder {
     /// Breaches of the remote-write 1.0 specification seen so far.
     pub fn violations(&self) -> Vec<String> {
         self.lock().violations.clone()
+    }
+
+    /// See [`Server::wait_idle`].
+    pub fn wait_idle(&self) {
+        self.server.wait_idle();
     }
 
     /// Closes the receiver; connects are refused from here on.

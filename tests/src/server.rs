@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// Largest request body taken, bytes.
 const REQUEST_BYTES_MAX: u64 = 256 << 20;
@@ -132,6 +133,17 @@ impl Server {
         self.addresses[0]
     }
 
+    /// Waits until all connections are served and closed. For use after the clients have ended.
+    pub fn wait_idle(&self) {
+        // Connections are accepted in order, so once this one is closed none is left in the queue.
+        let mut last = TcpStream::connect(self.address()).expect("the server listens");
+        let _ = last.shutdown(Shutdown::Write);
+        let _ = last.read(&mut [0]);
+        crate::wait::until_true("the server is idle", Duration::from_secs(60), || {
+            self.shared.open.lock().is_ok_and(|open| open.is_empty())
+        });
+    }
+
     /// Closes listeners and connections; later connects are refused.
     pub fn stop(&mut self) {
         self.shared.stopped.store(true, Ordering::SeqCst);
@@ -140,13 +152,14 @@ impl Server {
             // socket down wakes the thread that waits in accept.
             unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) };
         }
+        // Join first, so that a connection accepted just now is closed too.
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
         if let Ok(mut open) = self.shared.open.lock() {
             for (_, stream) in open.drain() {
                 let _ = stream.shutdown(Shutdown::Both);
             }
-        }
-        for thread in self.threads.drain(..) {
-            let _ = thread.join();
         }
     }
 }
@@ -167,15 +180,18 @@ pub fn answer(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> io::Result<After> {
+    let length = body.len().to_string();
+    let head = response_head(status, &[headers, &[("Content-Length", &length)]].concat());
+    stream.write_all(&[head.as_bytes(), body].concat())?;
+    Ok(After::KeepAlive)
+}
+
+pub(crate) fn response_head(status: u16, headers: &[(&str, &str)]) -> String {
     let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(status));
     for (name, value) in headers {
-        head.push_str(&format!("{name}: {value}\r\n"));
+        head += &format!("{name}: {value}\r\n");
     }
-    head.push_str(&format!("Content-Length: {}\r\n\r\n", body.len()));
-    let mut bytes = head.into_bytes();
-    bytes.extend_from_slice(body);
-    stream.write_all(&bytes)?;
-    Ok(After::KeepAlive)
+    head + "\r\n"
 }
 
 /// The reason phrase of a status code.
@@ -295,6 +311,8 @@ fn read_request(
     if request.header("transfer-encoding").is_some() {
         return Err(io::Error::other("chunked requests are not expected here"));
     }
-    reader.take(length).read_to_end(&mut request.body)?;
+    // A client that is killed may leave half a body, which must not reach the handler.
+    request.body.resize(length as usize, 0);
+    reader.read_exact(&mut request.body)?;
     Ok(Some(request))
 }

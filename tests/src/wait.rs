@@ -12,6 +12,7 @@ const POLL_PART: u32 = 20;
 ///
 /// # Panics
 /// If `limit` passes first; the text names `what` and what `state` says of the situation then.
+#[track_caller]
 pub fn until<T>(
     what: &str,
     limit: Duration,
@@ -22,6 +23,18 @@ pub fn until<T>(
         Some(value) => value,
         None => panic!("waited {limit:?} in vain until {what}; {}", state()),
     }
+}
+
+/// Like [`until`], without a description of the state. Child processes print their logs anyway.
+#[track_caller]
+pub fn until_some<T>(what: &str, limit: Duration, condition: impl FnMut() -> Option<T>) -> T {
+    until(what, limit, String::new, condition)
+}
+
+/// Like [`until_some`], for a condition without a value.
+#[track_caller]
+pub fn until_true(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
+    until_some(what, limit, || condition().then_some(()));
 }
 
 /// Polls `condition` until it gives a value or `limit` passes.

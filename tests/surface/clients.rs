@@ -15,7 +15,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use ringscrape_tests::command::{command_in, run};
 use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::process::Process;
 use ringscrape_tests::{engine, http, net, wait};
 use serde_json::Value;
@@ -29,12 +31,12 @@ fn folder(programs: &[&str]) -> Option<TempDir> {
     for program in programs {
         ringscrape_tests::debian::program(program, program)?;
     }
-    Some(TempDir::new().expect("cannot make a temporary directory"))
+    Some(temp_dir())
 }
 
 /// Replaces a file in one step.
 fn write(dir: &Path, name: &str, text: &str) {
-    std::fs::write(dir.join("new"), text).expect("cannot write a file");
+    write_file(dir.join("new"), text);
     std::fs::rename(dir.join("new"), dir.join(name)).expect("cannot rename a file");
 }
 
@@ -99,16 +101,14 @@ impl Setup {
             .args(["run", "--config.file=config.yml", "--storage.path=data"])
             .args(["--log.level=debug", "--config.enable-read-api"])
             .arg(format!("--web.listen-address={address}"));
-        let agent = Agent {
-            process: Process::spawn("ringscrape", &mut command),
+        let mut process = Process::spawn("ringscrape", &mut command);
+        process.wait_serving(|| http::get(address, "/-/ready"));
+        Agent {
+            process,
             address,
             dir,
             target,
-        };
-        until("it is ready", || {
-            http::get(address, "/-/ready").is_ok_and(|answer| answer.status == 200)
-        });
-        agent
+        }
     }
 }
 
@@ -142,16 +142,6 @@ impl Agent<'_> {
         });
     }
 
-    /// Waits for a line of the log with all of these.
-    fn logs(&self, parts: &[&str]) {
-        until(&format!("{parts:?} is logged"), || {
-            self.process
-                .log()
-                .lines()
-                .any(|line| parts.iter().all(|part| line.contains(part)))
-        });
-    }
-
     fn shows_no_secret(&self) {
         let pages = [
             "/metrics",
@@ -178,15 +168,6 @@ impl Agent<'_> {
         self.shows_no_secret();
         assert!(self.process.is_alive());
         self.process.kill();
-        let found = Command::new("grep")
-            .args(["-rl", "hush"])
-            .arg(self.dir.join("data"))
-            .output();
-        let found = found.expect("grep starts");
-        assert_eq!(found.status.code(), Some(1), "{found:?}");
+        run(&mut command_in(self.dir, "grep -rl hush data")).expect(1);
     }
-}
-
-fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    wait::until(what, LIMIT, String::new, || condition().then_some(()));
 }

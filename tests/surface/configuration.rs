@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
-use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::engine::Running;
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::net;
 
 use crate::{LIMIT, ringscrape, subject};
 
 /// Starts on `config`, expects a refusal, and that the message has each of `words`.
-fn refused(engine: Engine, config: &str, words: &[&str]) {
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
-    let mut running = Running::start(engine, dir.path(), config, &[]);
+fn refused(config: &str, words: &[&str]) {
+    let Some(engine) = subject() else { return };
+    let mut running = Running::start_temp(engine, config, &[]);
     let status = running.process.wait(LIMIT);
     assert!(!status.success(), "accepted: {config}");
     let log = running.process.log();
@@ -22,110 +24,81 @@ fn refused(engine: Engine, config: &str, words: &[&str]) {
 
 #[test]
 fn broken_yaml() {
-    let Some(engine) = subject() else { return };
-    refused(
-        engine,
-        "global:\n  scrape_interval: [1s\nscrape_configs: x: y\n",
-        &[],
-    );
-    refused(
-        engine,
-        "scrape_configs:\n- job_name: a\n\t static_configs: []\n",
-        &["3"],
-    );
-    refused(engine, "just text\n", &["just text"]);
+    let config = "global:\n  scrape_interval: [1s\nscrape_configs: x: y\n";
+    refused(config, &[]);
+    let config = "scrape_configs:\n- job_name: a\n\t static_configs: []\n";
+    refused(config, &["3"]);
+    refused("just text\n", &["just text"]);
 }
 
 #[test]
 fn unknown_key_with_its_line() {
-    let Some(engine) = subject() else { return };
     let config = "global: {}\nscrape_configs:\n- job_name: a\n  metrics_pathh: /x\n";
-    refused(engine, config, &["metrics_pathh", "4"]);
-    refused(
-        engine,
-        "global: {}\n\nscrape_config: []\n",
-        &["scrape_config", "3"],
-    );
+    refused(config, &["metrics_pathh", "4"]);
+    refused("global: {}\n\nscrape_config: []\n", &["scrape_config", "3"]);
     let config =
         "scrape_configs:\n- job_name: a\n  relabel_configs:\n  - {action: keep, regx: a}\n";
-    refused(engine, config, &["regx", "4"]);
+    refused(config, &["regx", "4"]);
 }
 
 #[test]
 fn bad_values() {
-    let Some(engine) = subject() else { return };
-    refused(
-        engine,
-        "global: {scrape_interval: 5 parsecs}\n",
-        &["5 parsecs"],
-    );
+    let config = "global: {scrape_interval: 5 parsecs}\n";
+    refused(config, &["5 parsecs"]);
     let config = "scrape_configs:\n- {job_name: a, scrape_interval: 1s, scrape_timeout: 2s}\n";
-    refused(engine, config, &["timeout", "a"]);
+    refused(config, &["timeout", "a"]);
     let config = "scrape_configs:\n- {job_name: twin}\n- {job_name: twin}\n";
-    refused(engine, config, &["twin"]);
+    refused(config, &["twin"]);
     let config = "scrape_configs:\n- job_name: a\n  relabel_configs: [{regex: 'a(', action: keep, \
                   source_labels: [x]}]\n";
-    refused(engine, config, &["a("]);
+    refused(config, &["a("]);
     let config = "scrape_configs:\n- job_name: a\n  relabel_configs: [{action: explode}]\n";
-    refused(engine, config, &["explode"]);
-    refused(
-        engine,
-        "remote_write: [{url: 'not a url:'}]\n",
-        &["not a url:"],
-    );
-    refused(
-        engine,
-        "scrape_configs: [{metrics_path: /x}]\n",
-        &["job_name"],
-    );
+    refused(config, &["explode"]);
+    refused("remote_write: [{url: 'not a url:'}]\n", &["not a url:"]);
+    let config = "scrape_configs: [{metrics_path: /x}]\n";
+    refused(config, &["job_name"]);
 }
 
 #[test]
 fn keys_of_prometheus_that_are_not_supported_are_refused_by_name() {
-    let Some(engine) = ringscrape() else { return };
+    if ringscrape().is_none() {
+        return;
+    }
     let config = "\nscrape_configs: [{job_name: a, oci_sd_configs: [key_passphrase: x]}]\n";
-    refused(engine, config, &["`key_passphrase` is not supported", "2"]);
+    refused(config, &["`key_passphrase` is not supported", "2"]);
 }
 
 #[test]
 fn the_file_of_a_server_runs_and_what_is_not_done_is_named() {
     let Some(engine) = ringscrape() else { return };
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
     let config = "rule_files: [a.yml]\nalerting: {alertmanagers: [{static_configs: []}]}\n";
-    let mut running = Running::start(engine, dir.path(), config, &[]);
-    running.wait_ready();
-    let log = running.process.log();
-    for named in ["rules are not evaluated", "alerts are not sent"] {
-        assert!(log.contains(named), "{log}");
-    }
+    let running = Running::start_temp(engine, config, &[]).ready();
+    running.process.wait_for_log("rules are not evaluated");
+    running.process.wait_for_log("alerts are not sent");
 }
 
 #[test]
 fn a_missing_file() {
     let Some(engine) = subject() else { return };
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let file = dir.path().join("nowhere.yml");
     let address = net::free_address();
     let mut running = Running::start_on(engine, dir.path(), Path::new(&file), address, &[]);
     assert!(!running.process.wait(LIMIT).success());
     let log = running.process.wait_for_log("nowhere.yml");
-    assert!(
-        log.contains("nowhere.yml") && log.contains("no such file or directory")
-            || log.contains("No such file or directory"),
-        "{log}"
-    );
+    assert_contains(&log.to_lowercase(), "no such file or directory");
 }
 
 #[test]
 fn an_address_that_is_taken() {
     let Some(engine) = subject() else { return };
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let file = dir.path().join("config.yml");
-    std::fs::write(&file, "global: {}\n").expect("cannot write a configuration file");
+    write_file(&file, "global: {}\n");
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address");
     let mut running = Running::start_on(engine, dir.path(), &file, address, &[]);
     assert!(!running.process.wait(LIMIT).success());
     let log = running.process.log();
-    assert!(log.contains(&address.to_string()), "{log}");
+    assert_contains(&log, &address.to_string());
 }

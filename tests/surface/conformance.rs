@@ -17,23 +17,22 @@ use std::time::{Duration, Instant};
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::recorder::STALE_BITS;
 use ringscrape_tests::write_request_v2::{self as v2, Series};
-use tempfile::TempDir;
 
-use self::run::{CONTENT_TYPE, FAILING, FIRST, SECOND, Seen};
+use self::run::{CONTENT_TYPE, FAILING, Seen, V1_RUN, V2_RUN};
 use crate::{LIMIT, ringscrape};
 
-/// Looks at every request of the first run, and at its message.
+/// Looks at every request of the run with 2.0, and at its message.
 fn every_request(look: impl Fn(&Seen, &v2::Request)) {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     assert!(run.seen.len() > 10, "{} requests", run.seen.len());
     for seen in &run.seen {
         look(seen, &seen.decoded());
     }
 }
 
-/// Looks at every series of the first run that was taken, and at its labels.
+/// Looks at every series of the run with 2.0 that was taken, and at its labels.
 fn every_series(look: impl Fn(&[(String, String)], &Series)) {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let all = run.series();
     assert!(all.len() > 20, "{} series", all.len());
     for (labels, series) in all {
@@ -77,6 +76,8 @@ fn the_reserved_headers_are_sent() {
             let count = headers.filter(|(have, _)| have == name).count();
             assert_eq!(count, 1, "{name}");
         }
+        assert_eq!(seen.request.header("content-encoding"), Some("snappy"));
+        assert_eq!(seen.request.header("content-type"), Some(CONTENT_TYPE));
         assert_eq!(seen.request.header("x-own"), Some("mine"));
     });
 }
@@ -92,28 +93,17 @@ fn reserved_headers_cannot_be_configured() {
     ] {
         let config =
             format!("remote_write:\n- url: http://127.0.0.1:9/\n  headers: {{{name}: x}}\n");
-        let dir = TempDir::new().expect("cannot make a temporary directory");
-        let mut running = Running::start(engine, dir.path(), &config, &[]);
+        let mut running = Running::start_temp(engine, &config, &[]);
         assert!(!running.process.wait(LIMIT).success(), "{name} is accepted");
         running.process.wait_for_log(name);
     }
 }
 
 #[test]
-fn the_content_encoding_is_snappy() {
-    every_request(|seen, _| assert_eq!(seen.request.header("content-encoding"), Some("snappy")));
-}
-
-#[test]
-fn the_content_type_names_the_message() {
-    every_request(|seen, _| assert_eq!(seen.request.header("content-type"), Some(CONTENT_TYPE)));
-}
-
-#[test]
 fn the_version_is_2_0_0_and_to_receivers_of_1_0_it_is_0_1_0() {
     const VERSION: &str = "x-prometheus-remote-write-version";
     every_request(|seen, _| assert_eq!(seen.request.header(VERSION), Some("2.0.0")));
-    let Some(first) = &*FIRST else { return };
+    let Some(first) = &*V1_RUN else { return };
     let snappy = first.seen.iter().filter(|seen| {
         let plain = seen.request.header("content-type") == Some("application/x-protobuf");
         plain && seen.request.header("content-encoding") == Some("snappy")
@@ -139,7 +129,7 @@ fn the_user_agent_names_the_sender_and_its_version() {
 
 #[test]
 fn the_body_of_a_success_is_ignored() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     // Each success came with a text that reads as an error.
     let mut taken = BTreeSet::new();
     for seen in run.seen.iter().filter(|seen| seen.status == 200) {
@@ -152,13 +142,13 @@ fn the_body_of_a_success_is_ignored() {
 
 #[test]
 fn nothing_is_taken_for_unwritten_when_a_1_0_message_is_answered_without_headers() {
-    let Some(first) = &*FIRST else { return };
+    let Some(first) = &*V1_RUN else { return };
     assert_eq!(first.failed, 0.0);
 }
 
 #[test]
 fn what_is_refused_with_4xx_is_not_sent_again_as_it_was() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let at = run.seen.iter().position(|seen| seen.status == 400);
     let (refused, later) = run.seen[at.expect("one is refused")..]
         .split_first()
@@ -171,7 +161,7 @@ fn what_is_refused_with_4xx_is_not_sent_again_as_it_was() {
 
 #[test]
 fn a_5xx_is_retried() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     for failed in &run.seen[FAILING] {
         assert_eq!(failed.status, 500);
         let body = &failed.request.body;
@@ -182,7 +172,7 @@ fn a_5xx_is_retried() {
 
 #[test]
 fn retries_back_off() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let mut attempts: BTreeMap<&Vec<u8>, Vec<Instant>> = BTreeMap::new();
     for seen in &run.seen {
         attempts
@@ -259,7 +249,7 @@ fn references_point_to_symbols_that_are_there() {
 
 #[test]
 fn the_complete_set_of_labels_goes_with_each_sample() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let labels = run.series().into_iter().map(|(labels, _)| labels);
     let done = labels.filter(|labels| labels.iter().any(|(_, value)| value == "done_total"));
     let names = |labels: Vec<(String, String)>| labels.into_iter().map(|(name, _)| name);
@@ -273,32 +263,19 @@ fn the_complete_set_of_labels_goes_with_each_sample() {
 }
 
 #[test]
-fn label_names_are_not_repeated() {
+fn labels_are_sorted_unique_and_not_empty() {
     every_series(|labels, _| {
-        let distinct: BTreeSet<_> = labels.iter().map(|(name, _)| name).collect();
-        assert_eq!(distinct.len(), labels.len(), "{labels:?}");
-    });
-}
-
-#[test]
-fn label_names_are_sorted() {
-    every_series(|labels, _| assert!(labels.is_sorted_by_key(|(name, _)| name), "{labels:?}"));
-}
-
-#[test]
-fn no_label_name_or_value_is_empty() {
-    // `empty=""` is exposed.
-    every_series(|labels, _| {
-        let empty = labels
-            .iter()
-            .any(|(name, value)| name.is_empty() || value.is_empty());
-        assert!(!empty, "{labels:?}");
+        assert!(labels.is_sorted_by(|a, b| a.0 < b.0), "{labels:?}");
+        // `empty=""` is exposed.
+        for (name, value) in labels {
+            assert!(!name.is_empty() && !value.is_empty(), "{labels:?}");
+        }
     });
 }
 
 #[test]
 fn names_and_values_are_utf_8() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     // The decoder takes nothing else.
     let mut labels = run.series().into_iter().flat_map(|(labels, _)| labels);
     assert!(labels.any(|label| label == ("a".to_owned(), "größer".to_owned())));
@@ -308,7 +285,7 @@ fn names_and_values_are_utf_8() {
 
 #[test]
 fn samples_of_a_series_are_sent_in_timestamp_order() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let mut newest: HashMap<Vec<(String, String)>, i64> = HashMap::new();
     for (labels, series) in run.series() {
         let newest = newest.entry(labels).or_insert(i64::MIN);
@@ -321,7 +298,7 @@ fn samples_of_a_series_are_sent_in_timestamp_order() {
 
 #[test]
 fn a_series_that_ends_gets_a_stale_marker() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     // One is no longer exposed, the other's target fails.
     for name in ["gone", "short"] {
         let samples = run.samples(name);
@@ -333,7 +310,7 @@ fn a_series_that_ends_gets_a_stale_marker() {
 
 #[test]
 fn the_stale_marker_is_used_for_nothing_else() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let odd = run.samples("odd");
     let markers = odd
         .iter()
@@ -350,7 +327,7 @@ fn the_stale_marker_is_used_for_nothing_else() {
 
 #[test]
 fn exemplars_have_a_value_and_a_timestamp() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let series = run.series().into_iter().map(|(_, series)| series);
     let exemplars: Vec<_> = series.flat_map(|series| series.exemplars).collect();
     assert!(!exemplars.is_empty());
@@ -364,7 +341,7 @@ fn exemplars_have_a_value_and_a_timestamp() {
 
 #[test]
 fn metadata_goes_with_the_series() {
-    let Some(run) = &*SECOND else { return };
+    let Some(run) = &*V2_RUN else { return };
     let mut kinds = BTreeMap::new();
     for seen in run.seen.iter().filter(|seen| seen.status == 200) {
         let message = seen.decoded();

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use ringscrape_tests::command::{assert_contains, run};
 use ringscrape_tests::engine::{Engine, Running, ringscrape as program};
 use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::process::Process;
 use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::{debian, net, wait};
@@ -24,12 +26,12 @@ struct Setup {
 impl Setup {
     fn new(body: &'static str, files: &[(&str, &str)]) -> Self {
         let setup = Self {
-            dir: TempDir::new().expect("cannot make a temporary directory"),
+            dir: temp_dir(),
             exporter: Exporter::start(move |_| Page::text(body)),
             recorder: Recorder::start(),
         };
         for (name, text) in files {
-            std::fs::write(setup.dir.path().join(name), setup.fill(text)).expect("cannot write");
+            write_file(setup.dir.path().join(name), setup.fill(text));
         }
         setup
     }
@@ -50,14 +52,8 @@ impl Setup {
 
     /// Checks the exit code, and gives the file and the notes.
     fn convert(&self, line: &str, code: i32) -> (String, String) {
-        let output = self
-            .command(program(), &format!("convert {line}"))
-            .output()
-            .expect("it starts");
-        let [file, notes] = [output.stdout, output.stderr]
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        assert_eq!(output.status.code(), Some(code), "{notes}\n{file}");
-        (file, notes)
+        let output = run(&mut self.command(program(), &format!("convert {line}"))).expect(code);
+        (output.stdout, output.stderr)
     }
 
     /// Waits until exactly these series of the exporter have arrived at `path`.
@@ -142,10 +138,7 @@ fn credentials_of_vmagent_go_to_their_url_and_losses_are_named() {
          -memory.allowedPercent=50 -loggerLevel=WARN",
         3,
     );
-    assert!(
-        file.contains("/b\n  authorization:\n    credentials: hush\n"),
-        "{file}"
-    );
+    assert_contains(&file, "/b\n  authorization:\n    credentials: hush\n");
     assert_eq!(
         ["hush", "1500000000B"].map(|text| file.matches(text).count()),
         [1, 2]

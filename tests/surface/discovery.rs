@@ -8,7 +8,6 @@ use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::wait;
 use serde_json::json;
-use tempfile::TempDir;
 
 use crate::{LIMIT, ringscrape};
 
@@ -32,17 +31,12 @@ fn discovered_targets_are_scraped_and_stay_while_their_registry_fails() {
     };
     let config = json!({"scrape_configs": [job("a"), job("b")], "remote_write": [
         {"url": recorder.url("w"), "queue_config": {"batch_send_deadline": "100ms"}}]});
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let mut running = Running::start(engine, dir.path(), &config.to_string(), &[]);
-    running.wait_ready();
-    let log = || running.process.log_tail();
+    let running = Running::start_temp(engine, &config.to_string(), &[]).ready();
     let samples = || recorder.count("w", |sample: &Sample| sample.label("dc") == Some("d"));
-    wait::until("samples arrive", LIMIT, log, || {
-        (samples() > 0).then_some(())
-    });
+    wait::until_true("samples arrive", LIMIT, || samples() > 0);
 
     is_broken.store(true, Relaxed);
-    let source = wait::until("the source fails", LIMIT, log, || {
+    let source = wait::until_some("the source fails", LIMIT, || {
         let source = running.get("/api/v1/discovery").ok()?.json()["data"]["sources"][0].take();
         (source["state"] == "failing").then_some(source)
     });
@@ -53,10 +47,9 @@ fn discovered_targets_are_scraped_and_stay_while_their_registry_fails() {
     );
     assert!(!format!("{source}{}", running.process.log()).contains("hush"));
     let before = samples();
-    wait::until("more samples arrive", LIMIT, log, || {
-        (samples() > before).then_some(())
-    });
-    assert_eq!(running.metric("prometheus_sd_discovered_targets", &[]), 2.0);
+    wait::until_true("more samples arrive", LIMIT, || samples() > before);
+    let discovered = running.wait_for_metric("prometheus_sd_discovered_targets", &[], 2.0);
+    assert_eq!(discovered, 2.0);
     let labels = ["config=\"b\"", "mechanism=\"consul\""];
-    assert!(running.metric("prometheus_sd_refresh_failures_total", &labels) > 0.0);
+    running.wait_for_metric("prometheus_sd_refresh_failures_total", &labels, 1.0);
 }

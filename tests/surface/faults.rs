@@ -10,12 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ringscrape_tests::engine::Running;
+use ringscrape_tests::engine::{Running, sum_of_metric};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::recorder::{Labels, Series, decode};
 use ringscrape_tests::server::{After, Server, answer};
 use ringscrape_tests::wait;
-use tempfile::TempDir;
 
 use crate::ringscrape;
 
@@ -102,21 +101,15 @@ fn receiver(stored: Arc<Mutex<Stored>>) -> Server {
         let poisoned = series
             .iter()
             .any(|one| label(&one.labels, "__name__") == POISON);
-        // It looks at the content only when it takes a request.
-        let takes = !poisoned;
         match fate {
             Fate::Fails => answer(stream, 500, &[], b"on purpose"),
             Fate::Limited => answer(stream, 429, &[("Retry-After", "1")], b"slowly"),
-            Fate::Late(taken) => {
-                if taken && takes {
+            Fate::Late(taken) | Fate::Closed(taken) => {
+                if taken && !poisoned {
                     lock()?.take(series, false);
                 }
-                std::thread::sleep(TOO_LATE);
-                Ok(After::Close)
-            }
-            Fate::Closed(taken) => {
-                if taken && takes {
-                    lock()?.take(series, false);
+                if matches!(fate, Fate::Late(_)) {
+                    std::thread::sleep(TOO_LATE);
                 }
                 Ok(After::Close)
             }
@@ -183,25 +176,18 @@ fn all_but_the_poison_arrives_once_through_every_fault() {
     });
     let stored = Arc::new(Mutex::new(Stored::default()));
     let server = receiver(stored.clone());
-    let mut config = format!(
+    let config = format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms}}\n\
          remote_write:\n- url: http://{}/w\n  remote_timeout: {}s\n  send_exemplars: true\n\
          \x20 metadata_config: {{send: false}}\n\
          \x20 queue_config: {{batch_send_deadline: 100ms, max_samples_per_send: 300, \
          max_backoff: 500ms}}\n\
-         scrape_configs:\n- job_name: one\n  static_configs:\n",
+         scrape_configs:\n- job_name: one\n  static_configs: {}\n",
         server.address(),
         TIMEOUT.as_secs(),
+        exporter.static_configs(TARGETS, "t")
     );
-    for target in 0..TARGETS {
-        let address = exporter.address();
-        let _ = writeln!(
-            config,
-            "  - {{targets: ['{address}'], labels: {{t: '{target}', __metrics_path__: /{target}}}}}"
-        );
-    }
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
+    let mut running = Running::start_temp(engine, &config, &[]);
     let look = || stored.lock().expect("BUG: never poisoned");
     let expected = (TARGETS * SERIES) as usize;
     let state = || {
@@ -216,12 +202,15 @@ fn all_but_the_poison_arrives_once_through_every_fault() {
         let stored = look();
         (complete(&stored) == expected && stored.refused > 0).then_some(())
     });
-    let refused = running.metric(
-        "ringscrape_remote_storage_samples_refused_total",
-        &["cause=\"refused\""],
-    );
-    let other = running.metric("prometheus_remote_storage_samples_failed_total", &[]) - refused;
-    let log = running.process.log();
+    // Both counters keep rising, so they are compared within one page.
+    let refused = wait::until_some("only refused samples have failed", limit, || {
+        let page = running.metrics();
+        let name = "ringscrape_remote_storage_samples_refused_total";
+        let refused = sum_of_metric(&page, name, &["cause=\"refused\""]);
+        let failed = sum_of_metric(&page, "prometheus_remote_storage_samples_failed_total", &[]);
+        (refused >= 1.0 && failed == refused).then_some(refused)
+    });
+    running.process.wait_for_log(POISON);
     assert!(running.process.terminate(Duration::from_secs(60)).success());
     let stored = look();
     eprintln!(
@@ -230,16 +219,7 @@ fn all_but_the_poison_arrives_once_through_every_fault() {
         stored.fates
     );
     assert_eq!(stored.malformed, [""; 0]);
-    let disorder = disorder(&stored);
-    assert_eq!(
-        disorder.iter().take(5).collect::<Vec<_>>(),
-        [""; 0],
-        "{} in all",
-        disorder.len()
-    );
-    assert!(refused >= 1.0, "the poison is counted");
-    assert_eq!(other, 0.0, "nothing else is given up");
-    assert!(log.contains(POISON), "{log}");
+    assert_eq!(disorder(&stored).first(), None);
     for kind in [
         Fate::Fails,
         Fate::Limited,

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::{net, wait};
-use tempfile::TempDir;
 
 use crate::LIMIT;
 
@@ -173,7 +173,7 @@ fn write_forms(dir: &Path, address: &str) -> (String, BTreeMap<String, String>) 
                - {source_labels: [__meta_filepath], regex: '.*/(.*)', target_label: job}\n";
     for (number, (list, (how, save), ending)) in files.into_iter().enumerate() {
         let name = format!("file{number}.{ending}");
-        std::fs::write(dir.join(&name), save(&format!("{list}\n"))).expect("a file");
+        write_file(dir.join(&name), save(&format!("{list}\n")));
         forms.insert(name, format!("{how}: {list}"));
     }
     (config, forms)
@@ -203,20 +203,18 @@ fn every_way_of_writing_gives_the_targets_that_prometheus_finds() {
     if !Engine::Agent.is_there() {
         return;
     }
-    let dir = TempDir::new().expect("a folder");
+    let dir = temp_dir();
     let (config, forms) = write_forms(dir.path(), &net::free_address().to_string());
     assert!(forms.len() >= 400, "{} forms", forms.len());
     let start = |engine, (how, save): &Saving| {
-        let (file, storage) = (dir.path().join(how), TempDir::new().expect("a folder"));
-        std::fs::write(&file, save(&config)).expect("a file");
-        let mut running =
-            Running::start_on(engine, storage.path(), &file, net::free_address(), &[]);
-        running.wait_ready();
+        let (file, storage) = (dir.path().join(how), temp_dir());
+        write_file(&file, save(&config));
+        let running =
+            Running::start_on(engine, storage.path(), &file, net::free_address(), &[]).ready();
         (running, storage)
     };
     let (reference, _storage) = start(Engine::Agent, &SAVINGS[0]);
-    let state = || reference.process.log_tail();
-    let expected = wait::until("Prometheus has read all forms", 2 * LIMIT, state, || {
+    let expected = wait::until_some("Prometheus has read all forms", 2 * LIMIT, || {
         Some(targets(&reference)).filter(|found| found.len() == forms.len())
     });
     drop(reference);

@@ -12,7 +12,6 @@ use ringscrape_tests::families::{
 use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::recorder::{Histogram, Recorder, STALE_BITS};
 use ringscrape_tests::wait;
-use tempfile::TempDir;
 
 use crate::{LIMIT, ringscrape};
 
@@ -122,17 +121,13 @@ fn run(engine: Engine) -> (Outcome, String) {
     let exporter = Exporter::start(move |scrape| {
         let accept = scrape.request.header("accept").unwrap_or_default();
         accept.clone_into(&mut seen.lock().expect("BUG: never poisoned"));
-        let page = Page {
-            content_type: CONTENT_TYPE.to_owned(),
-            ..Page::text(body(scrape.number <= SCRAPES))
-        };
+        let page = Page::text(body(scrape.number <= SCRAPES)).typed(CONTENT_TYPE);
         match scrape.number % 2 {
             0 => page.with(Fault::Gzip),
             _ => page,
         }
     });
     let recorder = Recorder::start();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
     let (own, extra): (_, &[&str]) = match engine {
         Engine::Ringscrape => ("  scrape_native_histograms: true\n", &[]),
         Engine::Agent => ("", &["--enable-feature=native-histograms"]),
@@ -146,16 +141,10 @@ fn run(engine: Engine) -> (Outcome, String) {
         recorder.url("w"),
         exporter.address(),
     );
-    let mut running = Running::start(engine, dir.path(), &config, extra);
-    let is_marker = |name: &'static str| {
-        recorder.count("w", |sample| sample.name() == name && sample.is_stale()) > 0
-    };
-    wait::until(
-        "the last histograms have ended",
-        LIMIT,
-        || running.process.log_tail(),
-        || (is_marker("gone") && is_marker("gauge_h")).then_some(()),
-    );
+    let mut running = Running::start_temp(engine, &config, extra);
+    for name in ["gone", "gauge_h"] {
+        recorder.wait_for("w", 1, |sample| sample.name() == name && sample.is_stale());
+    }
     assert!(running.process.terminate(LIMIT).success());
     assert_eq!(recorder.violations(), [""; 0]);
     let mut outcome = Outcome::new();
@@ -210,11 +199,7 @@ fn promql_finds_quantiles_of_native_histograms() {
         return;
     };
     let address = receiver.address;
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let exporter = Exporter::start(|_| Page {
-        content_type: CONTENT_TYPE.to_owned(),
-        ..Page::text(body(true))
-    });
+    let exporter = Exporter::start(|_| Page::text(body(true)).typed(CONTENT_TYPE));
     let config = format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms, scrape_native_histograms: true}}\n\
          remote_write:\n- url: http://{address}/api/v1/write\n  send_native_histograms: true\n\
@@ -222,7 +207,7 @@ fn promql_finds_quantiles_of_native_histograms() {
          scrape_configs:\n- job_name: one\n  static_configs: [{{targets: ['{}']}}]\n",
         exporter.address(),
     );
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
+    let mut running = Running::start_temp(engine, &config, &[]);
     let query = |expression| Some(receiver.samples(expression).first()?.1);
     let count = "histogram_count(h_native)";
     let state = || format!("{:?}\n{}", query(count), receiver.process.log_tail());

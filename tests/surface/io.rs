@@ -9,12 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use ringscrape_tests::engine::{ringscrape as program, sum_of_metric};
-use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::engine::{Running, ringscrape as program};
+use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::process::Process;
 use ringscrape_tests::recorder::Recorder;
-use ringscrape_tests::{http, net, wait};
-use tempfile::TempDir;
 
 use crate::{LIMIT, one_job, ringscrape};
 
@@ -55,10 +54,8 @@ fn command_on(host: Host) -> Command {
 
 #[test]
 fn samples_pass_wherever_io_uring_is_refused() {
-    if ringscrape().is_none() {
-        return;
-    }
-    let exporter = Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number)));
+    let Some(engine) = ringscrape() else { return };
+    let exporter = Exporter::counting();
     for (host, choice, expected) in [
         (Host::Open, "auto", "uring"),
         (Host::Open, "uring", "uring"),
@@ -67,70 +64,27 @@ fn samples_pass_wherever_io_uring_is_refused() {
         (Host::LittleLocked, "auto", "epoll"),
     ] {
         let recorder = Recorder::start();
-        let dir = TempDir::new().expect("cannot make a temporary directory");
-        let config = dir.path().join("config.yml");
-        let text = one_job(&recorder.url("w"), &exporter.address().to_string());
-        std::fs::write(&config, text).expect("cannot write a configuration");
-        let address = net::free_address();
+        let config = one_job(&recorder.url("w"), exporter.address());
         let mut command = command_on(host);
-        command.arg("run").arg(format!("--io={choice}"));
-        command.arg(format!("--config.file={}", config.display()));
-        command.arg(format!(
-            "--storage.path={}",
-            dir.path().join("data").display()
-        ));
-        command.arg(format!("--web.listen-address={address}"));
-        let mut process = Process::spawn("ringscrape", &mut command);
-        let sent = || recorder.count("w", |sample| sample.name() == "x" && !sample.is_stale());
-        wait::until(
-            "samples arrive",
-            LIMIT,
-            || process.log_tail(),
-            || (sent() >= 3).then_some(()),
-        );
-        let metrics = http::get(address, "/metrics").expect("an answer").text();
-        let label = format!("io=\"{expected}\"");
-        let shown = sum_of_metric(&metrics, "ringscrape_io_info", &[&label]);
-        assert_eq!(
-            shown,
-            1.0,
-            "{host:?}, --io={choice}: {}",
-            process.log_tail()
-        );
-        let status = process.terminate(Duration::from_secs(30));
-        assert!(status.success(), "{host:?}: {}", process.log_tail());
-        assert_eq!(
-            process.log().contains("do without io_uring"),
-            host != Host::Open,
-            "{}",
-            process.log_tail()
-        );
+        command.args(["run", "--io", choice]);
+        let mut running = Running::start_command(engine, command, &config);
+        recorder.wait_for("w", 3, |sample| sample.name() == "x" && !sample.is_stale());
+        let shown = running.metric("ringscrape_io_info", &[&format!("io=\"{expected}\"")]);
+        assert_eq!(shown, 1.0, "{host:?}, --io={choice}");
+        assert!(running.process.terminate(LIMIT).success(), "{host:?}");
+        let has_warned = running.process.log().contains("do without io_uring");
+        assert_eq!(has_warned, host != Host::Open, "{host:?}");
     }
 }
 
 #[test]
 fn io_uring_that_is_asked_for_and_refused_ends_the_start_with_the_reason() {
-    if ringscrape().is_none() {
-        return;
-    }
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = dir.path().join("config.yml");
-    std::fs::write(&config, "scrape_configs: []\n").expect("cannot write a configuration");
+    let Some(engine) = ringscrape() else { return };
     let mut command = command_on(Host::Filtered);
-    command.args(["run", "--io=uring", "--web.listen-address=127.0.0.1:0"]);
-    command.arg(format!("--config.file={}", config.display()));
-    command.arg(format!(
-        "--storage.path={}",
-        dir.path().join("data").display()
-    ));
-    let mut process = Process::spawn("ringscrape", &mut command);
-    let status = process.wait(LIMIT);
-    assert_eq!(status.code(), Some(1), "{}", process.log());
-    assert!(
-        process.log().contains("refuses io_uring_setup"),
-        "{}",
-        process.log()
-    );
+    command.args(["run", "--io=uring"]);
+    let mut running = Running::start_command(engine, command, "scrape_configs: []\n");
+    assert_eq!(running.process.wait(LIMIT).code(), Some(1));
+    assert_contains(&running.process.log(), "refuses io_uring_setup");
 }
 
 #[test]
@@ -185,36 +139,22 @@ impl Drop for Group {
 
 #[test]
 fn there_are_as_many_shards_as_the_quota_of_cpu_time_has_whole_cores() {
-    if ringscrape().is_none() {
-        return;
-    }
+    let Some(engine) = ringscrape() else { return };
     let Some(group) = Group::new() else {
         eprintln!("skipped: no control group with a quota can be made here");
         return;
     };
     let recorder = Recorder::start();
-    let exporter = Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number)));
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = dir.path().join("config.yml");
-    let text = one_job(&recorder.url("w"), &exporter.address().to_string());
-    std::fs::write(&config, text).expect("cannot write a configuration");
+    let exporter = Exporter::counting();
+    let config = one_job(&recorder.url("w"), exporter.address());
     let mut command = Command::new("sh");
     command
         .args(["-c", "echo $$ >\"$1\"; shift; exec \"$@\"", "sh"])
         .arg(group.0.join("cgroup.procs"))
         .arg(program())
-        .arg("run")
-        .arg(format!("--config.file={}", config.display()))
-        .arg(format!("--storage.path={}/data", dir.path().display()))
-        .arg(format!("--web.listen-address={}", net::free_address()));
-    let mut process = Process::spawn("ringscrape", &mut command);
-    wait::until(
-        "samples arrive",
-        LIMIT,
-        || process.log_tail(),
-        || (recorder.requests().0 > 0).then_some(()),
-    );
-    let log = process.wait_for_log("shards=1 ");
-    assert!(log.contains("shards=1 "), "{log}");
-    assert!(process.terminate(LIMIT).success());
+        .arg("run");
+    let mut running = Running::start_command(engine, command, &config);
+    recorder.wait_for("w", 1, |_| true);
+    running.process.wait_for_log("shards=1 ");
+    assert!(running.process.terminate(LIMIT).success());
 }

@@ -6,13 +6,13 @@ mod monitors;
 mod real;
 mod roles;
 
+use std::time::Duration;
+
 use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::files::write_file;
 use ringscrape_tests::kubernetes::{ApiServer, Prometheus};
 use ringscrape_tests::wait;
 use serde_json::Value;
-use std::cell::RefCell;
-use std::time::Duration;
-use tempfile::TempDir;
 
 /// Longer than the longest backoff, and than it takes to notice a dead watch.
 const LIMIT: Duration = Duration::from_secs(90);
@@ -37,30 +37,22 @@ fn job_at(api: &ApiServer, name: &str, keys: &str) -> String {
 
 struct Agent {
     running: Running,
-    _dir: TempDir,
 }
 
 impl Agent {
     fn start(jobs: &str) -> Self {
-        Self::start_with(jobs, &|dir, text| {
-            Running::start(Engine::Ringscrape, dir, text, &[])
-        })
+        let config = format!("scrape_configs:\n{jobs}");
+        let running = Running::start_temp(Engine::Ringscrape, &config, &[]).ready();
+        Self { running }
     }
 
     fn prometheus(program: &Prometheus, jobs: &str) -> Self {
-        Self::start_with(jobs, &|dir, text| program.start(dir, text))
-    }
-
-    fn start_with(jobs: &str, start: &dyn Fn(&std::path::Path, &str) -> Running) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
-        let mut running = start(dir.path(), &format!("scrape_configs:\n{jobs}"));
-        running.wait_ready();
-        Self { running, _dir: dir }
+        let running = program.start(&format!("scrape_configs:\n{jobs}")).ready();
+        Self { running }
     }
 
     fn reload(&mut self, jobs: &str) {
-        std::fs::write(&self.running.config, format!("scrape_configs:\n{jobs}"))
-            .expect("the file is written");
+        write_file(&self.running.config, format!("scrape_configs:\n{jobs}"));
         self.running.process.signal(libc::SIGHUP);
     }
 
@@ -90,34 +82,17 @@ impl Agent {
     }
 
     fn until(&self, what: &str, look: &dyn Fn() -> String, is_good: &dyn Fn(&str) -> bool) {
-        let last = RefCell::new(String::new());
-        let state = || {
-            format!(
-                "it is: {}\n{}",
-                last.borrow(),
-                self.running.process.log_tail()
-            )
-        };
-        wait::until(what, LIMIT, state, || {
-            last.replace(look());
-            is_good(&last.borrow()).then_some(())
-        });
+        wait::until(what, LIMIT, look, || is_good(&look()).then_some(()));
     }
 
     fn expect(&self, job: &str, label: &str, values: &str) {
-        self.until(
-            &format!("{label} of {job} is {values:?}"),
-            &|| self.values(job, label),
-            &|found| found == values,
-        );
+        let what = format!("{label} of {job} is {values:?}");
+        self.until(&what, &|| self.values(job, label), &|found| found == values);
     }
 
     fn expect_error(&self, part: &str) {
-        self.until(
-            &format!("the error has {part:?}"),
-            &|| self.errors(),
-            &|found| found.contains(part),
-        );
+        let what = format!("the error has {part:?}");
+        self.until(&what, &|| self.errors(), &|found| found.contains(part));
     }
 
     fn expect_no_error(&self) {

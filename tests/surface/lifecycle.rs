@@ -1,10 +1,11 @@
 //! Starts, reloads and stops the engine by signal and by HTTP, and checks the effect of each.
 
+use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::Running;
-use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::recorder::{Recorder, Sample};
+use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::recorder::{Answer, Recorder, Sample};
 use ringscrape_tests::{http, net, wait};
-use tempfile::TempDir;
 
 use crate::{LIMIT, one_job, ringscrape, subject};
 
@@ -12,22 +13,18 @@ struct Setup {
     running: Running,
     recorder: Recorder,
     exporter: Exporter,
-    _dir: TempDir,
 }
 
 fn set_up(extra: &[&str]) -> Option<Setup> {
     let engine = subject()?;
-    let exporter = Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number)));
+    let exporter = Exporter::counting();
     let recorder = Recorder::start();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = one_job(&recorder.url("w"), &exporter.address().to_string());
-    let mut running = Running::start(engine, dir.path(), &config, extra);
-    running.wait_ready();
+    let config = one_job(&recorder.url("w"), exporter.address());
+    let running = Running::start_temp(engine, &config, extra).ready();
     Some(Setup {
         running,
         recorder,
         exporter,
-        _dir: dir,
     })
 }
 
@@ -40,25 +37,17 @@ impl Setup {
 
     fn wait_for(&mut self, job: &str, more: usize) {
         let wanted = self.count(job) + more;
-        let found = wait::within(LIMIT, || {
+        wait::until_true(&format!("{job} has {wanted} samples"), LIMIT, || {
             assert!(self.running.process.is_alive(), "the engine ended");
-            (self.count(job) >= wanted).then_some(())
+            self.count(job) >= wanted
         });
-        assert!(
-            found.is_some(),
-            "{} samples of {job}, not {wanted}",
-            self.count(job)
-        );
     }
 
     /// Replaces the configuration by one whose job has another name.
     fn write(&self, job: &str) {
-        let config = one_job(
-            &self.recorder.url("w"),
-            &self.exporter.address().to_string(),
-        );
+        let config = one_job(&self.recorder.url("w"), self.exporter.address());
         let config = config.replace("job_name: one", &format!("job_name: {job}"));
-        std::fs::write(&self.running.config, config).expect("cannot write a configuration");
+        write_file(&self.running.config, config);
     }
 
     fn is_last_reload_good(&self) -> bool {
@@ -81,10 +70,10 @@ fn ready_and_healthy() {
     let answer = setup.running.get("/nowhere").expect("an answer");
     assert_eq!(answer.status, 404);
     let page = setup.running.get("/metrics").expect("metrics");
-    let kind = page.headers.iter().find(|(name, _)| name == "content-type");
     assert!(
-        kind.is_some_and(|(_, value)| value.starts_with("text/plain")),
-        "{kind:?}"
+        page.header("content-type")
+            .unwrap()
+            .starts_with("text/plain")
     );
 }
 
@@ -96,10 +85,13 @@ fn reload_by_signal_and_by_post() {
     setup.running.process.signal(libc::SIGHUP);
     setup.wait_for("two", 1);
     setup.write("three");
-    let answer = http::post(setup.running.address, "/-/reload").expect("an answer");
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    setup.running.send("POST", "/-/reload", "").expect(200);
     setup.wait_for("three", 1);
     assert!(setup.is_last_reload_good());
+    // A staleness marker follows the last sample of the removed job, which may be on another shard.
+    setup
+        .recorder
+        .wait_for("w", 1, |s| s.label("job") == Some("two") && s.is_stale());
     let before = setup.count("two");
     setup.wait_for("three", 2);
     assert_eq!(setup.count("two"), before, "the former job goes on");
@@ -109,14 +101,9 @@ fn reload_by_signal_and_by_post() {
 fn a_bad_file_keeps_the_old_configuration_running() {
     let Some(mut setup) = set_up(&[]) else { return };
     setup.wait_for("one", 1);
-    std::fs::write(&setup.running.config, "global: {}\nscrape_confugs: []\n").expect("written");
-    let answer = http::post(setup.running.address, "/-/reload").expect("an answer");
+    let answer = setup.running.reload("global: {}\nscrape_confugs: []\n");
     assert!(answer.status >= 400, "{}", answer.status);
-    assert!(
-        answer.text().contains("scrape_confugs"),
-        "{}",
-        answer.text()
-    );
+    assert_contains(&answer.text(), "scrape_confugs");
     setup.wait_for("one", 2);
     assert!(!setup.is_last_reload_good());
     setup.running.process.signal(libc::SIGHUP);
@@ -131,18 +118,12 @@ fn a_bad_file_keeps_the_old_configuration_running() {
 #[test]
 fn reload_over_http_is_closed_by_default() {
     let Some(engine) = subject() else { return };
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let file = dir.path().join("config.yml");
-    std::fs::write(&file, "global: {}\n").expect("cannot write a configuration file");
-    let mut running = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]);
-    running.wait_ready();
-    let answer = http::post(running.address, "/-/reload").expect("an answer");
-    assert_eq!(answer.status, 403, "{}", answer.text());
-    assert!(
-        answer.text().to_lowercase().contains("lifecycle"),
-        "{}",
-        answer.text()
-    );
+    write_file(&file, "global: {}\n");
+    let running = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]).ready();
+    let answer = running.send("POST", "/-/reload", "").expect(403);
+    assert_contains(&answer.text().to_lowercase(), "lifecycle");
 }
 
 #[test]
@@ -182,36 +163,18 @@ fn graceful_stop_by_either_signal_sends_all_and_ends_with_0() {
 #[test]
 fn graceful_stop_with_the_receiver_away_loses_nothing() {
     let Some(engine) = ringscrape() else { return };
-    let exporter = Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number)));
+    let exporter = Exporter::counting();
     let address = net::free_address();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = one_job(
-        &format!("http://{address}/w"),
-        &exporter.address().to_string(),
-    );
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    let host = exporter.address().ip();
-    let scraped = || (exporter.count(host, "/metrics") >= 3).then_some(());
-    wait::until(
-        "three scrapes were made",
-        LIMIT,
-        || running.process.log_tail(),
-        scraped,
-    );
+    let config = one_job(&format!("http://{address}/w"), exporter.address());
+    let mut running = Running::start_temp(engine, &config, &[]);
+    exporter.wait_for_scrapes(3);
     let status = running.process.terminate(LIMIT * 3);
     assert!(status.success(), "{status}");
-    let recorder = Recorder::scripted_on(address.port(), |_| {
-        ringscrape_tests::recorder::Answer::status(204)
-    });
-    let _running = Running::start(engine, dir.path(), &config, &[]);
+    let recorder = Recorder::scripted_on(address.port(), |_| Answer::status(204));
+    running.restart();
     let first = |sample: &Sample| sample.name() == "x" && sample.value() == 1.0;
-    let state = || format!("{} samples arrived", recorder.count("w", |_| true));
-    wait::until(
-        "the first scrape of the former run arrives",
-        LIMIT,
-        state,
-        || (recorder.count("w", first) == 1).then_some(()),
-    );
+    recorder.wait_for("w", 1, first);
+    assert_eq!(recorder.count("w", first), 1);
 }
 
 #[test]

@@ -26,10 +26,11 @@ mod version2;
 mod victoria;
 mod web_flags;
 
-use std::path::Path;
 use std::time::Duration;
 
-use ringscrape_tests::engine::Engine;
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::recorder::Recorder;
 
 /// How long anything may take here.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -46,7 +47,7 @@ fn ringscrape() -> Option<Engine> {
 }
 
 /// A configuration with one job that scrapes `target` each second and writes to `url`.
-fn one_job(url: &str, target: &str) -> String {
+fn one_job(url: &str, target: impl std::fmt::Display) -> String {
     format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms}}\n\
          remote_write:\n- url: {url}\n  queue_config: {{batch_send_deadline: 100ms}}\n\
@@ -54,17 +55,8 @@ fn one_job(url: &str, target: &str) -> String {
     )
 }
 
-/// Resident memory of a process, bytes.
-fn resident_bytes(id: u32) -> u64 {
-    let text = std::fs::read_to_string(Path::new("/proc").join(id.to_string()).join("status"));
-    text.unwrap_or_default()
-        .lines()
-        .find_map(|line| {
-            line.strip_prefix("VmRSS:")?
-                .trim()
-                .strip_suffix(" kB")?
-                .parse()
-                .ok()
-        })
-        .map_or(0, |kilobytes: u64| kilobytes * 1024)
+/// Starts `engine` with one job that scrapes `exporter` and writes to the path `w` of `recorder`.
+fn start_between(engine: Engine, exporter: &Exporter, recorder: &Recorder) -> Running {
+    let config = one_job(&recorder.url("w"), exporter.address());
+    Running::start_temp(engine, &config, &[]).ready()
 }

@@ -6,11 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use ringscrape_tests::command::run;
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::process::Process;
+use ringscrape_tests::files::write_file;
+use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::recorder::{Answer, Recorder};
-use ringscrape_tests::{debian, http, net, wait};
+use ringscrape_tests::{debian, net, wait};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -97,74 +99,50 @@ fn shipped(name: &str) -> String {
     std::fs::read_to_string(Path::new(FOLDER).join(name)).expect("cannot read a shipped file")
 }
 
-struct Prometheus {
-    process: Process,
-    address: std::net::SocketAddr,
+/// Starts a Prometheus that scrapes `running` and evaluates the mixin's alerts and ours.
+fn start_prometheus(running: &Running) -> Option<Prometheus> {
+    let dir = running.dir();
+    let counters = MIXIN_COUNTERS.map(|(name, counter)| {
+        (
+            name,
+            format!("increase(prometheus_{counter}_total{WINDOW}) > 0"),
+        )
+    });
+    let conditions = MIXIN_CONDITIONS.map(|(name, expr)| (name, expr.to_owned()));
+    let rules: Vec<Value> = (counters.iter().chain(&conditions))
+        .map(|(name, expr)| json!({"alert": format!("Prometheus{name}"), "expr": expr}))
+        .collect();
+    let mixin = json!({"groups": [{"name": "mixin", "rules": rules}]});
+    write_file(dir.join("mixin.yml"), mixin.to_string());
+    let own = shipped("alerts.yml")
+        .replace("[5m]", "[5s]")
+        .replace("[10m]", WINDOW);
+    let own = own.replace(" for: ", " # for: ").replace("> 120", "> 3");
+    write_file(dir.join("own.yml"), own);
+    let config = format!(
+        "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\n\
+         rule_files: [mixin.yml, own.yml]\n\
+         scrape_configs: [{{job_name: agent, static_configs: [{{targets: ['{}']}}]}}]\n",
+        running.address
+    );
+    write_file(dir.join("prometheus.yml"), config);
+    Prometheus::with_config(&dir.join("prometheus.yml"), &[])
 }
 
-impl Prometheus {
-    fn start(program: &Path, dir: &Path, running: &Running) -> Self {
-        let counters = MIXIN_COUNTERS.map(|(name, counter)| {
-            (
-                name,
-                format!("increase(prometheus_{counter}_total{WINDOW}) > 0"),
-            )
-        });
-        let conditions = MIXIN_CONDITIONS.map(|(name, expr)| (name, expr.to_owned()));
-        let rules: Vec<Value> = (counters.iter().chain(&conditions))
-            .map(|(name, expr)| json!({"alert": format!("Prometheus{name}"), "expr": expr}))
-            .collect();
-        let mixin = json!({"groups": [{"name": "mixin", "rules": rules}]});
-        std::fs::write(dir.join("mixin.yml"), mixin.to_string()).expect("cannot write a file");
-        let own = shipped("alerts.yml")
-            .replace("[5m]", "[5s]")
-            .replace("[10m]", WINDOW);
-        let own = own.replace(" for: ", " # for: ").replace("> 120", "> 3");
-        std::fs::write(dir.join("own.yml"), own).expect("cannot write a file");
-        let config = format!(
-            "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\n\
-             rule_files: [mixin.yml, own.yml]\n\
-             scrape_configs: [{{job_name: agent, static_configs: [{{targets: ['{}']}}]}}]\n",
-            running.address
-        );
-        std::fs::write(dir.join("prometheus.yml"), config).expect("cannot write a file");
-        let address = net::free_address();
-        let mut command = Command::new(program);
-        command
-            .current_dir(dir)
-            .arg(format!("--web.listen-address={address}"));
-        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]);
-        let process = Process::spawn("prometheus", &mut command);
-        Self { process, address }
-    }
-
-    fn query(&self, query: &str) -> Vec<Value> {
-        let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
-        let answer = http::get(self.address, &format!("/api/v1/query?query={encoded}"));
-        let answer = answer.ok().filter(|answer| answer.status == 200);
-        let result = answer.and_then(|answer| answer.json()["data"]["result"].as_array().cloned());
-        result.unwrap_or_default()
-    }
-
-    fn wait_for_data(&self, query: &str) {
-        let state = || format!("{:?}; {}", self.query("ALERTS"), self.process.log_tail());
-        wait::until(query, LIMIT, state, || self.query(query).pop());
-    }
+fn wait_for_data(prometheus: &Prometheus, query: &str) {
+    let alerts = || format!("{:?}", prometheus.samples("ALERTS"));
+    wait::until(query, LIMIT, alerts, || prometheus.samples(query).pop());
 }
 
 #[test]
 fn alerts_fire_on_faults_and_dashboards_have_data() {
-    let program = debian::program("prometheus", "prometheus");
-    let Some((engine, program)) = crate::ringscrape().zip(program) else {
+    let Some(engine) = crate::ringscrape() else {
         return;
     };
     let exporter = Exporter::start(|scrape| match scrape.request.path() {
         "/metrics" => Page::text("a{b=\"c\"} 1\nd 2\n"),
         "/disorder" => Page::text(format!("a 1\na 2\nb 1 {}\n", 1_000_000 - scrape.number)),
-        _ => Page {
-            status: 500,
-            ..Page::text("")
-        },
+        _ => Page::error(500),
     });
     let receiver = Recorder::judging(|request| match request.path() {
         "/refusing" => Answer::status(400),
@@ -191,30 +169,25 @@ fn alerts_fire_on_faults_and_dashboards_have_data() {
             jobs.concat()
         )
     };
-    let dir = tempfile::tempdir().unwrap();
     let gossip = format!("--cluster.listen-address={}", net::free_address());
     let healthy = config(&[], &["- job_name: invalid\n".to_owned()]);
-    let mut running = Running::start(
-        engine,
-        dir.path(),
-        &healthy,
-        &["--cluster.enabled", &gossip],
-    );
-    let prometheus = Prometheus::start(&program, dir.path(), &running);
-    running.wait_ready();
+    let running = Running::start_temp(engine, &healthy, &["--cluster.enabled", &gossip]).ready();
+    let Some(prometheus) = start_prometheus(&running) else {
+        return;
+    };
 
     for query in MIXIN_PANELS {
-        prometheus.wait_for_data(query);
+        wait_for_data(&prometheus, query);
     }
     let dashboard: Value = serde_json::from_str(&shipped("dashboard.json")).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         if panel["type"] != "row" {
             let query = panel["targets"][0]["expr"].as_str().unwrap();
             let query = query.replace("$job", "agent").replace("$instance", ".+");
-            prometheus.wait_for_data(&query.replace("[$__rate_interval]", WINDOW));
+            wait_for_data(&prometheus, &query.replace("[$__rate_interval]", WINDOW));
         }
     }
-    prometheus.wait_for_data("absent(ALERTS)");
+    wait_for_data(&prometheus, "absent(ALERTS)");
 
     let endpoints = [
         endpoint("refusing", ""),
@@ -242,20 +215,15 @@ fn alerts_fire_on_faults_and_dashboards_have_data() {
              [{{targets: ['{target}']}}, {{targets: ['{target}'], labels: {{a: b}}}}]}}\n"
         ),
     ];
-    for (text, status) in [
-        (config(&endpoints, &jobs), 200),
-        ("wrong: key".to_owned(), 500),
-    ] {
-        std::fs::write(&running.config, text).unwrap();
-        let answer = http::post(running.address, "/-/reload").unwrap();
-        assert_eq!(answer.status, status, "{}", answer.text());
-    }
+    running.reload(&config(&endpoints, &jobs)).expect(200);
+    running.reload("wrong: key").expect(500);
     let mixin = MIXIN_COUNTERS.iter().chain(&MIXIN_CONDITIONS);
     let mixin = mixin.map(|(name, _)| format!("Prometheus{name}"));
     for name in mixin.chain(OWN.map(|name| format!("Ringscrape{name}"))) {
-        prometheus.wait_for_data(&format!(
-            "ALERTS{{alertname='{name}',alertstate='firing'}}[10m]"
-        ));
+        wait_for_data(
+            &prometheus,
+            &format!("ALERTS{{alertname='{name}',alertstate='firing'}}[10m]"),
+        );
     }
 }
 
@@ -265,11 +233,8 @@ fn shipped_rules_pass_promtool_and_use_metrics_that_exist() {
         return;
     };
     let mut command = Command::new(promtool);
-    command
-        .current_dir(FOLDER)
-        .args(["test", "rules", "alerts_test.yml"]);
-    let mut process = Process::spawn("promtool", &mut command);
-    assert!(process.wait(LIMIT).success(), "{}", process.log());
+    command.args(["test", "rules", "alerts_test.yml"]);
+    run(command.current_dir(FOLDER)).expect(0);
 
     let (rules, tested) = (shipped("alerts.yml"), shipped("alerts_test.yml"));
     let documented = include_str!("../../engine/docs/metrics.md");

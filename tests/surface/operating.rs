@@ -1,43 +1,24 @@
 //! Asks a running process what an operator asks, and checks its answers, its log and its stop.
 
-use std::process::Command;
-
-use ringscrape_tests::engine::{self, Engine, Running};
+use ringscrape_tests::command::{assert_contains, cli, run};
+use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::write_file;
 use ringscrape_tests::recorder::{Answer, Recorder};
-use ringscrape_tests::{http, net, wait};
+use ringscrape_tests::{net, wait};
 use serde_json::{Value, json};
 
 use crate::{LIMIT, one_job, ringscrape};
 
 fn data(running: &Running, path: &str) -> Value {
-    let answer = running
-        .get(&format!("/api/v1/{path}"))
-        .expect("the API does not answer");
-    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-    answer.json()["data"].take()
-}
-
-fn wait_until(running: &Running, what: &str, holds: impl Fn() -> bool) {
-    wait::until(
-        what,
-        LIMIT,
-        || running.process.log_tail(),
-        || holds().then_some(()),
-    );
+    let answer = running.send("GET", &format!("/api/v1/{path}"), "");
+    answer.expect(200).json()["data"].take()
 }
 
 /// Whether a command succeeded, and all that it printed.
 fn command(running: &Running, arguments: &[&str]) -> (bool, String) {
-    let address = format!("--address={}", running.address);
-    let output = Command::new(engine::ringscrape())
-        .args(arguments)
-        .arg(address)
-        .output()
-        .expect("cannot run ringscrape");
-    let text = String::from_utf8([output.stdout, output.stderr].concat())
-        .expect("the output is not UTF-8");
-    (output.status.success(), text)
+    let output = run(cli(arguments).arg(format!("--address={}", running.address)));
+    (output.code == Some(0), output.text())
 }
 
 #[test]
@@ -51,16 +32,14 @@ fn metadata_and_status_routes_answer_as_those_of_prometheus() {
         )
     });
     let receiver = Recorder::start();
-    let config = one_job(&receiver.url("w"), &exporter.address().to_string())
+    let config = one_job(&receiver.url("w"), exporter.address())
         + "  basic_auth: {username: me, password: hush}\n";
-    let [(ours, _ours), (theirs, _theirs)] = [Engine::Ringscrape, Engine::Agent].map(|engine| {
-        let dir = tempfile::tempdir().unwrap();
-        let mut running = Running::start(engine, dir.path(), &config, &[]);
-        running.wait_ready();
-        wait_until(&running, "there is metadata", || {
+    let [ours, theirs] = [Engine::Ringscrape, Engine::Agent].map(|engine| {
+        let running = Running::start_temp(engine, &config, &[]).ready();
+        wait::until_true("there is metadata", LIMIT, || {
             data(&running, "metadata")["b"].is_array()
         });
-        (running, dir)
+        running
     });
     for path in [
         "scrape_pools",
@@ -96,16 +75,10 @@ fn metadata_and_status_routes_answer_as_those_of_prometheus() {
         ["true", "info"]
     );
 
-    std::fs::write(&ours.config, "wrong: key").unwrap();
-    http::post(ours.address, "/-/reload").unwrap();
+    ours.reload("wrong: key");
     let info = data(&ours, "status/runtimeinfo");
     assert_eq!(info["reloadConfigSuccess"], false);
-    assert!(
-        info["lastReloadError"]
-            .to_string()
-            .contains("config.yml:1:1"),
-        "{info}"
-    );
+    assert_contains(&info["lastReloadError"].to_string(), "config.yml:1:1");
     let shown = data(&ours, "status/config").to_string();
     assert!(
         shown.contains("username: me") && !shown.contains("hush"),
@@ -131,11 +104,9 @@ fn each_discovered_target_is_explained() {
   - {{source_labels: [env], regex: prod, action: keep}}
 "
     );
-    let dir = tempfile::tempdir().unwrap();
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    running.wait_ready();
+    let running = Running::start_temp(engine, &config, &[]).ready();
     let counts = json!([{"name": "one", "discovered": 5, "active": 1, "dropped": 2, "invalid": 1}]);
-    wait_until(&running, "targets are counted", || {
+    wait::until_true("targets are counted", LIMIT, || {
         data(&running, "discovery/jobs")["jobs"] == counts
     });
     let all = data(&running, "discovery/targets");
@@ -184,24 +155,20 @@ fn a_receiver_that_is_down_is_logged_once_and_not_waited_for_at_a_stop() {
     for job in 0..12 {
         config += &format!("- {{job_name: j{job}, static_configs: [{{targets: ['{target}']}}]}}\n");
     }
-    let dir = tempfile::tempdir().unwrap();
-    let mut running = Running::start(engine, dir.path(), &config, &["--shards=3"]);
-    let scrapes = || running.metric("ringscrape_scrapes_total", &[]);
-    wait_until(&running, "three rounds are scraped", || scrapes() >= 39.0);
+    let mut running = Running::start_temp(engine, &config, &["--shards=3"]);
+    // Three rounds of 13 jobs.
+    running.wait_for_metric("ringscrape_scrapes_total", &[], 39.0);
+    running.process.wait_for_log("takes no requests");
     assert!(running.process.terminate(LIMIT).success());
-    let log = running.process.wait_for_log("takes no requests");
+    let log = running.process.log();
     assert_eq!(log.matches("takes no requests").count(), 1, "{log}");
-    assert!(
-        log.contains("not waiting for receivers that are down"),
-        "{log}"
-    );
+    assert_contains(&log, "not waiting for receivers that are down");
 
     let receiver = Recorder::scripted_on(address.port(), |_| Answer::status(204));
     let (without_jobs, _) = config.split_once("scrape_configs").unwrap();
-    let running = Running::start(engine, dir.path(), without_jobs, &["--shards=3"]);
-    wait_until(&running, "the log is sent", || {
-        receiver.count("w", |one| one.name() == "up") >= 39
-    });
+    write_file(&running.config, without_jobs);
+    running.restart();
+    receiver.wait_for("w", 39, |one| one.name() == "up");
 }
 
 #[test]
@@ -216,21 +183,12 @@ fn a_stored_configuration_shows_its_targets_but_neither_rules_nor_metadata() {
         exporter.address()
     );
     for flags in [&[][..], &["--config.enable-read-api"]] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut running = Running::start(engine, dir.path(), config, flags);
-        running.wait_ready();
-        wait_until(&running, "it is stored", || {
-            let answer = http::send(
-                running.address,
-                "PUT",
-                "/agent/api/v1/config/team",
-                &[],
-                &stored,
-            );
-            answer.is_ok_and(|answer| answer.status < 300)
+        let running = Running::start_temp(engine, config, flags).ready();
+        wait::until_true("it is stored", LIMIT, || {
+            running.put_config("team", &stored).status < 300
         });
         let up = |name: &str| data(&running, &format!("cluster/targets?state=up&config={name}"));
-        wait_until(&running, "its target is up", || up("team")["matched"] == 1);
+        wait::until_true("its target is up", LIMIT, || up("team")["matched"] == 1);
         assert_eq!(up("other")["matched"], 0);
         assert_eq!(data(&running, "metadata"), json!({}));
         let explained = data(&running, "discovery/targets").to_string();

@@ -1,8 +1,8 @@
 //! Takes the README's blocks for a cluster of three, and runs them in a shell as they stand.
 
-use std::process::Command;
-
+use ringscrape_tests::command::{assert_contains, command_in, run};
 use ringscrape_tests::engine::ringscrape;
+use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::{debian, net};
 
 #[test]
@@ -26,20 +26,16 @@ fn the_readme_leads_to_three_nodes_that_send_to_prometheus() {
     let [high, low] = net::free_address().port().to_be_bytes();
     let blocks = blocks.replace("127.0.0.1", &format!("127.{high}.{low}.1"));
     let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{blocks}");
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let built = dir.path().join("target/release");
     std::fs::create_dir_all(&built).unwrap();
     std::os::unix::fs::symlink(ringscrape(), built.join("ringscrape")).unwrap();
 
-    let output = Command::new("bash")
-        .args(["-e", "-c", &script])
-        .env("TMPDIR", dir.path())
-        .current_dir(&dir)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let printed = String::from_utf8_lossy(&output.stdout);
+    let mut bash = command_in(dir.path(), "bash -e -c");
+    let printed = run(bash.arg(script).env("TMPDIR", dir.path()))
+        .expect(0)
+        .stdout;
     for wanted in ["\"30\"]", "node-1", "node-2", "node-3"] {
-        assert!(printed.contains(wanted), "{printed}");
+        assert_contains(&printed, wanted);
     }
 }

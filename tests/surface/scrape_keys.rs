@@ -1,16 +1,16 @@
 //! Runs jobs with the keys and features that change a scrape, and looks at what is received.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use ringscrape_tests::command::{assert_contains, command_in, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page, Scrape};
 use ringscrape_tests::families::{CONTENT_TYPE, COUNTER, HISTOGRAM, Message, family};
 use ringscrape_tests::recorder::{Answer, Histogram, Recorder, Sample};
-use ringscrape_tests::server::{After, Server, answer};
+use ringscrape_tests::server::{Server, answer};
+use ringscrape_tests::wait;
 use ringscrape_tests::write_request_v2::{Series, decode};
-use ringscrape_tests::{http, wait};
-use tempfile::TempDir;
 
 use crate::{LIMIT, one_job};
 
@@ -20,9 +20,8 @@ type Received = Arc<Mutex<Vec<(String, String, Series)>>>;
 /// One exporter, the engine, and a receiver of each version of remote write.
 struct Setup {
     running: Running,
-    first: Recorder,
-    second: Received,
-    dir: TempDir,
+    v1: Recorder,
+    v2: Received,
     _peers: (Exporter, Server),
 }
 
@@ -35,19 +34,16 @@ impl Setup {
         flags: &[&str],
         page: fn(&Scrape<'_>) -> Page,
     ) -> Self {
-        let (exporter, first, second) = (
-            Exporter::start(page),
-            Recorder::start(),
-            Received::default(),
-        );
-        let receiver = second_receiver(second.clone());
+        let exporter = Exporter::start(page);
+        let (v1, v2) = (Recorder::start(), Received::default());
+        let receiver = v2_receiver(v2.clone());
         let queue = "queue_config: {batch_send_deadline: 100ms}";
         let mut config = format!(
             "global:\n  scrape_interval: 1s\n{head}\nremote_write:\n\
              - {{url: '{}', send_native_histograms: true, {queue}}}\n\
              - {{url: 'http://{}/', protobuf_message: io.prometheus.write.v2.Request, {queue}}}\n\
              scrape_configs:\n",
-            first.url("w"),
+            v1.url("w"),
             receiver.address()
         );
         let targets = format!("static_configs: [{{targets: ['{}']}}]", exporter.address());
@@ -55,97 +51,66 @@ impl Setup {
             config +=
                 &format!("- {{job_name: {name}, metrics_path: /{name}, {targets}, {keys}}}\n");
         }
-        let dir = TempDir::new().expect("cannot make a temporary directory");
-        let mut running = Running::start(Engine::Ringscrape, dir.path(), &config, flags);
-        running.wait_ready();
+        let running = Running::start_temp(Engine::Ringscrape, &config, flags).ready();
         Self {
             running,
-            first,
-            second,
-            dir,
+            v1,
+            v2,
             _peers: (exporter, receiver),
         }
-    }
-
-    fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        wait::until(
-            what,
-            LIMIT,
-            || self.running.process.log_tail(),
-            || holds().then_some(()),
-        );
     }
 
     /// What has come by remote write 1.0, without markers, once that is `count` samples or more.
     fn samples(&self, job: &str, name: &str, count: usize) -> Vec<Sample> {
         let is_it =
             |one: &Sample| one.label("job") == Some(job) && one.name() == name && !one.is_stale();
-        self.until(&format!("{name} of {job} arrives"), || {
-            self.first.count("w", is_it) >= count
-        });
-        self.first.samples("w").into_iter().filter(is_it).collect()
+        self.v1.wait_for("w", count, is_it);
+        self.v1.samples("w").into_iter().filter(is_it).collect()
     }
 
     /// What has come by remote write 2.0, once that is `count` series or more.
     fn series(&self, job: &str, name: &str, count: usize) -> Vec<Series> {
         let found = || -> Vec<Series> {
-            let all = self.second.lock().expect("BUG: never poisoned");
+            let all = self.v2.lock().expect("BUG: never poisoned");
             all.iter()
                 .filter(|one| one.0 == job && one.1 == name)
                 .map(|one| one.2.clone())
                 .collect()
         };
-        self.until(&format!("{name} of {job} arrives"), || {
+        wait::until_true(&format!("{name} of {job} arrives"), LIMIT, || {
             found().len() >= count
         });
         found()
     }
 
     fn wait_for_error(&self, text: &str) {
-        self.until(text, || {
+        wait::until_true(text, LIMIT, || {
             self.running
                 .get("/api/v1/targets")
                 .is_ok_and(|page| page.text().contains(text))
         });
     }
-
-    fn wait_for_count(&self, metric: &str, labels: &[&str]) {
-        self.until(metric, || self.running.metric(metric, labels) > 0.0);
-    }
 }
 
-fn second_receiver(received: Received) -> Server {
+fn v2_receiver(received: Received) -> Server {
     Server::start(&[[127, 0, 0, 1].into()], 0, move |request, stream| {
         let body = snap::raw::Decoder::new().decompress_vec(&request.body)?;
         let request = decode(&body).map_err(std::io::Error::other)?;
         let (mut samples, mut histograms) = (0, 0);
         for series in &request.series {
-            let labels = request.labels(series);
-            let label = |name| {
-                labels
-                    .iter()
-                    .find(|pair| pair.0 == name)
-                    .cloned()
-                    .unwrap_or_default()
-                    .1
-            };
+            let labels = BTreeMap::from_iter(request.labels(series));
+            let label = |name: &str| labels.get(name).cloned().unwrap_or_default();
             let mut received = received.lock().expect("BUG: never poisoned");
             received.push((label("job"), label("__name__"), series.clone()));
             samples += series.samples.len();
             histograms += series.histograms.len();
         }
+        let [samples, histograms] = [samples, histograms].map(|count| count.to_string());
         let written = [
-            (
-                "X-Prometheus-Remote-Write-Samples-Written",
-                &*samples.to_string(),
-            ),
-            (
-                "X-Prometheus-Remote-Write-Histograms-Written",
-                &*histograms.to_string(),
-            ),
+            ("X-Prometheus-Remote-Write-Samples-Written", &*samples),
+            ("X-Prometheus-Remote-Write-Histograms-Written", &*histograms),
         ];
-        answer(stream, 204, &written, b"")?;
-        Ok(After::KeepAlive)
+        answer(stream, 204, &written, b"")
     })
 }
 
@@ -157,7 +122,7 @@ fn a_bucket_keeps_its_name_while_its_type_line_comes_and_goes() {
         Page::text(format!("{kind}h_bucket{{le=\"1\"}} {odd}\n"))
     });
     let samples = || setup.samples("a", "h_bucket", 2);
-    setup.until("both bodies", || {
+    wait::until_true("both bodies", LIMIT, || {
         samples()
             .windows(2)
             .any(|two| two[0].value() != two[1].value())
@@ -211,17 +176,12 @@ fn legacy_names_are_asked_for_and_enforced() {
 fn failed_scrapes_are_logged_and_never_wait_for_the_file() {
     let jobs = [("a", ""), ("b", "scrape_failure_log_file: own.log")];
     let head = "  scrape_failure_log_file: all.log";
-    let mut setup = Setup::start(head, &jobs, &[], |_| Page {
-        status: 503,
-        ..Page::text("")
-    });
-    let (all, own) = (
-        setup.dir.path().join("all.log"),
-        setup.dir.path().join("own.log"),
-    );
+    let mut setup = Setup::start(head, &jobs, &[], |_| Page::error(503));
+    let dir = setup.running.dir();
+    let (all, own) = (dir.join("all.log"), dir.join("own.log"));
     for (path, job) in [(&all, "a"), (&own, "b"), (&own, "b")] {
         let text = || std::fs::read_to_string(path).unwrap_or_default();
-        setup.until("a line is logged", || {
+        wait::until_true("a line is logged", LIMIT, || {
             text().contains("status 503") && text().ends_with('\n')
         });
         let line: serde_json::Value = text().lines().next().unwrap().parse().expect("it is JSON");
@@ -235,27 +195,18 @@ fn failed_scrapes_are_logged_and_never_wait_for_the_file() {
         assert!(line["time"].is_string() && line["msg"].is_string() && line["level"] == "ERROR");
         std::fs::remove_file(path).expect("cannot rotate the file");
     }
-    let replace = |make: &[&str]| {
-        let mut command = std::process::Command::new(make[0]);
-        let made = command
-            .args(&make[1..])
-            .arg("new")
-            .current_dir(&setup.dir)
-            .status();
-        assert!(made.is_ok_and(|status| status.success()));
-        std::fs::rename(setup.dir.path().join("new"), &own).expect("cannot replace the file");
+    let replace = |line: &str| {
+        run(command_in(dir, line).arg("new")).expect(0);
+        std::fs::rename(dir.join("new"), &own).expect("cannot replace the file");
     };
-    replace(&["ln", "-s", "no/folder"]);
-    setup.wait_for_count("ringscrape_scrape_failure_log_lines_lost_total", &[]);
-    let refused = http::post(setup.running.address, "/-/reload")
-        .expect("an answer")
-        .text();
-    assert!(
-        refused.contains("`scrape_failure_log_file` of job"),
-        "{refused}"
-    );
+    replace("ln -s no/folder");
+    setup
+        .running
+        .wait_for_metric("ringscrape_scrape_failure_log_lines_lost_total", &[], 1.0);
+    let refused = setup.running.send("POST", "/-/reload", "").text();
+    assert_contains(&refused, "`scrape_failure_log_file` of job");
     // To open a pipe that nobody reads takes for ever.
-    replace(&["mkfifo"]);
+    replace("mkfifo");
     setup.samples("b", "up", setup.samples("b", "up", 1).len() + 3);
     assert!(setup.running.process.terminate(LIMIT).success());
 }
@@ -272,7 +223,9 @@ fn samples_within_the_out_of_order_window_are_sent() {
         .map(|one| one.timestamp_ms)
         .collect();
     assert_eq!(times[..4], [1_000_000, 940_001, 1_000_000, 940_001]);
-    setup.wait_for_count("ringscrape_samples_dropped_total", &["out_of_order"]);
+    setup
+        .running
+        .wait_for_metric("ringscrape_samples_dropped_total", &["out_of_order"], 1.0);
 }
 
 /// A counter and a histogram that started at 1,500 s, in the format that is asked for first. In
@@ -284,11 +237,7 @@ fn counter_and_histogram(scrape: &Scrape<'_>) -> Page {
                 h_bucket{le=\"1\"} 2\nh_bucket{le=\"+Inf\"} 5\nh_sum 9\nh_count 5\nh_created 1500\n\
                 # TYPE bad histogram\nbad_bucket{le=\"+Inf\"} 5\nbad_count 4\n# EOF\n";
     if !accept.starts_with("application/vnd.google.protobuf") {
-        let content_type = accept.split(';').next().unwrap_or_default().to_owned();
-        return Page {
-            content_type,
-            ..Page::text(text)
-        };
+        return Page::text(text).typed(accept.split(';').next().unwrap_or_default());
     }
     let start = new().number(1, 1500);
     let counter = new().double(1, 7.0).inner(3, &start);
@@ -301,10 +250,7 @@ fn counter_and_histogram(scrape: &Scrape<'_>) -> Page {
         family("c_total", "", COUNTER, &[new().inner(3, &counter)]),
         family("h", "", HISTOGRAM, &[new().inner(7, &histogram)]),
     ];
-    Page {
-        content_type: CONTENT_TYPE.to_owned(),
-        ..Page::text(families.concat())
-    }
+    Page::text(families.concat()).typed(CONTENT_TYPE)
 }
 
 /// The schema of custom buckets, -53, as it is encoded.
@@ -357,16 +303,21 @@ fn classic_histograms_are_converted_by_job_and_by_target() {
     );
     assert_eq!(setup.series("wrong", "up", 0), []);
     setup.wait_for_error("native_histogram_bucket_limit exceeded");
-    setup.wait_for_count("ringscrape_samples_dropped_total", &["invalid_histogram"]);
+    setup.running.wait_for_metric(
+        "ringscrape_samples_dropped_total",
+        &["invalid_histogram"],
+        1.0,
+    );
     // Remote write 1.0 gets the native one only.
-    setup.wait_for_count(
+    setup.running.wait_for_metric(
         "prometheus_remote_storage_samples_dropped_total",
         &["nhcb_in_rw1"],
+        1.0,
     );
     setup.samples("text", "h_created", 2);
     setup.samples("native", "c_total", 2);
     let schemas = setup
-        .first
+        .v1
         .histograms("w")
         .into_iter()
         .map(|(_, one)| one.numbers.get(&4).copied());
@@ -377,23 +328,16 @@ fn classic_histograms_are_converted_by_job_and_by_target() {
 fn custom_buckets_are_left_out_when_a_receiver_turns_out_to_take_only_1_0() {
     let exporter = Exporter::start(counter_and_histogram);
     let recorder = Recorder::judging(|request| {
-        let is_second = request
+        let is_v2 = request
             .header("content-type")
             .is_some_and(|text| text.contains(".v2."));
-        Answer::status(if is_second { 415 } else { 204 })
+        Answer::status(if is_v2 { 415 } else { 204 })
     });
-    let second = "protobuf_message: io.prometheus.write.v2.Request\n  queue_config";
-    let config = one_job(&recorder.url("w"), &exporter.address().to_string())
-        .replace("queue_config", second)
-        + BOTH_FORMS;
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let running = Running::start(Engine::Ringscrape, dir.path(), &config, &[]);
-    wait::until(
-        "two scrapes arrive",
-        LIMIT,
-        || running.process.log_tail(),
-        || (recorder.count("w", |one| one.name() == "h_sum") > 1).then_some(()),
-    );
+    let v2 = "protobuf_message: io.prometheus.write.v2.Request\n  queue_config";
+    let config =
+        one_job(&recorder.url("w"), exporter.address()).replace("queue_config", v2) + BOTH_FORMS;
+    let _running = Running::start_temp(Engine::Ringscrape, &config, &[]);
+    recorder.wait_for("w", 2, |one| one.name() == "h_sum");
     assert_eq!(recorder.histograms("w"), []);
 }
 
@@ -455,7 +399,7 @@ fn a_series_gets_one_zero_at_its_start() {
         assert_eq!(series[0].histograms[0], empty);
         assert_eq!(series[1].histograms[0], converted());
     }
-    assert_eq!(setup.first.violations(), [""; 0]);
+    assert_eq!(setup.v1.violations(), [""; 0]);
 }
 
 #[test]

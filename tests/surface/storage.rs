@@ -5,14 +5,13 @@ use std::ffi::CString;
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringscrape_tests::engine::{Running, metrics_above_zero};
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::recorder::{Answer, Recorder, Sample};
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::{net, wait};
-use tempfile::TempDir;
 
 use crate::{LIMIT, one_job, ringscrape, subject};
 
@@ -66,7 +65,7 @@ impl Drop for SmallDisk {
 #[test]
 fn a_full_disk_stops_neither_scraping_nor_sending_and_heals() {
     let Some(engine) = ringscrape() else { return };
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let Some(disk) = SmallDisk::mount(&dir.path().join("data"), 64 << 20) else {
         return;
     };
@@ -79,35 +78,21 @@ fn a_full_disk_stops_neither_scraping_nor_sending_and_heals() {
         Page::text(page)
     });
     let recorder = Recorder::start();
-    let config = one_job(&recorder.url("w"), &exporter.address().to_string());
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    running.wait_ready();
-    let ups = || recorder.count("w", |s: &Sample| s.name() == "up" && s.value() == 1.0);
-    let mut more = |what: &str, count: usize| {
-        let wanted = ups() + count;
-        let state = || format!("{} scrapes arrived", ups());
-        wait::until(what, LIMIT, state, || {
-            assert!(running.process.is_alive(), "the engine ended");
-            (ups() >= wanted).then_some(())
-        });
-    };
-    more("scrapes arrive while there is space", 2);
+    let config = one_job(&recorder.url("w"), exporter.address());
+    let mut running = Running::start(engine, dir.path(), &config, &[]).ready();
+    let is_up = |s: &Sample| s.name() == "up" && s.value() == 1.0;
+    let wait_for_more =
+        |more: usize| recorder.wait_for("w", recorder.count("w", is_up) + more, is_up);
+    wait_for_more(2);
     let filler = disk.fill();
-    more("scrapes arrive while the disk is full", 8);
+    wait_for_more(8);
     std::fs::remove_file(filler).expect("cannot remove the filler");
-    more("scrapes arrive after space came back", 3);
+    wait_for_more(3);
 
-    let log = running.process.log();
-    assert!(
-        log.to_lowercase().contains("no space"),
-        "the log says nothing of it:\n{log}"
-    );
-    let page = running.get("/metrics").expect("metrics").text();
-    let told = metrics_above_zero(
-        &page,
-        &["wal|log|disk", "fail|error|full|not_durable|refused"],
-    );
-    assert!(!told.is_empty(), "no metric tells of it");
+    wait::until_true("the full disk is logged", LIMIT, || {
+        running.process.log().to_lowercase().contains("no space")
+    });
+    running.wait_for_metric_like(&["wal|log|disk", "fail|error|full|not_durable|refused"]);
     assert_eq!(recorder.violations(), Vec::<String>::new());
     assert!(running.process.terminate(LIMIT).success());
 }
@@ -117,7 +102,7 @@ fn a_full_disk_stops_neither_scraping_nor_sending_and_heals() {
 #[test]
 fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
     let Some(engine) = subject() else { return };
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let Some(disk) = SmallDisk::mount(&dir.path().join("data"), 64 << 20) else {
         return;
     };
@@ -129,80 +114,32 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
         }
         Page::text(page)
     });
-    let refuses = Arc::new(AtomicBool::new(false));
-    let script = Arc::clone(&refuses);
-    let recorder = Recorder::scripted(move |_| {
-        Answer::status(if script.load(Ordering::SeqCst) {
-            503
-        } else {
-            204
-        })
-    });
-    let config = one_job(&recorder.url("w"), &exporter.address().to_string());
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    running.wait_ready();
-    let samples = || recorder.count("w", |s: &Sample| s.name() == "x");
-    let state = || {
-        format!(
-            "{} samples arrived, {} scrapes",
-            samples(),
-            exporter.served().len()
-        )
-    };
-    wait::until("samples arrive", LIMIT, state, || {
-        (samples() > 0).then_some(())
-    });
-    refuses.store(true, Ordering::SeqCst);
+    let recorder = Recorder::start();
+    let config = one_job(&recorder.url("w"), exporter.address());
+    let mut running = Running::start(engine, dir.path(), &config, &[]).ready();
+    recorder.wait_for("w", 1, |sample| sample.name() == "x");
+    recorder.set_unavailable(true);
     let filler = disk.fill();
-    let metric = |running: &Running, name: &str| {
-        let page = running.get("/metrics").expect("metrics").text();
-        let line = page
-            .lines()
-            .find(|line| line.starts_with(name))
-            .map(str::to_owned);
-        let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-        value.unwrap_or(0.0)
-    };
-    let not_durable = "ringscrape_wal_not_durable_records_total";
-    wait::until("scrapes are in memory only", LIMIT, state, || {
-        (metric(&running, not_durable) >= 5.0).then_some(())
-    });
+    running.wait_for_metric("ringscrape_wal_not_durable_records_total", &[], 5.0);
     std::fs::remove_file(filler).expect("cannot remove the filler");
-    let rewritten = "ringscrape_wal_rewritten_records_total";
-    // All in one step, but for those that the receiver had taken before it refused.
-    wait::until("they are written", LIMIT, state, || {
-        (metric(&running, rewritten) > 0.0).then_some(())
-    });
-    let required = exporter.served().len();
-    wait::until("they are synced", LIMIT, state, || {
-        (exporter.served().len() >= required + 4).then_some(())
-    });
+    // All unsent records are rewritten in one step.
+    running.wait_for_metric("ringscrape_wal_rewritten_records_total", &[], 1.0);
+    let required = exporter.scrapes();
+    // By then they are synced.
+    exporter.wait_for_scrapes(required + 4);
     running.process.kill();
-    refuses.store(false, Ordering::SeqCst);
+    recorder.set_unavailable(false);
 
-    let file = running.config.clone();
-    let mut running = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]);
-    running.wait_ready();
-    let lacks = || {
-        let arrived: std::collections::BTreeSet<u64> = recorder
-            .samples("w")
-            .iter()
-            .filter(|sample| sample.name() == "x" && sample.label("series") == Some("0"))
-            .filter(|sample| !sample.is_stale())
-            .map(|sample| sample.value() as u64 / 1_000_003)
-            .collect();
-        let served = exporter.served();
-        let numbers = served.iter().take(required).map(|scrape| scrape.number);
-        numbers
-            .filter(|number| !arrived.contains(number))
-            .collect::<Vec<_>>()
+    running.restart();
+    let missing = || -> Vec<u64> {
+        let arrived = recorder.values("w", "x");
+        let is_missing = |number: &u64| !arrived.contains(&(number * 1_000_003));
+        (1..=required).filter(is_missing).collect()
     };
-    wait::until(
-        "all scrapes arrive",
-        LIMIT,
-        || format!("lacking {:?}", lacks()),
-        || lacks().is_empty().then_some(()),
-    );
+    let state = || format!("missing: {:?}", missing());
+    wait::until("all scrapes arrive", LIMIT, state, || {
+        missing().is_empty().then_some(())
+    });
     assert_eq!(recorder.violations(), Vec::<String>::new());
     assert!(running.process.terminate(LIMIT).success());
 }
@@ -211,11 +148,10 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
 fn a_storage_path_is_held_by_one_process() {
     // The reference says so as well, but does not end.
     let Some(engine) = ringscrape() else { return };
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let recorder = Recorder::start();
-    let config = one_job(&recorder.url("w"), "127.0.0.1:1");
-    let mut first = Running::start(engine, dir.path(), &config, &[]);
-    first.wait_ready();
+    let config = one_job(&recorder.url("w"), net::free_address());
+    let mut first = Running::start(engine, dir.path(), &config, &[]).ready();
     let file = first.config.clone();
     let mut second = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]);
     assert!(
@@ -224,30 +160,26 @@ fn a_storage_path_is_held_by_one_process() {
     );
     let log = second.process.log();
     let path = dir.path().join("data");
-    assert!(
-        log.contains("locked by another") && log.contains(&*path.to_string_lossy()),
-        "{log}"
-    );
+    assert_contains(&log, "locked by another");
+    assert_contains(&log, &path.to_string_lossy());
     assert!(first.process.is_alive());
     first.process.kill();
     // The lock goes with its process, however it ended.
-    let mut third = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]);
-    third.wait_ready();
-    assert!(third.process.terminate(LIMIT).success());
+    second.restart();
+    assert!(second.process.terminate(LIMIT).success());
 }
 
 #[test]
 fn a_storage_path_that_cannot_be_written_is_named() {
     let Some(engine) = subject() else { return };
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    std::fs::write(
+    let dir = temp_dir();
+    write_file(
         dir.path().join("data"),
         "a file, where a directory should be",
-    )
-    .expect("file");
+    );
     let mut running = Running::start(engine, dir.path(), "global: {}\n", &[]);
     assert!(!running.process.wait(LIMIT).success());
     let log = running.process.log();
     let path = dir.path().join("data");
-    assert!(log.contains(&*path.to_string_lossy()), "{log}");
+    assert_contains(&log, &path.to_string_lossy());
 }

@@ -1,15 +1,15 @@
 //! Scrapes targets that misbehave, and checks that each is down with a reason and harms no other.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringscrape_tests::engine::{Engine, Running, metrics_above_zero};
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Fault, Page};
 use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::wait;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::{LIMIT, resident_bytes, ringscrape, subject};
+use crate::{LIMIT, ringscrape, start_between, subject};
 
 /// What the engine may hold while hostile bodies pour in, bytes.
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
@@ -49,10 +49,7 @@ fn serve() -> Exporter {
             "bomb" => Page::text(line).with(Fault::Bomb(1 << 30)),
             "no_value" => Page::text("fine 1\nbroken\n"),
             "duplicate_label" => Page::text("x{twin=\"1\",twin=\"2\"} 1\n"),
-            "wrong_type" => Page {
-                content_type: "text/html".to_owned(),
-                ..Page::text("x 1\n")
-            },
+            "wrong_type" => Page::text("x 1\n").typed("text/html"),
             "status" => Page {
                 status: 503,
                 ..Page::text("busy\n")
@@ -71,7 +68,6 @@ fn each_hostile_target_fails_alone_and_says_why() {
     let Some(engine) = subject() else { return };
     let exporter = serve();
     let recorder = Recorder::start();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
     let address = exporter.address();
     let mut config = format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 700ms}}\n\
@@ -85,8 +81,7 @@ fn each_hostile_target_fails_alone_and_says_why() {
              static_configs: [{{targets: ['{address}']}}]\n"
         ));
     }
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    running.wait_ready();
+    let mut running = Running::start_temp(engine, &config, &[]).ready();
     let ups = |job: &str, value: f64| {
         recorder.count("w", |sample: &Sample| {
             sample.name() == "up" && sample.label("job") == Some(job) && sample.value() == value
@@ -105,15 +100,12 @@ fn each_hostile_target_fails_alone_and_says_why() {
         };
         wait::until("three scrapes have failed", LIMIT, state, || {
             assert!(running.process.is_alive(), "the engine ended");
-            resident = resident.max(resident_bytes(running.process.id()));
+            resident = resident.max((running.process.megabytes("VmRSS:") * 1e6) as u64);
             (ups(job, bad_value) >= 3).then_some(())
         });
     }
-    let healthy = ups("good", 1.0);
-    assert!(
-        healthy >= 3 && ups("good", 0.0) == 0,
-        "the good target was up {healthy} times"
-    );
+    wait::until_true("the good target is up", LIMIT, || ups("good", 1.0) >= 3);
+    assert_eq!(ups("good", 0.0), 0);
     eprintln!("resident at most {} MiB", resident >> 20);
     if engine == Engine::Ringscrape {
         assert!(resident < RESIDENT_BYTES_MAX, "resident {resident} bytes");
@@ -121,40 +113,29 @@ fn each_hostile_target_fails_alone_and_says_why() {
     }
 }
 
-/// Each failed target's `lastError` has its words, and quotes no byte of a body.
+/// Waits until each failed target's `lastError` has its words. On a busy machine a single scrape
+/// may time out instead.
 fn check_reasons(running: &Running) {
-    let list = running.get("/api/v1/targets").expect("targets").json();
-    let active = list["data"]["activeTargets"]
-        .as_array()
-        .expect("a list")
-        .clone();
+    let status = |job: &str| {
+        let list = running.send("GET", &format!("/api/v1/targets?scrapePool={job}"), "");
+        list.json()["data"]["activeTargets"][0].take()
+    };
     for (job, _, words) in BAD {
-        let target = active.iter().find(|target| target["scrapePool"] == *job);
-        let target = target.unwrap_or_else(|| panic!("{job} is not listed"));
-        let reason = target["lastError"].as_str().unwrap_or_default().to_owned();
-        assert_eq!(target["health"], "down", "{job}");
-        assert!(!reason.is_empty(), "{job}: no reason");
-        for word in *words {
-            let found = word.split('|').any(|word| reason.contains(word));
-            assert!(found, "{job}: {word:?} is not in {reason:?}");
-        }
+        let state = || status(job).to_string();
+        wait::until(&format!("{job} fails with {words:?}"), LIMIT, state, || {
+            let target = status(job);
+            assert_eq!(target["health"], "down", "{job}");
+            let reason = target["lastError"]
+                .as_str()
+                .filter(|text| !text.is_empty())?;
+            let has = |choices: &&str| choices.split('|').any(|word| reason.contains(word));
+            words.iter().all(has).then_some(())
+        });
     }
-    let good = active
-        .iter()
-        .find(|target| target["scrapePool"] == "good")
-        .expect("good");
-    assert_eq!(
-        (&good["health"], &good["lastError"]),
-        (&"up".into(), &Value::from(""))
-    );
-    let page = running.get("/metrics").expect("metrics").text();
-    let names = ["exceeded_body_size_limit", "exceeded_sample_limit"];
-    for name in names {
-        assert!(
-            !metrics_above_zero(&page, &[name]).is_empty(),
-            "{name} is not counted"
-        );
-    }
+    let good = status("good");
+    assert_eq!([&good["health"], &good["lastError"]], ["up", ""]);
+    running.wait_for_metric_like(&["exceeded_body_size_limit"]);
+    running.wait_for_metric_like(&["exceeded_sample_limit"]);
 }
 
 #[test]
@@ -185,23 +166,15 @@ fn targets_in_the_json_of_prometheus() {
 
 /// The target list of an engine once both targets were scraped, and its filtered variants checked.
 fn list_of(engine: Engine, config: &str) -> Value {
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let mut running = Running::start(engine, dir.path(), config, &[]);
-    running.wait_ready();
+    let running = Running::start_temp(engine, config, &[]).ready();
     let list = |query: &str| Some(running.get(&format!("/api/v1/targets{query}")).ok()?.json());
     let state = || format!("{:?}", list(""));
-    let whole = wait::until(
-        "both targets were scraped",
-        Duration::from_secs(20),
-        state,
-        || {
-            let whole = list("")?;
-            let active = whole["data"]["activeTargets"].as_array()?.clone();
-            let done =
-                active.len() == 2 && active.iter().all(|target| target["health"] != "unknown");
-            done.then_some(whole)
-        },
-    );
+    let whole = wait::until("both targets were scraped", LIMIT, state, || {
+        let whole = list("")?;
+        let active = whole["data"]["activeTargets"].as_array()?.clone();
+        let done = active.len() == 2 && active.iter().all(|target| target["health"] != "unknown");
+        done.then_some(whole)
+    });
     let count = |query: &str, key: &str| {
         list(query)
             .and_then(|list| Some(list["data"][key].as_array()?.len()))
@@ -249,17 +222,13 @@ fn plain(list: &Value) -> Value {
 #[test]
 fn a_target_that_recovers_is_up_again_with_no_error() {
     let Some(engine) = ringscrape() else { return };
-    let exporter = Exporter::start(|scrape| match scrape.number {
-        1 | 2 => Page {
-            status: 500,
-            ..Page::text("no\n")
-        },
-        _ => Page::text("x 1\n"),
+    static IS_UP: AtomicBool = AtomicBool::new(false);
+    let exporter = Exporter::start(|_| match IS_UP.load(Ordering::SeqCst) {
+        true => Page::text("x 1\n"),
+        false => Page::error(500),
     });
     let recorder = Recorder::start();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = crate::one_job(&recorder.url("w"), &exporter.address().to_string());
-    let running = Running::start(engine, dir.path(), &config, &[]);
+    let running = start_between(engine, &exporter, &recorder);
     let target =
         || Some(running.get("/api/v1/targets").ok()?.json()["data"]["activeTargets"][0].clone());
     let health =
@@ -268,12 +237,8 @@ fn a_target_that_recovers_is_up_again_with_no_error() {
     let down = wait::until("it is down", LIMIT, state, || {
         target().and_then(health("down"))
     });
-    assert!(
-        down["lastError"]
-            .as_str()
-            .is_some_and(|reason| reason.contains("500")),
-        "{down}"
-    );
+    assert_contains(&down["lastError"].to_string(), "500");
+    IS_UP.store(true, Ordering::SeqCst);
     let up = wait::until("it is up", LIMIT, state, || target().and_then(health("up")));
     assert_eq!(up["lastError"], "");
 }

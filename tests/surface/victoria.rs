@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use ringscrape_tests::engine::Running;
-use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::process::Process;
 use ringscrape_tests::{debian, http, net, wait};
-use tempfile::TempDir;
 
 use crate::{LIMIT, one_job, ringscrape};
 
@@ -35,25 +35,18 @@ fn all_is_stored(configured: &str, used: &[&str]) {
     let Some(program) = debian::program("victoria-metrics", "victoria-metrics") else {
         return;
     };
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let address = net::free_address();
     let mut command = Command::new(program);
     command
         .arg(format!("-httpListenAddr={address}"))
-        .arg(format!(
-            "-storageDataPath={}",
-            dir.path().join("stored").display()
-        ));
-    let receiver = Process::spawn("victoria-metrics", &mut command);
-    let is_ready = || http::get(address, "/health").is_ok_and(|answer| answer.status == 200);
-    let tail = || receiver.log_tail();
-    wait::until("victoria-metrics is ready", LIMIT, tail, || {
-        is_ready().then_some(())
-    });
-    let exporter = Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number)));
+        .arg(format!("-storageDataPath={}/stored", dir.path().display()));
+    let mut receiver = Process::spawn("victoria-metrics", &mut command);
+    receiver.wait_serving(|| http::get(address, "/health"));
+    let exporter = Exporter::counting();
     let url = format!("http://{address}/api/v1/write");
     let with = format!("  compression: {configured}\n  queue_config");
-    let config = one_job(&url, &exporter.address().to_string()).replace("  queue_config", &with);
+    let config = one_job(&url, exporter.address()).replace("  queue_config", &with);
     let mut running = Running::start(engine, dir.path(), &config, &[]);
     let wanted: Vec<f64> = (1..=SCRAPES).map(|number| number as f64).collect();
     let state = || format!("stored: {:?}", stored(address));
@@ -61,13 +54,13 @@ fn all_is_stored(configured: &str, used: &[&str]) {
         assert!(running.process.is_alive(), "the engine ended");
         (stored(address).get(..wanted.len())? == wanted).then_some(())
     });
-    let shards = |compression: &&&str| {
+    let is_used = |compression: &&str| {
         let label = format!("compression=\"{compression}\"");
         running.metric("ringscrape_remote_storage_compression", &[&label]) > 0.0
     };
-    let found: Vec<_> = ["zstd", "snappy"].iter().filter(shards).copied().collect();
-    eprintln!("{configured} is sent as {found:?}");
-    assert!(found.iter().any(|one| used.contains(one)), "{found:?}");
+    wait::until_true("the compression is shown", LIMIT, || {
+        used.iter().any(is_used)
+    });
     let refused = running.metric("prometheus_remote_storage_samples_failed_total", &[]);
     assert_eq!(refused, 0.0);
     assert!(running.process.terminate(LIMIT).success());

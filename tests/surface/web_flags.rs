@@ -1,40 +1,27 @@
 //! Starts the program with Prometheus' flags for its web server and log, and checks their effect.
 
+use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::{Engine, Running};
-use ringscrape_tests::{http, net, wait};
-use tempfile::TempDir;
+use ringscrape_tests::{http, net};
 
 use crate::LIMIT;
 
 /// A process that is ready at `prefix`.
-fn start(flags: &[&str], prefix: &str) -> (Running, TempDir) {
-    let dir = TempDir::new().expect("a folder");
-    let running = Running::start(Engine::Ringscrape, dir.path(), "", flags);
-    wait::until(
-        "it is ready",
-        LIMIT,
-        || running.process.log_tail(),
-        || {
-            running
-                .get(&format!("{prefix}/-/ready"))
-                .ok()
-                .filter(|answer| answer.status == 200)
-        },
-    );
-    (running, dir)
+fn start(flags: &[&str], prefix: &str) -> Running {
+    let mut running = Running::start_temp(Engine::Ringscrape, "", flags);
+    let ready = || http::get(running.address, &format!("{prefix}/-/ready"));
+    running.process.wait_serving(ready);
+    running
 }
 
 fn location(running: &Running, path: &str) -> String {
-    let mut headers = running.get(path).expect("an answer").headers.into_iter();
-    headers
-        .find(|(name, _)| name == "location")
-        .expect("a redirect")
-        .1
+    let answer = running.send("GET", path, "");
+    answer.header("location").expect("a redirect").to_owned()
 }
 
 #[test]
 fn all_routes_are_under_the_path_of_the_external_url() {
-    let (running, _dir) = start(&["--web.external-url=https://proxy.test/a/b/"], "/a/b");
+    let running = start(&["--web.external-url=https://proxy.test/a/b/"], "/a/b");
     let get = |path| running.get(path).expect("an answer");
     for path in [
         "/a/b/",
@@ -67,7 +54,7 @@ fn all_routes_are_under_the_path_of_the_external_url() {
 
 #[test]
 fn a_proxy_may_take_the_prefix_off() {
-    let (running, _dir) = start(&["--web.external-url=/agent", "--web.route-prefix=/"], "");
+    let running = start(&["--web.external-url=/agent", "--web.route-prefix=/"], "");
     assert_eq!(location(&running, "/clustering"), "/agent/cluster");
 }
 
@@ -79,7 +66,7 @@ fn a_second_address_is_served_and_quit_stops_the_process() {
         "--log.format=logfmt",
         "--storage.remote.flush-deadline=1m",
     ];
-    let (mut running, _dir) = start(&flags, "");
+    let mut running = start(&flags, "");
     assert_eq!(http::get(second, "/-/quit").expect("an answer").status, 405);
     assert_eq!(
         http::post(second, "/-/quit").expect("an answer").status,
@@ -87,5 +74,5 @@ fn a_second_address_is_served_and_quit_stops_the_process() {
     );
     assert!(running.process.wait(LIMIT).success());
     let log = running.process.log();
-    assert!(log.contains(" msg=\"ringscrape starts\""), "{log}");
+    assert_contains(&log, " msg=\"ringscrape starts\"");
 }

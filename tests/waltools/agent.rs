@@ -1,17 +1,20 @@
 //! Runs `wal import` on the backlog of Debian's Prometheus agent, and checks that all of it
 //! arrives.
 
-use crate::wal_with as wal;
-use ringscrape_tests::engine::{Engine, Running};
-use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::recorder::{Answer, Recorder};
-use ringscrape_tests::server::{After, Server, answer};
-use ringscrape_tests::{net, wait};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::net;
+use ringscrape_tests::recorder::{Answer, Recorder};
+use serde_json::json;
 use tempfile::TempDir;
+
+use crate::wal_with as wal;
 
 /// How long anything may take here.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -32,7 +35,6 @@ impl Backlog {
         if !Engine::Agent.is_there() {
             return None;
         }
-        let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let exporter = Exporter::start(|scrape| {
             let mut page = String::from("# TYPE x counter\n");
             for series in 0..SERIES {
@@ -43,7 +45,7 @@ impl Backlog {
             }
             Page::text(page)
         });
-        let dir = TempDir::new().expect("cannot make a temporary directory");
+        let dir = temp_dir();
         let config = format!(
             "global: {{scrape_interval: 1s, scrape_timeout: 900ms}}\n\
              remote_write: [{{url: 'http://{}/dead'}}]\n\
@@ -53,24 +55,18 @@ impl Backlog {
         );
         // It would wait a minute for its receiver.
         let flags = ["--storage.remote.flush-deadline=1s"];
-        let mut agent = Running::start(Engine::Agent, dir.path(), &config, &flags);
-        agent.wait_ready();
-        wait::until("the agent has scraped", LIMIT, String::new, || {
-            (exporter.count(host, "/metrics") >= SCRAPES).then_some(())
-        });
+        let mut agent = Running::start(Engine::Agent, dir.path(), &config, &flags).ready();
+        exporter.wait_for_scrapes(SCRAPES);
         // While it runs its log can be looked at.
-        let output = wal(
-            &["import", "--since=0", "--dry-run", "--output=json"],
-            &dir.path().join("data"),
-            &["--remote-write.url=http://127.0.0.1:9/"],
-        );
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let view: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        let to = format!("--remote-write.url=http://{}/", net::free_address());
+        let dry_run = ["import", "--since=0", "--dry-run", "--output=json"];
+        let output = wal(&dry_run, &dir.path().join("data"), &[&to]);
+        let view: serde_json::Value = output.stdout.parse().expect("JSON");
         assert_eq!(view["in_use_by"], agent.process.id(), "{view}");
         assert!(view["series"].as_u64() >= Some(SERIES), "{view}");
         assert!(agent.process.terminate(LIMIT).success());
         Some(Self {
-            scrapes: exporter.count(host, "/metrics"),
+            scrapes: exporter.scrapes(),
             instance: exporter.address().to_string(),
             dir,
         })
@@ -84,9 +80,7 @@ impl Backlog {
 /// Runs the import; what it says as JSON.
 fn import(data: &Path, more: &[&str], code: i32) -> serde_json::Value {
     let output = wal(&["import", "--output=json"], data, more);
-    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{more:?}: {errors}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
+    output.expect(code).stdout.parse().expect("JSON")
 }
 
 /// What has arrived of `x`: by series the values, in order of arrival, without repetitions. Times
@@ -158,7 +152,7 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
          - {{name: other, url: 'http://127.0.0.1:9/'}}\n",
         recorder.url("some")
     );
-    std::fs::write(&config, text).expect("cannot write a configuration");
+    write_file(&config, text);
     let file = format!("--config.file={}", config.display());
     let since = format!("--since={}", fourth_ms as f64 / 1e3);
     import(&backlog.data(), &[&file, "--endpoint=main", &since], 1);
@@ -174,24 +168,13 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
 
     // As the receiver says.
     let instance = backlog.instance.clone();
-    let server = Server::start(
-        &[IpAddr::V4(Ipv4Addr::LOCALHOST)],
-        0,
-        move |request, stream| {
-            assert!(request.query().contains("up"), "{}", request.query());
-            let seconds = fourth_ms as f64 / 1e3;
-            let body = serde_json::json!({"status": "success", "data": {
-                "resultType": "vector",
-                "result": [{
-                    "metric": {"job": "node", "instance": instance},
-                    "value": [0, format!("{seconds:.3}")],
-                }],
-            }});
-            let json = [("Content-Type", "application/json")];
-            answer(stream, 200, &json, body.to_string().as_bytes())?;
-            Ok(After::KeepAlive)
-        },
-    );
+    let server = Exporter::start(move |scrape| {
+        assert_contains(scrape.request.query(), "up");
+        let seconds = format!("{:.3}", fourth_ms as f64 / 1e3);
+        let up = json!({"metric": {"job": "node", "instance": instance}, "value": [0, seconds]});
+        let body = json!({"status": "success", "data": {"resultType": "vector", "result": [up]}});
+        Page::text(body.to_string()).typed("application/json")
+    });
     let ask = format!("--ask=http://{}", server.address());
     import(
         &backlog.data(),
@@ -215,7 +198,7 @@ fn damaged(backlog: &Backlog) {
         .expect("not empty")
         / 2;
     bytes[middle] ^= 1;
-    std::fs::write(&segment, bytes).expect("cannot write the segment");
+    write_file(&segment, bytes);
     let recorder = Recorder::start();
     let view = import(&backlog.data(), &[&url(&recorder, "w"), "--since=0"], 1);
     let place = &view["damage"][0];
@@ -238,7 +221,7 @@ fn damaged(backlog: &Backlog) {
 
 #[test]
 fn an_import_needs_a_point_in_time_a_log_and_an_endpoint() {
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let to = "--remote-write.url=http://127.0.0.1:9/";
     for (more, code, said) in [
         (&[to][..], 2, "--since"),
@@ -247,9 +230,6 @@ fn an_import_needs_a_point_in_time_a_log_and_an_endpoint() {
         (&["--remote-write.url=ftp://x/", "--since=0"], 3, "ftp"),
         (&[to, "--ask=http://127.0.0.1:9"], 3, "--ask"),
     ] {
-        let output = wal(&["import"], dir.path(), more);
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{more:?}: {text}");
-        assert!(text.contains(said), "{more:?}: {text}");
+        wal(&["import"], dir.path(), more).expect_message(code, said);
     }
 }

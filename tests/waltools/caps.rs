@@ -1,14 +1,11 @@
 //! Fills a capped log while a receiver is down, and checks that a warning comes before any loss and
 //! that the loss is counted.
 
+use std::time::Duration;
+
 use ringscrape_tests::engine::{Engine, Running};
-use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::recorder::{Answer, Recorder};
 use ringscrape_tests::{net, wait};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tempfile::TempDir;
 
 /// How long anything may take here.
 const LIMIT: Duration = Duration::from_secs(90);
@@ -16,21 +13,9 @@ const CAP_BYTES: u64 = 1_500_000;
 
 #[test]
 fn a_cap_is_announced_at_80_percent_and_the_warning_ends() {
-    let exporter = Exporter::start(|scrape| {
-        let mut page = String::new();
-        for series in 0..4_000 {
-            let value = (scrape.number * 7_919 + series) as f64 / 7.0;
-            page.push_str(&format!("x{{series=\"{series}\"}} {value}\n"));
-        }
-        Page::text(page)
-    });
-    let is_up = Arc::new(AtomicBool::new(false));
-    let script = Arc::clone(&is_up);
-    let recorder = Recorder::scripted(move |_| match script.load(Ordering::SeqCst) {
-        true => Answer::status(204),
-        false => Answer::status(503),
-    });
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let exporter = crate::noisy_exporter(SERIES);
+    let recorder = Recorder::start();
+    recorder.set_unavailable(true);
     let config = format!(
         "global: {{scrape_interval: 500ms, scrape_timeout: 400ms}}\n\
          remote_write:\n- {{url: '{}', name: main, queue_config: {{max_backoff: 1s}}}}\n\
@@ -40,8 +25,7 @@ fn a_cap_is_announced_at_80_percent_and_the_warning_ends() {
     );
     let cap = format!("--storage.retention-bytes={CAP_BYTES}");
     let flags = ["--shards=1", &cap];
-    let mut running = Running::start(Engine::Ringscrape, dir.path(), &config, &flags);
-    running.wait_ready();
+    let mut running = Running::start_temp(Engine::Ringscrape, &config, &flags).ready();
     let ratio = || {
         let labels = ["remote_name=\"main\"", "cause=\"retention_bytes\""];
         running.metric("ringscrape_wal_cap_ratio", &labels)
@@ -53,25 +37,16 @@ fn a_cap_is_announced_at_80_percent_and_the_warning_ends() {
         (ratio() >= 0.5).then_some(())
     });
     assert!(
-        ratio() >= 0.75 || !running.process.log().contains(warned),
+        !running.process.log().contains(warned) || ratio() >= 0.75,
         "warned too early"
     );
-    wait::until("the log warns", LIMIT, state, || {
-        running.process.log().contains(warned).then_some(())
-    });
+    running
+        .process
+        .wait_for_line(&[warned, "main", "--storage.retention-bytes"]);
     assert!(ratio() >= 0.8, "{}", ratio());
     assert_eq!(lost(), 0.0, "deleted without a warning");
-    let log = running.process.log();
-    let line = log
-        .lines()
-        .find(|line| line.contains(warned))
-        .unwrap_or_default();
-    assert!(
-        line.contains("main") && line.contains("--storage.retention-bytes"),
-        "{line}"
-    );
 
-    is_up.store(true, Ordering::SeqCst);
+    recorder.set_unavailable(false);
     wait::until("the warning ends", LIMIT, state, || {
         let log = running.process.log();
         (ratio() < 0.7 && log.contains("below the cap again")).then_some(())
@@ -86,44 +61,32 @@ const SCRAPE_BYTES: u64 = 8 * SERIES;
 
 #[test]
 fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does() {
-    let exporter = Exporter::start(|scrape| {
-        let mut page = format!("number {}\n", scrape.number);
-        for series in 1..SERIES {
-            let value = (scrape.number * 7_919 + series) as f64 / 7.0;
-            page.push_str(&format!("x{{series=\"{series}\"}} {value}\n"));
-        }
-        Page::text(page)
-    });
+    let exporter = crate::noisy_exporter(SERIES);
     let port = net::free_address().port();
-    let well = Recorder::start();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let healthy = Recorder::start();
     let config = format!(
         "global: {{scrape_interval: 600ms, scrape_timeout: 590ms}}\n\
          remote_write:\n- {{url: 'http://127.0.0.1:{port}/d', name: down, \
          queue_config: {{max_backoff: 1s, max_disk_usage: 2MB}}}}\n\
-         - {{url: '{}', name: well}}\n\
+         - {{url: '{}', name: healthy}}\n\
          scrape_configs:\n- job_name: one\n  static_configs: [{{targets: ['{}']}}]\n",
-        well.url("w"),
+        healthy.url("w"),
         exporter.address()
     );
     let flags = ["--shards=1"];
-    let mut running = Running::start(Engine::Ringscrape, dir.path(), &config, &flags);
-    running.wait_ready();
+    let mut running = Running::start_temp(Engine::Ringscrape, &config, &flags).ready();
     let down = "remote_name=\"down\"";
     let own = [down, "cause=\"max_disk_usage\""];
     let ratio = || running.metric("ringscrape_wal_cap_ratio", &own);
     let dropped = "prometheus_remote_storage_samples_dropped_total";
     let lost = || running.metric(dropped, &own);
     let state = || format!("{} used, {} lost", ratio(), lost());
-    wait::until("the log warns", LIMIT, state, || {
-        let log = running.process.log();
-        log.contains("near the cap").then_some(())
-    });
+    running.process.wait_for_log("near the cap");
     assert_eq!(lost(), 0.0, "deleted without a warning");
     wait::until("more than the cap was logged", LIMIT, state, || {
         (lost() >= (20 * SERIES) as f64).then_some(())
     });
-    let log = running.process.log();
+    let log = running.process.wait_for_log("a cap deleted samples");
     let said = |what: &str| {
         let mut lines = log.lines().filter(|line| line.contains(what));
         lines.all(|line| line.contains("down") && line.contains("queue_config.max_disk_usage"))
@@ -137,22 +100,16 @@ fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does(
     assert!(bytes < f64::from(3 << 20), "{bytes}");
 
     let back = Recorder::scripted_on(port, |_| Answer::status(204));
-    let numbers = |recorder: &Recorder, path: &str| -> Vec<u64> {
-        recorder.with(path, |samples| {
-            let numbers = samples.iter().filter(|one| one.name() == "number");
-            let values = numbers.filter(|one| !one.is_stale());
-            values.map(|one| one.value() as u64).collect()
-        })
-    };
-    let last = numbers(&well, "w").last().copied().unwrap_or_default() + 2;
+    let numbers = |recorder: &Recorder, path| recorder.values(path, "number");
+    let last = numbers(&healthy, "w").last().copied().unwrap_or_default() + 2;
     let state = || format!("{:?} until {last}", numbers(&back, "d"));
     wait::until("it is up to date", LIMIT, state, || {
         (numbers(&back, "d").last() >= Some(&last)).then_some(())
     });
     wait::until("the other one too", LIMIT, state, || {
-        (numbers(&well, "w").last() >= Some(&last)).then_some(())
+        (numbers(&healthy, "w").last() >= Some(&last)).then_some(())
     });
-    let (got, all) = (numbers(&back, "d"), numbers(&well, "w"));
+    let (got, all) = (numbers(&back, "d"), numbers(&healthy, "w"));
     assert!(got.windows(2).all(|pair| pair[0] < pair[1]), "{got:?}");
     let missing: Vec<u64> = (all.iter().copied())
         .filter(|number| *number <= last && got.binary_search(number).is_err())
@@ -167,10 +124,10 @@ fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does(
         difference <= 2.0 * SERIES as f64,
         "{missing} missing, {lost} counted"
     );
-    let of_well = running.metric(dropped, &["remote_name=\"well\""]);
-    assert_eq!(of_well, 0.0);
+    let of_healthy = running.metric(dropped, &["remote_name=\"healthy\""]);
+    assert_eq!(of_healthy, 0.0);
     assert!(running.process.terminate(LIMIT).success());
-    for recorder in [&well, &back] {
+    for recorder in [&healthy, &back] {
         assert_eq!(recorder.violations(), Vec::<String>::new());
     }
 }

@@ -1,12 +1,13 @@
 //! Adds, removes and changes endpoints with a backlog, and checks that each resumes at its cursor.
 
-use ringscrape_tests::engine::{Engine, Running};
-use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::recorder::Recorder;
-use ringscrape_tests::{http, net, wait};
-use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
+
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::recorder::Recorder;
+use ringscrape_tests::{net, wait};
 use tempfile::TempDir;
 
 /// How long anything may take here.
@@ -24,10 +25,10 @@ struct Setup {
 impl Setup {
     fn new() -> Self {
         Self {
-            exporter: Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number))),
+            exporter: Exporter::counting(),
             recorder: Recorder::start(),
             dead: format!("http://{}/dead", net::free_address()),
-            dir: TempDir::new().expect("cannot make a temporary directory"),
+            dir: temp_dir(),
         }
     }
 
@@ -42,42 +43,24 @@ impl Setup {
 
     fn start(&self, endpoints: &str) -> Running {
         let config = self.config(endpoints);
-        let mut running = Running::start(Engine::Ringscrape, self.dir.path(), &config, &[]);
-        running.wait_ready();
-        running
+        Running::start(Engine::Ringscrape, self.dir.path(), &config, &[]).ready()
     }
 
     fn reload(&self, running: &Running, endpoints: &str) {
-        std::fs::write(&running.config, self.config(endpoints)).expect("written");
-        let answer = http::post(running.address, "/-/reload").expect("an answer");
-        assert_eq!(answer.status, 200, "{}", answer.text());
-    }
-
-    fn scrapes(&self) -> u64 {
-        self.exporter
-            .count(IpAddr::V4(Ipv4Addr::LOCALHOST), "/metrics")
+        running.reload(&self.config(endpoints)).expect(200);
     }
 
     /// Waits until so many more scrapes are written to the file.
     fn log_more(&self, running: &Running, count: f64) {
-        let logged = || running.metric("ringscrape_wal_records_total", &[]);
-        let wanted = logged() + count;
-        wait::until("scrapes are logged", LIMIT, String::new, || {
-            (logged() >= wanted).then_some(())
-        });
+        let records = "ringscrape_wal_records_total";
+        running.wait_for_metric(records, &[], running.metric(records, &[]) + count);
         // Records reach the file a quarter of a second after they are due, cursors a second.
         std::thread::sleep(Duration::from_millis(1_500));
     }
 
     /// The numbers of the scrapes that arrived at `path`, in order, without repetitions.
     fn arrived(&self, path: &str) -> Vec<u64> {
-        let mut numbers: Vec<u64> = self
-            .recorder
-            .samples(path)
-            .iter()
-            .filter(|sample| sample.name() == "x" && !sample.is_stale())
-            .map(|sample| sample.value() as u64)
-            .collect();
+        let mut numbers = self.recorder.values(path, "x");
         numbers.sort_unstable();
         numbers.dedup();
         numbers
@@ -86,7 +69,7 @@ impl Setup {
     /// Waits until all scrapes from `first` to one after this moment have arrived, but for those in
     /// `gaps`.
     fn wait_for_all(&self, path: &str, first: u64, gaps: &[RangeInclusive<u64>]) {
-        let last = self.scrapes() + 3;
+        let last = self.exporter.scrapes() + 3;
         let state = || {
             format!(
                 "{:?} of {first} to {last} without {gaps:?}",
@@ -115,7 +98,7 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
     let dead = format!("- {{url: '{}', name: dead}}\n", setup.dead);
     let mut running = setup.start(&dead);
     setup.log_more(&running, 10.0);
-    let added_at = setup.scrapes();
+    let added_at = setup.exporter.scrapes();
     let both = format!(
         "{dead}- {{url: '{}', name: all, start_at: oldest}}\n- {{url: '{}', name: new}}\n",
         setup.recorder.url("all"),
@@ -123,7 +106,7 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
     );
     setup.reload(&running, &both);
     running.process.kill();
-    let killed_at = setup.scrapes();
+    let killed_at = setup.exporter.scrapes();
     let mut running = setup.start(&both);
     setup.wait_for_all("all", 1, &[around(killed_at)]);
     let first_new = setup.arrived("new").first().copied();
@@ -134,17 +117,17 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
     // Another kill, when the backlog is through: nothing of it is sent again.
     std::thread::sleep(Duration::from_millis(1_500));
     running.process.kill();
-    let killed_again_at = setup.scrapes();
+    let killed_again_at = setup.exporter.scrapes();
     setup.recorder.clear();
     let mut running = setup.start(&both);
     setup.wait_for_all("all", killed_again_at + 2, &[]);
     let first = setup.arrived("all").first().copied();
     assert!(first > Some(added_at), "{first:?} after {added_at}");
     // It goes and comes back: it lacks what was scraped meanwhile, and nothing else.
-    let gone_at = setup.scrapes();
+    let gone_at = setup.exporter.scrapes();
     setup.reload(&running, &dead);
     setup.log_more(&running, 5.0);
-    let back_at = setup.scrapes();
+    let back_at = setup.exporter.scrapes();
     setup.reload(&running, &both);
     setup.wait_for_all("all", killed_again_at + 2, &[gone_at..=back_at + 1]);
     let meanwhile = gone_at + 2..back_at;
@@ -171,7 +154,7 @@ fn a_renamed_or_recredentialed_endpoint_goes_on_where_it_stood() {
     setup.reload(&running, &named);
     setup.log_more(&running, 5.0);
     running.process.kill();
-    let killed_at = setup.scrapes();
+    let killed_at = setup.exporter.scrapes();
     // Another name and another URL, where the receiver is.
     let renamed = format!("- {{url: 'http://{address}/w', name: second, former_names: [first]}}\n");
     let mut running = setup.start(&renamed);

@@ -1,20 +1,23 @@
 //! Runs each `wal` command on a generated log, and compares its output word for word.
 
-use crate::made::{BEGIN_MS, Made};
-use crate::{json, printed, wal};
-use ringscrape_wal::scrape::Position;
 use std::path::Path;
 
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::files::{temp_dir, write_file};
+
+use crate::fixture::{BEGIN_MS, Fixture};
+use crate::{json, printed, wal};
+
 /// 30 scrapes in 3 segments: `first` has 15 of them, `second` has no cursor.
-fn made() -> Made {
-    let made = Made::new(30);
-    made.save_cursors(&[("first", made.positions[15], made.positions[18])]);
-    made
+fn fixture() -> Fixture {
+    let log = Fixture::new(30);
+    log.save_cursors(&[("first", log.positions[15], log.positions[18])]);
+    log
 }
 
 #[test]
 fn stats_as_a_table() {
-    let text = printed(&["stats"], made().path(), 0);
+    let text = printed(&["stats"], fixture().path(), 0);
     // Sizes depend on the encoding of values, which these tests are not about.
     let text: String = text
         .lines()
@@ -59,8 +62,8 @@ no damage
 
 #[test]
 fn stats_as_json_are_the_same_from_any_folder() {
-    let made = made();
-    let stats = json(&["stats"], made.path(), 0);
+    let log = fixture();
+    let stats = json(&["stats"], log.path(), 0);
     assert_eq!(stats["samples"], 60);
     assert_eq!(stats["segments"], 3);
     assert_eq!(stats["in_use_by"], serde_json::Value::Null);
@@ -74,49 +77,46 @@ fn stats_as_json_are_the_same_from_any_folder() {
     assert_eq!(first["unsent"]["oldest"], "2023-11-14T22:15:50.000Z");
     assert_eq!(first["unacknowledged_samples"], 6);
     assert_eq!(first["behind_seconds"], 140.0);
-    let low_water = made.positions[15];
+    let low_water = log.positions[15];
     let low_water = format!("{}:{}", low_water.segment, low_water.offset);
     assert_eq!(first["cursors"][0]["low_water"], low_water);
     for folder in ["wal", "wal/shard-000"] {
-        let there = json(&["stats"], &made.path().join(folder), 0);
+        let there = json(&["stats"], &log.path().join(folder), 0);
         assert_eq!(there["endpoints"], stats["endpoints"], "{folder}");
     }
 }
 
 #[test]
-fn verify_says_sound_or_where_not_and_what_to_do() {
-    let made = made();
-    let text = printed(&["verify"], made.path(), 0);
-    assert!(
-        text.contains("30 scrapes, 60 samples read\nno damage\n"),
-        "{text}"
-    );
+fn verify_locates_and_explains_damage() {
+    let log = fixture();
+    let text = printed(&["verify"], log.path(), 0);
+    assert_contains(&text, "30 scrapes, 60 samples read\nno damage\n");
 
-    let record = made.positions[12];
-    made.damage(record.segment, record.offset + 20);
-    let report = json(&["verify"], made.path(), 1);
+    let record = log.positions[12];
+    log.damage(record.segment, record.offset + 20);
+    let report = json(&["verify"], log.path(), 1);
     assert_eq!(report["sound"], false);
     let place = &report["damage"][0];
     assert_eq!(place["from"], record.offset);
     assert_eq!(place["kind"], "checksum");
     let file = place["file"].as_str().expect("a path");
     assert_eq!(file, "DIR/wal/shard-000/00000000000000000002.wal");
-    let text = printed(&["verify"], made.path(), 1);
-    assert!(text.contains("checksum: what stood here is lost"), "{text}");
-    assert!(text.contains("29 scrapes"), "{text}");
+    let text = printed(&["verify"], log.path(), 1);
+    assert_contains(&text, "checksum: what stood here is lost");
+    assert_contains(&text, "29 scrapes");
     // Reading changes nothing.
-    assert!(!made.path().join("wal/shard-000/quarantine").exists());
+    assert!(!log.path().join("wal/shard-000/quarantine").exists());
 }
 
 #[test]
 fn verify_tells_kinds_of_damage_apart() {
-    let made = made();
-    std::fs::write(made.segment(1), [7; 999]).expect("written");
-    let bytes = std::fs::read(made.segment(3)).expect("a segment");
-    let last = made.positions[29].offset as usize;
-    std::fs::write(made.segment(3), &bytes[..last + 7]).expect("written");
-    std::fs::write(made.path().join("wal/shard-000/cursors"), [9; 100]).expect("written");
-    let report = json(&["verify"], made.path(), 1);
+    let log = fixture();
+    write_file(log.segment(1), [7; 999]);
+    let bytes = std::fs::read(log.segment(3)).expect("a segment");
+    let last = log.positions[29].offset as usize;
+    write_file(log.segment(3), &bytes[..last + 7]);
+    write_file(log.path().join("wal/shard-000/cursors"), [9; 100]);
+    let report = json(&["verify"], log.path(), 1);
     let kinds: Vec<_> = (0..2)
         .map(|at| report["damage"][at]["kind"].clone())
         .collect();
@@ -126,23 +126,20 @@ fn verify_tells_kinds_of_damage_apart() {
 }
 
 #[test]
-fn what_is_no_log_is_named() {
-    let dir = tempfile::tempdir().expect("cannot make a temporary directory");
+fn a_path_without_a_log_is_refused() {
+    let dir = temp_dir();
     for path in [dir.path(), Path::new("/nonexistent/data")] {
         for command in ["stats", "verify", "dump"] {
-            let output = wal(&[command], path);
-            assert_eq!(output.status.code(), Some(3), "{command}");
-            let text = String::from_utf8_lossy(&output.stderr);
-            assert!(text.contains(&*path.to_string_lossy()), "{text}");
-            assert!(text.contains("give the folder of --storage.path"), "{text}");
+            let output = wal(&[command], path).expect_message(3, &path.to_string_lossy());
+            assert_contains(&output.stderr, "give the folder of --storage.path");
         }
     }
 }
 
 #[test]
 fn dump_prints_what_was_asked_for() {
-    let made = made();
-    let dump = |more: &[&str]| printed(&[&["dump"], more].concat(), made.path(), 0);
+    let log = fixture();
+    let dump = |more: &[&str]| printed(&[&["dump"], more].concat(), log.path(), 0);
     assert_eq!(
         dump(&["--name=load", "--instance=host-1", "--limit=2"]),
         "load{instance=\"host-1\",job=\"node\"} 1.5 2023-11-14T22:13:30.000Z\n\
@@ -170,27 +167,27 @@ fn dump_prints_what_was_asked_for() {
 
 #[test]
 fn cut_says_first_what_it_removes_and_then_does() {
-    let made = made();
+    let log = fixture();
     // Within the second segment.
     let before = format!("--before={}", BEGIN_MS / 1_000 + 170);
-    let plan = json(&["cut", &before], made.path(), 1);
+    let plan = json(&["cut", &before], log.path(), 1);
     assert_eq!(plan["done"], false);
     assert_eq!(plan["removed"]["samples"], 34);
     assert_eq!(plan["files"].as_array().map(Vec::len), Some(1));
     assert_eq!(plan["lost"][0]["samples"], 4);
     assert_eq!(plan["lost"][1]["endpoint"], "second");
     assert_eq!(plan["lost"][1]["samples"], 16);
-    assert!(made.segment(1).exists());
-    let text = printed(&["cut", &before], made.path(), 1);
+    assert!(log.segment(1).exists());
+    let text = printed(&["cut", &before], log.path(), 1);
     assert!(
         text.ends_with("nothing was changed: add --yes to do it\n"),
         "{text}"
     );
 
-    let text = printed(&["cut", &before, "--yes"], made.path(), 0);
-    assert!(text.contains("removed 1 segment,"), "{text}");
-    assert!(!made.segment(1).exists() && made.segment(2).exists());
-    let stats = json(&["stats"], made.path(), 0);
+    let text = printed(&["cut", &before, "--yes"], log.path(), 0);
+    assert_contains(&text, "removed 1 segment,");
+    assert!(!log.segment(1).exists() && log.segment(2).exists());
+    let stats = json(&["stats"], log.path(), 0);
     assert_eq!(stats["samples"], 40);
     // Record 17 is the first that is not older.
     assert_eq!(stats["endpoints"][0]["unsent"]["samples"], 26);
@@ -203,66 +200,54 @@ fn cut_says_first_what_it_removes_and_then_does() {
 
 #[test]
 fn cut_takes_damage_or_one_segment() {
-    let made = made();
-    let bytes = std::fs::read(made.segment(3)).expect("a segment");
-    let last = made.positions[29].offset as usize;
-    std::fs::write(made.segment(3), &bytes[..last + 7]).expect("written");
-    std::fs::write(made.segment(1), [7; 999]).expect("written");
-    made.damage(2, made.positions[12].offset + 20);
-    let done = json(&["cut", "--damaged", "--yes"], made.path(), 0);
+    let log = fixture();
+    let bytes = std::fs::read(log.segment(3)).expect("a segment");
+    let last = log.positions[29].offset as usize;
+    write_file(log.segment(3), &bytes[..last + 7]);
+    write_file(log.segment(1), [7; 999]);
+    log.damage(2, log.positions[12].offset + 20);
+    let done = json(&["cut", "--damaged", "--yes"], log.path(), 0);
     assert_eq!(done["damage_removed"].as_array().map(Vec::len), Some(2));
     assert_eq!(done["damage_left"][0]["kind"], "checksum");
-    assert!(
-        made.path()
-            .join("wal/shard-000/quarantine/00000000000000000001.wal")
-            .exists()
-    );
-    let report = json(&["verify"], made.path(), 1);
+    let quarantine = log.path().join("wal/shard-000/quarantine");
+    assert!(quarantine.join("00000000000000000001.wal").exists());
+    let report = json(&["verify"], log.path(), 1);
     assert_eq!(report["damage"].as_array().map(Vec::len), Some(1));
 
     let text = printed(
         &["cut", "--segment=shard-000/2", "--keep", "--yes"],
-        made.path(),
+        log.path(),
         0,
     );
-    assert!(text.contains("9 scrapes, 18 samples"), "{text}");
-    assert!(
-        made.path()
-            .join("wal/shard-000/quarantine/00000000000000000002.wal")
-            .exists()
-    );
-    assert_eq!(json(&["verify"], made.path(), 0)["records"], 9);
+    assert_contains(&text, "9 scrapes, 18 samples");
+    assert!(quarantine.join("00000000000000000002.wal").exists());
+    assert_eq!(json(&["verify"], log.path(), 0)["records"], 9);
     for (segment, said) in [("shard-009/1", "no shard"), ("shard-000/77", "00077.wal")] {
-        let output = wal(&["cut", &format!("--segment={segment}")], made.path());
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert!(text.contains(said), "{text}");
+        let output = wal(&["cut", &format!("--segment={segment}")], log.path());
+        assert_contains(&output.stderr, said);
     }
 }
 
 #[test]
 fn a_cut_is_refused_without_a_part_or_below_the_storage_path() {
-    let made = made();
-    assert_eq!(wal(&["cut", "--yes"], made.path()).status.code(), Some(2));
-    let shard = made.path().join("wal/shard-000");
-    let output = wal(&["cut", "--damaged", "--yes"], &shard);
-    assert_eq!(output.status.code(), Some(3));
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(text.contains("--storage.path"), "{text}");
-    assert!(made.end > Position::default());
+    let log = fixture();
+    wal(&["cut", "--yes"], log.path()).expect(2);
+    let shard = log.path().join("wal/shard-000");
+    wal(&["cut", "--damaged", "--yes"], &shard).expect_message(3, "--storage.path");
 }
 
 #[test]
 fn the_log_of_a_former_number_of_shards_counts() {
-    let made = made();
-    let wal = made.path().join("wal");
+    let log = fixture();
+    let wal = log.path().join("wal");
     std::fs::create_dir(wal.join("former-000001")).expect("a folder");
     std::fs::rename(wal.join("shard-000"), wal.join("former-000001/shard-001")).expect("moved");
     std::fs::create_dir(wal.join("shard-000")).expect("a folder");
-    let stats = json(&["stats"], made.path(), 0);
+    let stats = json(&["stats"], log.path(), 0);
     assert_eq!(stats["shards"][0]["shard"], "former-000001/shard-001");
     assert_eq!(stats["shards"][1]["shard"], "shard-000");
     assert_eq!(stats["endpoints"][0]["unsent"]["samples"], 30);
-    assert_eq!(json(&["verify"], made.path(), 0)["records"], 30);
+    assert_eq!(json(&["verify"], log.path(), 0)["records"], 30);
     let arguments = ["cut", "--segment=former-000001/shard-001/1", "--yes"];
-    assert_eq!(json(&arguments, made.path(), 0)["removed"]["records"], 10);
+    assert_eq!(json(&arguments, log.path(), 0)["removed"]["records"], 10);
 }

@@ -1,14 +1,14 @@
 //! Runs the `wal` commands beside a running engine, and checks that they read but change nothing.
 
-use crate::{json, printed, wal};
+use std::time::Duration;
+
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::wait;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tempfile::TempDir;
+
+use crate::{json, printed, wal};
 
 /// How long anything may take here.
 const LIMIT: Duration = Duration::from_secs(40);
@@ -25,13 +25,9 @@ fn a_running_log_is_read_and_not_disturbed() {
         }
         Page::text(page)
     });
-    let is_up = Arc::new(AtomicBool::new(false));
-    let script = Arc::clone(&is_up);
-    let recorder = Recorder::scripted(move |_| match script.load(Ordering::SeqCst) {
-        true => Answer::status(204),
-        false => Answer::status(503),
-    });
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let recorder = Recorder::start();
+    recorder.set_unavailable(true);
+    let dir = temp_dir();
     let config = format!(
         "global: {{scrape_interval: 200ms, scrape_timeout: 190ms}}\n\
          remote_write:\n- url: {}\n  name: main\n  queue_config: {{max_backoff: 1s}}\n\
@@ -39,13 +35,10 @@ fn a_running_log_is_read_and_not_disturbed() {
         recorder.url("w"),
         exporter.address()
     );
-    let mut running = Running::start(Engine::Ringscrape, dir.path(), &config, &["--shards=1"]);
-    running.wait_ready();
+    let mut running =
+        Running::start(Engine::Ringscrape, dir.path(), &config, &["--shards=1"]).ready();
     let data = dir.path().join("data");
-    let records = || running.metric("ringscrape_wal_records_total", &[]);
-    wait::until("scrapes are logged", LIMIT, String::new, || {
-        (records() >= 10.0).then_some(())
-    });
+    running.wait_for_metric("ringscrape_wal_records_total", &[], 10.0);
     // Again and again while the file grows.
     let end = std::time::Instant::now() + Duration::from_secs(4);
     let mut seen = 0;
@@ -64,7 +57,7 @@ fn a_running_log_is_read_and_not_disturbed() {
     assert!(endpoint["unsent"]["samples"].as_u64() >= Some(seen * 300));
     assert_eq!(stats["targets"][0]["job"], "live");
     // The lag exceeds the usual batching delay, so the command checks whether it shrinks.
-    wait::until("it is behind", LIMIT, String::new, || {
+    wait::until_some("it is behind", LIMIT, || {
         let stats = json(&["stats"], &data, 0);
         let endpoint = &stats["endpoints"][0];
         let behind = endpoint["behind_seconds"].as_f64();
@@ -80,22 +73,17 @@ fn a_running_log_is_read_and_not_disturbed() {
 
     let plan = json(&["cut", "--before=0s"], &data, 1);
     assert_eq!(plan["in_use_by"], running.process.id());
-    let output = wal(&["cut", "--before=0s", "--yes"], &data);
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(3), "{text}");
-    assert!(
-        text.contains("in use, locked by another ringscrape"),
-        "{text}"
-    );
+    wal(&["cut", "--before=0s", "--yes"], &data)
+        .expect_message(3, "in use, locked by another ringscrape");
 
     // All that was logged arrives, in order, once the receiver takes it.
-    is_up.store(true, Ordering::SeqCst);
+    recorder.set_unavailable(false);
     let id = running.process.id();
     assert!(running.process.is_alive(), "process {id} ended");
-    wait::until("everything has arrived", LIMIT, String::new, || {
+    wait::until_true("everything has arrived", LIMIT, || {
         let stats = json(&["stats"], &data, 0);
         let left = stats["endpoints"][0]["behind_seconds"].as_f64();
-        left.is_some_and(|seconds| seconds < 3.0).then_some(())
+        left.is_some_and(|seconds| seconds < 3.0)
     });
     assert!(running.process.terminate(LIMIT).success());
     assert_eq!(recorder.violations(), Vec::<String>::new());

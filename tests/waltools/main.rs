@@ -3,14 +3,15 @@
 mod agent;
 mod caps;
 mod endpoints;
+mod fixture;
 mod golden;
 mod live;
-mod made;
 mod thin;
 
-use ringscrape_tests::engine;
 use std::path::Path;
-use std::process::{Command, Output};
+
+use ringscrape_tests::command::{Output, cli, run};
+use ringscrape_tests::exporter::{Exporter, Page};
 
 /// Runs `ringscrape wal` to its end.
 fn wal(arguments: &[&str], dir: &Path) -> Output {
@@ -19,18 +20,13 @@ fn wal(arguments: &[&str], dir: &Path) -> Output {
 
 /// The same with arguments after the folder.
 fn wal_with(arguments: &[&str], dir: &Path, more: &[&str]) -> Output {
-    let mut command = Command::new(engine::ringscrape());
-    command.arg("wal").args(arguments).arg(dir).args(more);
-    command.output().expect("cannot start ringscrape")
+    run(cli(&["wal"]).args(arguments).arg(dir).args(more))
 }
 
 /// What it prints, if it exits with `code`; the folder's path is replaced by `DIR`.
 #[track_caller]
 fn printed(arguments: &[&str], dir: &Path, code: i32) -> String {
-    let output = wal(arguments, dir);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {errors}");
-    let text = String::from_utf8(output.stdout).expect("UTF-8");
+    let text = wal(arguments, dir).expect(code).stdout;
     text.replace(&*dir.to_string_lossy(), "DIR")
 }
 
@@ -40,4 +36,16 @@ fn json(arguments: &[&str], dir: &Path, code: i32) -> serde_json::Value {
     let mut arguments = arguments.to_vec();
     arguments.push("--output=json");
     serde_json::from_str(&printed(&arguments, dir, code)).expect("JSON")
+}
+
+/// Serves values that do not compress. The first series, `number`, counts the scrapes.
+fn noisy_exporter(series: u64) -> Exporter {
+    Exporter::start(move |scrape| {
+        let mut page = format!("number {}\n", scrape.number);
+        for one in 1..series {
+            let value = (scrape.number * 7_919 + one) as f64 / 7.0;
+            page += &format!("x{{series=\"{one}\"}} {value}\n");
+        }
+        Page::text(page)
+    })
 }

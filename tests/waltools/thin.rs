@@ -1,33 +1,23 @@
 //! Keeps one of two endpoints down, and checks that only its data stays on disk and later arrives.
 
-use super::printed;
-use ringscrape_tests::engine::{Engine, Running};
-use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::recorder::Recorder;
-use ringscrape_tests::{http, net, wait};
 use std::path::Path;
 use std::time::Duration;
-use tempfile::TempDir;
+
+use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::recorder::Recorder;
+use ringscrape_tests::{net, wait};
+
+use super::{noisy_exporter, printed};
 
 /// How long anything may take here.
 const LIMIT: Duration = Duration::from_secs(90);
-/// Series of the job whose endpoint is well, and of the one whose endpoint is down.
+/// Series of the job whose endpoint is healthy, and of the one whose endpoint is down.
 const MANY: u64 = 2_000;
 const FEW: u64 = 50;
 /// Scrapes of each target in each run.
 const SCRAPES: u64 = 25;
-
-/// An exporter of values that do not compress; the series 0 is the scrape's number.
-fn exporter(series: u64) -> Exporter {
-    Exporter::start(move |scrape| {
-        let mut page = format!("number {}\n", scrape.number);
-        for one in 1..series {
-            let value = (scrape.number * 7_919 + one) as f64 / 7.0;
-            page.push_str(&format!("x{{series=\"{one}\"}} {value}\n"));
-        }
-        Page::text(page)
-    })
-}
 
 fn config(exporter: &Exporter, job: &str, receiver: &str) -> String {
     format!(
@@ -54,56 +44,30 @@ fn closed(dir: &Path) -> Vec<u64> {
     files.into_iter().map(|(_, bytes)| bytes).collect()
 }
 
-/// The numbers of the scrapes that arrived at `path`, as they came.
-fn arrived(recorder: &Recorder, path: &str) -> Vec<u64> {
-    recorder.with(path, |samples| {
-        let numbers = samples.iter().filter(|one| one.name() == "number");
-        let values = numbers.filter(|one| !one.is_stale());
-        values.map(|one| one.value() as u64).collect()
-    })
-}
-
 #[test]
 fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
-    let (many, few) = (exporter(MANY), exporter(FEW));
-    let well = Recorder::start();
+    let (many, few) = (noisy_exporter(MANY), noisy_exporter(FEW));
+    let healthy = Recorder::start();
     let port = net::free_address().port();
-    let dir = TempDir::new().expect("cannot make a temporary directory");
+    let dir = temp_dir();
     let file = format!(
         "scraping_service:\n  enabled: true\n  kvstore: {{store: local}}\n  \
          allow_networks: [127.0.0.0/8]\n  limits: {{scrape_interval: 100ms}}\n{}",
-        config(&many, "many", &well.url("w"))
+        config(&many, "many", &healthy.url("w"))
     );
     let own = config(&few, "few", &format!("http://127.0.0.1:{port}/d"));
     let shard = dir.path().join("data/wal/shard-000");
-    let start = || {
-        let mut running = Running::start(Engine::Ringscrape, dir.path(), &file, &["--shards=1"]);
-        running.wait_ready();
-        running
-    };
-    let count = |exporter: &Exporter| {
-        let host = std::net::Ipv4Addr::LOCALHOST.into();
-        exporter.count(host, "/metrics")
-    };
     // Each start begins a segment.
     let mut stops = Vec::new();
-    let mut running = start();
-    let answer = http::send(
-        running.address,
-        "PUT",
-        "/agent/api/v1/config/few",
-        &[],
-        &own,
-    );
-    assert_eq!(answer.expect("an answer").status, 201);
+    let mut running =
+        Running::start(Engine::Ringscrape, dir.path(), &file, &["--shards=1"]).ready();
+    running.put_config("few", &own).expect(201);
     for life in 1..=3 {
-        let state = || format!("{} and {} scrapes", count(&many), count(&few));
-        wait::until("both are scraped", LIMIT, state, || {
-            (count(&many).min(count(&few)) >= life * SCRAPES).then_some(())
-        });
+        many.wait_for_scrapes(life * SCRAPES);
+        few.wait_for_scrapes(life * SCRAPES);
         assert!(running.process.terminate(LIMIT).success());
-        stops.push(count(&few));
-        running = start();
+        stops.push(few.scrapes());
+        running.restart();
     }
     let (logged_many, logged_few) = (8 * MANY * 3 * SCRAPES, 8 * FEW * 3 * SCRAPES);
     let state = || format!("{:?} bytes in closed segments", closed(&shard));
@@ -121,21 +85,21 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
         "{bytes} bytes for about {logged_few} of its own"
     );
     assert!(bytes > logged_few / 2, "{bytes} bytes are too few");
-    let gave_back = running.metric("ringscrape_wal_thinned_bytes_total", &[]);
-    assert!(gave_back > (logged_many / 5) as f64, "{gave_back}");
+    let least = (logged_many / 5 + 1) as f64;
+    running.wait_for_metric("ringscrape_wal_thinned_bytes_total", &[], least);
 
     // One more run reads the shrunken segments.
     assert!(running.process.terminate(LIMIT).success());
-    stops.push(count(&few));
+    stops.push(few.scrapes());
     printed(&["verify"], &dir.path().join("data"), 0);
-    let mut running = start();
+    running.restart();
     let back = Recorder::scripted_on(port, |_| ringscrape_tests::recorder::Answer::status(204));
-    let last = count(&few) + 2;
-    let state = || format!("{:?}, {stops:?}", arrived(&back, "d"));
+    let last = few.scrapes() + 2;
+    let state = || format!("{:?}, {stops:?}", back.values("d", "number"));
     wait::until("it has everything", LIMIT, state, || {
-        (arrived(&back, "d").last() >= Some(&last)).then_some(())
+        (back.values("d", "number").last() >= Some(&last)).then_some(())
     });
-    let numbers = arrived(&back, "d");
+    let numbers = back.values("d", "number");
     assert!(
         numbers.windows(2).all(|pair| pair[0] < pair[1]),
         "not once, or not in order: {numbers:?}"
@@ -146,16 +110,13 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
         .filter(|number| !is_at_stop(number) && numbers.binary_search(number).is_err())
         .collect();
     // A scrape that took too long has no number, and says so.
-    let failed = back.with("d", |samples| {
-        let up = samples.iter().filter(|one| one.name() == "up");
-        up.filter(|one| one.value() == 0.0).count()
-    });
+    let failed = back.count("d", |one| one.name() == "up" && one.value() == 0.0);
     assert!(
         missing.len() <= failed,
         "{missing:?}, stopped at {stops:?}, {failed} scrapes failed"
     );
     assert!(running.process.terminate(LIMIT).success());
-    for recorder in [&well, &back] {
+    for recorder in [&healthy, &back] {
         assert_eq!(recorder.violations(), Vec::<String>::new());
     }
 }

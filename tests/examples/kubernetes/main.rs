@@ -10,13 +10,14 @@
 
 mod cluster;
 
+use std::io::{self, Write};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
 use cluster::Cluster;
 use ringscrape_tests::engine::{Engine, Running, ringscrape};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::kubernetes::{ApiServer, Prometheus, usual_jobs};
-use std::io::{self, Write};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 const SCRAPED: usize = 20;
 /// A process is given up beyond this, before the machine runs out of memory.
@@ -62,11 +63,10 @@ fn main() -> io::Result<()> {
         (Engine::Ringscrape, &jobs, kept, 40),
         (Engine::Agent, &jobs, kept, 130),
     ] {
-        let dir = tempfile::tempdir()?;
         let config = format!("global: {{scrape_interval: 1d}}\nscrape_configs:\n{jobs}");
         let running = match (engine, Prometheus::find()) {
-            (Engine::Ringscrape, _) => Running::start(engine, dir.path(), &config, &[]),
-            (Engine::Agent, Some(prometheus)) => prometheus.start(dir.path(), &config),
+            (Engine::Ringscrape, _) => Running::start_temp(engine, &config, &[]),
+            (Engine::Agent, Some(prometheus)) => prometheus.start(&config),
             (Engine::Agent, None) => {
                 return writeln!(out, "\nRINGSCRAPE_TEST_PROMETHEUS is not set.");
             }

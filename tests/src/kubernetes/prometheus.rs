@@ -1,12 +1,12 @@
 //! Takes the environment, and gives a Prometheus that has Kubernetes discovery. That of Debian 12
 //! is built without it.
 
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
 use crate::engine::{Engine, Running};
 use crate::net;
-use crate::process::Process;
-use std::env;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// A Prometheus to compare with.
 #[derive(Debug)]
@@ -42,28 +42,19 @@ impl Prometheus {
         })
     }
 
-    /// Starts it as an agent, with its files in `dir`.
-    pub fn start(&self, dir: &Path, text: &str) -> Running {
-        let (config, address) = (dir.join("config.yml"), net::free_address());
+    /// Starts it as an agent.
+    pub fn start(&self, text: &str) -> Running {
+        let address = net::free_address();
         // Early agents do not start without an endpoint. No sample is sent to it.
         let endpoint =
             format!("{{url: 'http://{address}/', write_relabel_configs: [action: drop]}}");
-        std::fs::write(&config, format!("remote_write: [{endpoint}]\n{text}"))
-            .expect("cannot write a configuration file");
+        let config = format!("remote_write: [{endpoint}]\n{text}");
         let mut command = Command::new(&self.program);
         command.arg(if self.is_version_2 {
             "--enable-feature=agent"
         } else {
             "--agent"
         });
-        command.arg(format!("--config.file={}", config.display()));
-        command.arg(format!("--storage.agent.path={}/data", dir.display()));
-        command.arg(format!("--web.listen-address={address}"));
-        Running {
-            process: Process::spawn("prometheus", &mut command),
-            address,
-            config,
-            engine: Engine::Agent,
-        }
+        Running::start_command(Engine::Agent, command, &config)
     }
 }

@@ -1,5 +1,7 @@
 //! Gives `check config` a file that names certificates and credentials, and reads what it says.
 
+use ringscrape_tests::command::run;
+
 use super::servers::Mock;
 use super::{command, folder, write};
 
@@ -27,18 +29,11 @@ remote_write:
     );
     write(dir, "junk", "hush");
     let check = |flags: &[&str]| {
-        let output = command(dir, mock.address)
-            .args(["check", "config", "c.yml"])
-            .args(flags)
-            .output()
-            .unwrap();
-        (
-            output.status.code(),
-            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
-        )
+        let mut command = command(dir, mock.address);
+        run(command.args(["check", "config", "c.yml"]).args(flags))
     };
-    let (code, said) = check(&["--print"]);
-    assert!(code == Some(0) && !said.contains("hush"), "{said}");
+    let said = check(&["--print"]).expect(0).text();
+    assert!(!said.contains("hush"), "{said}");
     for part in [
         "job \"j\": cannot read `username_file` gone",
         "/a: `ca_file` junk: no certificate",
@@ -50,7 +45,7 @@ remote_write:
     ] {
         assert!(said.contains(part), "{part}: {said}");
     }
-    assert_eq!(check(&["--lint-fatal"]).0, Some(3));
-    assert_eq!(check(&["--lint-fatal", "--syntax-only"]).0, Some(0));
+    check(&["--lint-fatal"]).expect(3);
+    check(&["--lint-fatal", "--syntax-only"]).expect(0);
     assert!(mock.all("token").is_empty());
 }

@@ -4,11 +4,14 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ringscrape_tests::files::write_file;
 use ringscrape_tests::server::Request;
+use ringscrape_tests::wait;
 use serde_json::{Value, json};
 
 use super::servers::{Mock, TRUSTING, authority, nginx, run};
-use super::{Setup, folder, until, write};
+use super::{Setup, folder, write};
+use crate::LIMIT;
 
 /// Makes `rsa.key` and `rsa.pem`.
 pub(super) const RSA: &str =
@@ -25,7 +28,7 @@ pub(super) fn verified(dir: &Path, assertion: Option<&str>, digest: &str) -> [Va
     let decode = |text| BASE64_URL_SAFE_NO_PAD.decode(text).expect("base64");
     let parts: Vec<_> = assertion.expect("an assertion").split('.').collect();
     write(dir, "signed", &parts[..2].join("."));
-    std::fs::write(dir.join("signature"), decode(parts[2])).expect("cannot write a file");
+    write_file(dir.join("signature"), decode(parts[2]));
     run(
         dir,
         &format!("openssl dgst -{digest} -prverify rsa.key -signature signature signed"),
@@ -113,8 +116,12 @@ fn tokens_are_fetched_by_each_grant_type_and_renewed() {
     mock.gets("form", "authorization", "hush1");
     write(dir, "secret", "hush2");
     mock.gets("form", "authorization", "hush2");
-    until("a short token is renewed", || issuer.all("short").len() > 1);
-    until("a long one is used again", || mock.all("basic").len() > 1);
+    wait::until_true("a short token is renewed", LIMIT, || {
+        issuer.all("short").len() > 1
+    });
+    wait::until_true("a long one is used again", LIMIT, || {
+        mock.all("basic").len() > 1
+    });
     // The place of the secret is remembered.
     assert_eq!(
         [issuer.all("basic").len(), issuer.all("form").len()],

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use ringscrape_tests::net;
 
 use super::servers::{Mock, TRUSTING, authority, nginx, serve};
-use super::{Setup, folder, until, write};
+use super::{Setup, folder, write};
 
 /// Serves one client of SOCKS 5 that has the password and asks for `to`.
 fn socks(mut client: TcpStream, to: SocketAddr) -> io::Result<u64> {
@@ -110,9 +110,7 @@ fn requests_go_through_the_proxy_that_the_keys_choose() {
             "{name}"
         );
     }
-    until("the proxy tells of a tunnel", || {
-        tinyproxy.log().contains("CONNECT 127.0.0.1")
-    });
+    tinyproxy.wait_for_log("CONNECT 127.0.0.1");
     assert_ne!(mock.first("socks").local, to);
     mock.gets("by-tls", "x-tls", "TLS");
     agent.shows("no-tls", "use http instead");

@@ -1,9 +1,11 @@
 //! Redirects remote write and discovery, and sees where samples and secrets go.
 
 use ringscrape_tests::server::Request;
+use ringscrape_tests::wait;
 
 use super::servers::{Mock, TRUSTING, authority, nginx};
 use super::{Setup, folder};
+use crate::LIMIT;
 
 /// `/307/2/rest` leads to `/rest` at 127.0.0.2.
 pub(super) fn redirect(request: &Request) -> Option<(u16, String)> {
@@ -54,7 +56,7 @@ fn no_secret_follows_a_redirect_to_another_host_and_no_sample_is_lost_by_one() {
         ("sd-back", 0),
         ("sd-plain", 0),
     ] {
-        super::until(name, || arrived(name).is_some());
+        wait::until_true(name, LIMIT, || arrived(name).is_some());
         let request = arrived(name).unwrap();
         assert_eq!(
             format!("{:?}", request.headers).matches("hush").count(),
@@ -68,6 +70,8 @@ fn no_secret_follows_a_redirect_to_another_host_and_no_sample_is_lost_by_one() {
         agent.shows(name, "redirect is not followed");
         assert!(arrived(name).is_none(), "{name}");
     }
-    agent.logs(&["sd-off", "redirect is not followed"]);
+    agent
+        .process
+        .wait_for_line(&["sd-off", "redirect is not followed"]);
     agent.finish();
 }

@@ -2,15 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use ringscrape_tests::certificates::Authority;
+use ringscrape_tests::command::command_in;
 use ringscrape_tests::process::Process;
 use ringscrape_tests::server::{Request, Server, answer};
-use ringscrape_tests::{net, wait};
+use ringscrape_tests::{command, net, wait};
 
-use super::{until, write};
+use super::write;
 use crate::LIMIT;
 
 pub(super) const TRUSTING: &str = "tls_config: {ca_file: ca.pem}";
@@ -85,24 +85,17 @@ pub(super) fn authority(dir: &Path) -> Authority {
     authority
 }
 
-fn in_folder(dir: &Path, line: &str) -> Command {
-    let mut words = line.split_whitespace();
-    let mut command = Command::new(words.next().expect("a program"));
-    command.args(words).current_dir(dir);
-    command
-}
-
 /// Runs a command line that must succeed; its output.
 pub(super) fn run(dir: &Path, line: &str) -> String {
-    let output = in_folder(dir, line).output().expect("the program starts");
-    assert!(output.status.success(), "{line}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    command::run(&mut command_in(dir, line)).expect(0).stdout
 }
 
 /// Starts a command line, and waits until it listens.
 pub(super) fn serve(dir: &Path, line: &str, address: SocketAddr) -> Process {
-    let process = Process::spawn(line, &mut in_folder(dir, line));
-    until("the server listens", || TcpStream::connect(address).is_ok());
+    let process = Process::spawn(line, &mut command_in(dir, line));
+    wait::until_true("the server listens", LIMIT, || {
+        TcpStream::connect(address).is_ok()
+    });
     process
 }
 

@@ -95,7 +95,9 @@ fn stored_configurations_have_credentials_and_reach_only_what_they_may() {
         "behind-proxy",
         "by-token",
     ] {
-        agent.logs(&[name, "is in none of the networks"]);
+        agent
+            .process
+            .wait_for_line(&[name, "is in none of the networks"]);
         assert!(
             mock.all(name).iter().all(|one| redirect(one).is_some()),
             "{name}"

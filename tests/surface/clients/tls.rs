@@ -1,9 +1,10 @@
 //! Sends to nginx, Prometheus and VictoriaMetrics over HTTPS, with each key of TLS and credentials.
 
-use ringscrape_tests::net;
+use ringscrape_tests::{net, wait};
 
 use super::servers::{ANN, Mock, TRUSTING, authority, nginx, run, serve};
-use super::{Setup, folder, read, until, write};
+use super::{Setup, folder, read, write};
+use crate::LIMIT;
 
 const SELF_SIGNED: &str = "openssl req -x509 -days 2 -newkey ed25519 -nodes -subj /CN=own \
                            -addext subjectAltName=IP:127.0.0.1";
@@ -89,7 +90,9 @@ fn each_key_of_tls_has_its_effect_and_each_failure_says_what_to_do() {
         agent.shows(name, error);
         assert!(mock.all(name).is_empty(), "{name}");
     }
-    agent.logs(&["sd-plain", "use https instead"]);
+    agent
+        .process
+        .wait_for_line(&["sd-plain", "use https instead"]);
     agent.finish();
 }
 
@@ -153,7 +156,9 @@ fn credentials_are_sent_and_replaced_files_are_taken_without_a_reload() {
     agent.shows("echo", "not <secret> in");
     agent.shows("nobody", "no credentials were sent");
     agent.shows("late", "cannot read `bearer_token_file` late");
-    agent.logs(&["401", "refuses the credentials", "asks for Basic realm="]);
+    agent
+        .process
+        .wait_for_line(&["401", "refuses the credentials", "asks for Basic realm="]);
 
     ca.issue("client", "/CN=second", "DNS:a");
     write(dir, "secret", "hush-password");
@@ -206,7 +211,7 @@ fn prometheus_and_victoria_metrics_store_what_is_sent_over_https() {
     ] {
         let line =
             format!("curl -s --noproxy * --cacert ca.pem -u ann:hush-password https://{url}");
-        until(&url, || run(dir, &line).contains(r#""job":"one""#));
+        wait::until_true(&url, LIMIT, || run(dir, &line).contains(r#""job":"one""#));
     }
     agent.shows("wrong", "refuses the credentials");
     agent.finish();
@@ -229,7 +234,7 @@ fn failed_requests_are_logged_with_their_series_if_that_is_asked_for() {
     setup.endpoint("quiet", &mock.url, "");
     let agent = setup.start(dir.path());
     for name in ["/v1", "/v2"] {
-        agent.logs(&[
+        agent.process.wait_for_line(&[
             "request has failed",
             name,
             "busy",

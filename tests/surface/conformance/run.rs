@@ -2,14 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::server::{self, Request, Server};
-use ringscrape_tests::wait;
 use ringscrape_tests::write_request_v2::{self as v2, Series};
-use tempfile::TempDir;
 
 use crate::{LIMIT, ringscrape};
 
@@ -71,10 +69,10 @@ impl Run {
 }
 
 /// The run against a receiver of 2.0.
-pub(super) static SECOND: LazyLock<Option<Run>> =
+pub(super) static V2_RUN: LazyLock<Option<Run>> =
     LazyLock::new(|| ringscrape().map(|it| run(it, true)));
 /// The run against a receiver of 1.0 only.
-pub(super) static FIRST: LazyLock<Option<Run>> =
+pub(super) static V1_RUN: LazyLock<Option<Run>> =
     LazyLock::new(|| ringscrape().map(|it| run(it, false)));
 
 /// `gone` is exposed up to the third scrape; the other target answers no more after it.
@@ -97,28 +95,25 @@ fn exporter() -> Exporter {
             body.push_str("# TYPE gone gauge\ngone 1\n");
         }
         body.push_str("# EOF\n");
-        Page {
-            content_type: "application/openmetrics-text; version=1.0.0; charset=utf-8".to_owned(),
-            ..Page::text(body)
-        }
+        Page::text(body).typed("application/openmetrics-text; version=1.0.0; charset=utf-8")
     })
 }
 
 /// Runs the engine until all its scrapes have been sent.
-fn run(engine: Engine, takes_second: bool) -> Run {
+fn run(engine: Engine, takes_v2: bool) -> Run {
     let exporter = exporter();
     let seen: Arc<Mutex<Vec<Seen>>> = Arc::default();
     let shared = seen.clone();
     let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let receiver = Server::start(&[host], 0, move |request, stream| {
         let mut seen = shared.lock().expect("BUG: never poisoned");
-        let is_second = request.header("content-type") == Some(CONTENT_TYPE);
+        let is_v2 = request.header("content-type") == Some(CONTENT_TYPE);
         let is_new = request.header("retry-attempt").is_none();
         let refused = seen.iter().filter(|one| one.status == 400).count();
         let status = match seen.len() {
-            _ if is_second != takes_second => 415,
-            at if takes_second && FAILING.contains(&at) => 500,
-            at if takes_second && at >= REFUSED_AFTER && is_new && refused == 0 => 400,
+            _ if is_v2 != takes_v2 => 415,
+            at if takes_v2 && FAILING.contains(&at) => 500,
+            at if takes_v2 && at >= REFUSED_AFTER && is_new && refused == 0 => 400,
             _ => 200,
         };
         seen.push(Seen {
@@ -126,7 +121,7 @@ fn run(engine: Engine, takes_second: bool) -> Run {
             status,
             at: Instant::now(),
         });
-        let samples = match (is_second, status) {
+        let samples = match (is_v2, status) {
             (true, 200) => seen.last().map(Seen::decoded),
             _ => None,
         };
@@ -149,7 +144,7 @@ fn run(engine: Engine, takes_second: bool) -> Run {
             ),
         ];
         // A receiver of 1.0 does not send these headers.
-        let headers = if is_second { &headers[..] } else { &[] };
+        let headers = if is_v2 { &headers[..] } else { &[] };
         // The text of a success means nothing, whatever it is.
         server::answer(stream, status, headers, b"error: out of order sample")
     });
@@ -167,11 +162,8 @@ fn run(engine: Engine, takes_second: bool) -> Run {
          - job_name: two\n  metrics_path: /short\n  static_configs: [{{targets: ['{address}']}}]\n",
         receiver.address(),
     );
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    let limit = Duration::from_secs(60);
-    let scraped = || (exporter.count(host, "/metrics") >= SCRAPES).then_some(());
-    wait::until("all scrapes were made", limit, String::new, scraped);
+    let mut running = Running::start_temp(engine, &config, &[]);
+    exporter.wait_for_scrapes(SCRAPES);
     let failed = running.metric("prometheus_remote_storage_samples_failed_total", &[]);
     assert!(running.process.terminate(LIMIT).success());
     let seen = std::mem::take(&mut *seen.lock().expect("BUG: never poisoned"));

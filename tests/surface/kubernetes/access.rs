@@ -1,11 +1,15 @@
 //! Takes kubeconfigs and the environment of a pod, and checks what the engine asks for with them.
 
-use super::*;
-use ringscrape_tests::engine::ringscrape;
-use ringscrape_tests::kubernetes::Fault;
-use serde_json::json;
 use std::path::Path;
 use std::process::Command;
+
+use ringscrape_tests::command::run;
+use ringscrape_tests::engine::ringscrape;
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::kubernetes::Fault;
+use serde_json::json;
+
+use super::*;
 
 /// Writes a kubeconfig, and returns the key that names it.
 pub(super) fn kubeconfig(path: &Path, cluster: Value, user: Value) -> String {
@@ -15,25 +19,21 @@ pub(super) fn kubeconfig(path: &Path, cluster: Value, user: Value) -> String {
         "clusters": [{"name": "c", "cluster": cluster}],
         "users": [{"name": "u", "user": user}],
     });
-    std::fs::write(path, file.to_string()).expect("the file is written");
+    write_file(path, file.to_string());
     format!("kubeconfig_file: '{}'", path.display())
 }
 
 /// All that `check service-discovery` prints of job `j`. `command` runs the program.
 pub(super) fn check(command: &mut Command, jobs: &str) -> String {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(&file, format!("scrape_configs:\n{jobs}")).expect("the file is written");
-    command
-        .args(["check", "service-discovery"])
-        .arg(file.path())
-        .arg("j");
-    let output = command.output().expect("the program starts");
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    write_file(&file, format!("scrape_configs:\n{jobs}"));
+    command.args(["check", "service-discovery"]);
+    run(command.arg(file.path()).arg("j")).text()
 }
 
 #[test]
 fn tokens_of_a_file_and_of_a_plugin_are_renewed_and_not_shown() {
-    let (dir, api) = (tempfile::tempdir().unwrap(), ApiServer::start(&cluster()));
+    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
     let token = dir.path().join("token");
     let script = r#"printf '{"status": {"token": "%s"}}' "$(cat "$FILE")""#;
     let env = json!([{"name": "FILE", "value": token}]);
@@ -51,7 +51,7 @@ fn tokens_of_a_file_and_of_a_plugin_are_renewed_and_not_shown() {
         job(name, &format!("role: node, {access}"), &api)
     });
     let rotate = |text: &str| {
-        std::fs::write(&token, text).unwrap();
+        write_file(&token, text);
         api.state().token = Some(text.to_owned());
     };
     rotate("sesame-1");

@@ -1,8 +1,9 @@
 //! Takes an API server that fails, and checks that targets stay, the state says why, and changes
 //! arrive afterwards.
 
-use super::*;
 use ringscrape_tests::kubernetes::Fault;
+
+use super::*;
 
 const PODS: &str = "lost report-1-x web-1 web-2";
 
@@ -24,12 +25,8 @@ fn start() -> (ApiServer, Agent) {
 fn expect_failure(agent: &Agent, error: &str) {
     agent.expect_error(error);
     assert_eq!(agent.values("j", "pod_name"), PODS);
-    assert!(
-        agent
-            .running
-            .metric("prometheus_sd_kubernetes_failures_total", &[])
-            > 0.0
-    );
+    let failures = "prometheus_sd_kubernetes_failures_total";
+    agent.running.wait_for_metric(failures, &[], 1.0);
 }
 
 fn expect_recovery(api: &ApiServer, agent: &Agent) {
@@ -101,19 +98,14 @@ fn a_hanging_watch_and_a_hanging_list_are_given_up() {
     let (api, watching) = start();
     api.state().fault = Some(Fault::Hang);
     let listing = Agent::start(&job_at(&api, "j", "role: node"));
-    wait::until("both hang", LIMIT, String::new, || {
-        (api.state().hanging >= 2).then_some(())
-    });
+    wait::until_true("both hang", LIMIT, || api.state().hanging >= 2);
     api.state().fault = Some(Fault::Status(503));
     expect_failure(&watching, "cannot watch pods");
     listing.expect_error("cannot list nodes");
     expect_recovery(&api, &watching);
     listing.expect("j", "node_name", "n1 n2");
-    assert!(
-        watching
-            .running
-            .process
-            .log()
-            .contains("has sent nothing for")
-    );
+    watching
+        .running
+        .process
+        .wait_for_log("has sent nothing for");
 }

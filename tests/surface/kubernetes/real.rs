@@ -3,45 +3,33 @@
 
 mod chart;
 
-use super::access::{check, kubeconfig};
-use super::*;
+use std::path::Path;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ringscrape_tests::certificates::Authority;
+use ringscrape_tests::command::{command_in, run};
 use ringscrape_tests::engine::ringscrape;
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::kubernetes::usual_jobs;
 use ringscrape_tests::process::Process;
 use ringscrape_tests::{debian, net};
 use serde_json::json;
-use std::path::Path;
-use std::process::Command;
 
-/// `line` is split at blanks.
-fn command(dir: &Path, line: &str) -> Command {
-    let mut words = line.split_whitespace();
-    let mut command = Command::new(words.next().expect("a program"));
-    command.args(words).current_dir(dir).env("HOME", dir);
-    command
-}
+use super::access::{check, kubeconfig};
+use super::*;
 
 /// Repeats the call until it succeeds, as the server may still be starting. `input` is the file
 /// `in`.
 fn kubectl(dir: &Path, arguments: &str, input: &str) -> String {
-    std::fs::write(dir.join("in"), input).expect("the file is written");
-    let run = || {
-        command(dir, &format!("kubectl --kubeconfig=admin {arguments}"))
-            .output()
-            .expect("kubectl starts")
-    };
-    let output = wait::until(
-        arguments,
-        LIMIT,
-        || String::from_utf8_lossy(&run().stderr).into_owned(),
-        || {
-            std::thread::sleep(Duration::from_millis(500));
-            Some(run()).filter(|output| output.status.success())
-        },
-    );
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    write_file(dir.join("in"), input);
+    let line = format!("kubectl --kubeconfig=admin {arguments}");
+    let call = || run(&mut command_in(dir, &line));
+    let error = || call().stderr;
+    wait::until(arguments, LIMIT, error, || {
+        std::thread::sleep(Duration::from_millis(500));
+        let output = call();
+        (output.code == Some(0)).then_some(output.stdout)
+    })
 }
 
 const APPLY: &str = "apply --server-side --force-conflicts --validate=false -f in";
@@ -109,7 +97,7 @@ fn service_account(dir: &Path) -> String {
 
 /// Runs the program as in a pod, with `token`, `ca.crt` and `namespace` in a private mount.
 fn check_in_cluster(dir: &Path, port: u16, proxy: &ApiServer) {
-    if !command(dir, "unshare --mount true")
+    if !command_in(dir, "unshare --mount true")
         .status()
         .is_ok_and(|status| status.success())
     {
@@ -119,7 +107,7 @@ fn check_in_cluster(dir: &Path, port: u16, proxy: &ApiServer) {
     }
     let script = "d=/var/run/secrets/kubernetes.io/serviceaccount; mount -t tmpfs none /var/run && \
                   mkdir -p $d && cp token ca.crt $d && echo batch >$d/namespace && exec \"$@\"";
-    let mut pod = command(dir, "unshare --mount sh -c");
+    let mut pod = command_in(dir, "unshare --mount sh -c");
     pod.args([script, "sh"]).arg(ringscrape());
     pod.env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
         .env("KUBERNETES_SERVICE_PORT", port.to_string());
@@ -150,7 +138,7 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
     let Some(prometheus) = Prometheus::find() else {
         return debian::skip("there is no Prometheus with Kubernetes discovery");
     };
-    let (folder, proxy) = (tempfile::tempdir().unwrap(), ApiServer::start(&[]));
+    let (folder, proxy) = (temp_dir(), ApiServer::start(&[]));
     let (dir, [etcd, peer, address]) = (folder.path(), [(); 3].map(|()| net::free_address()));
     let authority = Authority::new(dir, "cluster");
     std::fs::copy(authority.file(), dir.join("ca.crt")).unwrap();
@@ -160,7 +148,7 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
         "etcd --listen-client-urls=http://{etcd} --advertise-client-urls=http://{etcd} \
          --listen-peer-urls=http://{peer}"
     );
-    let _etcd = Process::spawn("etcd", &mut command(dir, &line));
+    let _etcd = Process::spawn("etcd", &mut command_in(dir, &line));
     let (certificate, key, port) = (
         server.certificate.display(),
         server.key.display(),
@@ -174,7 +162,7 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
          --service-account-issuer=https://{address} --service-cluster-ip-range=198.51.100.0/24 \
          --disable-admission-plugins=ServiceAccount"
     );
-    let start = || Process::spawn("kube-apiserver", &mut command(dir, &line));
+    let start = || Process::spawn("kube-apiserver", &mut command_in(dir, &line));
     let mut api = start();
     let cluster_keys =
         json!({"server": format!("https://{address}"), "certificate-authority": "ca.crt"});
@@ -198,7 +186,7 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
         ]
         .concat(),
     );
-    std::fs::write(dir.join("token"), service_account(dir)).unwrap();
+    write_file(dir.join("token"), service_account(dir));
     let as_agent = kubeconfig(
         &dir.join("agent"),
         cluster_keys,

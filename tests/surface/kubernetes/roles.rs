@@ -1,10 +1,21 @@
 //! Takes jobs of all roles, and checks their labels against Prometheus and through changes.
 
-use super::*;
-use ringscrape_tests::kubernetes::usual_jobs;
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringscrape_tests::files::write_file;
+use ringscrape_tests::kubernetes::usual_jobs;
+use serde_json::json;
+
+use super::*;
+
+const ROLES: [&str; 6] = [
+    "node",
+    "pod",
+    "service",
+    "endpoints",
+    "endpointslice",
+    "ingress",
+];
 /// Parts of the names of labels that came after Prometheus 3.5.
 const NEWER: [&str; 2] = ["_node_condition_", "_histograms"];
 /// The `summary` of Prometheus 3.5 for `compared_jobs`. `RINGSCRAPE_TEST_SUBJECT=agent` rewrites
@@ -17,13 +28,7 @@ const RECORDED: &str = concat!(
 /// The usual jobs, and jobs that drop all targets so that duplicates are shown too.
 pub(super) fn compared_jobs(access: &str, proxy: &ApiServer) -> String {
     let mut jobs = usual_jobs(access, &proxy.url());
-    let entries = [
-        "node",
-        "pod",
-        "service",
-        "endpoints",
-        "endpointslice",
-        "ingress",
+    let variants = [
         // Version 3.5 keeps a pod whose node is unknown; the newest versions and we do not.
         "pod, attach_metadata: {node: true}, selectors: [{role: pod, label: app=web}]",
         "endpoints, attach_metadata: {node: true}",
@@ -32,7 +37,7 @@ pub(super) fn compared_jobs(access: &str, proxy: &ApiServer) -> String {
         "pod, selectors: [{role: pod, label: app=web, field: spec.nodeName=n2}]",
         "endpoints, selectors: [{role: pod, label: app=none}, {role: service, label: app=web}]",
     ];
-    for (index, entry) in entries.iter().enumerate() {
+    for (index, entry) in ROLES.iter().chain(&variants).enumerate() {
         jobs += &format!(
             "- job_name: j{index}\n  relabel_configs: [action: drop]\n  \
              kubernetes_sd_configs: [{{role: {entry}, {access}}}]\n"
@@ -120,7 +125,7 @@ fn all_roles_and_the_usual_jobs_give_the_targets_that_prometheus_finds() {
     {
         let theirs = Agent::prometheus(&program, &jobs);
         expect_summary(&ours, &|| summary(&theirs));
-        std::fs::write(RECORDED, summary(&theirs)).unwrap();
+        write_file(RECORDED, summary(&theirs));
     }
     expect_summary(&ours, &|| std::fs::read_to_string(RECORDED).unwrap());
 }
@@ -129,15 +134,7 @@ pub(super) const ATTACH_ALL: &str =
     "attach_metadata: {node: true, namespace: true, deployment: true, job: true, cronjob: true}";
 
 fn all_roles(api: &ApiServer) -> String {
-    let roles = [
-        "node",
-        "pod",
-        "service",
-        "endpoints",
-        "endpointslice",
-        "ingress",
-    ];
-    roles
+    ROLES
         .map(|role| job_at(api, role, &format!("role: {role}, {ATTACH_ALL}")))
         .concat()
 }
@@ -193,13 +190,11 @@ fn targets_follow_all_that_they_are_made_of_and_jobs_share_one_list_of_each_reso
     api.state()
         .patch("pods/shop/lost", "/spec/nodeName", "n2".into());
     agent.expect("pod", "pod_name", "lost report-1-x web-1 web-2");
-    assert_eq!(
-        agent.running.metric(
-            "prometheus_sd_kubernetes_events_total",
-            &["\"pod\"", "update"]
-        ),
-        1.0
+    let (events, labels) = (
+        "prometheus_sd_kubernetes_events_total",
+        ["\"pod\"", "update"],
     );
+    assert_eq!(agent.running.wait_for_metric(events, &labels, 1.0), 1.0);
     agent.reload(&job_at(&api, "other", "role: endpoints"));
     agent.expect("other", "pod_name", "web-1 web-2");
     assert_eq!(lists(&api).len(), 9, "{:#?}", lists(&api));

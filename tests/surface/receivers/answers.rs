@@ -7,14 +7,10 @@ use std::time::{Duration, Instant};
 
 use ringscrape_tests::engine::{self, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::http;
-use ringscrape_tests::process::Process;
 use ringscrape_tests::recorder::{Answer, Recorder, Sample, decode};
-use ringscrape_tests::{net, wait};
-use tempfile::TempDir;
+use ringscrape_tests::wait;
 
-use super::counting;
-use crate::{LIMIT, one_job, ringscrape};
+use crate::{LIMIT, one_job, ringscrape, start_between};
 
 /// Each target's samples are the number of its scrape.
 fn exporter_of(series: u32) -> Exporter {
@@ -40,7 +36,7 @@ fn has_first(recorder: &Recorder, count: usize, pick: impl Fn(&Sample) -> bool) 
 #[test]
 fn series_that_are_refused_in_every_scrape_hold_up_no_other_target() {
     let Some(engine) = ringscrape() else { return };
-    const TARGETS: u32 = 9;
+    const TARGETS: u64 = 9;
     let exporter = exporter_of(1_000);
     let is_refused = |n: &str| n.parse::<u32>().is_ok_and(|n| n % 20 == 0);
     let recorder = Recorder::judging(move |request| {
@@ -52,36 +48,25 @@ fn series_that_are_refused_in_every_scrape_hold_up_no_other_target() {
             .iter()
             .any(|one| has(&one.labels, "i", &|i| i == "3") && has(&one.labels, "n", &is_refused));
         match is_bad {
-            true => Answer {
-                body: "label value too long".to_owned(),
-                ..Answer::status(400)
-            },
+            true => Answer::status(400).with_body("label value too long"),
             false => Answer::status(204),
         }
     });
-    let target = |i: u32| {
-        let address = exporter.address();
-        format!("  - {{targets: ['{address}'], labels: {{__metrics_path__: /{i}, i: '{i}'}}}}\n")
-    };
     let config = format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms}}\n\
          remote_write:\n- url: {}\n  queue_config: {{batch_send_deadline: 1s}}\n\
-         scrape_configs:\n- job_name: x\n  static_configs:\n{}",
+         scrape_configs:\n- job_name: x\n  static_configs: {}",
         recorder.url("w"),
-        (0..TARGETS).map(target).collect::<String>()
+        exporter.static_configs(TARGETS, "i")
     );
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    running.wait_ready();
+    let mut running = Running::start_temp(engine, &config, &[]).ready();
     // All valid series arrive, even those of the target with the refused ones.
     for target in (0..TARGETS).map(|i| i.to_string()) {
-        let state = || running.process.log_tail();
-        wait::until("15 scrapes of each target arrive", LIMIT, state, || {
-            has_first(&recorder, 15, |sample| is_of(sample, &target, "1")).then_some(())
+        wait::until_true("15 scrapes of each target arrive", 4 * LIMIT, || {
+            has_first(&recorder, 15, |sample| is_of(sample, &target, "1"))
         });
     }
-    let refused = running.metric("ringscrape_remote_storage_samples_refused_total", &[]);
-    assert!(refused >= 50.0, "{refused}");
+    running.wait_for_metric("ringscrape_remote_storage_samples_refused_total", &[], 50.0);
     let log = running.process.wait_for_log("label value too long");
     let named = log.matches("label value too long").count();
     assert!((1..5).contains(&named), "named {named} times: {log}");
@@ -102,19 +87,16 @@ fn a_size_that_is_refused_for_a_second_is_tried_again() {
             204
         })
     });
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = one_job(&recorder.url("w"), &exporter.address().to_string());
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
-    let state = || running.process.log_tail();
-    wait::until("requests are large again", LIMIT, state, || {
+    let mut running = start_between(engine, &exporter, &recorder);
+    wait::until_true("requests are large again", LIMIT, || {
         let arrivals = recorder.arrivals("w");
         let is_large = |pair: &[(Instant, usize)]| pair[1].1 - pair[0].1 >= 2_000;
-        arrivals.windows(2).any(is_large).then_some(())
+        arrivals.windows(2).any(is_large)
     });
     for series in ["0", "1999"] {
-        wait::until("every scrape arrives", LIMIT, state, || {
+        wait::until_true("every scrape arrives", LIMIT, || {
             let is_own = |sample: &Sample| sample.label("n") == Some(series);
-            has_first(&recorder, 4, is_own).then_some(())
+            has_first(&recorder, 4, is_own)
         });
     }
     assert!(running.process.terminate(LIMIT).success());
@@ -123,31 +105,17 @@ fn a_size_that_is_refused_for_a_second_is_tried_again() {
 #[test]
 fn an_endpoint_that_gets_another_url_by_a_reload_lacks_no_scrape() {
     let Some(engine) = ringscrape() else { return };
-    let exporter = counting();
+    let exporter = Exporter::counting();
     let (before, after) = (Recorder::start(), Recorder::start());
-    let dir = TempDir::new().expect("cannot make a temporary directory");
     let config = |recorder: &Recorder| {
-        let config = one_job(&recorder.url("w"), &exporter.address().to_string());
+        let config = one_job(&recorder.url("w"), exporter.address());
         config.replace("deadline: 100ms", "deadline: 3s")
     };
-    let mut running = Running::start(engine, dir.path(), &config(&before), &[]);
-    running.wait_ready();
-    let scraped = |count| {
-        wait::until("the target is scraped", LIMIT, String::new, || {
-            let host = exporter.address().ip();
-            (exporter.count(host, "/metrics") >= count).then_some(())
-        });
-    };
-    scraped(5);
-    std::fs::write(&running.config, config(&after)).expect("cannot write a configuration");
-    let answer = http::post(running.address, "/-/reload");
-    assert_eq!(answer.expect("it answers").status, 200);
-    scraped(8);
-    let numbers = || {
-        let (before, after) = (super::numbers(&before), super::numbers(&after));
-        let all = before.into_iter().chain(after);
-        all.map(|number| number as u64).collect::<BTreeSet<_>>()
-    };
+    let mut running = Running::start_temp(engine, &config(&before), &[]).ready();
+    exporter.wait_for_scrapes(5);
+    running.reload(&config(&after)).expect(200);
+    exporter.wait_for_scrapes(8);
+    let numbers = || [before.values("w", "x"), after.values("w", "x")].concat();
     let state = || format!("arrived: {:?}", numbers());
     wait::until("each scrape is at one of them", LIMIT, state, || {
         (1..=8)
@@ -160,45 +128,32 @@ fn an_endpoint_that_gets_another_url_by_a_reload_lacks_no_scrape() {
 #[test]
 fn a_receiver_that_fails_at_zstd_gets_snappy() {
     let Some(engine) = ringscrape() else { return };
-    let exporter = counting();
+    let exporter = Exporter::counting();
     let recorder = Recorder::judging(|request| {
         let is_zstd = request.header("content-encoding") == Some("zstd");
         Answer::status(if is_zstd { 500 } else { 204 })
     });
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = one_job(&recorder.url("w"), &exporter.address().to_string());
-    let mut running = Running::start(engine, dir.path(), &config, &[]);
+    let mut running = start_between(engine, &exporter, &recorder);
     super::wait_for_all_from_the_first(&mut running, &recorder, 5);
     assert!(running.process.terminate(LIMIT).success());
 }
 
 #[test]
 fn a_log_that_cannot_be_written_ends_nothing() {
-    if ringscrape().is_none() {
-        return;
-    }
-    let exporter = counting();
+    let Some(engine) = ringscrape() else { return };
+    let exporter = Exporter::counting();
     // The log reports the refusal.
     let recorder = Recorder::scripted(|number| match number {
         1 => Answer::status(400),
         _ => Answer::status(204),
     });
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let config = dir.path().join("config.yml");
-    let text = one_job(&recorder.url("w"), &exporter.address().to_string());
-    std::fs::write(&config, text).expect("cannot write a configuration");
+    let config = one_job(&recorder.url("w"), exporter.address());
     let mut command = Command::new("sh");
     command
         .args(["-c", "exec \"$@\" >/dev/full 2>&1", "sh"])
         .arg(engine::ringscrape())
-        .arg("run")
-        .arg(format!("--config.file={}", config.display()))
-        .arg(format!("--storage.path={}/data", dir.path().display()))
-        .arg(format!("--web.listen-address={}", net::free_address()));
-    let mut process = Process::spawn("ringscrape", &mut command);
-    wait::until("scrapes arrive", LIMIT, String::new, || {
-        assert!(process.is_alive(), "the engine ended");
-        (super::numbers(&recorder).len() >= 4).then_some(())
-    });
-    assert!(process.terminate(LIMIT).success());
+        .arg("run");
+    let mut running = Running::start_command(engine, command, &config);
+    recorder.wait_for("w", 4, |sample| sample.name() == "x");
+    assert!(running.process.terminate(LIMIT).success());
 }

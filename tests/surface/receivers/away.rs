@@ -6,14 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ringscrape_tests::engine::{Engine, Running};
-use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::node::Node;
+use ringscrape_tests::place::Place;
 use ringscrape_tests::prometheus::Prometheus;
-use ringscrape_tests::{net, wait};
-use tempfile::TempDir;
+use ringscrape_tests::wait;
 
 use crate::ringscrape;
 
@@ -32,53 +32,19 @@ fn stored_scrapes(receiver: &Prometheus) -> BTreeSet<(u64, u64)> {
     scrapes.collect()
 }
 
-/// A node of the cluster, with a folder that outlives it.
-struct Node {
-    name: &'static str,
-    dir: PathBuf,
-    gossip: SocketAddr,
-    running: Option<Running>,
-}
-
-impl Node {
-    fn new(all: &Path, name: &'static str) -> Self {
-        let dir = all.join(name);
-        std::fs::create_dir(&dir).expect("cannot make a node's directory");
-        Self {
-            name,
-            dir,
-            gossip: net::free_address(),
-            running: None,
-        }
-    }
-
-    fn start(&mut self, config: &str, join: &str) {
-        let name = format!("--cluster.node-name={}", self.name);
-        let listen = format!("--cluster.listen-address={}", self.gossip);
-        let join = format!("--cluster.join-addresses={join}");
-        let flags = ["--cluster.enabled", "--shards=1", &name, &listen, &join];
-        let mut running = Running::start(Engine::Ringscrape, &self.dir, config, &flags);
-        running.wait_ready();
-        self.running = Some(running);
-    }
-
-    /// As a service manager stops it: its targets move by plan.
-    fn stop(&mut self) {
-        let mut running = self.running.take().expect("the node runs");
-        assert!(running.process.terminate(LIMIT).success());
-    }
+/// The target and the number of each scrape that the exporter has served.
+fn served_scrapes(exporter: &Exporter) -> BTreeSet<(u64, u64)> {
+    let target = |path: &str| path[1..].parse().unwrap_or(u64::MAX);
+    let served = exporter.served().into_iter();
+    served.map(|s| (target(&s.target.1), s.number)).collect()
 }
 
 fn configuration(exporter: &Exporter, receiver: SocketAddr) -> String {
-    let target = |i: u64| {
-        let address = exporter.address();
-        format!("  - {{targets: ['{address}'], labels: {{__metrics_path__: /{i}, i: '{i}'}}}}\n")
-    };
-    let targets: String = (0..TARGETS).map(target).collect();
+    let targets = exporter.static_configs(TARGETS, "i");
     format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 900ms}}\n\
          remote_write:\n- url: http://{receiver}/api/v1/write\n\
-         scrape_configs:\n- job_name: x\n  static_configs:\n{targets}"
+         scrape_configs:\n- job_name: x\n  static_configs: {targets}"
     )
 }
 
@@ -112,13 +78,14 @@ fn an_outage_with_a_planned_restart_a_join_and_a_leave_loses_nothing() {
     let Some(mut receiver) = Prometheus::start(&[]) else {
         return;
     };
-    let exporter = Exporter::start(|scrape| Page::text(format!("x {}\n", scrape.number)));
+    let exporter = Exporter::counting();
     let config = configuration(&exporter, receiver.address);
-    let dir = TempDir::new().expect("cannot make a temporary directory");
-    let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| Node::new(dir.path(), name));
+    let dir = temp_dir();
+    let node = |name| Node::new(dir.path(), name, &config, &[], Place::Loopback);
+    let [mut a, mut b, mut c] = ["a", "b", "c"].map(node);
     let join = format!("{},{}", a.gossip, b.gossip);
-    a.start(&config, &join);
-    b.start(&config, &join);
+    a.start(&join);
+    b.start(&join);
     scrape_for(&exporter, 5);
 
     receiver.stop();
@@ -126,37 +93,24 @@ fn an_outage_with_a_planned_restart_a_join_and_a_leave_loses_nothing() {
     scrape_for(&exporter, 3);
     a.stop();
     scrape_for(&exporter, 2);
-    a.start(&config, &join);
+    a.start(&join);
     scrape_for(&exporter, 3);
-    c.start(&config, &join);
+    c.start(&join);
     scrape_for(&exporter, 3);
     // The node remembers whose backlog its targets wait for.
     b.stop();
-    b.start(&config, &join);
+    b.start(&join);
     scrape_for(&exporter, 5 + longer());
     let away = away.elapsed();
     receiver.resume();
 
     let back = Instant::now();
-    let served = exporter.served();
-    let number = |target: &str| target.trim_start_matches('/').parse().unwrap_or(u64::MAX);
-    let wanted: BTreeSet<(u64, u64)> = served
-        .iter()
-        .map(|scrape| (number(&scrape.target.1), scrape.number))
-        .collect();
+    let wanted = served_scrapes(&exporter);
     let missing = |wanted: &BTreeSet<(u64, u64)>| {
         let found = stored_scrapes(&receiver);
         wanted.difference(&found).copied().collect::<Vec<_>>()
     };
-    let state = || {
-        let missing = missing(&wanted);
-        let first = &missing[..missing.len().min(10)];
-        format!(
-            "{} of {} scrapes are missing: {first:?}",
-            missing.len(),
-            wanted.len()
-        )
-    };
+    let state = || format!("missing: {:?}", missing(&wanted));
     let is_live = || {
         let found = stored_scrapes(&receiver);
         let latest = |i| wanted.range((i, 0)..(i + 1, 0)).next_back().copied();
@@ -178,11 +132,7 @@ fn an_outage_with_a_planned_restart_a_join_and_a_leave_loses_nothing() {
     scrape_for(&exporter, 3);
     b.stop();
     a.stop();
-    let mut all: BTreeSet<(u64, u64)> = exporter
-        .served()
-        .iter()
-        .map(|scrape| (number(&scrape.target.1), scrape.number))
-        .collect();
+    let mut all = served_scrapes(&exporter);
     // The last scrape of each may have been under way when the last node ended.
     for i in 0..TARGETS {
         let last = all.range((i, 0)..(i + 1, 0)).next_back().copied();

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 
 use ringscrape_tests::certificates::Authority;
+use ringscrape_tests::command::{cli, command_in};
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::process::Process;
-use ringscrape_tests::{debian, engine, http, net, wait};
+use ringscrape_tests::{debian, http, net, wait};
 use tempfile::TempDir;
 
 /// What is expected of a target that is up. Of others: parts of the error, with `*` between them.
@@ -47,7 +48,7 @@ impl Site {
         for name in programs.split(' ') {
             debian::program(name, name)?;
         }
-        let dir = TempDir::new().expect("cannot make a temporary directory");
+        let dir = temp_dir();
         Authority::new(dir.path(), "other");
         let authority = Authority::new(dir.path(), "ca");
         authority.issue(
@@ -77,14 +78,12 @@ impl Site {
     }
 
     pub(super) fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.path(name), text).expect("cannot write a file");
+        write_file(self.path(name), text);
     }
 
     pub(super) fn serve(&mut self, line: &str) {
-        let (program, arguments) = line.split_once(' ').expect("it has arguments");
-        let mut command = Command::new(program);
-        command.args(arguments.split(' ')).current_dir(&self.dir);
-        self.servers.push(Process::spawn(program, &mut command));
+        let mut command = command_in(self.dir.path(), line);
+        self.servers.push(Process::spawn(line, &mut command));
     }
 
     /// The `metrics_path` at which nginx answers 401 unless its `variables` match `pattern`.
@@ -128,20 +127,9 @@ impl Site {
         );
         self.write("config.yml", &config);
         let address = net::free_address();
-        let mut command = Command::new(engine::ringscrape());
-        command.args([
-            "run",
-            "--config.file=config.yml",
-            "--log.level=debug",
-            "--io",
-            io,
-        ]);
-        command.args([
-            "--storage.path",
-            io,
-            "--web.listen-address",
-            &address.to_string(),
-        ]);
+        let mut command = cli(&["run", "--config.file=config.yml", "--log.level=debug"]);
+        command.args(["--io", io, "--storage.path", io]);
+        command.arg(format!("--web.listen-address={address}"));
         command
             .current_dir(&self.dir)
             .env_clear()

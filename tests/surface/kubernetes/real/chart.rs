@@ -1,6 +1,9 @@
 //! Takes a real kube-apiserver, installs the Helm chart in a `restricted` namespace, and checks
 //! that its pods are admitted, its role suffices and its configuration is valid.
 
+use ringscrape_tests::command::{cli, command_in, run};
+use ringscrape_tests::files::write_file;
+
 use super::*;
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/deploy/helm");
@@ -32,15 +35,9 @@ pub(super) fn check_chart(dir: &Path) {
         let text = config["data"]["ringscrape.yml"]
             .as_str()
             .expect("there is a file");
-        std::fs::write(dir.join("chart.yml"), text).expect("the file is written");
-        let mut checking = Command::new(ringscrape());
-        checking.args(["check", "config", "--syntax-only", "chart.yml"]);
-        let checked = checking
-            .current_dir(dir)
-            .env("NODE_NAME", "a")
-            .output()
-            .expect("it starts");
-        assert!(checked.status.success(), "{checked:?}");
+        write_file(dir.join("chart.yml"), text);
+        let mut check = cli(&["check", "config", "--syntax-only", "chart.yml"]);
+        run(check.current_dir(dir).env("NODE_NAME", "a")).expect(0);
     }
     let as_agent = "--as=system:serviceaccount:chart:statefulset";
     let read = "nodes,pods,services,endpoints,endpointslices,ingresses,namespaces,replicasets,jobs";
@@ -61,11 +58,7 @@ fn install(dir: &Path, kind: &str) -> String {
          --set image=ringscrape,jobs.monitors=true,secrets={{receiver}} \
          --set config.remote_write[0].url=https://receiver.example/api/v1/write"
     );
-    let output = command(dir, &line)
-        .arg(CHART)
-        .output()
-        .expect("helm starts");
-    assert!(output.status.success(), "{output:?}");
+    run(command_in(dir, &line).arg(CHART)).expect(0);
     name
 }
 
@@ -76,8 +69,7 @@ fn get(dir: &Path, object: &str) -> Value {
 
 /// What the server has against creating `pod`; empty if it is admitted.
 fn refusal(dir: &Path, pod: &Value) -> String {
-    std::fs::write(dir.join("pod"), pod.to_string()).expect("the file is written");
+    write_file(dir.join("pod"), pod.to_string());
     let line = "kubectl --kubeconfig=admin -n chart create --dry-run=server -f pod";
-    let output = command(dir, line).output().expect("kubectl starts");
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    run(&mut command_in(dir, line)).stderr
 }

@@ -5,21 +5,23 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::sync::Arc;
 
-use ringscrape_tests::engine::ringscrape;
-use ringscrape_tests::http::{self, Response};
-use ringscrape_tests::lan::Lan;
-use ringscrape_tests::net;
+use crate::engine::ringscrape;
+use crate::http::{self, Response};
+use crate::lan::Lan;
+use crate::net;
 
 /// Where a process runs.
 #[derive(Debug, Clone)]
-pub(crate) enum Place {
+pub enum Place {
+    /// The test's own loopback interface.
     Loopback,
+    /// The host with this number in a test network.
     Host(Arc<Lan>, usize),
 }
 
 impl Place {
     /// The binary under test.
-    pub(crate) fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         match self {
             Self::Loopback => Command::new(ringscrape()),
             Self::Host(lan, host) => lan.command(*host, ringscrape()),
@@ -27,7 +29,7 @@ impl Place {
     }
 
     /// Address that it is reached at.
-    pub(crate) fn ip(&self) -> Ipv4Addr {
+    pub fn ip(&self) -> Ipv4Addr {
         match self {
             Self::Loopback => Ipv4Addr::LOCALHOST,
             Self::Host(lan, host) => lan.address(*host),
@@ -35,26 +37,26 @@ impl Place {
     }
 
     /// An address there; on a host of its own no other process takes ports.
-    pub(crate) fn address(&self, port: u16) -> SocketAddr {
+    pub fn address(&self, port: u16) -> SocketAddr {
         match self {
             Self::Loopback => net::free_address(),
             Self::Host(..) => SocketAddr::new(IpAddr::V4(self.ip()), port),
         }
     }
 
-    /// `GET path` from there.
-    pub(crate) fn get(&self, address: SocketAddr, path: &str) -> io::Result<Response> {
+    /// Runs `request` so that its sockets are opened there.
+    pub fn request(
+        &self,
+        request: impl FnOnce() -> io::Result<Response> + Send,
+    ) -> io::Result<Response> {
         match self {
-            Self::Loopback => http::get(address, path),
-            Self::Host(lan, host) => lan.within(*host, || http::get(address, path))?,
+            Self::Loopback => request(),
+            Self::Host(lan, host) => lan.within(*host, request)?,
         }
     }
 
-    /// `POST path` from there.
-    pub(crate) fn post(&self, address: SocketAddr, path: &str) -> io::Result<Response> {
-        match self {
-            Self::Loopback => http::post(address, path),
-            Self::Host(lan, host) => lan.within(*host, || http::post(address, path))?,
-        }
+    /// `GET path` from there.
+    pub fn get(&self, address: SocketAddr, path: &str) -> io::Result<Response> {
+        self.request(|| http::get(address, path))
     }
 }

@@ -1,5 +1,9 @@
 //! Takes a number of scrapes, and gives a storage path that holds them with known times and values.
 
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::definition::{
     Block, BlockEntry, BlockLabels, Hole, Layout, Route, Run, Target, next_id,
@@ -8,27 +12,23 @@ use ringscrape_wal::format::CURSOR_FILE;
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::{FsStorage, Storage};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use tempfile::TempDir;
 
 /// Time of the first scrape, milliseconds since the Unix epoch: 2023-11-14T22:13:20Z.
 pub(crate) const BEGIN_MS: i64 = 1_700_000_000_000;
 
 /// A storage path with one shard, in segments of ten scrapes.
-pub(crate) struct Made {
+pub(crate) struct Fixture {
     dir: TempDir,
     /// The position of each scrape, in order.
     pub(crate) positions: Vec<Position>,
-    /// The position after the last scrape.
-    pub(crate) end: Position,
 }
 
-impl Made {
+impl Fixture {
     /// `scrapes` scrapes, 10 s apart, in turn of `host-0` and `host-1` of job `node`, each with
     /// the series `up` and `load`; the second one is also for endpoint `second`.
     pub(crate) fn new(scrapes: u32) -> Self {
-        let dir = TempDir::new().expect("cannot make a temporary directory");
+        let dir = temp_dir();
         let shard = dir.path().join("wal/shard-000");
         std::fs::create_dir_all(&shard).expect("cannot make a directory");
         let mut log = ShardLog::new(
@@ -62,7 +62,6 @@ impl Made {
                 log.close();
             }
         }
-        let end = log.end();
         log.close();
         for write in log.take_writes(BEGIN_MS) {
             if let Write::Bytes {
@@ -76,11 +75,7 @@ impl Made {
                 written.expect("cannot write a segment");
             }
         }
-        Self {
-            dir,
-            positions,
-            end,
-        }
+        Self { dir, positions }
     }
 
     /// The storage path.
@@ -111,7 +106,7 @@ impl Made {
         let path = self.segment(segment);
         let mut bytes = std::fs::read(&path).expect("a segment");
         bytes[offset as usize] ^= 1;
-        std::fs::write(&path, bytes).expect("cannot write a segment");
+        write_file(&path, bytes);
     }
 }
 

@@ -1,0 +1,73 @@
+//! Starts a real etcd on loopback, which tests can kill, pause, restart and compact.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::process::Process;
+use crate::{debian, http, net};
+
+/// A server with its data.
+pub struct Etcd {
+    dir: PathBuf,
+    /// Where clients connect.
+    pub address: SocketAddr,
+    peer: SocketAddr,
+    process: Option<Process>,
+}
+
+impl Etcd {
+    /// Starts it and waits until it answers. `None`: etcd is not installed.
+    pub fn start(dir: &Path) -> Option<Self> {
+        debian::program("etcd", "etcd-server")?;
+        let mut etcd = Self {
+            dir: dir.join("etcd"),
+            address: net::free_address(),
+            peer: net::free_address(),
+            process: None,
+        };
+        etcd.run();
+        Some(etcd)
+    }
+
+    /// Starts it (again) with the data that it has.
+    pub fn run(&mut self) {
+        let url = format!("http://{}", self.address);
+        let peer = format!("http://{}", self.peer);
+        let mut command = Command::new("etcd");
+        command
+            .args(["--name", "test", "--logger", "zap", "--log-level", "warn"])
+            .arg("--data-dir")
+            .arg(&self.dir)
+            .args(["--listen-client-urls", &url])
+            .args(["--advertise-client-urls", &url])
+            .args(["--listen-peer-urls", &peer])
+            .args(["--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &format!("test={peer}")]);
+        let mut process = Process::spawn("etcd", &mut command);
+        process.wait_serving(|| http::get(self.address, "/health"));
+        self.process = Some(process);
+    }
+
+    /// Kills it with SIGKILL.
+    pub fn kill(&mut self) {
+        self.process.take().expect("etcd runs").kill();
+    }
+
+    /// Sends a `libc::SIG*` signal.
+    pub fn signal(&mut self, signal: i32) {
+        self.process.as_mut().expect("etcd runs").signal(signal);
+    }
+
+    /// Compacts the history up to the current revision.
+    pub fn compact(&self) {
+        let ask = |path: &str, body: &str| {
+            let answer = http::send(self.address, "POST", path, &[], body);
+            answer.expect("etcd answers").expect(200).json()
+        };
+        let now = ask("/v3/kv/range", r#"{"key":"YQ=="}"#);
+        let revision = now["header"]["revision"].as_str().expect("a revision");
+        let body = format!(r#"{{"revision":"{revision}","physical":true}}"#);
+        ask("/v3/kv/compaction", &body);
+    }
+}

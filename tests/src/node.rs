@@ -1,0 +1,252 @@
+//! Takes a name and addresses, and starts a clustered node as a user would.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::command::{Output, run};
+use crate::engine::sum_of_metric;
+use crate::files::write_file;
+use crate::http::{self, Response};
+use crate::place::Place;
+use crate::process::Process;
+use crate::wait;
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// One node, running or not.
+pub struct Node {
+    /// Its name in the cluster.
+    pub name: String,
+    dir: PathBuf,
+    place: Place,
+    /// Its address for other nodes.
+    pub gossip: SocketAddr,
+    /// The address of its API and pages.
+    pub web: SocketAddr,
+    flags: Vec<String>,
+    variables: Vec<(String, String)>,
+    running: Option<Process>,
+}
+
+impl Node {
+    /// Not started yet. `config` is its configuration file's text.
+    pub fn new(dir: &Path, name: &str, config: &str, flags: &[&str], place: Place) -> Self {
+        let dir = dir.join(name);
+        fs::create_dir_all(&dir).expect("cannot make a node's directory");
+        write_file(dir.join("config.yml"), config);
+        Self {
+            name: name.to_owned(),
+            dir,
+            gossip: place.address(7946),
+            web: place.address(9095),
+            place,
+            flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+            variables: Vec::new(),
+            running: None,
+        }
+    }
+
+    /// Sets an environment variable of its next start.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.variables.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Starts it with these join addresses, and waits until it is ready.
+    pub fn start(&mut self, join: &str) {
+        self.spawn(join);
+        self.wait_ready();
+    }
+
+    /// Starts it without waiting. `join` is the value of `--cluster.join-addresses`.
+    pub fn spawn(&mut self, join: &str) {
+        let mut command = self.place.command();
+        command.current_dir(&self.dir);
+        command.args(["run", "--config.file=config.yml", "--storage.path=data"]);
+        command.arg(format!("--web.listen-address={}", self.web));
+        command.args(["--web.enable-lifecycle", "--shards=1", "--cluster.enabled"]);
+        command.arg(format!("--cluster.node-name={}", self.name));
+        command.arg(format!("--cluster.listen-address={}", self.gossip));
+        command.arg(format!("--cluster.join-addresses={join}"));
+        command.args(&self.flags).envs(self.variables.clone());
+        self.running = Some(Process::spawn(&self.name, &mut command));
+    }
+
+    /// Waits until `/-/ready` answers 200.
+    pub fn wait_ready(&mut self) {
+        let process = self.running.as_mut().expect("the node runs");
+        process.wait_serving(|| self.place.get(self.web, "/-/ready"));
+    }
+
+    /// Its running process.
+    pub fn process(&self) -> &Process {
+        self.running.as_ref().expect("the node runs")
+    }
+
+    /// Ends it as a service manager would: it leaves by plan. Waits for its end.
+    pub fn stop(&mut self) {
+        let mut process = self.running.take().expect("the node runs");
+        let status = process.terminate(LIMIT);
+        assert!(status.success(), "{} ended with {status}", self.name);
+    }
+
+    /// kill -9.
+    pub fn kill(&mut self) {
+        self.running.take().expect("the node runs").kill();
+    }
+
+    /// Sends a signal (a `libc::SIG*` number).
+    pub fn signal(&mut self, signal: i32) {
+        self.running.as_mut().expect("the node runs").signal(signal);
+    }
+
+    /// Replaces its configuration file and reloads it.
+    pub fn reload(&self, config: &str) {
+        write_file(self.dir.join("config.yml"), config);
+        self.send("POST", "/-/reload", &[], "").expect(200);
+    }
+
+    /// Sends a request that must be answered.
+    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
+        let request = || http::send(self.web, method, path, headers, body);
+        self.place.request(request).expect("the node answers")
+    }
+
+    /// Stores a configuration.
+    pub fn put(&self, name: &str, text: &str) -> Response {
+        self.send("PUT", &format!("/agent/api/v1/config/{name}"), &[], text)
+    }
+
+    /// Deletes a stored configuration.
+    pub fn delete(&self, name: &str) -> Response {
+        self.send("DELETE", &format!("/agent/api/v1/config/{name}"), &[], "")
+    }
+
+    /// Stores named configurations in one batch.
+    pub fn put_all(&self, configs: &[(String, String)]) -> Response {
+        let put = |(name, text): &(_, _)| json!({"action": "put", "name": name, "value": text});
+        let batch = json!({"changes": configs.iter().map(put).collect::<Value>()});
+        self.send("POST", "/agent/api/v1/configs", &[], &batch.to_string())
+    }
+
+    /// The revisions of the stored configurations by name, and whether the store is available.
+    pub fn revisions(&self) -> Option<(BTreeMap<String, u64>, bool)> {
+        let path = "/agent/api/v1/configs?details=true&stale=true&limit=10000";
+        let data = self.get(path)?.json()["data"].take();
+        let item = |one: &Value| Some((one["name"].as_str()?.into(), one["revision"].as_u64()?));
+        let items = data["items"].as_array()?.iter().filter_map(item);
+        Some((items.collect(), data["store_error"].is_null()))
+    }
+
+    /// The cluster-wide status of a stored configuration.
+    pub fn config_status(&self, name: &str) -> Option<Value> {
+        let answer = self.get(&format!("/api/v1/cluster/configs?name={name}"))?;
+        answer.json()["data"]["configs"].as_array_mut()?.pop()
+    }
+
+    /// Runs `ringscrape cluster` against this node.
+    pub fn command(&self, words: &[&str]) -> Output {
+        let address = format!("--address={}", self.web);
+        run(self.place.command().arg("cluster").args(words).arg(address))
+    }
+
+    fn get(&self, path: &str) -> Option<Response> {
+        let answer = self.place.get(self.web, path).ok()?;
+        (answer.status == 200).then_some(answer)
+    }
+
+    /// The `instance` of each target that it scrapes.
+    pub fn instances(&self) -> Vec<String> {
+        let answer = self.get("/api/v1/targets?state=active");
+        let json = answer.expect("the node lists its targets").json();
+        let targets = json["data"]["activeTargets"].as_array().cloned();
+        let instance = |target: Value| target["labels"]["instance"].as_str().map(str::to_owned);
+        targets.into_iter().flatten().filter_map(instance).collect()
+    }
+
+    /// All targets of the fleet, as `/api/v1/cluster/targets` lists them.
+    pub fn fleet(&self) -> Vec<Value> {
+        let mut all = Vec::new();
+        loop {
+            let path = format!("/api/v1/cluster/targets?limit=1000&offset={}", all.len());
+            let answer = self.get(&path).expect("the node answers").json();
+            let page = answer["data"]["targets"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default();
+            if page.is_empty() {
+                return all;
+            }
+            all.extend(page);
+        }
+    }
+
+    /// Changes that members plan, and that have not taken effect; `None` without an answer.
+    fn planned_changes(&self) -> Option<Vec<Value>> {
+        let json = self.get("/api/v1/cluster")?.json();
+        let members = json["data"]["members"].as_array()?;
+        let changes = members.iter().map(|member| member["nextChange"].clone());
+        Some(changes.filter(|change| !change.is_null()).collect())
+    }
+
+    /// How many targets it scrapes.
+    pub fn targets(&self) -> u64 {
+        self.metric("prometheus_target_scrape_pool_targets", &[]) as u64
+    }
+
+    /// A metric of its own; 0 if there is none, or no answer.
+    pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
+        let answer = self.get("/metrics");
+        answer.map_or(0.0, |answer| sum_of_metric(&answer.text(), name, labels))
+    }
+}
+
+/// Nodes on loopback that have the same configuration and are not started yet.
+pub fn on_loopback(dir: &Path, names: &[&str], config: &str, flags: &[&str]) -> Vec<Node> {
+    let node = |name: &&str| Node::new(dir, name, config, flags, Place::Loopback);
+    names.iter().map(node).collect()
+}
+
+/// The value of `--cluster.join-addresses` that names these nodes.
+pub fn addresses(nodes: &[Node]) -> String {
+    let all: Vec<String> = nodes.iter().map(|node| node.gossip.to_string()).collect();
+    all.join(",")
+}
+
+/// Waits until the running nodes together scrape this many targets, and each scrapes some.
+#[track_caller]
+pub fn wait_shared<'a>(nodes: impl IntoIterator<Item = &'a Node>, targets: usize) {
+    let running: Vec<&Node> = nodes.into_iter().filter(|n| n.running.is_some()).collect();
+    let shares = || -> Vec<u64> { running.iter().map(|node| node.targets()).collect() };
+    let state = || format!("{:?} of {targets}", shares());
+    wait::until("the targets are shared by all", LIMIT, state, || {
+        let shares = shares();
+        (shares.iter().sum::<u64>() == targets as u64 && !shares.contains(&0)).then_some(())
+    });
+}
+
+/// Waits until the stores of all running nodes are available and equal. Returns their revisions.
+#[track_caller]
+pub fn wait_converged(nodes: &[Node]) -> BTreeMap<String, u64> {
+    let running = nodes.iter().filter(|node| node.running.is_some());
+    let lists = || running.clone().map(Node::revisions);
+    let state = || format!("{:?}", lists().collect::<Vec<_>>());
+    wait::until("the stores are equal", LIMIT, state, || {
+        let first = lists().next()?.filter(|(_, is_available)| *is_available)?;
+        let are_equal = lists().all(|list| list.as_ref() == Some(&first));
+        are_equal.then_some(first.0)
+    })
+}
+
+/// Waits until a node knows of no planned change. Owners then stay the same for some seconds.
+pub fn wait_settled(node: &Node) {
+    let planned = || node.planned_changes();
+    let state = || format!("{:?}", planned());
+    wait::until("no change is planned", LIMIT, state, || {
+        planned()?.is_empty().then_some(())
+    });
+}
