@@ -296,7 +296,11 @@ impl Setup {
     /// Waits until every sample of these scrapes has arrived.
     fn wait_for(&self, required: &[Served]) {
         let lost = || self.recorder.with("w", |all| missing(required, all));
-        let state = || format!("lost, as target and number: {:?}", lost());
+        let state = || {
+            let is_down = |sample: &Sample| sample.name() == "up" && sample.value() == 0.0;
+            let (lost, failed) = (lost(), self.recorder.count("w", is_down));
+            format!("lost, as target and number: {lost:?}; {failed} scrapes reported up=0")
+        };
         wait::until("all required scrapes arrive", LIMIT, state, || {
             // The check reads all samples, so it runs rarely.
             std::thread::sleep(Duration::from_secs(1));

@@ -318,13 +318,24 @@ fn deliver(
             headers.push(("Connection", "close"));
             head(stream, page.status, &headers)?;
             let piece = page.body.repeat(1 + (256 << 10) / page.body.len().max(1));
-            let mut gzip = GzEncoder::new(Counted { stream, sent }, Compression::fast());
+            // The piece is compressed once and repeated, so a busy machine still sends it fast.
+            let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+            gzip.write_all(&piece)?;
+            gzip.flush()?;
+            let (header, blocks) = gzip.get_ref().split_at(10);
+            let (mut piece_crc, mut crc) = (flate2::Crc::new(), flate2::Crc::new());
+            piece_crc.update(&piece);
+            let mut out = Counted { stream, sent };
+            out.write_all(header)?;
             let mut total = 0;
             while total < size && !over.load(Ordering::Relaxed) {
-                gzip.write_all(&piece)?;
+                out.write_all(blocks)?;
+                crc.combine(&piece_crc);
                 total += piece.len() as u64;
             }
-            gzip.finish()?;
+            // An empty final block, then the gzip trailer.
+            out.write_all(&[3, 0])?;
+            out.write_all(&[crc.sum(), crc.amount()].map(u32::to_le_bytes).concat())?;
             Ok(After::Close)
         }
     }
