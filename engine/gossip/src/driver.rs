@@ -206,6 +206,7 @@ impl GossipLoop {
             }
             ToGossip::Status(answer) => {
                 let now = now();
+                core.streams.open = self.shared.open.borrow().count();
                 let status = GossipStatus {
                     snapshot: core.node.snapshot(now),
                     counters: *core.node.counters(),

@@ -61,6 +61,12 @@ pub(super) struct Open {
     answering: Vec<IpAddr>,
 }
 
+impl Open {
+    pub(super) fn count(&self) -> u64 {
+        (self.asking + self.answering.len()) as u64
+    }
+}
+
 /// A permit for one open stream, returned when dropped.
 struct Permit {
     shared: Shared,

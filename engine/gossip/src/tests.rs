@@ -318,6 +318,19 @@ async fn garbage_on_both_sockets_does_no_harm() {
         "{:?}",
         status.streams
     );
+    // A stream counts as open until it ends.
+    let counted = async {
+        let mut silent = Vec::new();
+        while a.status().await.streams.open < 3 {
+            silent.push(TcpStream::connect(to).unwrap());
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        drop(silent);
+        while a.status().await.streams.open > 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(tokio::time::timeout(TIMEOUT, counted).await.is_ok());
 }
 
 #[tokio::test]
