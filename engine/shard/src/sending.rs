@@ -140,11 +140,12 @@ impl Sending {
                     if let Some(form) = link.form {
                         queue.know_form(form);
                     }
-                    let stage = logs.first_stage();
-                    queue.set_live(stage == Stage::Live);
+                    // While the queue still stands at its cursor in the live log.
                     for (handover, (targets, from)) in &self.held_back {
                         queue.hold(*handover, targets, *from);
                     }
+                    let stage = logs.first_stage();
+                    queue.set_live(stage == Stage::Live);
                     Sender::new(link.endpoint, queue, stage, &self.dir, channel)
                 }
             };

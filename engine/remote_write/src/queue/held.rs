@@ -83,8 +83,11 @@ impl HeldTargets {
             handovers: VecDeque::new(),
             since: from,
         });
-        held.since = from;
-        held.handovers.push_back((handover, from));
+        // After a restart, handovers are resumed in any order.
+        held.done = held.done.min(from);
+        held.since = held.since.max(from);
+        let index = held.handovers.partition_point(|(_, other)| *other <= from);
+        held.handovers.insert(index, (handover, from));
     }
 
     pub(super) fn let_go(&mut self, handover: u64) {
@@ -159,6 +162,12 @@ impl HeldTargets {
 impl ShardQueue {
     /// Holds back these targets' records from the position `from` on, until `let_go`.
     pub fn hold(&mut self, handover: u64, targets: &[u64], from: Position) {
+        // A wait that is resumed after a restart may begin before the cursor. Those records are
+        // acknowledged, and the second pass must not send them again.
+        let from = match self.is_live {
+            true => from.max(self.read),
+            false => from,
+        };
         for target in targets {
             self.held.hold(handover, *target, from);
         }

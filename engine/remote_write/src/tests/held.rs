@@ -1,7 +1,8 @@
 //! Checks that only the samples of handed-over targets wait for their previous owner.
 
-use super::bench::{Bench, Rng, Source, small, source, status};
+use super::bench::{Bench, Rng, Source, queue_options, small, source, status};
 use super::decode::decode_body;
+use crate::ShardQueue;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -81,6 +82,41 @@ fn a_stop_does_not_wait_for_other_nodes() {
     assert!(!bench.queue.is_drained());
     assert_eq!(arrivals(&mut bench).len(), 3);
     assert!(bench.queue.is_drained());
+}
+
+#[test]
+fn a_resumed_wait_sends_nothing_from_before_the_cursor() {
+    let mut bench = Bench::new(small());
+    let held_from = bench.log.end();
+    bench.scrape(&source(1, 1));
+    assert_eq!(arrivals(&mut bench).len(), 1);
+
+    let options = queue_options(small(), bench.queue.cursor(), bench.log.end());
+    bench.queue = ShardQueue::new(options, bench.now());
+    bench.queue.hold(1, &[1], held_from);
+    let scraped_ms = bench.now_ms as i64;
+    bench.scrape(&source(1, 1));
+    assert!(arrivals(&mut bench).is_empty());
+    bench.queue.let_go(1);
+    assert_eq!(times(&arrivals(&mut bench), "t1"), [scraped_ms]);
+}
+
+#[test]
+fn waits_may_be_resumed_in_any_order() {
+    let mut bench = Bench::new(small());
+    let froms = [(); 2].map(|()| {
+        let from = bench.log.end();
+        bench.now_ms += 1_000;
+        bench.scrape(&source(1, 1));
+        from
+    });
+    bench.queue.hold(1, &[1], froms[1]);
+    bench.queue.hold(0, &[1], froms[0]);
+    assert!(arrivals(&mut bench).is_empty());
+    for handover in 0..2 {
+        bench.queue.let_go(handover);
+        assert_eq!(arrivals(&mut bench).len(), 1);
+    }
 }
 
 proptest! {
