@@ -65,11 +65,11 @@ pub enum Query {
         /// Receives the result.
         answer: oneshot::Sender<NodeConfigs>,
     },
-    /// Where this node's logs end.
-    Mark(oneshot::Sender<Mark>),
+    /// Where this node's logs ended when it sent the handovers with these ids.
+    Marks(Vec<u64>, oneshot::Sender<Vec<Mark>>),
     /// Which endpoints lack something from before each of these marks.
     Lacking {
-        /// As `Mark` gave them.
+        /// As `Marks` gave them.
         marks: Vec<Mark>,
         /// Receives the result.
         answer: oneshot::Sender<Vec<Vec<String>>>,

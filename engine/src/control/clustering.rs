@@ -9,6 +9,8 @@ mod joining;
 mod leave;
 mod marks;
 mod predecessors;
+#[cfg(test)]
+mod tests;
 
 use super::cluster_figures::ClusterFigures;
 use super::jobs::{Change, Jobs};
@@ -24,7 +26,7 @@ use handover::Outgoing;
 use history::History;
 use joining::Joining;
 use leave::Leaving;
-use marks::OpenMarks;
+use marks::Marks;
 use predecessors::Predecessors;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
@@ -53,7 +55,7 @@ pub(super) struct Clustering {
     is_isolated: bool,
     leaving: Option<Leaving>,
     pub(super) outgoing: Outgoing,
-    pub(super) marks: OpenMarks,
+    pub(super) marks: Marks,
     predecessors: Predecessors,
     costs: CostWatch,
     history: History,
@@ -70,6 +72,7 @@ pub(super) enum ClusterEvent {
 impl Clustering {
     pub(super) fn new(gossip: Gossip, storage_path: &Path, shards: &Shards) -> Self {
         let nobody = vec![(i64::MIN, Arc::default())];
+        let marks = Marks::new(shards.mailboxes());
         Self {
             timeline: Arc::new(Timeline::new(gossip.thread.name.clone(), nobody)),
             apply_at_ms: Some(i64::MIN),
@@ -78,8 +81,8 @@ impl Clustering {
             is_drained: false,
             is_isolated: false,
             leaving: None,
-            outgoing: Outgoing::new(gossip.thread.mailbox.clone()),
-            marks: OpenMarks::default(),
+            outgoing: Outgoing::new(gossip.thread.mailbox.clone(), marks.clone()),
+            marks,
             predecessors: Predecessors::new(storage_path, shards.mailboxes(), gossip.peers()),
             costs: CostWatch::new(gossip.options.budget_samples_per_s),
             history: History::default(),
@@ -199,6 +202,7 @@ impl Clustering {
         shards: &Shards,
     ) -> Result<(), String> {
         let shard_count = shards.len();
+        let id = handover::id(&bytes);
         let decode = move || handover::restore(&bytes, shard_count);
         let messages = match crate::task::blocking(decode).await {
             Ok(Ok(messages)) => messages,
@@ -209,7 +213,7 @@ impl Clustering {
             Err(_) => return Err("this node is stopping".to_owned()),
         };
         let targets = handover::targets(&messages, shard_count);
-        self.predecessors.follow(from, targets).await;
+        self.predecessors.follow(from, id, targets).await;
         for (shard, message) in messages {
             shards.send(shard, message).await;
         }

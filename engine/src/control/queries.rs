@@ -18,14 +18,14 @@ impl Control {
                     None => Readiness::Ready,
                 });
             }
-            Query::Mark(answer) => {
+            Query::Marks(ids, answer) => {
                 if let Some(clustering) = &self.clustering {
-                    clustering.marks.mark(&self.shards, answer).await;
+                    clustering.marks.open(ids, answer).await;
                 }
             }
             Query::Lacking { marks, answer } => {
                 if let Some(clustering) = &self.clustering {
-                    clustering.marks.lacking(&self.shards, marks, answer).await;
+                    clustering.marks.lacking(marks, answer).await;
                 }
             }
             Query::Reload(answer) => self.reloader.request(self.service.as_ref(), Some(answer)),

@@ -161,13 +161,7 @@ impl Shards {
         &self,
         question: impl Fn(oneshot::Sender<T>) -> ToShard,
     ) -> Vec<oneshot::Receiver<T>> {
-        let mut asked = Vec::with_capacity(self.len());
-        for shard in 0..self.len() {
-            let (answer, answered) = oneshot::channel();
-            self.send(shard, question(answer)).await;
-            asked.push(answered);
-        }
-        asked
+        ask_each(&self.mailboxes(), question).await
     }
 
     /// Asks for the statuses of the targets with these keys.
@@ -271,6 +265,21 @@ pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T
         answers.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
     }
     Some(answers)
+}
+
+/// Like [`Shards::ask`], for tasks that have only the mailboxes.
+pub(super) async fn ask_each<T>(
+    mailboxes: &[mpsc::Sender<ToShard>],
+    question: impl Fn(oneshot::Sender<T>) -> ToShard,
+) -> Vec<oneshot::Receiver<T>> {
+    let mut asked = Vec::with_capacity(mailboxes.len());
+    for mailbox in mailboxes {
+        let (answer, answered) = oneshot::channel();
+        // A shard that has ended reports that itself.
+        let _ = mailbox.send(question(answer)).await;
+        asked.push(answered);
+    }
+    asked
 }
 
 /// Collects the shards' answers in a task, and sends what `combine` makes of them. If a shard does

@@ -40,16 +40,16 @@ pub enum Question {
     BriefHealth,
     /// The state of these stored configurations; `None`: all.
     Configs(Option<Vec<String>>),
-    /// Where its logs end.
-    Mark,
+    /// Where its logs ended when it sent the handovers with these ids.
+    Marks(Vec<u64>),
     /// Which of its endpoints lack something from before each of these marks.
     Lacking(Vec<Mark>),
 }
 
-/// Where the logs of a node ended at some time.
+/// Where the logs of a node ended when it sent a handover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Tells this mark from the others of its node.
+    /// The id of the handover: a hash of its bytes.
     pub id: u64,
     /// Segment and offset, by shard.
     pub ends: Vec<(u64, u32)>,
@@ -91,8 +91,8 @@ pub enum Answer {
     },
     /// The answer to `Configs`.
     Configs(NodeConfigs),
-    /// The answer to `Mark`.
-    Mark(Mark),
+    /// The answer to `Marks`.
+    Marks(Vec<Mark>),
     /// To `Lacking`: identities of endpoints, by mark.
     Lacking(Vec<Vec<String>>),
     /// Why the node cannot answer.
@@ -116,7 +116,9 @@ async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Option<Answe
         Question::Figures => Answer::Figures {
             samples_per_second: query(queries, Query::Overview).await?.samples_per_second,
         },
-        Question::Mark => Answer::Mark(query(queries, Query::Mark).await?),
+        Question::Marks(ids) => {
+            Answer::Marks(query(queries, |answer| Query::Marks(ids, answer)).await?)
+        }
         Question::Lacking(marks) => {
             Answer::Lacking(query(queries, |answer| Query::Lacking { marks, answer }).await?)
         }

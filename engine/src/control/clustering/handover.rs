@@ -4,6 +4,7 @@
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! slot, at most one interval away.
 
+use super::marks::Marks;
 use crate::gossip::{self, ToGossip};
 use crate::task;
 use ringscrape_assignment::shard_of;
@@ -29,6 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The handovers on their way to other nodes.
 pub(in crate::control) struct Outgoing {
     gossip: mpsc::Sender<ToGossip>,
+    marks: Marks,
     /// The queue of each new owner's task, which ends when its queue is dropped.
     nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Vec<Arc<Scrape>>>>,
     counts: Arc<Counts>,
@@ -43,9 +45,10 @@ struct Counts {
 }
 
 impl Outgoing {
-    pub(super) fn new(gossip: mpsc::Sender<ToGossip>) -> Self {
+    pub(super) fn new(gossip: mpsc::Sender<ToGossip>, marks: Marks) -> Self {
         Self {
             gossip,
+            marks,
             nodes: HashMap::new(),
             counts: Arc::default(),
         }
@@ -63,6 +66,7 @@ impl Outgoing {
             let sending = Sending {
                 to: name.clone(),
                 gossip: gossip.clone(),
+                marks: self.marks.clone(),
                 counts: counts.clone(),
             };
             task::spawn(sending.run(receiver));
@@ -87,6 +91,7 @@ impl Outgoing {
 struct Sending {
     to: Arc<str>,
     gossip: mpsc::Sender<ToGossip>,
+    marks: Marks,
     counts: Arc<Counts>,
 }
 
@@ -119,6 +124,7 @@ impl Sending {
     }
 
     async fn send_bytes(&self, targets: u64, bytes: Vec<u8>) {
+        self.marks.record(id(&bytes)).await;
         let mut tries = 0;
         let reason = loop {
             tries += 1;
@@ -140,6 +146,11 @@ impl Sending {
         let to = self.to.clone();
         gossip::request(&self.gossip, |done| ToGossip::HandOver { to, bytes, done }).await?
     }
+}
+
+/// The id by which both nodes know an encoded handover.
+pub(super) fn id(bytes: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(bytes)
 }
 
 /// Decodes a handover into messages for the shards. Takes milliseconds for many targets.

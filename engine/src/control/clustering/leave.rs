@@ -1,7 +1,7 @@
 //! Takes the progress of a planned leave and decides when the process may stop.
 
 use super::handover::Outgoing;
-use super::marks::OpenMarks;
+use super::marks::Marks;
 use crate::control::outage::is_waiting_futile;
 use crate::control::shards::{Shards, collect};
 use ringscrape_cluster::{Timeline, View};
@@ -54,7 +54,7 @@ impl Leaving {
         timeline: &Timeline,
         shards: &Shards,
         outgoing: &Outgoing,
-        marks: &OpenMarks,
+        marks: &Marks,
     ) -> bool {
         if Instant::now() < self.due {
             return false;
@@ -75,7 +75,7 @@ impl Leaving {
         let since = self.sending_since.get_or_insert_with(Instant::now);
         let is_futile = self.stops_early && is_waiting_futile(&shards.mailboxes()).await;
         self.futile_since = is_futile.then(|| self.futile_since.unwrap_or_else(Instant::now));
-        marks.are_none()
+        marks.are_all_closed()
             || since.elapsed() >= Duration::from_millis(self.flush_ms)
             || self
                 .futile_since

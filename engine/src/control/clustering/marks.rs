@@ -1,47 +1,90 @@
-//! Takes a new owner's questions, and answers where this node's logs end and whether they are sent
+//! Records where this node's logs end at each handover, and tells new owners whether they are sent
 //! up to there (see `predecessors`).
+//!
+//! A mark is taken before its handover is sent, not when the new owner asks. It then covers only
+//! samples held back for earlier handovers, so nodes cannot wait for each other in a circle.
 
 use crate::api::cluster::peers::Mark;
-use crate::control::shards::{Shards, reply_with};
-use rand::RngExt;
+use crate::control::shards::{ask_each, collect, reply_with};
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
-/// The marks that new owners still wait for.
-#[derive(Debug, Clone, Default)]
-pub(in crate::control) struct OpenMarks(Arc<Mutex<BTreeSet<u64>>>);
+/// How many marks are remembered. A new owner fetches its mark at once, and keeps it.
+const RECORDED_MAX: usize = 4_096;
 
-impl OpenMarks {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+/// The marks of this node's handovers.
+#[derive(Debug, Clone)]
+pub(in crate::control) struct Marks {
+    shards: Arc<[mpsc::Sender<ToShard>]>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Oldest first.
+    recorded: VecDeque<Mark>,
+    /// The ids of the marks that new owners still wait for.
+    open: BTreeSet<u64>,
+}
+
+fn mark_at(id: u64, ends: &[Position]) -> Mark {
+    let ends = ends.iter().map(|end| (end.segment, end.offset)).collect();
+    Mark { id, ends }
+}
+
+impl Marks {
+    pub(super) fn new(shards: Vec<mpsc::Sender<ToShard>>) -> Self {
+        Self {
+            shards: shards.into(),
+            state: Arc::default(),
+        }
     }
 
-    pub(super) fn are_none(&self) -> bool {
-        self.lock().is_empty()
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a mark at the present end of the logs.
-    pub(in crate::control) async fn mark(&self, shards: &Shards, answer: oneshot::Sender<Mark>) {
-        let open = self.clone();
-        reply_with(shards.ask(ToShard::LogEnd).await, answer, move |ends| {
-            let id = rand::rng().random();
-            open.lock().insert(id);
-            let ends = ends.iter().map(|end| (end.segment, end.offset)).collect();
-            Mark { id, ends }
+    pub(super) fn are_all_closed(&self) -> bool {
+        self.lock().open.is_empty()
+    }
+
+    /// Records the present end of the logs for a handover that is about to be sent.
+    pub(super) async fn record(&self, id: u64) {
+        if let Some(ends) = collect(ask_each(&self.shards, ToShard::LogEnd).await).await {
+            let recorded = &mut self.lock().recorded;
+            if recorded.len() == RECORDED_MAX {
+                recorded.pop_front();
+            }
+            recorded.push_back(mark_at(id, &ends));
+        }
+    }
+
+    /// Gives a new owner the marks of these handovers. One that is unknown, as after a restart,
+    /// gets the present end of the logs.
+    pub(in crate::control) async fn open(&self, ids: Vec<u64>, answer: oneshot::Sender<Vec<Mark>>) {
+        let asked = ask_each(&self.shards, ToShard::LogEnd).await;
+        let this = self.clone();
+        reply_with(asked, answer, move |ends| {
+            let mut state = this.lock();
+            state.open.extend(&ids);
+            let mark = |id| {
+                let recorded = state.recorded.iter().find(|mark| mark.id == id);
+                recorded.cloned().unwrap_or_else(|| mark_at(id, &ends))
+            };
+            ids.into_iter().map(mark).collect()
         });
     }
 
     /// Says which endpoints lack something from before each of these marks.
     pub(in crate::control) async fn lacking(
         &self,
-        shards: &Shards,
         marks: Vec<Mark>,
         answer: oneshot::Sender<Vec<Vec<String>>>,
     ) {
-        let count = shards.len();
+        let count = self.shards.len();
         let place = |mark: &Mark, shard: usize| match mark.ends.get(shard) {
             Some((segment, offset)) if mark.ends.len() == count => Position {
                 segment: *segment,
@@ -52,10 +95,9 @@ impl OpenMarks {
         };
         let of_shard = |shard| marks.iter().map(|mark| place(mark, shard)).collect();
         let ends: Arc<[Vec<Position>]> = (0..count).map(of_shard).collect();
-        let asked = shards
-            .ask(|answer| ToShard::Lacking(ends.clone(), answer))
-            .await;
-        let open = self.clone();
+        let question = |answer| ToShard::Lacking(ends.clone(), answer);
+        let asked = ask_each(&self.shards, question).await;
+        let this = self.clone();
         reply_with(asked, answer, move |answers| {
             let mut lacking = vec![BTreeSet::new(); marks.len()];
             for of_shard in answers {
@@ -65,7 +107,7 @@ impl OpenMarks {
             }
             for (mark, lacking) in marks.iter().zip(&lacking) {
                 if lacking.is_empty() {
-                    open.lock().remove(&mark.id);
+                    this.lock().open.remove(&mark.id);
                 }
             }
             lacking.into_iter().map(Vec::from_iter).collect()

@@ -3,8 +3,8 @@
 //!
 //! A target's samples must reach a receiver in order, even if it was down when the target moved. So
 //! the shards hold back the samples of targets that moved here. A task per previous owner asks
-//! where its logs end (a mark), and then polls until every endpoint has everything before that
-//! mark. The wait survives a restart of either node.
+//! where its logs ended at the handover (a mark), and then polls until every endpoint has
+//! everything before that mark. The wait survives a restart of either node.
 //!
 //! The wait ends early if the node is dead, does not know the question, or is silent for
 //! `SILENCE_TIMEOUT`. It always ends after `WAIT_MAX`, when receivers would refuse the samples
@@ -32,13 +32,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long one answer may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer wait is saved to the file.
-const SAVE_AFTER: Duration = Duration::from_secs(1);
+/// A longer wait is logged.
+const LOG_AFTER: Duration = Duration::from_secs(1);
 /// The file's name in the storage folder.
 const FILE: &str = "handovers.json";
 
 /// The handed-over targets of one shard, and where its log ended at the handover.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Part {
     targets: Arc<[u64]>,
     segment: u64,
@@ -46,12 +46,16 @@ struct Part {
 }
 
 /// Targets that came from one node at about the same time.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Group {
-    /// `None` until the node has said where its logs end.
+    /// The id by which the node knows the handover.
+    #[serde(default)]
+    id: u64,
+    /// `None` until the node has said where its logs ended.
     mark: Option<Mark>,
     /// Indexed by shard.
     parts: Vec<Part>,
+    /// The number by which the shards know the handover.
     #[serde(skip)]
     handover: u64,
 }
@@ -104,32 +108,33 @@ impl Predecessors {
 
     /// Resumes the saved waits. Must be called before the shards get their endpoints.
     pub(super) async fn resume(&mut self) {
-        for (node, groups) in read_json::<SavedWaits>(&self.shared.path) {
+        let mut saved: SavedWaits = read_json(&self.shared.path);
+        saved.retain(|_, groups| {
+            // Log positions of another shard count are meaningless.
+            groups.retain(|group| group.parts.len() == self.shared.shards.len());
+            !groups.is_empty()
+        });
+        self.shared.saved.lock().await.clone_from(&saved);
+        for (node, groups) in saved {
             let node: Arc<str> = node.into();
             for group in groups {
-                // Log positions of another shard count are meaningless.
-                if group.parts.len() == self.shared.shards.len() {
-                    let froms = group
-                        .parts
-                        .iter()
-                        .map(|part| Some(position(part)))
-                        .collect();
-                    let targets = group.parts.into_iter().map(|part| part.targets).collect();
-                    self.hold(&node, targets, froms, group.mark).await;
-                }
+                let froms = group.parts.iter().map(position).map(Some).collect();
+                let targets = group.parts.into_iter().map(|part| part.targets).collect();
+                self.hold(&node, group.id, targets, froms, group.mark).await;
             }
         }
     }
 
     /// Holds back the samples of the targets that `node` has handed over, given by shard.
-    pub(super) async fn follow(&mut self, node: &Arc<str>, targets: Vec<Arc<[u64]>>) {
+    pub(super) async fn follow(&mut self, node: &Arc<str>, id: u64, targets: Vec<Arc<[u64]>>) {
         let froms = vec![None; targets.len()];
-        self.hold(node, targets, froms, None).await;
+        self.hold(node, id, targets, froms, None).await;
     }
 
     async fn hold(
         &mut self,
         node: &Arc<str>,
+        id: u64,
         targets: Vec<Arc<[u64]>>,
         froms: Vec<Option<Position>>,
         mark: Option<Mark>,
@@ -157,7 +162,7 @@ impl Predecessors {
                 groups: Vec::new(),
                 answered_at: Instant::now(),
                 since: Instant::now(),
-                is_saved: false,
+                is_logged: false,
             };
             task::spawn(predecessor.run(messages));
             channel
@@ -175,6 +180,7 @@ impl Predecessors {
                 });
             }
             let _ = followed.send(Notice::HandedOver(Group {
+                id,
                 mark,
                 parts: known,
                 handover,
@@ -206,8 +212,8 @@ struct Predecessor {
     answered_at: Instant,
     /// When the wait began.
     since: Instant,
-    /// Whether the wait has been saved to the file.
-    is_saved: bool,
+    /// Whether the wait has been logged.
+    is_logged: bool,
 }
 
 impl Predecessor {
@@ -219,14 +225,16 @@ impl Predecessor {
                     Some(message) => Some(message),
                     None => return,
                 },
-                false => tokio::time::timeout(pause, messages.recv())
-                    .await
-                    .unwrap_or(None),
+                false => match tokio::time::timeout(pause, messages.recv()).await {
+                    Ok(None) => return,
+                    message => message.unwrap_or(None),
+                },
             };
             match message {
                 Some(Notice::HandedOver(group)) => {
                     if self.groups.is_empty() {
                         (self.answered_at, self.since) = (Instant::now(), Instant::now());
+                        self.is_logged = false;
                     }
                     self.groups.push(group);
                     pause = PAUSE_MIN;
@@ -238,6 +246,8 @@ impl Predecessor {
                 Some(Notice::Died) => self.give_up("it is dead").await,
                 None => pause = (pause * 2).min(PAUSE_MAX),
             }
+            // Before the question too, which may take seconds.
+            self.save().await;
             if self.groups.is_empty() {
                 continue;
             }
@@ -253,17 +263,21 @@ impl Predecessor {
                 Err(AskError::Unavailable(_)) => {}
             }
             self.save().await;
+            self.log_if_long();
         }
     }
 
     /// Gets a mark for new groups, and releases the endpoints that have all samples before a mark.
     async fn ask(&mut self) -> Result<(), AskError> {
-        if self.groups.iter().any(|group| group.mark.is_none()) {
-            let Answer::Mark(mark) = self.answer(Question::Mark).await? else {
+        let unmarked = self.groups.iter().filter(|group| group.mark.is_none());
+        let ids: Vec<u64> = unmarked.map(|group| group.id).collect();
+        if !ids.is_empty() {
+            let Answer::Marks(marks) = self.answer(Question::Marks(ids)).await? else {
                 return Err(AskError::WRONG_ANSWER);
             };
-            for group in &mut self.groups {
-                group.mark.get_or_insert_with(|| mark.clone());
+            let unmarked = self.groups.iter_mut().filter(|group| group.mark.is_none());
+            for (group, mark) in unmarked.zip(marks) {
+                group.mark = Some(mark);
             }
         }
         let mut marks: Vec<Mark> = Vec::new();
@@ -317,35 +331,28 @@ impl Predecessor {
         }
     }
 
-    /// Saves a long wait to the file, and removes it when it is over.
-    async fn save(&mut self) {
-        let is_long = !self.groups.is_empty() && self.since.elapsed() > SAVE_AFTER;
-        let is_over = self.groups.is_empty() && self.is_saved;
-        if !is_long && !is_over {
-            return;
-        }
-        if is_long && !self.is_saved {
+    fn log_if_long(&mut self) {
+        if !self.is_logged && !self.groups.is_empty() && self.since.elapsed() > LOG_AFTER {
+            self.is_logged = true;
             info!(
                 node = %self.node,
                 "samples of targets that moved here wait until their former node has sent its own"
             );
         }
+    }
+
+    /// Writes the file if this node's waits differ from it.
+    async fn save(&self) {
         let mut saved = self.shared.saved.lock().await;
-        let before = match is_over {
+        if saved.get(&*self.node).map_or(&[][..], Vec::as_slice) == self.groups {
+            return;
+        }
+        match self.groups.is_empty() {
             true => saved.remove(&*self.node),
             false => saved.insert(self.node.to_string(), self.groups.clone()),
         };
-        let count = |groups: &Vec<Group>| groups.iter().map(|one| one.handover).sum::<u64>();
-        let marks = |groups: &Vec<Group>| groups.iter().filter(|one| one.mark.is_some()).count();
-        let is_same = before.is_some_and(|one| {
-            count(&one) == count(&self.groups) && marks(&one) == marks(&self.groups)
-        });
-        if is_same && !is_over {
-            return;
-        }
         // Texts and numbers are always JSON.
         let text = serde_json::to_vec(&*saved).unwrap_or_default();
-        self.is_saved = is_long;
         if let Err(error) = replace_file(self.shared.path.clone(), text).await {
             warn!(
                 %error,

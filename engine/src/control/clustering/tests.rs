@@ -1,0 +1,176 @@
+//! Tests the waits between previous and new owners, with real queues in simulated shards.
+
+use super::*;
+use crate::import::tests::empty_scrape;
+use crate::storage::read_json;
+use ringscrape_config::Config;
+use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};
+use ringscrape_wal::scrape::Position;
+use std::collections::BTreeMap;
+use tempfile::TempDir;
+
+/// A log that ends at this position, and has nothing to send.
+struct Log(Position);
+
+impl LogSource for Log {
+    fn next(&mut self, from: Position) -> Next {
+        match from < self.0 {
+            true => Next::Skip { next: self.0 },
+            false => Next::End,
+        }
+    }
+}
+
+/// A shard whose log grows all the time, and whose targets have all moved on.
+async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
+    let text = "remote_write: [{url: 'http://127.0.0.1/'}]";
+    let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
+    let mut log = Log(Position::default());
+    let options = QueueOptions {
+        endpoint: config.remote_write[0].clone(),
+        low_water: log.0,
+        highest_sent: log.0,
+        run_start: log.0,
+        isolation_requests_per_s: 1.0,
+    };
+    let mut queue = ShardQueue::new(options, Now::default());
+    while let Some(message) = messages.recv().await {
+        log.0.offset += 8;
+        queue.poll(&mut log, Now::default(), 1, &mut Vec::new());
+        match message {
+            ToShard::LogEnd(answer) => drop(answer.send(log.0)),
+            ToShard::HoldBack {
+                handover,
+                targets,
+                at,
+                ..
+            } => {
+                queue.hold(handover, &targets, log.0);
+                let _ = at.send(log.0);
+            }
+            ToShard::Release { handover, lacking } if lacking.is_empty() => queue.let_go(handover),
+            ToShard::Lacking(ends, answer) => {
+                let lacking = |end: &Position| match queue.has_sent(*end, true, &|_| false) {
+                    true => Vec::new(),
+                    false => vec!["receiver".to_owned()],
+                };
+                let _ = answer.send(ends[0].iter().map(lacking).collect());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Reaches one node under any name but `silent`.
+#[derive(Debug)]
+struct Link(mpsc::Sender<Query>);
+
+impl peers::Peers for Link {
+    fn ask(&self, node: &str, question: Vec<u8>) -> peers::Answering {
+        let queries = self.0.clone();
+        match node {
+            "silent" => Box::pin(async { Err("no answer".to_owned()) }),
+            _ => Box::pin(async move { Ok(peers::answer(&queries, &question).await) }),
+        }
+    }
+}
+
+struct Node {
+    dir: TempDir,
+    shard: mpsc::Sender<ToShard>,
+    marks: Marks,
+    link: Arc<Link>,
+    queries: Option<mpsc::Receiver<Query>>,
+}
+
+impl Node {
+    fn new() -> Self {
+        let (shard, messages) = mpsc::channel(16);
+        task::spawn_local(run_shard(messages));
+        let (link, queries) = mpsc::channel(16);
+        Self {
+            dir: TempDir::new().unwrap(),
+            marks: Marks::new(vec![shard.clone()]),
+            shard,
+            link: Arc::new(Link(link)),
+            queries: Some(queries),
+        }
+    }
+
+    fn predecessors(&self, other: &Node) -> Predecessors {
+        Predecessors::new(
+            self.dir.path(),
+            vec![self.shard.clone()],
+            other.link.clone(),
+        )
+    }
+
+    fn start_answering(&mut self) {
+        let (own, mut queries) = (self.marks.clone(), self.queries.take().unwrap());
+        task::spawn(async move {
+            while let Some(query) = queries.recv().await {
+                match query {
+                    Query::Marks(ids, answer) => own.open(ids, answer).await,
+                    Query::Lacking { marks, answer } => own.lacking(marks, answer).await,
+                    _ => panic!("an unexpected question"),
+                }
+            }
+        });
+    }
+
+    async fn hand_over(&self, target: u64, to: &mut Predecessors) {
+        let (gossip, mut sent) = mpsc::channel(1);
+        Outgoing::new(gossip, self.marks.clone())
+            .send("other".into(), vec![empty_scrape(target, 0)]);
+        let Some(ToGossip::HandOver { bytes, done, .. }) = sent.recv().await else {
+            panic!("no handover");
+        };
+        let id = handover::id(&bytes);
+        to.follow(&"other".into(), id, vec![[target].into()]).await;
+        done.send(Ok(())).unwrap();
+    }
+
+    /// Returns once the file has waits for exactly these nodes.
+    async fn until_waits_for(&self, nodes: &[&str]) {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        loop {
+            let saved: BTreeMap<String, serde_json::Value> =
+                read_json(&self.dir.path().join("handovers.json"));
+            if saved.keys().eq(nodes) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "not {nodes:?}: {saved:?}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "local")]
+async fn nodes_that_swap_targets_do_not_wait_for_each_other_for_ever() {
+    let (mut a, mut b) = (Node::new(), Node::new());
+    let (mut of_a, mut of_b) = (a.predecessors(&b), b.predecessors(&a));
+    a.hand_over(1, &mut of_b).await;
+    b.hand_over(2, &mut of_a).await;
+    // The questions arrive when both nodes already hold samples back.
+    a.until_waits_for(&["other"]).await;
+    b.until_waits_for(&["other"]).await;
+    a.start_answering();
+    b.start_answering();
+    a.until_waits_for(&[]).await;
+    b.until_waits_for(&[]).await;
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_resumed_wait_stays_in_the_file_exactly_until_it_ends() {
+    let (node, mut other) = (Node::new(), Node::new());
+    let wait = r#"[{"mark": null, "parts": [{"targets": [1], "segment": 0, "offset": 0}]}]"#;
+    let text = format!(r#"{{"other": {wait}, "silent": {wait}}}"#);
+    std::fs::write(node.dir.path().join("handovers.json"), text).unwrap();
+    other.start_answering();
+    let mut predecessors = node.predecessors(&other);
+    predecessors.resume().await;
+    node.until_waits_for(&["silent"]).await;
+    predecessors.died("silent");
+    node.until_waits_for(&[]).await;
+}
