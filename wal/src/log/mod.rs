@@ -35,6 +35,7 @@ pub use options::{LogOptions, Write};
 pub struct ShardLog {
     options: LogOptions,
     encoder: Encoder,
+    pool: Rc<ScrapePool>,
     open: Option<SegmentWriter>,
     next_segment: u64,
     /// While writing is suspended, the position of the next record.
@@ -82,6 +83,7 @@ impl ShardLog {
             capped,
             options,
             encoder: Encoder::new(),
+            pool: Rc::default(),
             open: None,
             next_segment,
             memory_only: None,
@@ -108,7 +110,7 @@ impl ShardLog {
 
     /// The pool that recycles the memory of records.
     pub fn pool(&self) -> &Rc<ScrapePool> {
-        &self.encoder.pool
+        &self.pool
     }
 
     /// The memory held by the open segment's keyframes.
@@ -407,7 +409,7 @@ impl ShardLog {
     /// gives the closed segments that may be deleted.
     pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
         self.low_water = self.low_water.max(low_water);
-        self.tail.drop_before(low_water, &self.encoder.pool);
+        self.tail.drop_before(low_water, &self.pool);
         self.cursors.forget_moves(low_water);
         let deletions = self.segments.release(low_water);
         self.stats.segments_released += deletions.len() as u64;
@@ -422,7 +424,6 @@ impl ShardLog {
         let segment = open.segment;
         let data_end = open.end();
         self.records_before = open.index.records();
-        open.give_keyframes(self.pool());
         open.finish(&mut self.encoder);
         let end = open.end();
         self.stats.overhead_bytes += u64::from(end - data_end);

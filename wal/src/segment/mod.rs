@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod file;
 pub(crate) mod header;
 pub mod index;
+mod keyframe;
 pub(crate) mod known;
 pub(crate) mod load;
 pub(crate) mod map;

@@ -2,29 +2,24 @@
 
 use super::header::{SegmentHeader, append_trailer};
 use super::index::IndexBuilder;
+use super::keyframe::{Buffers, Keyframe};
 use crate::codec::definition::{
     DefinitionEncoder, archive_block, archive_layout, archive_route, archive_target,
 };
-use crate::codec::mapping::{Span, map_base};
 use crate::codec::record::{RecordEncoder, RecordSummary, References, stale_count};
 use crate::definition::{Block, Id, Layout, Run};
 use crate::format::{FRAMES_START, Kind, SEGMENT_BYTES_LIMIT, VERSION};
 use crate::frame::append_frame;
-use crate::pool::ScrapePool;
 use crate::scrape::Scrape;
 use ahash::AHashMap;
-use std::rc::Rc;
-use std::sync::Arc;
 
 /// Buffers and compressor, kept from segment to segment.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     definitions: DefinitionEncoder,
     records: RecordEncoder,
-    base: Vec<f64>,
+    bases: Buffers,
     blocks: Vec<u32>,
-    /// Receives the keyframes that are no longer needed.
-    pub(crate) pool: Rc<ScrapePool>,
 }
 
 impl Encoder {
@@ -32,9 +27,8 @@ impl Encoder {
         Self {
             definitions: DefinitionEncoder::new(),
             records: RecordEncoder::default(),
-            base: Vec::new(),
+            bases: Buffers::default(),
             blocks: Vec::new(),
-            pool: Rc::default(),
         }
     }
 }
@@ -44,34 +38,10 @@ impl Encoder {
 struct WrittenTarget {
     /// Frame of its definition.
     at: u32,
-    /// The target's latest keyframe and its offset.
-    keyframe: Option<(Keyframe, u32)>,
+    /// The target's latest keyframe.
+    keyframe: Option<Keyframe>,
     /// Records since then, the keyframe included.
     since_keyframe: u32,
-}
-
-/// The values that a target's later records are coded against.
-#[derive(Debug)]
-enum Keyframe {
-    /// The record itself, while the target still has its layout.
-    Record(Arc<Scrape>),
-    /// A copy of its runs and values, which keeps no block of vanished series alive.
-    Copy(Box<(Vec<Span>, Vec<f64>)>),
-}
-
-impl Keyframe {
-    fn memory_bytes(&self) -> usize {
-        match self {
-            Self::Record(record) => size_of::<Scrape>() + 8 * record.values.capacity(),
-            Self::Copy(copy) => size_of_val(&copy.0[..]) + size_of_val(&copy.1[..]),
-        }
-    }
-
-    fn give_to(self, pool: &ScrapePool) {
-        if let Self::Record(record) = self {
-            pool.give(record);
-        }
-    }
 }
 
 /// Where a record was put.
@@ -151,14 +121,7 @@ impl SegmentWriter {
             .targets
             .values()
             .filter_map(|state| state.keyframe.as_ref());
-        keyframes.map(|(keyframe, _)| keyframe.memory_bytes()).sum()
-    }
-
-    /// Gives the memory of all keyframes back.
-    pub(crate) fn give_keyframes(&mut self, pool: &ScrapePool) {
-        for (keyframe, _) in self.targets.drain().filter_map(|(_, state)| state.keyframe) {
-            keyframe.give_to(pool);
-        }
+        keyframes.map(Keyframe::memory_bytes).sum()
     }
 
     /// Forgets a target's keyframe.
@@ -173,7 +136,7 @@ impl SegmentWriter {
     pub(crate) fn append(
         &mut self,
         encoder: &mut Encoder,
-        scrape: &Arc<Scrape>,
+        scrape: &Scrape,
         keyframe_every: u32,
     ) -> Option<Appended> {
         assert_eq!(
@@ -254,32 +217,19 @@ impl SegmentWriter {
     fn record(
         &mut self,
         encoder: &mut Encoder,
-        scrape: &Arc<Scrape>,
+        scrape: &Scrape,
         mut references: References,
         keyframe_every: u32,
     ) -> Option<bool> {
         let offset = self.end();
         let state = self.targets.get_mut(&scrape.target.id)?;
         let mut base = None;
-        if let Some((known, at)) = &mut state.keyframe
+        if let Some(keyframe) = &mut state.keyframe
             && state.since_keyframe < keyframe_every
         {
-            if let Keyframe::Record(record) = known
-                && record.layout.id != scrape.layout.id
-            {
-                let copy = Box::new((spans(&record.layout).collect(), record.values.clone()));
-                std::mem::replace(known, Keyframe::Copy(copy)).give_to(&encoder.pool);
-            }
-            base = match &*known {
-                Keyframe::Record(record) => Some(&*record.values),
-                Keyframe::Copy(copy) => {
-                    let (old, new) = (copy.0.iter().copied(), spans(&scrape.layout));
-                    let found = map_base(old, &copy.1, new, &mut encoder.base);
-                    (found * 2 >= scrape.values.len()).then_some(&*encoder.base)
-                }
-            };
+            base = keyframe.base(&scrape.layout, &mut encoder.bases);
             if base.is_some() {
-                references.keyframe = *at;
+                references.keyframe = keyframe.offset;
             }
         }
         // Keyframes use no version 2 coding. Marking them as version 1 keeps handovers readable by
@@ -306,12 +256,7 @@ impl SegmentWriter {
         self.seq += 1;
         let is_keyframe = references.keyframe == 0;
         if is_keyframe {
-            if let Some((before, _)) = state
-                .keyframe
-                .replace((Keyframe::Record(scrape.clone()), offset))
-            {
-                before.give_to(&encoder.pool);
-            }
+            state.keyframe = Some(Keyframe::new(scrape, offset, state.keyframe.take()));
             state.since_keyframe = 1;
         } else {
             state.since_keyframe += 1;
@@ -383,14 +328,6 @@ impl SegmentWriter {
 
 fn within_limit(buffer_start: u32, buffer: &[u8]) -> bool {
     u64::from(buffer_start) + buffer.len() as u64 <= u64::from(SEGMENT_BYTES_LIMIT)
-}
-
-fn spans(layout: &Layout) -> impl Iterator<Item = Span> + '_ {
-    layout.runs.iter().map(|run| Span {
-        block: run.block.id.get(),
-        from: run.from,
-        to: run.to,
-    })
 }
 
 const _: () = assert!(FRAMES_START > 0, "offset 0 names no frame");

@@ -1,0 +1,140 @@
+//! Takes a target's keyframe, keeps it compactly, and gives the base values for later records.
+
+use crate::codec::mapping::{Span, map_base};
+use crate::definition::Layout;
+use crate::scrape::Scrape;
+use std::sync::Arc;
+
+const VALUE_BYTES: usize = size_of::<f64>();
+
+/// The values that a target's later records are coded against.
+#[derive(Debug)]
+pub(super) struct Keyframe {
+    /// Where its frame begins.
+    pub(super) offset: u32,
+    count: u32,
+    series: Series,
+    /// Four bits for the length of each value, padding, then the values without their low zero
+    /// bytes. Most values are integers, which have several of those.
+    packed: Vec<u8>,
+}
+
+#[derive(Debug)]
+enum Series {
+    /// The target still has this layout.
+    Layout(Arc<Layout>),
+    /// A copy of its runs, which keeps no block of vanished series alive.
+    Spans(Box<[Span]>),
+}
+
+/// Buffers that all keyframes of a log share.
+#[derive(Debug, Default)]
+pub(super) struct Buffers {
+    values: Vec<f64>,
+    mapped: Vec<f64>,
+}
+
+impl Keyframe {
+    /// Reuses the memory of the target's `previous` keyframe.
+    pub(super) fn new(scrape: &Scrape, offset: u32, previous: Option<Self>) -> Self {
+        let mut packed = previous.map(|previous| previous.packed).unwrap_or_default();
+        pack(&scrape.values, &mut packed);
+        Self {
+            offset,
+            count: scrape.layout.len,
+            series: Series::Layout(scrape.layout.clone()),
+            packed,
+        }
+    }
+
+    /// A base value for each series of `layout`. `None` if most of them are not in the keyframe.
+    pub(super) fn base<'a>(
+        &mut self,
+        layout: &Layout,
+        buffers: &'a mut Buffers,
+    ) -> Option<&'a [f64]> {
+        if let Series::Layout(own) = &self.series
+            && own.id != layout.id
+        {
+            self.series = Series::Spans(spans(own).collect());
+        }
+        let Buffers { values, mapped } = buffers;
+        values.resize(self.count as usize, 0.0);
+        unpack(&self.packed, values);
+        let Series::Spans(own) = &self.series else {
+            return Some(values);
+        };
+        let found = map_base(own.iter().copied(), values, spans(layout), mapped);
+        (found * 2 >= mapped.len()).then_some(mapped)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let spans = match &self.series {
+            Series::Layout(_) => 0,
+            Series::Spans(spans) => size_of_val(&**spans),
+        };
+        size_of::<Self>() + spans + self.packed.capacity()
+    }
+}
+
+fn spans(layout: &Layout) -> impl Iterator<Item = Span> + '_ {
+    layout.runs.iter().map(|run| Span {
+        block: run.block.id.get(),
+        from: run.from,
+        to: run.to,
+    })
+}
+
+fn pack(values: &[f64], out: &mut Vec<u8>) {
+    let len = |value: &f64| VALUE_BYTES - value.to_bits().trailing_zeros() as usize / 8;
+    let mut end = values.len().div_ceil(2) + VALUE_BYTES + values.iter().map(len).sum::<usize>();
+    if !(end..2 * end + 64).contains(&out.capacity()) {
+        // With room to spare, because the next keyframe has other lengths.
+        *out = Vec::with_capacity(end + end / 32 + 32);
+    }
+    out.clear();
+    out.resize(end, 0);
+    // Backwards, so that each value overwrites the zero bytes of the one after it.
+    for (index, value) in values.iter().enumerate().rev() {
+        out[end - VALUE_BYTES..end].copy_from_slice(&value.to_le_bytes());
+        out[index / 2] |= (len(value) as u8) << (index % 2 * 4);
+        end -= len(value);
+    }
+}
+
+fn unpack(packed: &[u8], values: &mut [f64]) {
+    let masks: [u64; 16] = std::array::from_fn(|len| !u64::MAX.unbounded_shr(8 * len as u32));
+    let (lens, bytes) = packed.split_at(values.len().div_ceil(2));
+    let mut at = 0;
+    let mut next = |len: u8| {
+        // Whole words are read, without a branch on the length. The padding allows that.
+        at += usize::from(len);
+        let word = bytes[at..at + VALUE_BYTES].try_into().unwrap_or_default();
+        f64::from_bits(u64::from_le_bytes(word) & masks[usize::from(len)])
+    };
+    let (pairs, rest) = values.as_chunks_mut();
+    for (pair, lens) in pairs.iter_mut().zip(lens) {
+        *pair = [next(lens & 15), next(lens >> 4)];
+    }
+    if let [last] = rest {
+        *last = next(lens[pairs.len()]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn packed_values_come_back_bit_for_bit(words: Vec<(u64, u32)>, mut packed: Vec<u8>) {
+            let bits = words.iter().map(|(word, shift)| word.unbounded_shl(shift % 70));
+            let values: Vec<f64> = bits.clone().map(f64::from_bits).collect();
+            pack(&values, &mut packed);
+            let mut again = vec![1.0; values.len()];
+            unpack(&packed, &mut again);
+            prop_assert!(again.into_iter().map(f64::to_bits).eq(bits));
+        }
+    }
+}
