@@ -3,6 +3,7 @@
 use crate::table::*;
 use crate::{Exposition, Latency, ShardFigures};
 use ringscrape_shard::intervals::Intervals;
+use ringscrape_shard::memory;
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::error::DamageKind;
 use std::collections::BTreeMap;
@@ -88,6 +89,10 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
     }
     for (purpose, bytes) in sum_by_name(shards, |s| &s.memory) {
         out.sample(&TABLE_BYTES, &[("purpose", &purpose)], bytes as f64);
+    }
+    if let Some(heap) = memory::heap_bytes() {
+        let other = heap as f64 - sum(&|s| s.memory.values().sum());
+        out.sample(&TABLE_BYTES, &[("purpose", "other_heap")], other.max(0.0));
     }
     let program = crate::process::program_bytes();
     out.sample(&TABLE_BYTES, &[("purpose", "program")], program as f64);

@@ -1,9 +1,9 @@
-//! Makes glibc's allocator return freed memory to the operating system.
+//! Makes glibc's allocator return freed memory to the operating system, and reads its usage.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Growth of the heap that is worth a trim: so many pages, and one part in so many.
-const GROWTH_PAGES_MIN: u64 = 1024;
+const GROWTH_PAGES_MIN: u64 = 256;
 const GROWTH_SHARE: u64 = 16;
 /// The process's anonymous pages after the last trim.
 static TRIMMED_PAGES: AtomicU64 = AtomicU64::new(0);
@@ -36,6 +36,23 @@ pub fn trim() {
     TRIMMED_PAGES.store(anonymous_pages().unwrap_or(0), Relaxed);
 }
 
+/// The bytes that are allocated in all threads. `None` without glibc 2.33 or later.
+pub fn heap_bytes() -> Option<usize> {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        type Mallinfo = Option<extern "C" fn() -> libc::mallinfo2>;
+        // SAFETY: the name is a C string, and the result is null or a function of this type. It is
+        // looked up so that the program also links with an older glibc.
+        let mallinfo: Mallinfo =
+            unsafe { std::mem::transmute(libc::dlsym(libc::RTLD_DEFAULT, c"mallinfo2".as_ptr())) };
+        if let Some(mallinfo) = mallinfo {
+            let info = mallinfo();
+            return Some(info.uordblks + info.hblkhd);
+        }
+    }
+    None
+}
+
 /// Whether resident memory has grown much since the last trim. Short-lived buffers wander through
 /// the holes of the heap and make them resident again, although nothing large was freed.
 pub(crate) fn has_grown() -> bool {
@@ -49,4 +66,13 @@ fn anonymous_pages() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let field = |index| statm.split(' ').nth(index)?.parse::<u64>().ok();
     field(1)?.checked_sub(field(2)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_heap_includes_what_is_allocated() {
+        let large = std::hint::black_box(Vec::<u8>::with_capacity(1 << 29));
+        assert!(super::heap_bytes().is_none_or(|bytes| bytes >= large.capacity()));
+    }
 }
