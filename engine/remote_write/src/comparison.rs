@@ -85,14 +85,14 @@ impl Comparison {
         lens: (usize, usize),
         (percent_max, requests): (usize, u32),
         compression: Compression,
-        compressor: &mut Compressor,
     ) -> Option<bool> {
         let part = std::mem::take(&mut self.part);
         if self.due_in > 0 {
             self.due_in -= 1;
             return None;
         }
-        self.lens.0 += compressor.compress(&part, compression).len();
+        // A compressor of its own, whose memory goes with it.
+        self.lens.0 += Compressor::new().compress(&part, compression).len();
         // The part's share of the constructed bytes.
         self.lens.1 += lens.1 * part.len() / lens.0.max(1);
         self.compared += 1;

@@ -163,7 +163,7 @@ impl Constructor {
                 target,
                 options,
                 block,
-                labels: &block.labels.get(),
+                labels: &block.labels.get_for(len),
                 entry: first,
                 position,
                 len,

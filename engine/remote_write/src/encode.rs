@@ -7,50 +7,16 @@
 //! Cost: five short copies a sample, no allocation but the growth of `out`.
 
 use super::histograms::{has_custom_buckets, put_histogram};
+use super::labels::SeriesLabels;
+pub use super::labels::TargetLabels;
 use super::stamp::Stamp;
 use super::wire::{
     TAG_FIELD_1, TAG_FIELD_3, field_len, put_bytes, put_label, put_varint, varint_len,
 };
-use ringscrape_wal::definition::{Block, BlockLabels, Hole, Run, Target};
+use ringscrape_wal::definition::{Block, Run};
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::ops::Range;
 use std::sync::Arc;
-
-/// A target's labels in wire form, encoded once per target.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TargetLabels {
-    /// One `labels` field after the other, in the order of `Target::labels`.
-    pub(super) bytes: Box<[u8]>,
-    /// End (exclusive) of each label in `bytes`.
-    pub(super) ends: Box<[u32]>,
-}
-
-impl TargetLabels {
-    /// Encodes the labels of `target`.
-    pub fn new(target: &Target) -> Self {
-        let mut bytes = Vec::new();
-        let mut ends = Vec::with_capacity(target.labels.len());
-        for (name, value) in &target.labels {
-            put_label(&mut bytes, name, value);
-            ends.push(bytes.len() as u32);
-        }
-        Self {
-            bytes: bytes.into(),
-            ends: ends.into(),
-        }
-    }
-
-    /// Bytes of label `index`; empty if the target has no such label.
-    #[inline]
-    pub(super) fn range(&self, index: u16) -> Range<usize> {
-        let index = usize::from(index);
-        let Some(end) = self.ends.get(index) else {
-            return 0..0;
-        };
-        let start = if index == 0 { 0 } else { self.ends[index - 1] };
-        start as usize..*end as usize
-    }
-}
 
 /// What applies to all samples of an encoding call.
 #[derive(Debug, Clone, Copy, Default)]
@@ -157,7 +123,8 @@ pub fn encode(
             continue;
         };
         let own = template(&run.block);
-        let block = &*own.as_deref().unwrap_or(&run.block).labels.get();
+        let labels = &own.as_deref().unwrap_or(&run.block).labels;
+        let mut decompressed = None;
         let mut entry = first;
         while position < position_end {
             if writer.out.len() >= out_end {
@@ -165,7 +132,14 @@ pub fn encode(
                 return counts;
             }
             let len = (position_end - position).min(ENTRIES_PER_CHECK);
-            writer.part(scrape, block, entry..entry + len, position, stale_from);
+            let entries = entry..entry + len;
+            if let Some(table) = labels.table() {
+                writer.part(scrape, table, entries, position, stale_from);
+            } else {
+                let block =
+                    decompressed.get_or_insert_with(|| labels.get_for(position_end - position));
+                writer.part(scrape, &**block, entries, position, stale_from);
+            }
             entry += len;
             position += len;
         }
@@ -197,7 +171,7 @@ impl Writer<'_> {
     fn part(
         &mut self,
         scrape: &Scrape,
-        block: &BlockLabels,
+        block: &impl SeriesLabels,
         entries: Range<u32>,
         position: u32,
         stale_from: u32,
@@ -206,7 +180,7 @@ impl Writer<'_> {
         // Whether the scrape as a whole is too old; samples with their own timestamp may not be.
         let too_old = Some(scrape.timestamp_ms) < self.options.timestamp_ms_min;
         let stale = position >= stale_from;
-        if entries.end as usize > block.entries.len() {
+        if entries.end > block.count() {
             self.counts.malformed += len as u32;
         } else if stale && too_old {
             self.counts.too_old += len as u32;
@@ -227,26 +201,19 @@ impl Writer<'_> {
     /// Writes samples that all have the scrape's timestamp and nothing beside a value.
     fn plain(
         &mut self,
-        block: &BlockLabels,
+        block: &impl SeriesLabels,
         entries: Range<u32>,
         values: impl Iterator<Item = u64>,
     ) {
-        let (mut bytes_at, mut holes_at) = start_of(block, entries.start);
-        let entries = &block.entries[entries.start as usize..entries.end as usize];
         let (mut written, mut dropped) = (0, 0);
-        for (entry, value_bits) in entries.iter().zip(values) {
-            let bytes = bytes_at..entry.bytes_end as usize;
-            let holes = holes_at..entry.holes_end as usize;
-            (bytes_at, holes_at) = (bytes.end, holes.end);
-            if bytes.is_empty() && holes.is_empty() {
+        for (entry, value_bits) in entries.zip(values) {
+            let Some(labels_len) = block.len(entry, self.target) else {
                 dropped += 1;
                 continue;
-            }
-            let holes = &block.holes[holes];
+            };
             let tail = self.stamp.with(value_bits);
-            let len = labels_len(self.target, bytes.len(), holes) + tail.len();
-            put_head(self.out, len);
-            put_labels(self.out, self.target, block, bytes, holes);
+            put_head(self.out, labels_len + tail.len());
+            block.put(entry, self.target, self.out);
             self.out.extend_from_slice(tail);
             written += 1;
         }
@@ -264,7 +231,7 @@ impl Writer<'_> {
         &mut self,
         scrape: &Scrape,
         sides: &OptionalColumns,
-        block: &BlockLabels,
+        block: &impl SeriesLabels,
         first: u32,
         values: &[f64],
         from: u32,
@@ -293,11 +260,11 @@ impl Writer<'_> {
                 self.counts.too_old += 1;
                 continue;
             }
-            let (bytes, holes) = block.entry(first + offset as u32);
-            if bytes.is_empty() && holes.is_empty() {
+            let entry = first + offset as u32;
+            let Some(labels_len) = block.len(entry, self.target) else {
                 self.counts.relabel_dropped += 1;
                 continue;
-            }
+            };
             tail.clear();
             match histogram {
                 Some(side) => {
@@ -314,33 +281,14 @@ impl Writer<'_> {
                     self.counts.exemplars += 1;
                 }
             }
-            let len = labels_len(self.target, bytes.len(), holes) + tail.len();
-            put_head(self.out, len);
-            put_labels(self.out, self.target, block, bytes, holes);
+            put_head(self.out, labels_len + tail.len());
+            block.put(entry, self.target, self.out);
             self.out.extend_from_slice(&tail);
             self.counts.samples += 1;
             let newest = &mut self.counts.timestamp_ms_newest;
             *newest = (*newest).max(timestamp_ms);
         }
     }
-}
-
-/// Where entry `index` begins in the block's bytes and holes.
-fn start_of(block: &BlockLabels, index: u32) -> (usize, usize) {
-    match index.checked_sub(1) {
-        None => (0, 0),
-        Some(before) => {
-            let entry = block.entries[before as usize];
-            (entry.bytes_end as usize, entry.holes_end as usize)
-        }
-    }
-}
-
-#[inline]
-fn labels_len(target: &TargetLabels, constant: usize, holes: &[Hole]) -> usize {
-    holes.iter().fold(constant, |len, hole| {
-        len + target.range(hole.target_label).len()
-    })
 }
 
 /// Tag and length of a `timeseries` field.
@@ -357,36 +305,6 @@ fn put_head(out: &mut Vec<u8>, len: usize) {
             put_varint(out, len as u64);
         }
     }
-}
-
-#[inline]
-pub(super) fn put_labels(
-    out: &mut Vec<u8>,
-    target: &TargetLabels,
-    block: &BlockLabels,
-    bytes: Range<usize>,
-    holes: &[Hole],
-) {
-    let mut at = bytes.start;
-    let mut next = 0;
-    while next < holes.len() {
-        let hole = holes[next];
-        let offset = (hole.offset as usize).clamp(at, bytes.end);
-        out.extend_from_slice(&block.bytes[at..offset]);
-        at = offset;
-        // Adjacent target labels at one offset, usually `instance` and `job`, take one copy.
-        let mut label = target.range(hole.target_label);
-        next += 1;
-        while let Some(more) = holes.get(next)
-            && more.offset == hole.offset
-            && more.target_label == holes[next - 1].target_label + 1
-        {
-            label.end = target.range(more.target_label).end.max(label.end);
-            next += 1;
-        }
-        out.extend_from_slice(&target.bytes[label]);
-    }
-    out.extend_from_slice(&block.bytes[at..bytes.end]);
 }
 
 pub(super) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {

@@ -27,6 +27,7 @@ mod compress;
 pub mod construct;
 mod diff;
 pub mod edits;
+mod labels;
 mod match_finder;
 mod opening;
 pub mod pack;

@@ -20,7 +20,7 @@ const TIMESTAMP_AT: usize = 12;
 /// How many bytes of a timestamp, from the first, may differ: another pattern for each.
 const TIMESTAMP_LENS: [usize; 4] = [0, 2, 3, 10];
 /// The offsets at which a value's literal may begin. With few steps the pattern settles soon.
-const VALUE_STEPS: [u32; 3] = [5, 3, 0];
+const VALUE_STEPS: [u32; 6] = [6, 5, 4, 3, 2, 0];
 /// The shortest match before the first literal that can form a zstd block.
 const HEAD_LEN_MIN: usize = 32;
 

@@ -259,7 +259,7 @@ impl OpenRequest {
             (Compression::Zstd, true) => (PACKED_PERCENT, PACKED_COMPARED),
         };
         let lens = (raw_len, body.len());
-        let is_search_better = self.comparison.end(lens, much, compression, compressor);
+        let is_search_better = self.comparison.end(lens, much, compression);
         if is_search_better.is_some() {
             self.packs_refused = match (self.uses_packs, is_search_better) {
                 (true, Some(true)) => PACKS_REFUSED,

@@ -14,6 +14,7 @@ use super::text_converter::TextConverter;
 use super::timestamps::{self, Judged};
 use crate::matcher::{Derivation, Layout, Matcher, Parts, Scratch, Segment, Source, Tables, kinds};
 use ringscrape_exposition::Dialect;
+use ringscrape_wal::definition::next_id;
 use ringscrape_wal::scrape::OptionalColumns;
 use std::rc::Rc;
 use std::slice;
@@ -128,6 +129,9 @@ impl BodyReader {
             }
         };
         state.reported = true;
+        if let Some(previous) = self.matcher.expect {
+            tables.release(previous);
+        }
         tables.give_scratch(self.matcher.scratch);
         outcome
     }
@@ -244,7 +248,7 @@ impl BodyReader {
             return commit(tables, state, &change, &layout, scratch, report, stats);
         }
         self.matcher.forget_guess();
-        let old = state.layout.clone();
+        let (old, before) = (state.layout.clone(), next_id());
         let dialect = self.matcher.dialect();
         let scratch = &mut self.matcher.scratch;
         let mut segments = scratch.segments.clone();
@@ -312,8 +316,9 @@ impl BodyReader {
             let partial = partial(segments, ScrapeError::BucketLimit { limit });
             return rollback::roll_back(tables, state, &derivation, scratch, partial, report);
         }
-        if old.is_none() {
-            tables.compact_early(&layout);
+        match &old {
+            Some(old) => tables.compact_changes(old, &layout, before),
+            None => tables.compact_early(&layout),
         }
         let target = state.target.clone();
         let change = Change::new(old.as_deref(), &layout, &segments, &target, tables.hasher());

@@ -128,10 +128,21 @@ fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {
     Some((text, identity))
 }
 
+/// A hash that is the same for equal `Line`s of both layouts, if relabelling kept the line.
+fn line_hash(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<u64> {
+    let labels_hash = layout.labels_hash(raw)?;
+    Some(match change.by_labels {
+        // Many lines may have the same labels then, and one line other labels than before.
+        true => change.hasher.hash_one(layout.series(raw, &mut Vec::new())),
+        // This spares writing a line whose text is not kept.
+        false => labels_hash.into(),
+    })
+}
+
 /// Known lines that can occur among the candidates: those that left, and those of series that
 /// stand in the body more than once.
 struct KnownLines {
-    /// Hash of the text and raw index in the old layout, sorted.
+    /// `line_hash` and raw index in the old layout, sorted.
     lines: Vec<(u64, u32)>,
 }
 
@@ -149,10 +160,10 @@ impl KnownLines {
                 .is_some_and(|&(from, _)| from <= raw);
             !counts_as_added
         };
-        let mut text = Vec::new();
         let mut add = |raw: u32| {
-            if is_known(raw) && old.kept(raw).is_some() {
-                let hash = change.hasher.hash_one(old.series(raw, &mut text));
+            if is_known(raw)
+                && let Some(hash) = line_hash(change, old, raw)
+            {
                 known.lines.push((hash, raw));
             }
         };
@@ -186,8 +197,9 @@ impl KnownLines {
         if self.is_empty() {
             return false;
         }
-        let mut text = Vec::new();
-        let hash = change.hasher.hash_one(change.new.series(raw, &mut text));
+        let Some(hash) = line_hash(change, change.new, raw) else {
+            return false;
+        };
         let first = self.lines.partition_point(|&(have, _)| have < hash);
         let equal = self.lines[first..]
             .iter()

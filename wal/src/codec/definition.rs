@@ -185,7 +185,7 @@ impl From<&super::archive::ArchivedRunDisk> for RunDisk {
 
 /// False if a series has more than 65,535 holes.
 pub(crate) fn archive_block(block: &Block, out: &mut Vec<u8>) -> bool {
-    let labels = block.labels.get();
+    let labels = block.labels.get_for(block.labels.count());
     let count = labels.entries.len();
     let mut disk = BlockDisk {
         bytes: labels.bytes.to_vec(),

@@ -4,7 +4,7 @@
 //! with growing pauses. Meanwhile its samples are dropped and counted.
 
 use crate::construct::Template;
-use crate::encode::{TargetLabels, put_labels};
+use crate::labels::{TargetLabels, put_labels};
 use crate::metadata::Metadata;
 use crate::references::References;
 use crate::wire::labels_text;

@@ -37,6 +37,16 @@ proptest! {
     }
 
     #[test]
+    fn compressed_labels_give_the_same(plain in plain()) {
+        let encoded = || run(&plain, 0..positions(&plain.scrape), exemplars(true));
+        let before = encoded();
+        for own in plain.scrape.layout.runs.iter().chain(&plain.scrape.stale) {
+            own.block.labels.compress();
+        }
+        prop_assert_eq!(encoded(), before);
+    }
+
+    #[test]
     fn slices_together_are_the_whole(plain in plain(), len in 1_u32..5, bytes_max in 0_usize..300) {
         let total = positions(&plain.scrape);
         let (whole, _) = run(&plain, 0..total, exemplars(true));

@@ -135,14 +135,14 @@ impl Derivation {
 
     pub(super) fn derive(&self, block: &TextBlock, hasher: &RandomState) -> DerivedBlock {
         let mut labels = LabelsBuilder::new();
-        let mut builder = BlockBuilder::default();
+        let lines = &*block.lines();
+        let mut builder = BlockBuilder::with_capacity(lines, self.shape.labels.len());
         let mut before = Vec::with_capacity(block.len() as usize + 1);
         let mut rejects = Vec::new();
         let mut automatic_like = Vec::new();
         let mut pattern = Pattern::Nothing;
         let mut exposed = Vec::new();
         let plain = self.rules.is_plain();
-        let lines = &*block.lines();
         for index in 0..block.len() {
             before.push(builder.entries.len() as u32);
             if plain

@@ -5,6 +5,7 @@
 //! that cannot be written again, are kept.
 
 use super::derived_block::DerivedBlock;
+use super::interner::Interner;
 use super::lines::Lines;
 use super::template::constant_labels;
 use ringscrape_exposition::{self as exposition, Dialect};
@@ -22,27 +23,33 @@ const SHORT: u8 = 0x80;
 pub(crate) struct Hashed {
     /// Length of each prefix.
     pub(super) lens: Box<[u16]>,
+    syntax: Rc<Syntax>,
+    derived: Rc<DerivedBlock>,
+}
+
+/// What lines consist of besides their labels. Instances of one exporter mostly share it.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct Syntax {
     /// How each entry's labels are written.
     orders: Box<[u8]>,
     order_table: Box<[Order]>,
     /// Comments before entries, and whole prefixes, by entry.
     stored: Box<[Stored]>,
     bytes: Box<[u8]>,
-    derived: Rc<DerivedBlock>,
 }
 
 /// Exposed bytes that are kept.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct Stored {
     entry: u32,
     /// End (exclusive) in the bytes.
     end: u32,
-    /// Where the series stands in the prefix: start and end.
-    series: (u32, u32),
+    /// Start and end of the series in the prefix, if the whole prefix is kept.
+    series: Option<(u32, u32)>,
 }
 
 /// The places of an entry's labels in their sorted list, as exposed.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct Order {
     labels: Vec<u8>,
     trailing_comma: bool,
@@ -56,16 +63,9 @@ impl Hashed {
         lines: &Lines,
         derived: &Rc<DerivedBlock>,
         kept_max: usize,
+        syntaxes: &mut Interner<Syntax>,
     ) -> Option<Self> {
         let count = lines.ends.len();
-        let mut hashed = Self {
-            lens: Box::default(),
-            orders: Box::default(),
-            order_table: Box::default(),
-            stored: Box::default(),
-            bytes: Box::default(),
-            derived: derived.clone(),
-        };
         let (mut lens, mut orders) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut stored, mut bytes) = (Vec::new(), Vec::new());
         let mut table: Vec<Order> = Vec::new();
@@ -109,7 +109,7 @@ impl Hashed {
                 stored.push(Stored {
                     entry,
                     end: bytes.len() as u32,
-                    series: (start, end),
+                    series: known.is_none().then_some((start, end)),
                 });
             }
             orders.push(known.map_or(KEPT, |known| known as u8));
@@ -117,30 +117,33 @@ impl Hashed {
         if bytes.len() > kept_max {
             return None;
         }
-        hashed.lens = lens.into();
-        hashed.orders = orders.into();
-        hashed.order_table = table.into();
-        hashed.stored = stored.into();
-        hashed.bytes = bytes.into();
-        Some(hashed)
+        let syntax = Syntax {
+            orders: orders.into(),
+            order_table: table.into(),
+            stored: stored.into(),
+            bytes: bytes.as_slice().into(),
+        };
+        Some(Self {
+            lens: lens.into(),
+            syntax: syntaxes.intern(syntax),
+            derived: derived.clone(),
+        })
     }
 
     /// Appends everything before the value of an entry; gives where its series stands in it.
     pub(super) fn push_prefix(&self, entry: u32, out: &mut Vec<u8>) -> (u32, u32) {
-        let base = out.len();
-        let place = self
-            .stored
-            .binary_search_by_key(&entry, |stored| stored.entry);
-        if let Ok(place) = place {
-            let stored = &self.stored[place];
-            let from = place.checked_sub(1).map_or(0, |at| self.stored[at].end);
-            out.extend_from_slice(&self.bytes[from as usize..stored.end as usize]);
-            if self.orders[entry as usize] == KEPT {
-                return stored.series;
+        let (base, syntax) = (out.len(), &*self.syntax);
+        if let Ok(place) = syntax.stored.binary_search_by_key(&entry, |own| own.entry) {
+            let stored = &syntax.stored[place];
+            let from = place.checked_sub(1).map_or(0, |at| syntax.stored[at].end);
+            out.extend_from_slice(&syntax.bytes[from as usize..stored.end as usize]);
+            if let Some(series) = stored.series {
+                return series;
             }
         }
         let start = (out.len() - base) as u32;
-        if let Some(order) = self.order_table.get(self.orders[entry as usize] as usize) {
+        let order = usize::from(syntax.orders[entry as usize]);
+        if let Some(order) = syntax.order_table.get(order) {
             let written = write_series(order, &self.derived, entry, out);
             debug_assert!(written.is_some(), "BUG: it was written before");
         }
@@ -164,14 +167,20 @@ impl Hashed {
         lines
     }
 
-    /// Bytes of memory that this holds, without the labels.
+    /// Bytes of memory that this holds, without labels and syntax.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.lens)
+    }
+}
+
+impl Syntax {
     pub(super) fn memory_bytes(&self) -> usize {
         let orders = self
             .order_table
             .iter()
             .map(|order| size_of::<Order>() + order.labels.capacity());
         size_of::<Self>()
-            + self.lens.len() * 3
+            + self.orders.len()
             + self.bytes.len()
             + size_of_val(&*self.stored)
             + orders.sum::<usize>()

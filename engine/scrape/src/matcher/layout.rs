@@ -150,6 +150,13 @@ impl Layout {
         derived.kept(entry).map(|index| derived.series(index))
     }
 
+    /// The hash of the constant labels of a sample line's series, if it was not dropped.
+    pub(crate) fn labels_hash(&self, raw: u32) -> Option<u32> {
+        let (run, entry) = self.locate(raw);
+        let derived = &self.runs[run].derived;
+        derived.kept(entry).map(|index| derived.ids[index as usize])
+    }
+
     /// Whether a sample line has an explicit timestamp that counts.
     pub(crate) fn is_stamped(&self, raw: u32) -> bool {
         self.stamped.binary_search(&raw).is_ok()

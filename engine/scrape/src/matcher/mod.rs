@@ -21,6 +21,7 @@ mod derive;
 mod derived_block;
 mod guess;
 mod hashed;
+mod interner;
 pub(crate) mod kinds;
 mod layout;
 mod lines;

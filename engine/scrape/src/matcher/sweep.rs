@@ -1,9 +1,10 @@
 //! Takes a shard's tables, frees unused blocks, compacts unshared ones and reports the memory.
 
 use super::RC_BYTES;
+use super::hashed::Syntax;
 use super::tables::{RECENT_MAX, Tables};
 use super::{Layout, Scratch, TextRun};
-use ringscrape_wal::definition::{Block, Family};
+use ringscrape_wal::definition::{Block, Family, Id};
 use std::rc::Rc;
 
 /// After each scrape at least so many lines are compacted.
@@ -53,6 +54,7 @@ impl Tables {
             let mut blocks = derivation.blocks.borrow_mut();
             blocks.retain(|_, derived| Rc::strong_count(derived) > 1);
         }
+        self.syntaxes.sweep();
         self.derivations
             .retain(|_, derivation| Rc::strong_count(derivation) > 1);
         self.texts_to_drop.clear();
@@ -78,12 +80,26 @@ impl Tables {
         }
     }
 
+    /// Takes a layout that a target has left, and frees it if that was its last user. Under churn,
+    /// waiting for a sweep would keep a layout for each scrape.
+    pub(crate) fn release(&mut self, layout: Rc<Layout>) {
+        // The tables and the argument have references.
+        if Rc::strong_count(&layout) > 2 {
+            return;
+        }
+        let hash = self.layout_hash(&layout.derivation, &layout.runs, &layout.stamped);
+        if let Some(known) = self.layouts.get_mut(&hash) {
+            known.retain(|other| !Rc::ptr_eq(other, &layout));
+        }
+    }
+
     /// Takes the first layout of a target. A large one is compacted at the end of this scrape, a
     /// small one if none of the next new targets is like it. Waiting for a sweep would leave the
     /// text of all targets in memory at once, and a fragmented heap afterwards.
     pub(crate) fn compact_early(&mut self, layout: &Layout) {
         let is_large = layout.len() >= LARGE_SERIES_MIN;
-        let recent = self.recent.borrow();
+        let recent = self.recent();
+        let recent = recent.borrow();
         let runs = match recent.first() {
             _ if is_large => &layout.runs,
             // The tables, this list and one target have references.
@@ -92,14 +108,36 @@ impl Tables {
             }
             _ => return,
         };
-        for TextRun { block, derived, .. } in runs {
+        for run in runs {
             // The tables and this run have references.
-            if is_large || Rc::strong_count(block) == 2 {
-                self.texts_to_drop
-                    .push((Rc::downgrade(block), Rc::downgrade(derived)));
-                self.labels_to_compress.push(Rc::downgrade(derived));
+            if is_large || Rc::strong_count(&run.block) == 2 {
+                self.compact_soon(run);
             }
         }
+    }
+
+    /// Takes a changed layout. If most of the old one was compacted, so are the new blocks, at the
+    /// end of this scrape. Targets with churn would else have their text back for two sweeps.
+    /// Blocks with ids up to `before` existed already, so other targets may share them.
+    pub(crate) fn compact_changes(&mut self, old: &Layout, new: &Layout, before: Id) {
+        let hashed = old.runs.iter().filter(|run| run.block.is_hashed());
+        if hashed.map(|run| run.to - run.from).sum::<u32>() <= old.len() / 2 {
+            return;
+        }
+        // Ids rise with time, and new blocks are made in the order of the body.
+        let mut newest = before;
+        for run in &new.runs {
+            if run.block.id > newest {
+                newest = run.block.id;
+                self.compact_soon(run);
+            }
+        }
+    }
+
+    fn compact_soon(&mut self, TextRun { block, derived, .. }: &TextRun) {
+        self.texts_to_drop
+            .push((Rc::downgrade(block), Rc::downgrade(derived)));
+        self.labels_to_compress.push(Rc::downgrade(derived));
     }
 
     /// Frees what is kept for later walks.
@@ -122,7 +160,7 @@ impl Tables {
             && let Some((text, derived)) = self.texts_to_drop.pop()
         {
             if let Some((text, derived)) = text.upgrade().zip(derived.upgrade()) {
-                self.bytes_freed += text.drop_text(&derived);
+                self.bytes_freed += text.drop_text(&derived, &mut self.syntaxes);
                 left = left.saturating_sub(text.len() as usize);
             }
         }
@@ -154,7 +192,7 @@ impl Tables {
             .flatten()
             .flat_map(|layout| &layout.runs)
         {
-            run.block.drop_any_text(&run.derived);
+            run.block.drop_any_text(&run.derived, &mut self.syntaxes);
             for block in &run.derived.blocks {
                 block.labels.compress();
             }
@@ -172,6 +210,7 @@ impl Tables {
             memory.text_bytes += text;
             memory.hashed_bytes += hashed;
         }
+        memory.hashed_bytes += self.syntaxes.memory_bytes(Syntax::memory_bytes);
         for derivation in self.derivations.values() {
             for derived in derivation.blocks.borrow().values() {
                 memory.derived_blocks += 1;

@@ -3,6 +3,8 @@
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
 use super::derived_block::DerivedBlock;
+use super::hashed::Syntax;
+use super::interner::Interner;
 use super::layout::Layout;
 use super::regroup::Regrouping;
 use super::scratch::{Scratch, Segment, Source};
@@ -16,6 +18,7 @@ use ringscrape_wal::definition::{self as wal, next_id};
 use ringscrape_wal::pool::ScrapePool;
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::rc::{Rc, Weak};
 
 /// How many scratch buffers are kept for later walks.
@@ -30,6 +33,7 @@ pub struct Tables {
     pub(super) texts: HashMap<u64, Vec<Rc<TextBlock>>, RandomState>,
     pub(super) derivations: HashMap<(SeriesRules, Shape), Rc<Derivation>, RandomState>,
     pub(super) layouts: HashMap<u64, Vec<Rc<Layout>>, RandomState>,
+    pub(super) syntaxes: Interner<Syntax>,
     pub(super) scratch: Vec<Scratch>,
     pool: Rc<ScrapePool>,
     pub(super) recent: Recent,
@@ -256,14 +260,23 @@ impl Tables {
         blocks
     }
 
+    pub(super) fn layout_hash(
+        &self,
+        derivation: &Derivation,
+        runs: &[TextRun],
+        stamped: &[u32],
+    ) -> u64 {
+        let mut hasher = self.hasher.build_hasher();
+        (derivation.id, stamped).hash(&mut hasher);
+        for run in runs {
+            (run.block.id, run.from, run.to).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
     /// The layout of these runs under `derivation`, an equal one if there is one.
     pub(crate) fn layout(&mut self, derivation: &Rc<Derivation>, parts: Parts<'_>) -> Rc<Layout> {
-        let runs: Vec<_> = parts
-            .runs
-            .iter()
-            .map(|run| (run.block.id, run.from, run.to))
-            .collect();
-        let hash = self.hasher.hash_one((derivation.id, runs, &parts.stamped));
+        let hash = self.layout_hash(derivation, &parts.runs, &parts.stamped);
         let known = self.layouts.entry(hash).or_default();
         let mut equal = known
             .iter()

@@ -3,9 +3,12 @@
 //! The form is `wal::definition::Block`: per label `0x0a len { 0x0a len name 0x12 len value }`,
 //! protobuf `Label`s as field 1 of a `TimeSeries` of remote write 1.0, sorted by name.
 
+use super::lines::Lines;
 use ringscrape_exposition::Exposed;
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
-use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Target, next_id};
+use ringscrape_wal::definition::{
+    Block, BlockEntry, BlockLabels, Hole, LabelPart, Target, next_id,
+};
 
 /// A block under construction.
 #[derive(Debug, Default)]
@@ -16,6 +19,17 @@ pub(crate) struct BlockBuilder {
 }
 
 impl BlockBuilder {
+    /// A builder with room for the series of `lines`, each with so many holes.
+    pub(super) fn with_capacity(lines: &Lines, holes: usize) -> Self {
+        let count = lines.ends.len();
+        Self {
+            // Encoded labels are somewhat longer than their text.
+            bytes: Vec::with_capacity(lines.text.len() + 32 * count),
+            entries: Vec::with_capacity(count),
+            holes: Vec::with_capacity(holes * count),
+        }
+    }
+
     /// Adds a series.
     pub(crate) fn push(&mut self, labels: &LabelsBuilder) {
         for (name, value) in labels.iter() {
@@ -112,6 +126,25 @@ pub(crate) fn write_identity(
     target: Option<&Target>,
     out: &mut Vec<u8>,
 ) {
+    let write_hole = |label: u16, out: &mut Vec<u8>| match target {
+        None => {
+            out.push(0);
+            out.extend_from_slice(&label.to_le_bytes());
+        }
+        Some(target) => {
+            let (name, value) = &target.labels[usize::from(label)];
+            write_label(out, name, value);
+        }
+    };
+    if let Some(table) = block.labels.table() {
+        for part in table.series(index) {
+            match part {
+                LabelPart::Bytes(bytes) => out.extend_from_slice(bytes),
+                LabelPart::Holes(labels) => labels.for_each(|label| write_hole(label, out)),
+            }
+        }
+        return;
+    }
     let block = block.labels.get();
     let (range, holes) = block.entry(index);
     let mut from = range.start;
@@ -119,16 +152,7 @@ pub(crate) fn write_identity(
         let to = hole.offset as usize;
         out.extend_from_slice(&block.bytes[from..to]);
         from = to;
-        match target {
-            None => {
-                out.push(0);
-                out.extend_from_slice(&hole.target_label.to_le_bytes());
-            }
-            Some(target) => {
-                let (name, value) = &target.labels[hole.target_label as usize];
-                write_label(out, name, value);
-            }
-        }
+        write_hole(hole.target_label, out);
     }
     out.extend_from_slice(&block.bytes[from..range.end]);
 }

@@ -2,7 +2,8 @@
 
 use super::RC_BYTES;
 use super::derived_block::DerivedBlock;
-use super::hashed::Hashed;
+use super::hashed::{Hashed, Syntax};
+use super::interner::Interner;
 use super::lines::Lines;
 use super::usage::Usage;
 use ahash::RandomState;
@@ -94,16 +95,25 @@ impl TextBlock {
 
     /// Whether `drop_text` has anything to try.
     pub(super) fn may_drop_text(&self) -> bool {
-        !self.keeps_text.get() && matches!(*self.form.borrow(), Form::Text(_))
+        !self.keeps_text.get() && !self.is_hashed()
+    }
+
+    pub(super) fn is_hashed(&self) -> bool {
+        matches!(*self.form.borrow(), Form::Hashed(_))
     }
 
     /// Drops the text if most of it can be written again from `derived`. Returns the bytes freed.
-    pub(super) fn drop_text(&self, derived: &Rc<DerivedBlock>) -> usize {
+    pub(super) fn drop_text(
+        &self,
+        derived: &Rc<DerivedBlock>,
+        syntaxes: &mut Interner<Syntax>,
+    ) -> usize {
         if !self.may_drop_text() {
             return 0;
         }
         let lines = self.lines();
-        let Some(hashed) = Hashed::new(self.dialect, &lines, derived, lines.text.len() / 2) else {
+        let kept_max = lines.text.len() / 2;
+        let Some(hashed) = Hashed::new(self.dialect, &lines, derived, kept_max, syntaxes) else {
             self.keeps_text.set(true);
             return 0;
         };
@@ -113,9 +123,13 @@ impl TextBlock {
 
     /// As `drop_text`, however much of the text has to be kept.
     #[cfg(test)]
-    pub(super) fn drop_any_text(&self, derived: &Rc<DerivedBlock>) -> bool {
+    pub(super) fn drop_any_text(
+        &self,
+        derived: &Rc<DerivedBlock>,
+        syntaxes: &mut Interner<Syntax>,
+    ) -> bool {
         let lines = self.lines();
-        let hashed = Hashed::new(self.dialect, &lines, derived, usize::MAX);
+        let hashed = Hashed::new(self.dialect, &lines, derived, usize::MAX, syntaxes);
         let given = hashed.map(|hashed| {
             let again = hashed.lines();
             assert_eq!((&again.text, &again.ends), (&lines.text, &lines.ends));

@@ -63,3 +63,37 @@ fn text_is_dropped_although_every_scrape_has_another_layout() {
     let memory = h.tables.memory_use();
     assert!(memory.text_bytes < 10_000, "{memory:?}");
 }
+
+#[test]
+fn changes_of_a_compacted_target_need_no_sweep() {
+    let mut h = Harness::new(ScrapeRules::default());
+    h.scrape(&pods(0..100));
+    h.tables.sweep();
+    h.tables.compact_all();
+    for first in [10, 20, 30] {
+        assert_eq!(h.scrape(&pods(first..first + 100)).stale.len(), 200);
+        let memory = h.tables.memory_use();
+        assert_eq!((memory.text_bytes, memory.layouts), (0, 1), "{memory:?}");
+    }
+}
+
+#[test]
+fn unlike_targets_share_their_comments_until_they_go() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let help = "h".repeat(10_000);
+    let mut states = Vec::new();
+    for key in 2..12 {
+        h.scrape(&format!("# HELP a {help}\na{{host=\"{key}\"}} 1\n"));
+        let next = TargetState::new(
+            target(key, &[("instance", "i"), ("job", "j")]),
+            Arc::default(),
+        );
+        states.push(std::mem::replace(&mut h.state, next));
+    }
+    h.tables.compact_all();
+    assert_eq!(h.tables.memory_use().hashed_bytes / help.len(), 1);
+    h.scrape("b 1\n");
+    states.clear();
+    h.tables.sweep();
+    assert!(bytes(h.tables.memory_use()) < help.len());
+}

@@ -2,14 +2,20 @@
 //!
 //! Labels are most of the memory of a series that no other target has, and they are seldom read.
 
+mod compressed;
+mod plain;
+mod table;
+
+pub use plain::{BlockEntry, BlockLabels, Hole};
+pub use table::{LabelPart, LabelTable};
+
+use compressed::Compressed;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-/// Smaller labels are not compressed (bytes).
+/// Smaller labels are not worth a general compressor (bytes).
 const COMPRESS_BYTES_MIN: usize = 2 << 10;
-/// Smaller labels are compressed with snappy, which has no tables to build for each block (bytes).
-const ZSTD_BYTES_MIN: usize = 64 << 10;
 /// Labels that are decompressed more often stay decompressed until the next `compress`. This bounds
 /// the work, in whatever order blocks are read.
 const DECOMPRESSIONS_MAX: u8 = 3;
@@ -21,70 +27,48 @@ thread_local! {
     static RECENT: RefCell<(VecDeque<Arc<BlockLabels>>, usize)> = RefCell::default();
 }
 
-/// The labels of a block's series, ready to be read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BlockLabels {
-    /// The constant label bytes of all entries, one entry after the other.
-    pub bytes: Box<[u8]>,
-    /// One per series. `entries[i].bytes_end <= bytes.len()`, rising.
-    pub entries: Box<[BlockEntry]>,
-    /// The holes of all entries, one entry after the other, in label order.
-    pub holes: Box<[Hole]>,
-}
-
-/// Where one series of a block ends in the block's arrays; it begins where the one before ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BlockEntry {
-    /// End (exclusive) in `BlockLabels::bytes`.
-    pub bytes_end: u32,
-    /// End (exclusive) in `BlockLabels::holes`.
-    pub holes_end: u32,
-}
-
-/// A place in a series' label bytes where one label of the target is inserted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hole {
-    /// Absolute offset in `bytes`, on a label boundary: the label goes before this byte.
-    pub offset: u32,
-    /// Index into `Target::labels`.
-    pub target_label: u16,
-}
-
-impl BlockLabels {
-    /// Bytes and holes of entry `index`: the range in `bytes` and the slice of `holes`.
-    #[inline]
-    pub fn entry(&self, index: u32) -> (std::ops::Range<usize>, &[Hole]) {
-        let index = index as usize;
-        let start = if index == 0 {
-            BlockEntry {
-                bytes_end: 0,
-                holes_end: 0,
-            }
-        } else {
-            self.entries[index - 1]
-        };
-        let end = self.entries[index];
-        (
-            start.bytes_end as usize..end.bytes_end as usize,
-            &self.holes[start.holes_end as usize..end.holes_end as usize],
-        )
-    }
-
-    fn memory_bytes(&self) -> usize {
-        size_of::<Self>()
-            + self.bytes.len()
-            + size_of_val(&*self.entries)
-            + size_of_val(&*self.holes)
-    }
-}
-
 /// The labels of a block's series, compressed or not. Their content never changes.
 #[derive(Debug)]
 pub struct StoredLabels {
     count: u32,
-    compressed: OnceLock<Compressed>,
+    compressed: OnceLock<Compact>,
     plain: Mutex<Plain>,
     pinned: OnceLock<Arc<BlockLabels>>,
+}
+
+/// The two forms of compressed labels.
+#[derive(Debug)]
+enum Compact {
+    Table(LabelTable),
+    Bytes(Compressed),
+}
+
+impl Compact {
+    /// A table if that saves a third of the memory, because it is faster to read.
+    fn new(labels: &BlockLabels) -> Option<Self> {
+        let is_small = labels.bytes.len() < COMPRESS_BYTES_MIN;
+        let saves =
+            |table: &LabelTable| is_small || 3 * table.memory_bytes() < 2 * labels.memory_bytes();
+        match LabelTable::new(labels).filter(saves) {
+            Some(table) => Some(Self::Table(table)),
+            None if is_small => None,
+            None => Compressed::new(labels).map(Self::Bytes),
+        }
+    }
+
+    fn decompress(&self, count: u32) -> Option<BlockLabels> {
+        match self {
+            Self::Table(table) => Some(table.expand()),
+            Self::Bytes(compressed) => compressed.decompress(count),
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Table(table) => table.memory_bytes(),
+            Self::Bytes(compressed) => compressed.bytes.len(),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -120,8 +104,23 @@ impl StoredLabels {
         self.count
     }
 
+    /// The labels as a table, if they were compressed to one.
+    #[inline]
+    pub fn table(&self) -> Option<&LabelTable> {
+        match self.compressed.get()? {
+            Compact::Table(table) => Some(table),
+            Compact::Bytes(_) => None,
+        }
+    }
+
     /// The labels, decompressed if need be.
     pub fn get(&self) -> Arc<BlockLabels> {
+        self.get_for(0)
+    }
+
+    /// The labels, for a reader of so many series. One that reads all of them does not come back
+    /// soon, so they are not cached, and the next block reuses memory that is in the CPU's cache.
+    pub fn get_for(&self, series: u32) -> Arc<BlockLabels> {
         let mut plain = self.lock();
         let decompressions = match &*plain {
             Plain::Kept(labels) => return labels.clone(),
@@ -135,11 +134,13 @@ impl StoredLabels {
             .get()
             .and_then(|own| own.decompress(self.count));
         let labels = Arc::new(labels.expect("BUG: released labels do not decompress"));
-        *plain = if decompressions < DECOMPRESSIONS_MAX {
+        *plain = if decompressions >= DECOMPRESSIONS_MAX {
+            Plain::Kept(labels.clone())
+        } else if series == self.count {
+            Plain::Released(Weak::new(), decompressions + 1)
+        } else {
             keep_recent(labels.clone());
             Plain::Released(Arc::downgrade(&labels), decompressions + 1)
-        } else {
-            Plain::Kept(labels.clone())
         };
         labels
     }
@@ -149,8 +150,8 @@ impl StoredLabels {
         self.pinned.get_or_init(|| self.get())
     }
 
-    /// Keeps only a compressed copy, unless the labels are small. Later calls are cheap, and free
-    /// what readers have decompressed. Returns the bytes that were released.
+    /// Keeps only a compressed copy. Later calls are cheap, and free what readers have
+    /// decompressed. Returns the bytes that were released.
     pub fn compress(&self) -> usize {
         let mut plain = self.lock();
         let labels = match &mut *plain {
@@ -161,13 +162,13 @@ impl StoredLabels {
             }
         };
         if !self.is_compressed() {
-            let Some(compressed) = Compressed::new(labels) else {
+            let Some(compressed) = Compact::new(labels) else {
                 return 0;
             };
             self.compressed.get_or_init(|| compressed);
         }
         let released = labels.memory_bytes();
-        *plain = Plain::Released(Arc::downgrade(labels), 0);
+        *plain = Plain::Released(Weak::new(), 0);
         released
     }
 
@@ -181,9 +182,9 @@ impl StoredLabels {
     pub fn memory_bytes(&self) -> usize {
         let plain = match &*self.lock() {
             Plain::Kept(labels) => labels.memory_bytes(),
-            Plain::Released(..) => size_of::<BlockLabels>(),
+            Plain::Released(..) => 0,
         };
-        plain + self.compressed.get().map_or(0, |own| own.bytes.len())
+        plain + self.compressed.get().map_or(0, Compact::memory_bytes)
     }
 
     fn lock(&self) -> MutexGuard<'_, Plain> {
@@ -201,80 +202,6 @@ fn keep_recent(labels: Arc<BlockLabels>) {
         }
         recent.push_back(labels);
     });
-}
-
-/// The label bytes, followed by pairs of 32-bit numbers: for each series its length and its number
-/// of holes, then for each of these holes its offset in the series and its label.
-#[derive(Debug)]
-struct Compressed {
-    bytes: Box<[u8]>,
-    label_bytes: u32,
-    holes: u32,
-}
-
-impl Compressed {
-    fn new(labels: &BlockLabels) -> Option<Self> {
-        if labels.bytes.len() < COMPRESS_BYTES_MIN {
-            return None;
-        }
-        let mut plain = Vec::with_capacity(labels.memory_bytes());
-        plain.extend_from_slice(&labels.bytes);
-        let mut push = |low: u32, high: u32| {
-            plain.extend_from_slice(&(u64::from(high) << 32 | u64::from(low)).to_le_bytes());
-        };
-        for index in 0..labels.entries.len() as u32 {
-            let (range, holes) = labels.entry(index);
-            push(range.len() as u32, holes.len() as u32);
-            for hole in holes {
-                push(hole.offset - range.start as u32, hole.target_label.into());
-            }
-        }
-        let bytes = match labels.bytes.len() {
-            ZSTD_BYTES_MIN.. => zstd::bulk::compress(&plain, 1).ok()?,
-            _ => snap::raw::Encoder::new().compress_vec(&plain).ok()?,
-        };
-        Some(Self {
-            // A copy: shrinking the large buffer in place would fragment the heap.
-            bytes: bytes.as_slice().into(),
-            label_bytes: labels.bytes.len() as u32,
-            holes: labels.holes.len() as u32,
-        })
-    }
-
-    fn decompress(&self, count: u32) -> Option<BlockLabels> {
-        let (label_bytes, count) = (self.label_bytes as usize, count as usize);
-        let len = label_bytes + 8 * (count + self.holes as usize);
-        let mut bytes = match label_bytes {
-            ZSTD_BYTES_MIN.. => zstd::bulk::decompress(&self.bytes, len).ok()?,
-            _ => snap::raw::Decoder::new().decompress_vec(&self.bytes).ok()?,
-        };
-        let words = bytes[label_bytes..].as_chunks().0.iter();
-        let words = words.map(|word| u64::from_le_bytes(*word));
-        let mut pairs = words.map(|word| (word as u32, (word >> 32) as u32));
-        let mut entries = Vec::with_capacity(count);
-        let mut holes = Vec::with_capacity(self.holes as usize);
-        let mut start = 0;
-        while let Some((len, hole_count)) = pairs.next() {
-            for _ in 0..hole_count {
-                let (offset, label) = pairs.next()?;
-                holes.push(Hole {
-                    offset: start + offset,
-                    target_label: label as u16,
-                });
-            }
-            start += len;
-            entries.push(BlockEntry {
-                bytes_end: start,
-                holes_end: holes.len() as u32,
-            });
-        }
-        bytes.truncate(label_bytes);
-        Some(BlockLabels {
-            bytes: bytes.into(),
-            entries: entries.into(),
-            holes: holes.into(),
-        })
-    }
 }
 
 #[cfg(test)]

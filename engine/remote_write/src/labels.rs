@@ -1,0 +1,134 @@
+//! Takes a series of a block and a target, and gives the series' encoded labels with holes filled.
+
+use super::wire::put_label;
+use ringscrape_wal::definition::{BlockLabels, Hole, LabelPart, LabelTable, Target};
+use std::ops::Range;
+
+/// A target's labels in wire form, encoded once per target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TargetLabels {
+    /// One `labels` field after the other, in the order of `Target::labels`.
+    pub(super) bytes: Box<[u8]>,
+    /// End (exclusive) of each label in `bytes`.
+    pub(super) ends: Box<[u32]>,
+}
+
+impl TargetLabels {
+    /// Encodes the labels of `target`.
+    pub fn new(target: &Target) -> Self {
+        let mut bytes = Vec::new();
+        let mut ends = Vec::with_capacity(target.labels.len());
+        for (name, value) in &target.labels {
+            put_label(&mut bytes, name, value);
+            ends.push(bytes.len() as u32);
+        }
+        Self {
+            bytes: bytes.into(),
+            ends: ends.into(),
+        }
+    }
+
+    /// Bytes of label `index`; empty if the target has no such label.
+    #[inline]
+    pub(super) fn range(&self, index: u16) -> Range<usize> {
+        let index = usize::from(index);
+        let Some(end) = self.ends.get(index) else {
+            return 0..0;
+        };
+        let start = if index == 0 { 0 } else { self.ends[index - 1] };
+        start as usize..*end as usize
+    }
+
+    /// The bytes of `part` for this target. Labels that it lacks are left out.
+    #[inline]
+    fn fill<'a>(&'a self, part: LabelPart<'a>) -> &'a [u8] {
+        let start = |index: u16| {
+            let before = self.ends.get(..index.into()).unwrap_or(&self.ends);
+            before.last().map_or(0, |end| *end as usize)
+        };
+        match part {
+            LabelPart::Bytes(bytes) => bytes,
+            LabelPart::Holes(labels) => &self.bytes[start(labels.start)..start(labels.end)],
+        }
+    }
+}
+
+/// A block's labels in a form from which single series can be written.
+pub(super) trait SeriesLabels {
+    /// The number of series.
+    fn count(&self) -> u32;
+    /// How many bytes `put` appends, or `None` if write relabelling has dropped the series.
+    fn len(&self, index: u32, target: &TargetLabels) -> Option<usize>;
+    /// Appends the labels of series `index`.
+    fn put(&self, index: u32, target: &TargetLabels, out: &mut Vec<u8>);
+}
+
+impl SeriesLabels for LabelTable {
+    fn count(&self) -> u32 {
+        self.count()
+    }
+
+    #[inline(always)]
+    fn len(&self, index: u32, target: &TargetLabels) -> Option<usize> {
+        let parts = self.series(index);
+        (parts.len() > 0).then(|| parts.map(|part| target.fill(part).len()).sum())
+    }
+
+    #[inline(always)]
+    fn put(&self, index: u32, target: &TargetLabels, out: &mut Vec<u8>) {
+        for part in self.series(index) {
+            out.extend_from_slice(target.fill(part));
+        }
+    }
+}
+
+impl SeriesLabels for BlockLabels {
+    fn count(&self) -> u32 {
+        self.entries.len() as u32
+    }
+
+    #[inline(always)]
+    fn len(&self, index: u32, target: &TargetLabels) -> Option<usize> {
+        let (bytes, holes) = self.entry(index);
+        let filled = holes
+            .iter()
+            .map(|hole| target.range(hole.target_label).len());
+        (!bytes.is_empty() || !holes.is_empty()).then(|| bytes.len() + filled.sum::<usize>())
+    }
+
+    #[inline(always)]
+    fn put(&self, index: u32, target: &TargetLabels, out: &mut Vec<u8>) {
+        let (bytes, holes) = self.entry(index);
+        put_labels(out, target, self, bytes, holes);
+    }
+}
+
+#[inline]
+pub(super) fn put_labels(
+    out: &mut Vec<u8>,
+    target: &TargetLabels,
+    block: &BlockLabels,
+    bytes: Range<usize>,
+    holes: &[Hole],
+) {
+    let mut at = bytes.start;
+    let mut next = 0;
+    while next < holes.len() {
+        let hole = holes[next];
+        let offset = (hole.offset as usize).clamp(at, bytes.end);
+        out.extend_from_slice(&block.bytes[at..offset]);
+        at = offset;
+        // Adjacent target labels at one offset, usually `instance` and `job`, take one copy.
+        let mut label = target.range(hole.target_label);
+        next += 1;
+        while let Some(more) = holes.get(next)
+            && more.offset == hole.offset
+            && more.target_label == holes[next - 1].target_label + 1
+        {
+            label.end = target.range(more.target_label).end.max(label.end);
+            next += 1;
+        }
+        out.extend_from_slice(&target.bytes[label]);
+    }
+    out.extend_from_slice(&block.bytes[at..bytes.end]);
+}

@@ -1,0 +1,39 @@
+//! Takes values and gives one shared copy of those that are equal.
+
+use ahash::AHashSet;
+use std::hash::Hash;
+use std::rc::Rc;
+
+/// The values that are in use.
+#[derive(Debug)]
+pub(super) struct Interner<T>(AHashSet<Rc<T>>);
+
+impl<T> Default for Interner<T> {
+    fn default() -> Self {
+        Self(AHashSet::new())
+    }
+}
+
+impl<T: Hash + Eq> Interner<T> {
+    /// An equal value that is in use already, or else `value`.
+    pub(super) fn intern(&mut self, value: T) -> Rc<T> {
+        if let Some(known) = self.0.get(&value) {
+            return known.clone();
+        }
+        let value = Rc::new(value);
+        self.0.insert(value.clone());
+        value
+    }
+
+    /// Drops the values that nothing else refers to.
+    pub(super) fn sweep(&mut self) {
+        self.0.retain(|value| Rc::strong_count(value) > 1);
+        let room = 2 * self.0.len();
+        self.0.shrink_to(room);
+    }
+
+    /// The sum of `bytes` over all values.
+    pub(super) fn memory_bytes(&self, bytes: impl Fn(&T) -> usize) -> usize {
+        self.0.iter().map(|value| bytes(value)).sum()
+    }
+}

@@ -1,0 +1,77 @@
+//! Takes the labels of a block and gives them compressed by snappy or zstd, and the reverse.
+
+use super::plain::{BlockEntry, BlockLabels, Hole};
+
+/// Smaller labels are compressed with snappy, which has no tables to build for each block (bytes).
+const ZSTD_BYTES_MIN: usize = 64 << 10;
+
+/// The label bytes, followed by pairs of 32-bit numbers: for each series its length and its number
+/// of holes, then for each of these holes its offset in the series and its label.
+#[derive(Debug)]
+pub(super) struct Compressed {
+    pub(super) bytes: Box<[u8]>,
+    label_bytes: u32,
+    holes: u32,
+}
+
+impl Compressed {
+    pub(super) fn new(labels: &BlockLabels) -> Option<Self> {
+        let mut plain = Vec::with_capacity(labels.memory_bytes());
+        plain.extend_from_slice(&labels.bytes);
+        let mut push = |low: u32, high: u32| {
+            plain.extend_from_slice(&(u64::from(high) << 32 | u64::from(low)).to_le_bytes());
+        };
+        for index in 0..labels.entries.len() as u32 {
+            let (range, holes) = labels.entry(index);
+            push(range.len() as u32, holes.len() as u32);
+            for hole in holes {
+                push(hole.offset - range.start as u32, hole.target_label.into());
+            }
+        }
+        let bytes = match labels.bytes.len() {
+            ZSTD_BYTES_MIN.. => zstd::bulk::compress(&plain, 1).ok()?,
+            _ => snap::raw::Encoder::new().compress_vec(&plain).ok()?,
+        };
+        Some(Self {
+            // A copy: shrinking the large buffer in place would fragment the heap.
+            bytes: bytes.as_slice().into(),
+            label_bytes: labels.bytes.len() as u32,
+            holes: labels.holes.len() as u32,
+        })
+    }
+
+    pub(super) fn decompress(&self, count: u32) -> Option<BlockLabels> {
+        let (label_bytes, count) = (self.label_bytes as usize, count as usize);
+        let len = label_bytes + 8 * (count + self.holes as usize);
+        let mut bytes = match label_bytes {
+            ZSTD_BYTES_MIN.. => zstd::bulk::decompress(&self.bytes, len).ok()?,
+            _ => snap::raw::Decoder::new().decompress_vec(&self.bytes).ok()?,
+        };
+        let words = bytes[label_bytes..].as_chunks().0.iter();
+        let words = words.map(|word| u64::from_le_bytes(*word));
+        let mut pairs = words.map(|word| (word as u32, (word >> 32) as u32));
+        let mut entries = Vec::with_capacity(count);
+        let mut holes = Vec::with_capacity(self.holes as usize);
+        let mut start = 0;
+        while let Some((len, hole_count)) = pairs.next() {
+            for _ in 0..hole_count {
+                let (offset, label) = pairs.next()?;
+                holes.push(Hole {
+                    offset: start + offset,
+                    target_label: label as u16,
+                });
+            }
+            start += len;
+            entries.push(BlockEntry {
+                bytes_end: start,
+                holes_end: holes.len() as u32,
+            });
+        }
+        bytes.truncate(label_bytes);
+        Some(BlockLabels {
+            bytes: bytes.into(),
+            entries: entries.into(),
+            holes: holes.into(),
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! Holds the labels of a block's series uncompressed, and gives the bytes and holes of each.
+
+/// The labels of a block's series, ready to be read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockLabels {
+    /// The constant label bytes of all entries, one entry after the other.
+    pub bytes: Box<[u8]>,
+    /// One per series. `entries[i].bytes_end <= bytes.len()`, rising.
+    pub entries: Box<[BlockEntry]>,
+    /// The holes of all entries, one entry after the other, in label order.
+    pub holes: Box<[Hole]>,
+}
+
+/// Where one series of a block ends in the block's arrays; it begins where the one before ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BlockEntry {
+    /// End (exclusive) in `BlockLabels::bytes`.
+    pub bytes_end: u32,
+    /// End (exclusive) in `BlockLabels::holes`.
+    pub holes_end: u32,
+}
+
+/// A place in a series' label bytes where one label of the target is inserted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Hole {
+    /// Absolute offset in `bytes`, on a label boundary: the label goes before this byte.
+    pub offset: u32,
+    /// Index into `Target::labels`.
+    pub target_label: u16,
+}
+
+impl BlockLabels {
+    /// Bytes and holes of entry `index`: the range in `bytes` and the slice of `holes`.
+    #[inline]
+    pub fn entry(&self, index: u32) -> (std::ops::Range<usize>, &[Hole]) {
+        let index = index as usize;
+        let start = if index == 0 {
+            BlockEntry {
+                bytes_end: 0,
+                holes_end: 0,
+            }
+        } else {
+            self.entries[index - 1]
+        };
+        let end = self.entries[index];
+        (
+            start.bytes_end as usize..end.bytes_end as usize,
+            &self.holes[start.holes_end as usize..end.holes_end as usize],
+        )
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.bytes.len()
+            + size_of_val(&*self.entries)
+            + size_of_val(&*self.holes)
+    }
+}

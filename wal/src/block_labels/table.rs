@@ -1,0 +1,198 @@
+//! Takes the labels of a block and gives a table with each distinct label once.
+//!
+//! Unlike compressed labels, a table is read in place, one series at a time.
+
+use super::plain::{BlockEntry, BlockLabels, Hole};
+use ahash::AHashMap;
+use std::ops::Range;
+
+/// A reference with this bit stands for adjacent holes: their number is in the bits above
+/// `FIRST_BITS`, and the first one's target label below. Without it, it is the index of a label.
+const HOLES: u16 = 1 << 15;
+const FIRST_BITS: u32 = 9;
+const HOLES_MAX: usize = (HOLES >> FIRST_BITS) as usize - 1;
+
+/// The series of a block as references to its distinct labels.
+#[derive(Debug)]
+pub struct LabelTable {
+    /// The distinct labels, one after the other.
+    bytes: Box<[u8]>,
+    /// The bounds of each series in this array, the references of all series, and from
+    /// `label_bounds` on the bounds of each label in `bytes`. One array saves allocations.
+    numbers: Box<[u16]>,
+    label_bounds: u16,
+    /// The lengths of `BlockLabels::bytes` and `holes`.
+    plain_lens: (u16, u16),
+}
+
+/// A part of one series' labels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LabelPart<'a> {
+    /// Constant label bytes.
+    Bytes(&'a [u8]),
+    /// The target's labels with these indices.
+    Holes(Range<u16>),
+}
+
+impl LabelTable {
+    /// `None` if the block is empty, or too large for 16-bit numbers.
+    pub(super) fn new(labels: &BlockLabels) -> Option<Self> {
+        let short = |number: usize| u16::try_from(number).ok();
+        let plain_lens = (short(labels.bytes.len())?, short(labels.holes.len())?);
+        let count = Some(labels.entries.len()).filter(|count| *count > 0)?;
+        let mut numbers = Vec::with_capacity(10 * count);
+        numbers.resize(count + 1, short(count + 1)?);
+        let mut distinct = Vec::with_capacity(2 * count);
+        let mut indices = AHashMap::with_capacity(2 * count);
+        let mut push_labels = |range: Range<usize>, numbers: &mut Vec<u16>| {
+            let mut rest = labels.bytes.get(range)?;
+            while !rest.is_empty() {
+                let label = rest.split_off(..label_len(rest))?;
+                for part in split_path(label) {
+                    let index = indices.entry(part).or_insert_with(|| {
+                        distinct.push(part);
+                        distinct.len() - 1
+                    });
+                    numbers.push(short(*index).filter(|index| *index < HOLES)?);
+                }
+            }
+            Some(())
+        };
+        for index in 0..count {
+            let (mut range, holes) = labels.entry(index as u32);
+            let adjacent = holes.chunk_by(|a, b| {
+                a.offset == b.offset && a.target_label.checked_add(1) == Some(b.target_label)
+            });
+            for holes in adjacent.flat_map(|holes| holes.chunks(HOLES_MAX)) {
+                let (offset, first) = (holes[0].offset as usize, holes[0].target_label);
+                if first >> FIRST_BITS > 0 {
+                    return None;
+                }
+                push_labels(range.start..offset, &mut numbers)?;
+                numbers.push(HOLES | (holes.len() as u16) << FIRST_BITS | first);
+                range.start = offset;
+            }
+            push_labels(range, &mut numbers)?;
+            numbers[index + 1] = short(numbers.len())?;
+        }
+        let mut end = 0;
+        numbers.push(end);
+        for label in &distinct {
+            end += label.len() as u16;
+            numbers.push(end);
+        }
+        Some(Self {
+            bytes: distinct.concat().into(),
+            label_bounds: numbers[count],
+            numbers: numbers.as_slice().into(),
+            plain_lens,
+        })
+    }
+
+    /// The number of series.
+    #[inline]
+    pub fn count(&self) -> u32 {
+        u32::from(self.numbers[0]) - 1
+    }
+
+    /// The parts of series `index`, in order.
+    #[inline]
+    pub fn series(&self, index: u32) -> impl ExactSizeIterator<Item = LabelPart<'_>> {
+        debug_assert!(index < self.count(), "BUG: no such series");
+        let references = self.numbers[self.bounds(index as usize)].iter();
+        references.map(|&reference| {
+            if reference < HOLES {
+                let bounds = usize::from(self.label_bounds) + usize::from(reference);
+                return LabelPart::Bytes(&self.bytes[self.bounds(bounds)]);
+            }
+            let first = reference % (1 << FIRST_BITS);
+            LabelPart::Holes(first..first + ((reference - HOLES) >> FIRST_BITS))
+        })
+    }
+
+    /// The labels that the table was made of.
+    pub(super) fn expand(&self) -> BlockLabels {
+        let mut bytes = Vec::with_capacity(self.plain_lens.0.into());
+        let mut holes = Vec::with_capacity(self.plain_lens.1.into());
+        let entries = (0..self.count()).map(|index| {
+            for part in self.series(index) {
+                match part {
+                    LabelPart::Bytes(label) => bytes.extend_from_slice(label),
+                    LabelPart::Holes(labels) => holes.extend(labels.map(|target_label| Hole {
+                        offset: bytes.len() as u32,
+                        target_label,
+                    })),
+                }
+            }
+            BlockEntry {
+                bytes_end: bytes.len() as u32,
+                holes_end: holes.len() as u32,
+            }
+        });
+        BlockLabels {
+            entries: entries.collect(),
+            bytes: bytes.into(),
+            holes: holes.into(),
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes.len() + size_of_val(&*self.numbers)
+    }
+
+    #[inline]
+    fn bounds(&self, at: usize) -> Range<usize> {
+        self.numbers[at].into()..self.numbers[at + 1].into()
+    }
+}
+
+/// The length of the first label in `bytes`: tag, varint and content. A wrong length only costs
+/// memory, so the bytes are not validated.
+fn label_len(bytes: &[u8]) -> usize {
+    let len = match *bytes {
+        [_, len @ ..0x80, ..] => 2 + usize::from(len),
+        [_, low, high @ ..0x80, ..] => 3 + usize::from(low & 0x7f) + (usize::from(high) << 7),
+        _ => usize::MAX,
+    };
+    len.min(bytes.len())
+}
+
+/// Cuts a label before its last slash. Paths, images and container ids mostly differ after it.
+fn split_path(label: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let slash = memchr::memrchr(b'/', label);
+    let parts = <[_; 2]>::from(label.split_at(slash.unwrap_or(0)));
+    parts.into_iter().filter(|part| !part.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    /// Bytes, and the first label and the number of the holes after them.
+    fn part() -> impl Strategy<Value = (Vec<u8>, u16, u16)> {
+        let text = vec(prop_oneof![0..3_u8, Just(b'/'), any::<u8>()], 0..9);
+        (text, 0..3_u16, prop_oneof![0..3_u16, 60..70_u16])
+    }
+
+    proptest! {
+        #[test]
+        fn any_labels_come_back(series in vec(vec(part(), 0..4), 1..20)) {
+            let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+            for parts in series {
+                for (text, first, count) in parts {
+                    bytes.extend(text);
+                    let labels = first..first + count;
+                    let offset = bytes.len() as u32;
+                    holes.extend(labels.map(|target_label| Hole { offset, target_label }));
+                }
+                let (bytes_end, holes_end) = (bytes.len() as u32, holes.len() as u32);
+                entries.push(BlockEntry { bytes_end, holes_end });
+            }
+            let (bytes, entries, holes) = (bytes.into(), entries.into(), holes.into());
+            let labels = BlockLabels { bytes, entries, holes };
+            prop_assert_eq!(LabelTable::new(&labels).unwrap().expand(), labels);
+        }
+    }
+}
