@@ -156,7 +156,7 @@ impl JobTimeline<'_> {
         self.window_of(config_hash, &PlacementKey::plain(key), now_ms)
     }
 
-    /// Like [`Self::window`], for a target with a zone or replicas.
+    /// The current or next period in which this node owns a target, and who owns it afterwards.
     pub fn window_of(
         &self,
         config_hash: u64,

@@ -39,7 +39,7 @@ pub struct Written {
 
 impl Written {
     /// Written samples and histograms, at most the `series` that the request held.
-    pub(super) fn of(self, series: u32) -> u32 {
+    pub(super) fn samples_up_to(self, series: u32) -> u32 {
         let all = self.samples.saturating_add(self.histograms);
         u32::try_from(all).unwrap_or(u32::MAX).min(series)
     }
@@ -104,7 +104,9 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
         300..=399 | 401..=405 | 407 | 410 | 411 | 415 | 421 | 426 | 431 => Action::ConfigFault,
         // Thanos: some samples are out of order or there already, the others are stored.
         409 => Action::PartlyStored,
-        400..=499 if stored_the_rest(reason) || written.is_some_and(|it| it.of(1) > 0) => {
+        400..=499
+            if stored_the_rest(reason) || written.is_some_and(|it| it.samples_up_to(1) > 0) =>
+        {
             Action::PartlyStored
         }
         400 | 422 if is_out_of_order(reason) => Action::OutOfOrder,

@@ -56,7 +56,7 @@ impl<'a> Change<'a> {
     }
 
     /// The old entry with the same text at `raw` of the new layout.
-    pub(super) fn old_text(&self, raw: u32) -> Option<u32> {
+    pub(super) fn old_index_of(&self, raw: u32) -> Option<u32> {
         let next = self
             .segments
             .partition_point(|segment| segment.at + segment.len <= raw);
@@ -67,7 +67,7 @@ impl<'a> Change<'a> {
     }
 
     /// The new entry that has the text of `raw` of the old layout.
-    pub(super) fn new_text(&self, raw: u32) -> Option<u32> {
+    pub(super) fn new_index_of(&self, raw: u32) -> Option<u32> {
         let next = self
             .by_old
             .partition_point(|segment| old_range(segment).1 <= raw);
@@ -114,7 +114,7 @@ impl<'a> Change<'a> {
     pub(super) fn old_series(&self, raw: u32) -> Option<u32> {
         let old = self.old?;
         if !self.by_labels
-            && let Some(text) = self.old_text(raw)
+            && let Some(text) = self.old_index_of(raw)
         {
             return old.kept(text).map(|_| text);
         }
@@ -139,7 +139,7 @@ impl<'a> Change<'a> {
         }
         if !self.by_labels {
             for (&old, &value) in known {
-                if let Some(raw) = self.new_text(old) {
+                if let Some(raw) = self.new_index_of(old) {
                     carried.insert(self.new.canonical(raw), value);
                 }
             }
@@ -220,7 +220,7 @@ impl Tracking<'_> {
     }
 
     /// Whether all entries before `to` are tracked that relabelling kept.
-    pub(super) fn is_regular_to(&self, to: u32) -> bool {
+    pub(super) fn tracks_all_before(&self, to: u32) -> bool {
         to <= self.to
             && self.except.is_empty()
             && (self.stamped || self.layout.stamped.is_empty())

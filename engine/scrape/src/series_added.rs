@@ -179,7 +179,7 @@ impl KnownLines {
         }
         for same in &change.new.collisions.same {
             for raw in [same.first, same.raw] {
-                if let Some(text) = change.old_text(raw) {
+                if let Some(text) = change.old_index_of(raw) {
                     add(text);
                 }
             }

@@ -52,19 +52,19 @@ impl Stale {
     }
 }
 
-/// The tracked series that `now` does not have. `times`: last timestamps of old series, by
-/// canonical index: a marker that is not newer would be refused.
+/// The series that were tracked before a scrape but not after it. `times` has the last timestamps
+/// of old series by canonical index, because a marker that is not newer would be refused.
 pub(super) fn ended_series(
     change: &Change<'_>,
     before: Option<&Tracking<'_>>,
     restored: &[Run],
-    now: &Tracking<'_>,
+    after: &Tracking<'_>,
     times: &HashMap<u32, i64>,
     timestamp_ms: i64,
 ) -> Stale {
     let mut candidates = Vec::new();
     if let Some(before) = before {
-        gone(change, before, now, &mut candidates);
+        gone(change, before, after, &mut candidates);
     }
     restored_candidates(restored, &mut candidates);
     if candidates.is_empty() {
@@ -109,19 +109,22 @@ pub(super) fn ended_series(
         survives(automatic, index);
     }
     let recheck_all = change.by_labels || !restored.is_empty();
-    let all_were_tracked = before.is_some_and(|before| before.is_regular_to(before.layout.len()));
+    let all_were_tracked =
+        before.is_some_and(|before| before.tracks_all_before(before.layout.len()));
     for segment in change.segments {
         let known = matches!(segment.source, Source::Old(_));
         if known && all_were_tracked && !recheck_all {
             continue;
         }
-        for raw in segment.at..(segment.at + segment.len).min(now.to) {
+        for raw in segment.at..(segment.at + segment.len).min(after.to) {
             let was_tracked = known
                 && !recheck_all
                 && before.is_some_and(|before| {
-                    change.old_text(raw).is_some_and(|old| before.contains(old))
+                    change
+                        .old_index_of(raw)
+                        .is_some_and(|old| before.contains(old))
                 });
-            if let Some((block, kept)) = now.series(raw)
+            if let Some((block, kept)) = after.series(raw)
                 && !was_tracked
             {
                 survives(block, kept);
@@ -141,7 +144,7 @@ pub(super) fn ended_series(
     stale.in_block_order(before)
 }
 
-/// Everything that is tracked, when there is nothing new but the automatic series. Markers that
+/// Marks all tracked series stale, except the automatic ones. Markers that
 /// `times` refuses are left out, as in `ended_series`.
 pub(super) fn end_all_series(
     before: Option<&Tracking<'_>>,
@@ -194,11 +197,11 @@ pub(super) fn end_all_series(
     stale.in_block_order(before)
 }
 
-/// Old entries that are tracked and whose text is not tracked any more.
+/// Collects the tracked lines that are now missing or untracked; all of them if the rules changed.
 fn gone<'a>(
     change: &Change<'_>,
     before: &'a Tracking<'_>,
-    now: &Tracking<'_>,
+    after: &Tracking<'_>,
     candidates: &mut Vec<Candidate<'a>>,
 ) {
     let mut push = |raw: u32| {
@@ -218,11 +221,11 @@ fn gone<'a>(
         let Source::Old(from) = segment.source else {
             continue;
         };
-        if now.is_regular_to(segment.at + segment.len) {
+        if after.tracks_all_before(segment.at + segment.len) {
             continue;
         }
         for offset in 0..segment.len {
-            if !now.contains(segment.at + offset) {
+            if !after.contains(segment.at + offset) {
                 push(from + offset);
             }
         }

@@ -64,7 +64,8 @@ impl Scrapes {
         self.leave(index);
     }
 
-    /// Schedules a removed target's staleness markers, which are written unless it comes back.
+    /// Schedules a target's removal. Staleness markers are written unless it comes back or a
+    /// successor continues its series.
     fn mark_removed(&mut self, index: usize, has_successor: bool) {
         let entry = &mut self.targets.slab[index];
         let interval_ms = entry.slots.interval_ms() as i64;

@@ -23,8 +23,8 @@ const RETRYING_QUIET_MS: u64 = 60_000;
 const UNWRITTEN_QUIET_MS: u64 = 10 * 60_000;
 /// The time between two `Dropped` notices of one cause.
 const GIVEN_UP_QUIET_MS: u64 = 60_000;
-/// Records of different targets that show that all of a request had arrived.
-const ARRIVED_MIN: u32 = 2;
+/// If so many test records of different targets are refused, the earlier attempt counts as stored.
+const TEST_RECORDS: u32 = 2;
 /// Bytes of a series or an answer shown in a notice.
 const SHOWN_BYTES_MAX: usize = 300;
 
@@ -202,7 +202,7 @@ impl ShardQueue {
             SendResult::Status {
                 written: Some(written),
                 ..
-            } => written.of(payload.series),
+            } => written.samples_up_to(payload.series),
             _ => payload.series,
         };
         let written = written.min(payload.series.saturating_sub(refused_min));
@@ -301,22 +301,22 @@ impl ShardQueue {
     fn out_of_order(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get(sequence);
         let (payload, asked) = (&batch.payloads[0], batch.test_records_refused);
-        let is_former = |slice: &RecordSlice| slice.position < self.resend_end;
+        let is_from_earlier_run = |slice: &RecordSlice| slice.position < self.resend_end;
         if let Some(refused) = asked {
             let payload = self.take_payload(sequence);
             self.stats.samples_resent += u64::from(payload.series);
             self.check_arrival(sequence, refused + 1, result, now);
-        } else if !payload.slices.iter().any(is_former) {
+        } else if !payload.slices.iter().any(is_from_earlier_run) {
             match payload.may_have_arrived {
                 true => self.check_arrival(sequence, 0, result, now),
                 false => self.refused(sequence, DropCause::OutOfOrder, result, now),
             }
-        } else if !payload.slices.iter().all(is_former) {
+        } else if !payload.slices.iter().all(is_from_earlier_run) {
             // Separate the records that an earlier run may have sent.
             let resend_end = self.resend_end;
             let payload = self.take_payload(sequence);
-            let is_former = |slice: &RecordSlice| slice.position < resend_end;
-            let parts = payload.split_slices(&mut self.compressor, is_former);
+            let is_from_earlier_run = |slice: &RecordSlice| slice.position < resend_end;
+            let parts = payload.split_slices(&mut self.compressor, is_from_earlier_run);
             self.put_parts(sequence, parts);
         } else if payload.slices.len() > 1 {
             // The request boundaries of the earlier run are unknown.
@@ -337,7 +337,7 @@ impl ShardQueue {
         let batch = self.window.get_mut(sequence);
         batch.test_records_refused = None;
         let next = batch.payloads[0].first_of_several(refused as usize);
-        if let Some(series) = next.filter(|_| refused < ARRIVED_MIN) {
+        if let Some(series) = next.filter(|_| refused < TEST_RECORDS) {
             let payload = self.take_payload(sequence);
             let parts = payload.split(&mut self.compressor, |index, _| series.contains(&index));
             self.put_parts(sequence, parts);

@@ -14,7 +14,7 @@
 //! their text (`hashed`) and their labels are compressed. The series of a large body are sorted by
 //! object first (`regroup`).
 //!
-//! **Not here**: what makes a scrape fail, staleness, limits, timestamps: see `scrape`.
+//! **Not here**: see `body_reader` for failures, and `staleness`, `limits` and `timestamps`.
 
 mod collide;
 mod derive;

@@ -1,4 +1,4 @@
-//! Takes a body in windows and gives its values and its differences from the expected layout.
+//! Takes a body in chunks and gives its values and its differences from the expected layout.
 //!
 //! The expected layout is followed entry by entry: compare the text, read the number. Where the
 //! body differs, a bounded number of expected entries is compared ahead (something was removed),
@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 /// How many expected entries are compared ahead where a body differs.
 const LOOK_AHEAD: u32 = 32;
-/// The same once the layout is indexed, because the body has lines that are nowhere near.
+/// A shorter look-ahead for when the layout has been indexed.
 const LOOK_AHEAD_INDEXED: u32 = 4;
 
 /// A body that does not follow its grammar, and where.
@@ -64,7 +64,7 @@ pub(crate) struct Matcher {
     /// Raw index in `expect` at which the open segment begins.
     open: u32,
     /// The walk went backwards once: entries ahead may be used already.
-    jumped: bool,
+    has_jumped_back: bool,
     ended: bool,
     pub(super) hasher: RandomState,
     /// Bytes of the body so far.
@@ -112,7 +112,7 @@ impl Matcher {
             run,
             entry,
             open: 0,
-            jumped: false,
+            has_jumped_back: false,
             ended: false,
             hasher,
             consumed: 0,
@@ -216,7 +216,7 @@ impl Matcher {
                 return if at_end { Stop::End } else { Stop::Differs };
             };
             let mut limit = run.to;
-            if self.jumped {
+            if self.has_jumped_back {
                 let raw = layout.raw(self.run, self.entry);
                 let free = self.scratch.used.free_from(raw);
                 if free == 0 {
@@ -406,7 +406,7 @@ impl Matcher {
 
     /// Expects `raw` next. The open segment must be closed.
     fn jump(&mut self, layout: &Layout, raw: u32) {
-        self.jumped |= raw < self.open;
+        self.has_jumped_back |= raw < self.open;
         (self.run, self.entry) = layout.locate(raw);
         self.open = raw;
     }
