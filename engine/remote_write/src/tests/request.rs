@@ -5,6 +5,7 @@ use crate::derive::Deriver;
 use crate::encode::{Options, encode, positions};
 use crate::request::{Compression, Compressor, Form, OpenRequest, uncompress};
 use ringscrape_wal::scrape::Scrape;
+use std::cell::RefCell;
 
 /// Requests that are searched before one is constructed to compare.
 const SEARCHED: usize = 64;
@@ -43,7 +44,8 @@ use Way::{Constructed, Packed, Searched};
 
 /// Makes this many requests of the scrape, with rising timestamps, and returns their methods.
 fn ways(request: &mut OpenRequest, scrape: &mut Scrape, requests: usize) -> Vec<Way> {
-    let compressor = &mut Compressor::new();
+    // One for all calls of a test, as a queue keeps its own when the form changes.
+    thread_local!(static COMPRESSOR: RefCell<Compressor> = RefCell::default());
     let mut deriver = Deriver::new(&endpoint());
     let target = deriver.target(&scrape.target);
     let (range, options) = (0..positions(scrape), Options::default());
@@ -65,7 +67,7 @@ fn ways(request: &mut OpenRequest, scrape: &mut Scrape, requests: usize) -> Vec<
         assert_eq!(own, counts);
         assert_eq!(request.raw_len(), raw.len());
         let compression = request.form().compression;
-        let body = request.finish(compressor);
+        let body = COMPRESSOR.with_borrow_mut(|compressor| request.finish(compressor));
         assert!(uncompress(&body, compression) == raw, "{compression:?}");
         assert_eq!(request.raw_len(), 0);
     }

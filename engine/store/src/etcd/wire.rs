@@ -30,11 +30,12 @@ pub(super) struct Number(pub(super) u64);
 
 impl<'de> Deserialize<'de> for Number {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let number = match Value::deserialize(deserializer)? {
+        let value = Value::deserialize(deserializer)?;
+        let number = match &value {
             Value::String(text) => text.parse().ok(),
             other => other.as_u64(),
         };
-        let invalid = || D::Error::custom("expected a number, possibly as a text");
+        let invalid = || D::Error::custom(format!("expected a number, not {value}"));
         number.map(Self).ok_or_else(invalid)
     }
 }

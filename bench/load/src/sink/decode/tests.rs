@@ -208,9 +208,12 @@ pub(crate) mod encode {
             let (mut series, mut references) = (Vec::new(), Vec::new());
             for (name, value) in labels {
                 symbols.extend([name.as_str(), value]);
-                let first = symbols.iter().position(|symbol| symbol == name).unwrap();
-                varint(&mut references, first as u64);
-                varint(&mut references, symbols.len() as u64 - 1);
+                for text in [name, value] {
+                    let first = symbols.iter().position(|symbol| symbol == text).unwrap();
+                    // Senders may share symbols or repeat them.
+                    let last = symbols.iter().rposition(|symbol| symbol == text).unwrap();
+                    varint(&mut references, [first, last][body.len() % 2] as u64);
+                }
             }
             field(&mut series, 1, &references);
             put_samples(&mut series, samples);

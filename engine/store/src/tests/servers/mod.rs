@@ -270,7 +270,10 @@ async fn the_server_is_killed_restarted_paused_and_wiped(mut server: Server) {
     assert_eq!(a.names(), ["a", "b"]);
 
     server.signal(libc::SIGSTOP);
-    a.until("paused", |state| !state.is_connected).await;
+    let paused = a.until("paused", |state| !state.is_connected);
+    tokio::time::timeout(Duration::from_secs(20), paused)
+        .await
+        .unwrap();
     let unsure = a.put("c", "1").await;
     let may_be_written = matches!(
         unsure,
