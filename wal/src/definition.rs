@@ -4,7 +4,7 @@
 //! All are immutable and shared by `Arc`: the engine builds them, the log writes each once per
 //! segment at first use, the sender reads them back from memory or from disk.
 
-pub use crate::block_labels::{BlockEntry, BlockLabels, Hole, LabelPart, LabelTable, StoredLabels};
+pub use crate::block_labels::{BlockEntry, BlockLabels, Hole, LabelTable, Prefer, StoredLabels};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 

@@ -24,7 +24,7 @@ use ahash::AHashMap;
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::relabel::{Rules, Verdict};
 use ringscrape_model::settings::Endpoint;
-use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Target};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -265,7 +265,10 @@ impl Deriver {
             }
         };
         if compresses {
-            derived.labels.compress();
+            derived.labels.compress(match block.labels.table() {
+                Some(_) => Prefer::Speed,
+                None => Prefer::Size,
+            });
         }
         let bytes = size_of::<Block>() + derived.labels.memory_bytes();
         self.sources.insert(block.id, Arc::downgrade(block));
@@ -286,7 +289,7 @@ impl Deriver {
         self.references.retain(&|key, _| lives(key));
         self.blocks.retain(&|key, block| {
             if block.labels.is_compressed() {
-                block.labels.compress();
+                block.labels.compress(Prefer::Size);
             }
             lives(key)
         });

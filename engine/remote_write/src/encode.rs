@@ -4,7 +4,7 @@
 //! labels inserted at the holes, then one sample (or native histogram), then exemplars. Labels come
 //! out sorted because templates are. A request is the concatenation of such fields.
 //!
-//! Cost: five short copies a sample, no allocation but the growth of `out`.
+//! Cost: a few short copies a sample, no allocation but the growth of `out`.
 
 use super::histograms::{has_custom_buckets, put_histogram};
 use super::labels::SeriesLabels;
@@ -207,14 +207,12 @@ impl Writer<'_> {
     ) {
         let (mut written, mut dropped) = (0, 0);
         for (entry, value_bits) in entries.zip(values) {
-            let Some(labels_len) = block.len(entry, self.target) else {
+            if block.is_dropped(entry) {
                 dropped += 1;
                 continue;
-            };
+            }
             let tail = self.stamp.with(value_bits);
-            put_head(self.out, labels_len + tail.len());
-            block.put(entry, self.target, self.out);
-            self.out.extend_from_slice(tail);
+            put_series(self.out, block, entry, self.target, tail);
             written += 1;
         }
         self.counts.relabel_dropped += dropped;
@@ -261,10 +259,10 @@ impl Writer<'_> {
                 continue;
             }
             let entry = first + offset as u32;
-            let Some(labels_len) = block.len(entry, self.target) else {
+            if block.is_dropped(entry) {
                 self.counts.relabel_dropped += 1;
                 continue;
-            };
+            }
             tail.clear();
             match histogram {
                 Some(side) => {
@@ -281,9 +279,7 @@ impl Writer<'_> {
                     self.counts.exemplars += 1;
                 }
             }
-            put_head(self.out, labels_len + tail.len());
-            block.put(entry, self.target, self.out);
-            self.out.extend_from_slice(&tail);
+            put_series(self.out, block, entry, self.target, &tail);
             self.counts.samples += 1;
             let newest = &mut self.counts.timestamp_ms_newest;
             *newest = (*newest).max(timestamp_ms);
@@ -291,18 +287,32 @@ impl Writer<'_> {
     }
 }
 
-/// Tag and length of a `timeseries` field.
-#[inline]
-fn put_head(out: &mut Vec<u8>, len: usize) {
-    // One or two bytes of length for all but absurd series.
-    match len {
-        0..0x80 => out.extend_from_slice(&[TAG_FIELD_1, len as u8]),
-        0x80..0x4000 => {
-            out.extend_from_slice(&[TAG_FIELD_1, len as u8 | 0x80, (len >> 7) as u8]);
+/// Appends a `timeseries` field: the labels of series `entry`, then `tail`.
+#[inline(always)]
+fn put_series(
+    out: &mut Vec<u8>,
+    block: &impl SeriesLabels,
+    entry: u32,
+    target: &TargetLabels,
+    tail: &[u8],
+) {
+    // The length is filled in afterwards, which saves a pass over the labels. Most take two bytes.
+    let at = out.len() + 1;
+    out.extend_from_slice(&[TAG_FIELD_1, 0, 0]);
+    block.put(entry, target, out);
+    out.extend_from_slice(tail);
+    match out.len() - (at + 2) {
+        len @ ..0x80 => {
+            out.remove(at);
+            out[at] = len as u8;
         }
-        _ => {
-            out.push(TAG_FIELD_1);
-            put_varint(out, len as u64);
+        len @ 0x80..0x4000 => {
+            out[at..at + 2].copy_from_slice(&[len as u8 | 0x80, (len >> 7) as u8])
+        }
+        len => {
+            let mut varint = Vec::new();
+            put_varint(&mut varint, len as u64);
+            out.splice(at..at + 2, varint);
         }
     }
 }

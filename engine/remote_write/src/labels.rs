@@ -1,7 +1,7 @@
 //! Takes a series of a block and a target, and gives the series' encoded labels with holes filled.
 
 use super::wire::put_label;
-use ringscrape_wal::definition::{BlockLabels, Hole, LabelPart, LabelTable, Target};
+use ringscrape_wal::definition::{BlockLabels, Hole, LabelTable, Target};
 use std::ops::Range;
 
 /// A target's labels in wire form, encoded once per target.
@@ -39,17 +39,14 @@ impl TargetLabels {
         start as usize..*end as usize
     }
 
-    /// The bytes of `part` for this target. Labels that it lacks are left out.
+    /// The bytes of adjacent labels, without those that the target lacks.
     #[inline]
-    fn fill<'a>(&'a self, part: LabelPart<'a>) -> &'a [u8] {
+    fn slice(&self, labels: Range<u16>) -> &[u8] {
         let start = |index: u16| {
             let before = self.ends.get(..index.into()).unwrap_or(&self.ends);
             before.last().map_or(0, |end| *end as usize)
         };
-        match part {
-            LabelPart::Bytes(bytes) => bytes,
-            LabelPart::Holes(labels) => &self.bytes[start(labels.start)..start(labels.end)],
-        }
+        &self.bytes[start(labels.start)..start(labels.end)]
     }
 }
 
@@ -57,8 +54,8 @@ impl TargetLabels {
 pub(super) trait SeriesLabels {
     /// The number of series.
     fn count(&self) -> u32;
-    /// How many bytes `put` appends, or `None` if write relabelling has dropped the series.
-    fn len(&self, index: u32, target: &TargetLabels) -> Option<usize>;
+    /// Whether write relabelling has dropped series `index`.
+    fn is_dropped(&self, index: u32) -> bool;
     /// Appends the labels of series `index`.
     fn put(&self, index: u32, target: &TargetLabels, out: &mut Vec<u8>);
 }
@@ -68,17 +65,15 @@ impl SeriesLabels for LabelTable {
         self.count()
     }
 
-    #[inline(always)]
-    fn len(&self, index: u32, target: &TargetLabels) -> Option<usize> {
-        let parts = self.series(index);
-        (parts.len() > 0).then(|| parts.map(|part| target.fill(part).len()).sum())
+    fn is_dropped(&self, index: u32) -> bool {
+        self.is_empty(index)
     }
 
     #[inline(always)]
     fn put(&self, index: u32, target: &TargetLabels, out: &mut Vec<u8>) {
-        for part in self.series(index) {
-            out.extend_from_slice(target.fill(part));
-        }
+        self.append(index, out, |labels, out| {
+            out.extend_from_slice(target.slice(labels))
+        });
     }
 }
 
@@ -87,13 +82,10 @@ impl SeriesLabels for BlockLabels {
         self.entries.len() as u32
     }
 
-    #[inline(always)]
-    fn len(&self, index: u32, target: &TargetLabels) -> Option<usize> {
+    #[inline]
+    fn is_dropped(&self, index: u32) -> bool {
         let (bytes, holes) = self.entry(index);
-        let filled = holes
-            .iter()
-            .map(|hole| target.range(hole.target_label).len());
-        (!bytes.is_empty() || !holes.is_empty()).then(|| bytes.len() + filled.sum::<usize>())
+        bytes.is_empty() && holes.is_empty()
     }
 
     #[inline(always)]

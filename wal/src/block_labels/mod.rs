@@ -1,13 +1,13 @@
 //! Takes the labels of a block's series and gives them back, compressed in between on request.
 //!
-//! Labels are most of the memory of a series that no other target has, and they are seldom read.
+//! Labels are most of the memory of a series that no other target has.
 
 mod compressed;
 mod plain;
 mod table;
 
 pub use plain::{BlockEntry, BlockLabels, Hole};
-pub use table::{LabelPart, LabelTable};
+pub use table::LabelTable;
 
 use compressed::Compressed;
 use std::cell::RefCell;
@@ -36,6 +36,15 @@ pub struct StoredLabels {
     pinned: OnceLock<Arc<BlockLabels>>,
 }
 
+/// What matters most when labels are compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prefer {
+    /// They are read for each request, so they become a table if that saves a third.
+    Speed,
+    /// They are seldom read.
+    Size,
+}
+
 /// The two forms of compressed labels.
 #[derive(Debug)]
 enum Compact {
@@ -44,16 +53,17 @@ enum Compact {
 }
 
 impl Compact {
-    /// A table if that saves a third of the memory, because it is faster to read.
-    fn new(labels: &BlockLabels) -> Option<Self> {
+    fn new(labels: &BlockLabels, prefer: Prefer) -> Option<Self> {
         let is_small = labels.bytes.len() < COMPRESS_BYTES_MIN;
-        let saves =
-            |table: &LabelTable| is_small || 3 * table.memory_bytes() < 2 * labels.memory_bytes();
-        match LabelTable::new(labels).filter(saves) {
-            Some(table) => Some(Self::Table(table)),
-            None if is_small => None,
-            None => Compressed::new(labels).map(Self::Bytes),
+        if (is_small || prefer == Prefer::Speed)
+            && let Some(table) = LabelTable::new(labels)
+            && (is_small || 3 * table.memory_bytes() < 2 * labels.memory_bytes())
+        {
+            return Some(Self::Table(table));
         }
+        (!is_small)
+            .then(|| Compressed::new(labels))?
+            .map(Self::Bytes)
     }
 
     fn decompress(&self, count: u32) -> Option<BlockLabels> {
@@ -152,7 +162,7 @@ impl StoredLabels {
 
     /// Keeps only a compressed copy. Later calls are cheap, and free what readers have
     /// decompressed. Returns the bytes that were released.
-    pub fn compress(&self) -> usize {
+    pub fn compress(&self, prefer: Prefer) -> usize {
         let mut plain = self.lock();
         let labels = match &mut *plain {
             Plain::Kept(labels) => labels,
@@ -162,7 +172,7 @@ impl StoredLabels {
             }
         };
         if !self.is_compressed() {
-            let Some(compressed) = Compact::new(labels) else {
+            let Some(compressed) = Compact::new(labels, prefer) else {
                 return 0;
             };
             self.compressed.get_or_init(|| compressed);
@@ -237,7 +247,7 @@ mod tests {
         for count in [0, 3, 100, 1000] {
             let stored = StoredLabels::from(labels(count));
             let before = stored.memory_bytes();
-            stored.compress();
+            stored.compress(Prefer::Speed);
             assert_eq!(*stored.get(), labels(count));
             assert_eq!(stored.memory_bytes() < before / 4, count >= 100);
         }
@@ -247,14 +257,14 @@ mod tests {
     fn labels_that_are_read_often_stay_decompressed_until_the_next_compress() {
         // Each is large enough to push the other out of `RECENT`.
         let both = [3000, 3000].map(|count| StoredLabels::from(labels(count)));
-        let released = both.each_ref().map(StoredLabels::compress);
+        let released = both.each_ref().map(|own| own.compress(Prefer::Size));
         let small = both[0].memory_bytes();
         for _ in 0..=DECOMPRESSIONS_MAX {
             assert_eq!(both[0].memory_bytes(), small);
             assert!(both[0] == both[1]);
         }
         assert!(both[0].memory_bytes() > released[0]);
-        assert_eq!(both[0].compress(), released[0]);
+        assert_eq!(both[0].compress(Prefer::Speed), released[0]);
         assert_eq!(both[0].memory_bytes(), small);
     }
 }

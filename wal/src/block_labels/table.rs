@@ -11,6 +11,8 @@ use std::ops::Range;
 const HOLES: u16 = 1 << 15;
 const FIRST_BITS: u32 = 9;
 const HOLES_MAX: usize = (HOLES >> FIRST_BITS) as usize - 1;
+/// Copying so many bytes and cutting off the excess is faster than a copy of variable length.
+const COPY_BYTES: usize = 64;
 
 /// The series of a block as references to its distinct labels.
 #[derive(Debug)]
@@ -22,23 +24,14 @@ pub struct LabelTable {
     numbers: Box<[u16]>,
     label_bounds: u16,
     /// The lengths of `BlockLabels::bytes` and `holes`.
-    plain_lens: (u16, u16),
-}
-
-/// A part of one series' labels.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LabelPart<'a> {
-    /// Constant label bytes.
-    Bytes(&'a [u8]),
-    /// The target's labels with these indices.
-    Holes(Range<u16>),
+    plain_lens: (u32, u32),
 }
 
 impl LabelTable {
     /// `None` if the block is empty, or too large for 16-bit numbers.
     pub(super) fn new(labels: &BlockLabels) -> Option<Self> {
         let short = |number: usize| u16::try_from(number).ok();
-        let plain_lens = (short(labels.bytes.len())?, short(labels.holes.len())?);
+        let plain_lens = (labels.bytes.len() as u32, labels.holes.len() as u32);
         let count = Some(labels.entries.len()).filter(|count| *count > 0)?;
         let mut numbers = Vec::with_capacity(10 * count);
         numbers.resize(count + 1, short(count + 1)?);
@@ -76,10 +69,10 @@ impl LabelTable {
             numbers[index + 1] = short(numbers.len())?;
         }
         let mut end = 0;
-        numbers.push(end);
+        numbers.push(0);
         for label in &distinct {
-            end += label.len() as u16;
-            numbers.push(end);
+            end += label.len();
+            numbers.push(short(end)?);
         }
         Some(Self {
             bytes: distinct.concat().into(),
@@ -95,35 +88,49 @@ impl LabelTable {
         u32::from(self.numbers[0]) - 1
     }
 
-    /// The parts of series `index`, in order.
+    /// Whether series `index` has neither labels nor holes.
     #[inline]
-    pub fn series(&self, index: u32) -> impl ExactSizeIterator<Item = LabelPart<'_>> {
+    pub fn is_empty(&self, index: u32) -> bool {
+        self.bounds(index as usize).is_empty()
+    }
+
+    /// Appends the labels of series `index`. `fill` is called at its holes with the indices of the
+    /// target's labels.
+    #[inline(always)]
+    pub fn append(
+        &self,
+        index: u32,
+        out: &mut Vec<u8>,
+        mut fill: impl FnMut(Range<u16>, &mut Vec<u8>),
+    ) {
         debug_assert!(index < self.count(), "BUG: no such series");
-        let references = self.numbers[self.bounds(index as usize)].iter();
-        references.map(|&reference| {
-            if reference < HOLES {
-                let bounds = usize::from(self.label_bounds) + usize::from(reference);
-                return LabelPart::Bytes(&self.bytes[self.bounds(bounds)]);
+        for &reference in &self.numbers[self.bounds(index as usize)] {
+            if reference >= HOLES {
+                let first = reference % (1 << FIRST_BITS);
+                fill(first..first + ((reference - HOLES) >> FIRST_BITS), out);
+                continue;
             }
-            let first = reference % (1 << FIRST_BITS);
-            LabelPart::Holes(first..first + ((reference - HOLES) >> FIRST_BITS))
-        })
+            let label = self.bounds(usize::from(self.label_bounds) + usize::from(reference));
+            let end = out.len() + label.len();
+            match self.bytes[label.start..].first_chunk::<COPY_BYTES>() {
+                Some(chunk) if label.len() <= COPY_BYTES => out.extend_from_slice(chunk),
+                _ => out.extend_from_slice(&self.bytes[label]),
+            }
+            out.truncate(end);
+        }
     }
 
     /// The labels that the table was made of.
     pub(super) fn expand(&self) -> BlockLabels {
-        let mut bytes = Vec::with_capacity(self.plain_lens.0.into());
-        let mut holes = Vec::with_capacity(self.plain_lens.1.into());
+        let mut bytes = Vec::with_capacity(self.plain_lens.0 as usize + COPY_BYTES);
+        let mut holes = Vec::with_capacity(self.plain_lens.1 as usize);
         let entries = (0..self.count()).map(|index| {
-            for part in self.series(index) {
-                match part {
-                    LabelPart::Bytes(label) => bytes.extend_from_slice(label),
-                    LabelPart::Holes(labels) => holes.extend(labels.map(|target_label| Hole {
-                        offset: bytes.len() as u32,
-                        target_label,
-                    })),
-                }
-            }
+            self.append(index, &mut bytes, |labels, bytes| {
+                holes.extend(labels.map(|target_label| Hole {
+                    offset: bytes.len() as u32,
+                    target_label,
+                }));
+            });
             BlockEntry {
                 bytes_end: bytes.len() as u32,
                 holes_end: holes.len() as u32,

@@ -1,9 +1,10 @@
 //! Encodes random scrapes and checks that they decode to their samples.
 
 use super::decode::decode;
-use super::model::{Plain, plain};
+use super::model::{Plain, block, layout, map, plain, scrape, whole};
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
 use proptest::prelude::*;
+use ringscrape_wal::definition::Prefer;
 use std::ops::Range;
 
 fn run(plain: &Plain, range: Range<u32>, options: Options) -> (Vec<u8>, Counts) {
@@ -17,6 +18,21 @@ fn exemplars(exemplars: bool) -> Options {
     Options {
         exemplars,
         ..Options::default()
+    }
+}
+
+#[test]
+fn series_around_the_sizes_where_their_length_grows_decode() {
+    for len in (80..140).chain(16_330..16_390) {
+        let labels = map(&[("a", &"x".repeat(len))]);
+        let scrape = scrape(
+            1,
+            &[],
+            &layout(&[whole(&block(&[], &[labels.clone(), labels], &[]))]),
+        );
+        let (mut raw, target) = (Vec::new(), TargetLabels::new(&scrape.target));
+        encode(&mut raw, &scrape, &target, 0..2, exemplars(false), |_| None);
+        assert_eq!(decode(&raw).series[1].labels[0].1.len(), len);
     }
 }
 
@@ -41,7 +57,7 @@ proptest! {
         let encoded = || run(&plain, 0..positions(&plain.scrape), exemplars(true));
         let before = encoded();
         for own in plain.scrape.layout.runs.iter().chain(&plain.scrape.stale) {
-            own.block.labels.compress();
+            own.block.labels.compress(Prefer::Speed);
         }
         prop_assert_eq!(encoded(), before);
     }

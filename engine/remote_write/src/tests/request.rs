@@ -4,6 +4,7 @@ use super::model::{self, LabelMap, block, endpoint, layout, map, whole};
 use crate::derive::Deriver;
 use crate::encode::{Options, encode, positions};
 use crate::request::{Compression, Compressor, Form, OpenRequest, uncompress};
+use ringscrape_wal::definition::Prefer;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
 
@@ -159,7 +160,7 @@ fn another_form_is_compared_at_once() {
 #[test]
 fn a_compressed_block_is_packed_when_it_comes_again_and_its_pack_goes_with_it() {
     let scrape = scrape(1, 2_000);
-    assert!(scrape.layout.runs[0].block.labels.compress() > 0);
+    assert!(scrape.layout.runs[0].block.labels.compress(Prefer::Size) > 0);
     let mut endpoint = endpoint();
     endpoint.external_labels = ringscrape_model::labels::Labels::from_pairs([("cluster", "eu")]);
     let mut deriver = Deriver::new(&endpoint);

@@ -76,6 +76,14 @@ impl DerivedBlock {
         }
     }
 
+    /// How its labels are compressed. Regrouped blocks are large enough for precoded requests.
+    pub(super) fn prefer(&self) -> wal::Prefer {
+        match self.places.is_empty() {
+            true => wal::Prefer::Speed,
+            false => wal::Prefer::Size,
+        }
+    }
+
     /// Whether every text entry is kept.
     #[inline]
     pub(crate) fn all_kept(&self) -> bool {

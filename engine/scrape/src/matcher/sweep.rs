@@ -167,9 +167,12 @@ impl Tables {
         while left > 0
             && let Some(derived) = self.labels_to_compress.pop()
         {
-            for block in derived.upgrade().iter().flat_map(|derived| &derived.blocks) {
+            let Some(derived) = derived.upgrade() else {
+                continue;
+            };
+            for block in &derived.blocks {
                 let is_new = !block.labels.is_compressed();
-                let freed = block.labels.compress();
+                let freed = block.labels.compress(derived.prefer());
                 if is_new && freed > 0 {
                     self.bytes_freed += freed;
                     left = left.saturating_sub(block.labels.count() as usize);
@@ -194,7 +197,7 @@ impl Tables {
         {
             run.block.drop_any_text(&run.derived, &mut self.syntaxes);
             for block in &run.derived.blocks {
-                block.labels.compress();
+                block.labels.compress(run.derived.prefer());
             }
         }
     }

@@ -6,9 +6,7 @@
 use super::lines::Lines;
 use ringscrape_exposition::Exposed;
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
-use ringscrape_wal::definition::{
-    Block, BlockEntry, BlockLabels, Hole, LabelPart, Target, next_id,
-};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Target, next_id};
 
 /// A block under construction.
 #[derive(Debug, Default)]
@@ -137,12 +135,9 @@ pub(crate) fn write_identity(
         }
     };
     if let Some(table) = block.labels.table() {
-        for part in table.series(index) {
-            match part {
-                LabelPart::Bytes(bytes) => out.extend_from_slice(bytes),
-                LabelPart::Holes(labels) => labels.for_each(|label| write_hole(label, out)),
-            }
-        }
+        table.append(index, out, |labels, out| {
+            labels.for_each(|label| write_hole(label, out))
+        });
         return;
     }
     let block = block.labels.get();
