@@ -15,7 +15,7 @@ use ringscrape_wal::scrape::Scrape;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -23,9 +23,11 @@ use tracing::warn;
 const GATHER: Duration = Duration::from_millis(50);
 /// Targets in one stream.
 const TARGETS_PER_STREAM_MAX: usize = 2_000;
-/// How often a stream is tried, and the pause between.
-const TRIES: u32 = 5;
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A stream is tried at least so often and so long. The pause is short, because until a handover
+/// has arrived the new owner does not keep the targets' samples in order.
+const TRIES_MIN: u32 = 5;
+const RETRY_TIME_MIN: Duration = Duration::from_millis(800);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The handovers on their way to other nodes.
 pub(in crate::control) struct Outgoing {
@@ -125,12 +127,14 @@ impl Sending {
 
     async fn send_bytes(&self, targets: u64, bytes: Vec<u8>) {
         self.marks.record(id(&bytes)).await;
-        let mut tries = 0;
+        let (mut tries, began) = (0, Instant::now());
         let reason = loop {
             tries += 1;
             match self.try_send(bytes.clone()).await {
                 Ok(()) => return,
-                Err(reason) if tries == TRIES => break reason,
+                Err(reason) if tries >= TRIES_MIN && began.elapsed() >= RETRY_TIME_MIN => {
+                    break reason;
+                }
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
