@@ -10,6 +10,7 @@ use ringscrape_config::scraping_service::{ConsulSettings, EtcdSettings, EtcdTls}
 use ringscrape_model::http_client::Secret;
 use server::{Kind, Proxy, Server};
 use std::io::Write;
+use std::time::Duration;
 
 const CONSUL_TOKEN: &str = "2b778dd9-f5f1-6f29-b4b4-9a5fa948757a";
 
