@@ -182,6 +182,11 @@ impl StoredLabels {
         released
     }
 
+    /// Frees the decompressed labels that this thread has cached, whose blocks may be gone.
+    pub fn clear_cache() {
+        RECENT.take();
+    }
+
     /// Whether there is a compressed copy.
     #[inline]
     pub fn is_compressed(&self) -> bool {

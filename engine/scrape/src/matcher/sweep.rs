@@ -4,7 +4,7 @@ use super::RC_BYTES;
 use super::hashed::Syntax;
 use super::tables::{RECENT_MAX, Tables};
 use super::{Layout, Scratch, TextRun};
-use ringscrape_wal::definition::{Block, Family, Id};
+use ringscrape_wal::definition::{Block, Family, Id, StoredLabels};
 use std::rc::Rc;
 
 /// After each scrape at least so many lines are compacted.
@@ -55,6 +55,7 @@ impl Tables {
             blocks.retain(|_, derived| Rc::strong_count(derived) > 1);
         }
         self.syntaxes.sweep();
+        StoredLabels::clear_cache();
         self.derivations
             .retain(|_, derivation| Rc::strong_count(derivation) > 1);
         self.texts_to_drop.clear();
