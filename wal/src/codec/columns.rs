@@ -42,10 +42,11 @@ impl Columns {
                 let (base4, base_rest) = base.as_chunks::<4>();
                 let (values4, values_rest) = values.as_chunks::<4>();
                 for (base, values) in base4.iter().zip(values4) {
-                    let mut byte = 0;
-                    for i in 0..4 {
-                        byte |= self.code(base[i], values[i]) << (2 * i);
-                    }
+                    // Written out, because the compiler does not unroll a loop of this size.
+                    let byte = self.code(base[0], values[0])
+                        | self.code(base[1], values[1]) << 2
+                        | self.code(base[2], values[2]) << 4
+                        | self.code(base[3], values[3]) << 6;
                     self.codes.push(byte);
                 }
                 self.encode_rest(base_rest, values_rest);
@@ -75,7 +76,7 @@ impl Columns {
         self.codes.push(byte);
     }
 
-    #[inline]
+    #[inline(always)]
     fn code(&mut self, base: f64, value: f64) -> u8 {
         if base.to_bits() == value.to_bits() {
             return 0;
@@ -154,18 +155,21 @@ fn difference(base: f64, value: f64) -> Option<i64> {
 /// The value in thousandths, if that reproduces its bits.
 #[inline]
 fn thousandths(value: f64) -> Option<i64> {
-    let count = (value * 1000.0 + 0.5_f64.copysign(value)) as i64;
-    let same = (count as f64 / 1000.0).to_bits() == value.to_bits();
-    (same && count.unsigned_abs() < INTEGER_LIMIT as u64).then_some(count)
+    let count = truncate(value * 1000.0 + 0.5_f64.copysign(value))?;
+    ((count as f64 / 1000.0).to_bits() == value.to_bits()).then_some(count)
 }
 
 /// The value as an integer, if it is one below 2^53 in magnitude and not -0.0.
 #[inline]
 fn exact_integer(value: f64) -> Option<i64> {
-    // A cast saturates and turns NaN into 0, so the comparison of bits refuses those, -0.0 too.
-    let integer = value as i64;
-    ((integer as f64).to_bits() == value.to_bits() && integer.unsigned_abs() < INTEGER_LIMIT as u64)
-        .then_some(integer)
+    truncate(value).filter(|integer| (*integer as f64).to_bits() == value.to_bits())
+}
+
+/// The integer part of a value below 2^53 in magnitude. `as` would check the range a second time.
+#[inline]
+fn truncate(value: f64) -> Option<i64> {
+    // SAFETY: the comparison excludes NaN, the infinities and all that does not fit an `i64`.
+    (value.abs() < INTEGER_LIMIT as f64).then(|| unsafe { value.to_int_unchecked() })
 }
 
 #[cfg(test)]

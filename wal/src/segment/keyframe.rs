@@ -6,6 +6,8 @@ use crate::scrape::Scrape;
 use std::sync::Arc;
 
 const VALUE_BYTES: usize = size_of::<f64>();
+/// The most bytes that two lengths of four bits can reach. So many zeros follow the last value.
+const PAIR_WINDOW: usize = 2 * 15 + VALUE_BYTES;
 
 /// The values that a target's later records are coded against.
 #[derive(Debug)]
@@ -88,12 +90,13 @@ fn spans(layout: &Layout) -> impl Iterator<Item = Span> + '_ {
 fn pack(values: &[f64], out: &mut Vec<u8>) {
     let len = |value: &f64| VALUE_BYTES - value.to_bits().trailing_zeros() as usize / 8;
     let mut end = values.len().div_ceil(2) + VALUE_BYTES + values.iter().map(len).sum::<usize>();
-    if !(end..2 * end + 64).contains(&out.capacity()) {
+    let size = end + PAIR_WINDOW;
+    if !(size..2 * size).contains(&out.capacity()) {
         // With room to spare, because the next keyframe has other lengths.
-        *out = Vec::with_capacity(end + end / 32 + 32);
+        *out = Vec::with_capacity(size + size / 32 + 16);
     }
     out.clear();
-    out.resize(end, 0);
+    out.resize(size, 0);
     // Backwards, so that each value overwrites the zero bytes of the one after it.
     for (index, value) in values.iter().enumerate().rev() {
         out[end - VALUE_BYTES..end].copy_from_slice(&value.to_le_bytes());
@@ -104,20 +107,25 @@ fn pack(values: &[f64], out: &mut Vec<u8>) {
 
 fn unpack(packed: &[u8], values: &mut [f64]) {
     let masks: [u64; 16] = std::array::from_fn(|len| !u64::MAX.unbounded_shr(8 * len as u32));
-    let (lens, bytes) = packed.split_at(values.len().div_ceil(2));
-    let mut at = 0;
-    let mut next = |len: u8| {
-        // Whole words are read, without a branch on the length. The padding allows that.
-        at += usize::from(len);
-        let word = bytes[at..at + VALUE_BYTES].try_into().unwrap_or_default();
-        f64::from_bits(u64::from_le_bytes(word) & masks[usize::from(len)])
+    let (lens, mut bytes) = packed.split_at(values.len().div_ceil(2));
+    let mut next = |lens: u8| {
+        // Whole words are read, without a branch on the length, and with one bounds check a pair.
+        let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().expect("BUG: no padding");
+        let mut at = 0;
+        let pair = [lens & 15, lens >> 4].map(|len| {
+            at += usize::from(len);
+            let word = window[at..at + VALUE_BYTES].try_into().unwrap_or_default();
+            f64::from_bits(u64::from_le_bytes(word) & masks[usize::from(len)])
+        });
+        bytes = &bytes[at..];
+        pair
     };
     let (pairs, rest) = values.as_chunks_mut();
     for (pair, lens) in pairs.iter_mut().zip(lens) {
-        *pair = [next(lens & 15), next(lens >> 4)];
+        *pair = next(*lens);
     }
     if let [last] = rest {
-        *last = next(lens[pairs.len()]);
+        [*last, _] = next(lens[pairs.len()]);
     }
 }
 
