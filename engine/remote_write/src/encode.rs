@@ -100,6 +100,18 @@ pub fn encode(
     options: Options,
     mut template: impl FnMut(&Arc<Block>) -> Option<Arc<Block>>,
 ) -> Counts {
+    encode_runs(out, scrape, target, range, options, &mut template)
+}
+
+/// Not generic, so that it is compiled once and with this crate's optimisation, not the caller's.
+fn encode_runs(
+    out: &mut Vec<u8>,
+    scrape: &Scrape,
+    target: &TargetLabels,
+    range: Range<u32>,
+    options: Options,
+    template: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
+) -> Counts {
     let mut counts = Counts {
         timestamp_ms_newest: i64::MIN,
         ..Counts::default()
