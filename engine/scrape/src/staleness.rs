@@ -5,7 +5,7 @@
 
 use super::change::{Change, Tracking};
 use crate::matcher::template::write_identity;
-use crate::matcher::{Source, push_run};
+use crate::matcher::{Layout, Source, push_run};
 use ringscrape_wal::definition::{Block, Run, Target};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -70,6 +70,69 @@ pub(super) fn ended_series(
     if candidates.is_empty() {
         return Stale::default();
     }
+    let recheck_all = change.by_labels || !restored.is_empty();
+    let successors = successors(change, before, after, recheck_all);
+    let ends = match !recheck_all && hashes_differ(change, &candidates, &successors) {
+        true => vec![true; candidates.len()],
+        false => compare_labels(change, &candidates, &successors),
+    };
+    let mut stale = Stale::default();
+    for (candidate, _) in candidates.iter().zip(&ends).filter(|(_, ends)| **ends) {
+        let last_ms = candidate.raw.and_then(|raw| {
+            let canonical = change.old.map(|old| old.canonical(raw));
+            canonical.and_then(|raw| times.get(&raw))
+        });
+        if last_ms.is_none_or(|&last_ms| last_ms < timestamp_ms) {
+            stale.push(candidate);
+        }
+    }
+    stale.in_block_order(before)
+}
+
+/// The tracked lines of the new layout in which a candidate's series may continue.
+fn successors(
+    change: &Change<'_>,
+    before: Option<&Tracking<'_>>,
+    after: &Tracking<'_>,
+    recheck_all: bool,
+) -> Vec<u32> {
+    let before = before.filter(|_| !recheck_all);
+    let all_were_tracked =
+        before.is_some_and(|before| before.tracks_all_before(before.layout.len()));
+    let mut lines = Vec::new();
+    for segment in change.segments {
+        let was_tracked = |raw: u32| match (segment.source, before) {
+            (Source::Old(from), Some(before)) => before.contains(from + (raw - segment.at)),
+            _ => false,
+        };
+        if !all_were_tracked || matches!(segment.source, Source::New(_)) {
+            let own = segment.at..(segment.at + segment.len).min(after.to);
+            lines.extend(own.filter(|&raw| !was_tracked(raw) && after.contains(raw)));
+        }
+    }
+    lines
+}
+
+/// Whether the stored hashes prove that no candidate continues, as is usual under churn. That
+/// spares reading the labels, which may be compressed.
+fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: &[u32]) -> bool {
+    let is_comparable = |old: &&Layout| old.has_holes_of(change.new) && !old.exposes_automatic();
+    let Some(old) = change.old.filter(is_comparable) else {
+        return false;
+    };
+    let mut hashes = ahash::AHashSet::with_capacity(candidates.len());
+    hashes.extend(candidates.iter().map(|own| old.labels_hash(own.raw?)));
+    successors
+        .iter()
+        .all(|&raw| !hashes.contains(&change.new.labels_hash(raw)))
+}
+
+/// For each candidate, whether it ends: no successor and no automatic series has its labels.
+fn compare_labels(
+    change: &Change<'_>,
+    candidates: &[Candidate<'_>],
+    successors: &[u32],
+) -> Vec<bool> {
     let (mut bytes, mut other) = (Vec::new(), Vec::new());
     let mut by_hash: Vec<(u64, usize)> = Vec::with_capacity(candidates.len());
     for (number, candidate) in candidates.iter().enumerate() {
@@ -108,40 +171,10 @@ pub(super) fn ended_series(
     for index in 0..automatic.labels.count() {
         survives(automatic, index);
     }
-    let recheck_all = change.by_labels || !restored.is_empty();
-    let all_were_tracked =
-        before.is_some_and(|before| before.tracks_all_before(before.layout.len()));
-    for segment in change.segments {
-        let known = matches!(segment.source, Source::Old(_));
-        if known && all_were_tracked && !recheck_all {
-            continue;
-        }
-        for raw in segment.at..(segment.at + segment.len).min(after.to) {
-            let was_tracked = known
-                && !recheck_all
-                && before.is_some_and(|before| {
-                    change
-                        .old_index_of(raw)
-                        .is_some_and(|old| before.contains(old))
-                });
-            if let Some((block, kept)) = after.series(raw)
-                && !was_tracked
-            {
-                survives(block, kept);
-            }
-        }
+    for (block, kept) in successors.iter().filter_map(|&raw| change.new.kept(raw)) {
+        survives(block, kept);
     }
-    let mut stale = Stale::default();
-    for (candidate, _) in candidates.iter().zip(&ends).filter(|(_, ends)| **ends) {
-        let last_ms = candidate.raw.and_then(|raw| {
-            let canonical = change.old.map(|old| old.canonical(raw));
-            canonical.and_then(|raw| times.get(&raw))
-        });
-        if last_ms.is_none_or(|&last_ms| last_ms < timestamp_ms) {
-            stale.push(candidate);
-        }
-    }
-    stale.in_block_order(before)
+    ends
 }
 
 /// Marks all tracked series stale, except the automatic ones. Markers that
@@ -164,10 +197,7 @@ pub(super) fn end_all_series(
     let count = automatic.labels.count();
     let automatic: Vec<_> = (0..count).map(|index| identity(automatic, index)).collect();
     if let Some(before) = before {
-        let runs = &before.layout.runs;
-        let exposes_automatic = runs
-            .iter()
-            .any(|run| !run.derived.automatic_like.is_empty());
+        let exposes_automatic = before.layout.exposes_automatic();
         for raw in 0..before.to {
             let Some((block, kept)) = before.series(raw) else {
                 continue;

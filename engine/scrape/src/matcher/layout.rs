@@ -2,6 +2,7 @@
 
 use super::collide::{Collisions, Same};
 use super::derive::Derivation;
+use super::derived_block::Pattern;
 use super::text_block::TextRun;
 use ringscrape_exposition::Dialect;
 use ringscrape_wal::definition::{self as wal, Id};
@@ -155,6 +156,28 @@ impl Layout {
         let (run, entry) = self.locate(raw);
         let derived = &self.runs[run].derived;
         derived.kept(entry).map(|index| derived.ids[index as usize])
+    }
+
+    /// Whether all series of both layouts take the same labels from the target. Only then do equal
+    /// series have the same `labels_hash`.
+    pub(crate) fn has_holes_of(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|layout| {
+            layout
+                .runs
+                .iter()
+                .find_map(|run| match &run.derived.pattern {
+                    Pattern::Same(holes) => Some(holes),
+                    Pattern::Nothing | Pattern::Mixed => None,
+                })
+        });
+        self.collisions.shared && other.collisions.shared && own == others
+    }
+
+    /// Whether a line may have the name of an automatic series, such as `up`.
+    pub(crate) fn exposes_automatic(&self) -> bool {
+        self.runs
+            .iter()
+            .any(|run| !run.derived.automatic_like.is_empty())
     }
 
     /// Whether a sample line has an explicit timestamp that counts.

@@ -27,6 +27,16 @@ fn changed_help_moved_lines_and_new_rules_end_no_series() {
 }
 
 #[test]
+fn a_series_continues_when_a_label_moves_between_target_and_body() {
+    let mut h = Harness::with(|rules| rules.honor_labels = true);
+    h.scrape("a 1\n");
+    for body in ["a{job=\"j\"} 1\n", "a 1\n", "b 1\na{job=\"j\"} 1\n"] {
+        assert!(stale(&h.scrape(body)).is_empty(), "{body}");
+    }
+    assert_eq!(stale(&h.scrape("a 1\n")), ["b"]);
+}
+
+#[test]
 fn bounds_keep_the_spelling_that_they_were_first_seen_with() {
     let mut h = Harness::new(ScrapeRules::default());
     let (kind, one, two) = ("# TYPE a histogram\n", "a{le=\"1\"} 1\n", "a{le=\"2\"} 1\n");
