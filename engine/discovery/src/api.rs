@@ -313,14 +313,12 @@ impl Api {
             message.push_str(" (check the credentials and their permissions)");
         }
         let mut body = Vec::new();
-        // The author of a stored configuration may not read what servers say to this node.
-        if !self.is_stored {
-            let _ = timeout(REFUSAL_TIMEOUT, response.read(&mut body, REFUSAL_BYTES)).await;
-        }
+        let _ = timeout(REFUSAL_TIMEOUT, response.read(&mut body, REFUSAL_BYTES)).await;
         let text = self
             .client
             .redacted(&response, String::from_utf8_lossy(&body).trim());
-        if !text.is_empty() {
+        // The author of a stored configuration may not read what servers say to this node.
+        if !self.is_stored && !text.is_empty() {
             message.push_str(": ");
             message.extend(text.chars().take(QUOTED_CHARACTERS));
         }

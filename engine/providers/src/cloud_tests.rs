@@ -84,9 +84,18 @@ fn a_throttled_request_is_sent_again_within_its_refresh() {
     let throttled = Reply::text(r#"{"__type": "ThrottlingException"}"#).status(400);
     server.on("POST /", json!({"nextPageToken": "two"}));
     server.on("POST / pageToken", throttled);
-    let mut run = server.discover("lightsail", "{region: r, access_key: a, secret_key: s}");
+    let entry = "{region: r, access_key: a, secret_key: s}";
+    let mut run = server.discover("lightsail", entry);
     run.error_with("ThrottlingException");
     let is_second_page = |request: &String| request.contains("pageToken");
+    assert!(server.requests()[1..4].iter().all(is_second_page));
+
+    let server = Server::start();
+    server.on("POST /", json!({"nextPageToken": "two"}));
+    server.on("POST / pageToken", Reply::text("Throttling").status(400));
+    let jobs = crate::common_tests::stored("lightsail", entry, "127.0.0.0/8");
+    let error = Run::start(&jobs, Some(&server)).error_with("400");
+    assert!(!error.contains("Throttling"), "{error}");
     assert!(server.requests()[1..4].iter().all(is_second_page));
 }
 

@@ -129,7 +129,7 @@ fn equal_entries_share_a_source_across_jobs_and_reloads() {
 }
 
 /// The job of an entry as the scraping service bounds it.
-fn stored(kind: &str, entry: &str, network: &str) -> Vec<Arc<ScrapeConfig>> {
+pub(crate) fn stored(kind: &str, entry: &str, network: &str) -> Vec<Arc<ScrapeConfig>> {
     use ringscrape_model::networks::{Network, Networks};
     let mut jobs = jobs(&job_text(kind, entry));
     let source = &mut Arc::make_mut(&mut jobs[0]).sd_configs[0];
