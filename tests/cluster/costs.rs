@@ -186,9 +186,11 @@ fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
         let owner = |mut target: Value| (target["key"].take(), target["owner"].take());
         node.fleet().into_iter().map(owner).collect()
     };
-    wait::until_true("both nodes name the same owners", LIMIT, || {
-        owners(&nodes[0]) == owners(&nodes[1])
-    });
+    wait::until_true(
+        "both nodes name the same owners",
+        Duration::from_secs(5),
+        || owners(&nodes[0]) == owners(&nodes[1]),
+    );
     for one in nodes[0].fleet() {
         let why = one["whyUnowned"].as_str().unwrap_or_default();
         let is_said = why.contains("--cluster.samples-per-second-max");

@@ -29,7 +29,8 @@ impl Node {
     fn start(extra: &[&str]) -> Self {
         let config = "global: {scrape_interval: 1s, scrape_timeout: 900ms}\n\
                       scraping_service: {enabled: true, kvstore: {store: local}}\n";
-        let command = cli(&[&["run"], extra].concat());
+        let mut command = Engine::Ringscrape.command();
+        command.args(extra);
         let running = Running::start_command(Engine::Ringscrape, command, config).ready();
         Self { running }
     }

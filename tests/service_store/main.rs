@@ -118,6 +118,11 @@ fn etcd_that_fails_stops_nothing_and_all_nodes_converge() {
         nodes.iter().all(|node| node.config_status("a").is_none())
     });
 
+    wait::until_true("the lists are equal", SOON, || {
+        nodes
+            .iter()
+            .all(|node| node.revisions() == nodes[0].revisions())
+    });
     assert_eq!(node::wait_converged(&nodes).len(), CONFIGS + 1);
     // The unchanged configurations were not disturbed.
     assert_eq!(fleet.missed_and_doubled(), (missed, 0));

@@ -50,7 +50,8 @@ impl Engine {
         }
     }
 
-    fn command(self) -> Command {
+    /// The command that starts it, without a configuration.
+    pub fn command(self) -> Command {
         match self {
             Self::Ringscrape => {
                 let mut command = Command::new(ringscrape());

@@ -117,7 +117,8 @@ fn parse(bytes: &[u8]) -> Option<Response> {
         headers,
         body,
     };
-    if response.header("transfer-encoding") == Some("chunked") {
+    let encoding = response.header("transfer-encoding");
+    if encoding.is_some_and(|name| name.eq_ignore_ascii_case("chunked")) {
         response.body = unchunk(&response.body)?;
     } else if let Some(length) = response.header("content-length") {
         response.body = response.body.get(..length.parse().ok()?)?.to_vec();

@@ -104,7 +104,9 @@ fn each_hostile_target_fails_alone_and_says_why() {
             (ups(job, bad_value) >= 3).then_some(())
         });
     }
-    wait::until_true("the good target is up", LIMIT, || ups("good", 1.0) >= 3);
+    wait::until_true("the good target has kept pace", LIMIT / 10, || {
+        ups("good", 1.0) >= 3
+    });
     assert_eq!(ups("good", 0.0), 0);
     eprintln!("resident at most {} MiB", resident >> 20);
     if engine == Engine::Ringscrape {

@@ -61,8 +61,10 @@ fn series_that_are_refused_in_every_scrape_hold_up_no_other_target() {
     );
     let mut running = Running::start_temp(engine, &config, &[]).ready();
     // All valid series arrive, even those of the target with the refused ones.
-    for target in (0..TARGETS).map(|i| i.to_string()) {
-        wait::until_true("15 scrapes of each target arrive", 4 * LIMIT, || {
+    let others = (0..TARGETS).filter(|i| *i != 3).map(|i| (i, LIMIT));
+    for (target, limit) in others.chain([(3, 4 * LIMIT)]) {
+        let target = target.to_string();
+        wait::until_true("15 scrapes of each target arrive", limit, || {
             has_first(&recorder, 15, |sample| is_of(sample, &target, "1"))
         });
     }
