@@ -15,6 +15,18 @@ pub mod spot {
     pub type Spot = crate::PlacementKey;
 }
 
+pub(crate) mod state {
+    /// The former name of [`crate::state::MemberVersion`].
+    #[deprecated = "renamed to MemberVersion"]
+    pub type Known = crate::state::MemberVersion;
+}
+
+pub(crate) mod store {
+    /// The former name of [`crate::store::EntrySummary`].
+    #[deprecated = "renamed to EntrySummary"]
+    pub type Known = crate::store::EntrySummary;
+}
+
 /// The former name of [`DesiredState`].
 #[deprecated = "renamed to DesiredState"]
 pub type Wish = DesiredState;

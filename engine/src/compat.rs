@@ -9,8 +9,21 @@ pub use ringscrape_fetch as fetch;
 pub use ringscrape_metrics as metrics;
 pub use ringscrape_model::{labels, relabel};
 pub use ringscrape_scrape::matcher;
-pub use ringscrape_service as service;
 pub use ringscrape_shard::memory;
+
+/// Re-exports [`ringscrape_service`].
+pub mod service {
+    pub use ringscrape_service::*;
+
+    /// Re-exports [`ringscrape_service::apply`].
+    pub mod apply {
+        pub use ringscrape_service::apply::*;
+
+        /// The former name of [`CatalogEntry`].
+        #[deprecated = "renamed to `CatalogEntry`"]
+        pub type Known = CatalogEntry;
+    }
+}
 
 /// Re-exports [`ringscrape_target`].
 pub mod target {

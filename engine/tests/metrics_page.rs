@@ -7,7 +7,7 @@ use std::fmt::Write;
 #[test]
 fn metrics_page_is_current() {
     let mut page = String::from(
-        "# Metrics\n\nWhat `/metrics` shows. Written from the table in `src/metrics/table.rs`.\n\n\
+        "# Metrics\n\nWhat `/metrics` shows. Written from the table in `engine/metrics/src/table.rs`.\n\n\
          | Metric | Kind | Labels | Meaning |\n|---|---|---|---|\n",
     );
     for metric in table::ALL {

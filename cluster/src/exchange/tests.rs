@@ -6,7 +6,7 @@ use crate::membership::Detection;
 use crate::node::{Node, Outbox, Settings};
 use crate::packet::Key;
 use crate::placement_key::Replica;
-use crate::state::{Cluster, Crash, Known, Own, Part, Side};
+use crate::state::{Cluster, Crash, MemberVersion, Own, Part, Side};
 use proptest::prelude::*;
 
 const NOW: Now = Now {
@@ -276,7 +276,7 @@ fn summary() -> Summary {
 }
 
 fn part() -> Part {
-    let known = |place| Known {
+    let known = |place| MemberVersion {
         place,
         incarnation: 4,
         version: 3,

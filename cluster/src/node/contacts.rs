@@ -38,7 +38,7 @@ const GREETED_PART: usize = 20;
 /// The nodes that were heard of.
 #[derive(Debug)]
 pub(super) struct Contacts {
-    peers: BTreeMap<Arc<str>, Known>,
+    peers: BTreeMap<Arc<str>, PeerContact>,
     /// Nodes whose table differs, and when to compare.
     differs: BTreeMap<Arc<str>, Difference>,
     /// Nodes that the failure detector reports as down, until this node has verified it.
@@ -64,7 +64,7 @@ struct Doubt {
 }
 
 #[derive(Debug)]
-struct Known {
+struct PeerContact {
     incarnation: u64,
     address: Option<SocketAddr>,
     /// When it was last heard, directly.
@@ -74,8 +74,7 @@ struct Known {
     is_alive: bool,
     /// When tables were last compared.
     compared_ms: Option<u64>,
-    /// Comparisons in a row that told neither side anything: the tables differ for a reason that
-    /// lies elsewhere, or only for a moment.
+    /// Consecutive comparisons that gave neither node a new entry.
     fruitless: u32,
 }
 
@@ -308,11 +307,16 @@ impl Contacts {
     }
 
     /// The node's record; `None` for an outdated incarnation, or if there are too many records.
-    fn known(&mut self, name: &Arc<str>, incarnation: u64, now_ms: u64) -> Option<&mut Known> {
+    fn known(
+        &mut self,
+        name: &Arc<str>,
+        incarnation: u64,
+        now_ms: u64,
+    ) -> Option<&mut PeerContact> {
         if self.peers.len() >= MEMBERS_MAX && !self.peers.contains_key(name) {
             return None;
         }
-        let new = || Known {
+        let new = || PeerContact {
             incarnation,
             address: None,
             heard_ms: None,
@@ -324,14 +328,19 @@ impl Contacts {
         let known = self.peers.entry(name.clone()).or_insert_with(new);
         if known.incarnation < incarnation {
             let address = known.address;
-            *known = Known { address, ..new() };
+            *known = PeerContact { address, ..new() };
         }
         known.mentioned_ms = now_ms;
         (known.incarnation == incarnation).then_some(known)
     }
 }
 
-fn silent_from_ms(known: Option<&Known>, doubt: &Doubt, silence_ms: u64, answer_ms: u64) -> u64 {
+fn silent_from_ms(
+    known: Option<&PeerContact>,
+    doubt: &Doubt,
+    silence_ms: u64,
+    answer_ms: u64,
+) -> u64 {
     let known = known.filter(|known| known.incarnation == doubt.incarnation);
     let heard_ms = known.and_then(|known| known.heard_ms);
     let silent_ms = heard_ms.map_or(0, |heard_ms| heard_ms.saturating_add(silence_ms));

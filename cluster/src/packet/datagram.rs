@@ -37,7 +37,7 @@ pub struct Datagram<'a> {
     pub sent_ms: i64,
     /// The digest of the sender's table.
     pub digest: u64,
-    /// Who is known to have a table with that digest, see `state`; empty: not said.
+    /// The members known to have a table with this digest; empty if omitted.
     #[serde(borrow)]
     pub followers: &'a [u8],
     /// A message of the membership protocol; empty: none.

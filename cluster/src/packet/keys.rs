@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 /// A shared secret.
 pub type Key = [u8; 32];
-/// Says which key sealed something, without telling anything else of it.
+/// Identifies a key without revealing it.
 pub type KeyId = [u8; 4];
 
 /// The keys of a node. Its debug form names no secret.

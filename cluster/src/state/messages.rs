@@ -39,7 +39,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Of two that meet the one that was larger stays, then the older one.
+    /// Whether this cluster survives a merge with `other`: the larger wins, then the older.
     pub fn is_before(&self, other: &Self) -> bool {
         let rank = |one: &Self| (Reverse(one.size_class), one.founder);
         rank(self) < rank(other)
@@ -57,14 +57,14 @@ pub struct Part {
     /// A bit for each part, as many as the sketch has: whether it differs. Empty: nothing does.
     pub differs: Vec<u8>,
     /// The entries of members, sorted by the hash of the name.
-    pub members: Vec<Known>,
+    pub members: Vec<MemberVersion>,
     /// Hashes of the crash entries, sorted.
     pub crashes: Vec<u64>,
 }
 
 /// An entry of a member, by its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Known {
+pub struct MemberVersion {
     /// Hash of the member's name.
     pub place: u64,
     /// The incarnation in the entry.

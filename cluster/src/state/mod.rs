@@ -24,7 +24,7 @@ mod tests;
 mod views;
 
 #[allow(deprecated)]
-pub use crate::compat::Wish;
+pub use crate::compat::{Wish, state::Known};
 use crate::limits::{HEAVY_MAX, JOBS_MAX, is_incarnation};
 use crate::member::{HeavyTarget, JobVersion, Member};
 use crate::now::Now;
@@ -34,7 +34,7 @@ use crashes::Dead;
 pub use events::{Death, Event, Refusal};
 use followers::Confirmations;
 pub use isolation::ForgetError;
-pub use messages::{Cluster, Crash, Delta, Known, Part, Side, Sketch, Summary, Wants};
+pub use messages::{Cluster, Crash, Delta, MemberVersion, Part, Side, Sketch, Summary, Wants};
 use peers::{Peer, Peers};
 use plan::Proposal;
 pub use snapshot::{MemberState, Snapshot};
@@ -417,7 +417,7 @@ impl State {
         to_ask
     }
 
-    /// Who owns what; another one after [`Event::TimelineChanged`].
+    /// The owners of all targets over time. Replaced at each [`Event::TimelineChanged`].
     pub fn timeline(&self) -> &Arc<Timeline> {
         &self.timeline
     }

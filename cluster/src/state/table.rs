@@ -8,7 +8,7 @@
 //! (`Table::forget`), and an entry that would be forgotten is not taken in: so a node that comes
 //! back with an old table brings nothing back.
 
-use super::messages::{Cluster, Crash, Delta, Known, Part, Sketch, Summary, Wants};
+use super::messages::{Cluster, Crash, Delta, MemberVersion, Part, Sketch, Summary, Wants};
 use crate::limits::{
     CRASHES_MAX, CRASHES_PER_LIFE_MAX, DELTA_BYTES_MAX, MEMBERS_MAX, is_incarnation,
 };
@@ -166,7 +166,7 @@ impl Table {
             differs.fill(u8::MAX);
         }
         let members = self.members.values();
-        let mut members: Vec<Known> = members
+        let mut members: Vec<MemberVersion> = members
             .filter(|entry| is_in(&differs, entry.place))
             .map(Entry::known)
             .collect();
@@ -186,7 +186,8 @@ impl Table {
 
     /// Takes a peer's listing, and gives the entries to send it and those to request.
     pub(super) fn counter(&self, cluster: Cluster, part: &Part) -> (Delta, Wants) {
-        let have: HashMap<u64, &Known> = part.members.iter().map(|k| (k.place, k)).collect();
+        let have: HashMap<u64, &MemberVersion> =
+            part.members.iter().map(|k| (k.place, k)).collect();
         let have_crashes: HashSet<u64> = part.crashes.iter().copied().collect();
         let mut wants = Wants::default();
         let mut known_here = HashSet::new();
@@ -465,8 +466,8 @@ impl Entry<Member> {
         (self.value.incarnation, self.value.version, self.hash)
     }
 
-    fn known(&self) -> Known {
-        Known {
+    fn known(&self) -> MemberVersion {
+        MemberVersion {
             place: self.place,
             incarnation: self.value.incarnation,
             version: self.value.version,
@@ -475,7 +476,7 @@ impl Entry<Member> {
     }
 }
 
-impl Known {
+impl MemberVersion {
     fn version(&self) -> (u64, u64, u64) {
         (self.incarnation, self.version, self.hash)
     }

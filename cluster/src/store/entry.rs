@@ -163,9 +163,9 @@ impl Entry {
     }
 }
 
-/// Which entry a member has of a name.
+/// Identifies the entry that a member stores under a name, without its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct EntrySummary {
     /// The name of the configuration.
     pub name: Arc<str>,
     /// The version of the entry.
@@ -176,7 +176,7 @@ pub struct Known {
     pub bytes: u32,
 }
 
-impl Known {
+impl EntrySummary {
     /// Describes an entry without its content.
     pub fn of(entry: &Entry) -> Self {
         Self {

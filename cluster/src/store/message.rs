@@ -1,6 +1,6 @@
 //! Encodes and decodes the requests and replies between replicas of the store.
 
-use super::entry::{Entry, Held, Known};
+use super::entry::{Entry, EntrySummary, Held};
 use super::replica::Digest;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -36,14 +36,14 @@ pub enum Answer {
         /// The digest of the replying member.
         digest: Digest,
         /// Its entries in the buckets that differ.
-        known: Vec<Known>,
+        known: Vec<EntrySummary>,
     },
     /// The entries are on disk.
     Stored {
         /// The entries that were requested.
         entries: Vec<Held>,
         /// Existing entries that won over those sent.
-        beaten: Vec<Known>,
+        beaten: Vec<EntrySummary>,
     },
     /// The sender was away too long and must discard its replica.
     Stale,

@@ -27,7 +27,9 @@ mod members;
 mod message;
 mod replica;
 
-pub use entry::{Content, Entry, Held, Known, REVISION_MAX, Version};
+#[allow(deprecated)]
+pub use crate::compat::store::Known;
+pub use entry::{Content, Entry, EntrySummary, Held, REVISION_MAX, Version};
 pub use members::{Ballot, MEMORY_MS, Members, Remembered};
 pub use message::{Answer, Question, TAG};
 pub use replica::{

@@ -4,7 +4,7 @@
 //! To take something: [`Replica::judge`], store what the verdict says on the disk, then
 //! [`Replica::take`].
 
-use super::entry::{Entry, Held, Known, REVISION_MAX, Version};
+use super::entry::{Entry, EntrySummary, Held, REVISION_MAX, Version};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub struct Verdict {
     /// Conflicts between concurrent writes.
     pub lost: Vec<Lost>,
     /// Existing entries that won over incoming ones.
-    pub beaten: Vec<Known>,
+    pub beaten: Vec<EntrySummary>,
 }
 
 /// What two members have to tell each other.
@@ -255,7 +255,7 @@ impl Replica {
             }
             match is_taken {
                 true => verdict.taken.push(held),
-                false => verdict.beaten.push(Known::of(kept)),
+                false => verdict.beaten.push(EntrySummary::of(kept)),
             }
         }
         verdict
@@ -309,22 +309,23 @@ impl Replica {
 
     /// Lists the entries, including old removals, in the buckets that differ from a peer's. `None`
     /// if all are equal.
-    pub fn differences(&self, theirs: &Digest) -> Option<Vec<Known>> {
+    pub fn differences(&self, theirs: &Digest) -> Option<Vec<EntrySummary>> {
         let own = self.digest();
         if own.buckets == theirs.buckets {
             return None;
         }
         let differs = |name: &str| own.differs(theirs, bucket_of(name));
         let known = self.entries().filter(|entry| differs(&entry.name));
-        Some(known.map(|entry| Known::of(entry)).collect())
+        Some(known.map(|entry| EntrySummary::of(entry)).collect())
     }
 
     /// The entries to send and to request, in whole batches that fit one message. Empty if the
     /// replicas differ only in old removals.
-    pub fn exchange(&self, digest: &Digest, known: &[Known]) -> Exchange {
+    pub fn exchange(&self, digest: &Digest, known: &[EntrySummary]) -> Exchange {
         let own = self.digest();
-        let theirs: BTreeMap<&str, &Known> = known.iter().map(|one| (&*one.name, one)).collect();
-        let mut wanted = BTreeMap::<&Version, Vec<&Known>>::new();
+        let theirs: BTreeMap<&str, &EntrySummary> =
+            known.iter().map(|one| (&*one.name, one)).collect();
+        let mut wanted = BTreeMap::<&Version, Vec<&EntrySummary>>::new();
         for one in known {
             let is_news = self.get(&one.name).is_none_or(|kept| {
                 let is_other = kept.version == one.version && kept.hash() != one.hash;

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Which targets `/api/v1/targets` shows: its `state` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum StateFilter {
-    /// Scraped ones.
+    /// Targets that are scraped.
     Active,
     /// Those that relabelling dropped.
     Dropped,

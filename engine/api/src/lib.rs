@@ -123,7 +123,7 @@ pub struct TargetsView {
 pub struct JobView {
     /// `job_name`.
     pub name: String,
-    /// Its settings.
+    /// The job's configuration.
     pub config: Arc<ScrapeConfig>,
     /// Targets that relabelling dropped, at most `keep_dropped_targets`.
     pub dropped: Vec<Discovered>,

@@ -39,9 +39,9 @@ pub(crate) const TLS_SERVER: Section = Section::new(
     &[
         key("cert_file", "path", "none")
             .doc("The server's certificate and those between it and an authority, in PEM."),
-        key("cert", "text", "none").doc("The same in place, instead."),
+        key("cert", "text", "none").doc("Inline PEM, instead of `cert_file`."),
         key("key_file", "path", "none").doc("Its key, in PEM."),
-        key("key", "text", "none").doc("The same in place, instead."),
+        key("key", "text", "none").doc("Inline PEM, instead of `key_file`."),
         key(
             "client_auth_type",
             "`NoClientCert`, `VerifyClientCertIfGiven` or `RequireAndVerifyClientCert`",
@@ -52,7 +52,7 @@ pub(crate) const TLS_SERVER: Section = Section::new(
              other types of Go are refused.",
         ),
         key("client_ca_file", "path", "none").doc("Authorities that vouch for clients, in PEM."),
-        key("client_ca", "text", "none").doc("The same in place, instead."),
+        key("client_ca", "text", "none").doc("Inline PEM, instead of `client_ca_file`."),
         key("client_allowed_sans", "list of texts", "any").doc(
             "A client's certificate has one of these as DNS name, mail address, URI or IP \
              address. With `RequireAndVerifyClientCert` only.",

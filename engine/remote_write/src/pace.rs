@@ -129,8 +129,8 @@ impl Pace {
 
     /// Takes the end of a request.
     pub fn ended(&mut self, ended: Ended) {
-        if let Some(wish_us) = ended.retry_after_us {
-            let until_us = ended.ended_us.saturating_add(wish_us);
+        if let Some(delay_us) = ended.retry_after_us {
+            let until_us = ended.ended_us.saturating_add(delay_us);
             self.paused_until_us = self.paused_until_us.max(until_us);
         }
         let is_probe = self.probe_us == Some(ended.started_us);

@@ -89,7 +89,7 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
         };
     };
     let retry = Action::Retry {
-        retry_after_ms: retry_after_ms.map(|wish_ms| wish_ms.min(RETRY_AFTER_MS_MAX)),
+        retry_after_ms: retry_after_ms.map(|delay_ms| delay_ms.min(RETRY_AFTER_MS_MAX)),
     };
     match code {
         200..=299 => Action::Done,
@@ -173,8 +173,8 @@ impl Backoff {
     /// The next pause. `Retry-After` replaces it, and the following one is twice that, up to the
     /// maximum. Zero is ignored: with skewed clocks every date would mean "retry at once".
     pub fn pause_ms(&mut self, retry_after_ms: Option<u64>) -> u64 {
-        let wish_ms = retry_after_ms.filter(|wish_ms| *wish_ms > 0);
-        let pause_ms = wish_ms.unwrap_or(self.next_ms);
+        let delay_ms = retry_after_ms.filter(|delay_ms| *delay_ms > 0);
+        let pause_ms = delay_ms.unwrap_or(self.next_ms);
         self.next_ms = pause_ms.saturating_mul(2).clamp(self.min_ms, self.max_ms);
         pause_ms
     }
@@ -340,8 +340,8 @@ mod tests {
             ("Sun, 66 Nov 1994 08:49:37 GMT", None),
             ("häßlich, 06 Nov", None),
         ];
-        for (header, wish_ms) in cases {
-            assert_eq!(retry_after_ms(header, now_unix_ms), wish_ms, "{header}");
+        for (header, delay_ms) in cases {
+            assert_eq!(retry_after_ms(header, now_unix_ms), delay_ms, "{header}");
         }
         // 29 February, and the day after.
         let leap = http_date_unix_ms("Thu, 29 Feb 2024 00:00:00 GMT");

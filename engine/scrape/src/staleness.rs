@@ -114,7 +114,8 @@ fn successors(
 }
 
 /// Whether the stored hashes prove that no candidate continues, as is usual under churn. That
-/// spares reading the labels, which may be compressed.
+/// spares reading the labels, which may be compressed. Valid only if the rules are unchanged, no
+/// series collide and none was restored from the log.
 fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: &[u32]) -> bool {
     let is_comparable = |old: &&Layout| old.has_holes_of(change.new) && !old.exposes_automatic();
     let Some(old) = change.old.filter(is_comparable) else {

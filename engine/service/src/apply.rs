@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct Catalog {
     reader: Arc<Reader>,
     revision: u64,
-    known: BTreeMap<Arc<str>, Known>,
+    known: BTreeMap<Arc<str>, CatalogEntry>,
     /// The job names of all valid configurations.
     claims: Claims,
     /// Configurations that lost a conflict over a job name.
@@ -23,7 +23,7 @@ pub struct Catalog {
 
 /// One stored configuration.
 #[derive(Debug, Clone)]
-pub struct Known {
+pub struct CatalogEntry {
     /// The text and its revision.
     pub stored: Arc<StoredConfig>,
     /// The parsed configuration, or its errors.
@@ -32,7 +32,7 @@ pub struct Known {
     pub conflict: Option<String>,
 }
 
-impl Known {
+impl CatalogEntry {
     /// The parsed configuration, unless it is refused.
     pub fn running(&self) -> Option<&Arc<Instance>> {
         match (&self.read, &self.conflict) {
@@ -76,7 +76,7 @@ impl Catalog {
     }
 
     /// All stored configurations, by name.
-    pub fn known(&self) -> &BTreeMap<Arc<str>, Known> {
+    pub fn known(&self) -> &BTreeMap<Arc<str>, CatalogEntry> {
         &self.known
     }
 
@@ -99,7 +99,7 @@ impl Catalog {
     /// gone, or begin or cease to run.
     pub fn take(&mut self, configs: &Configs) -> Vec<Arc<str>> {
         self.revision = configs.revision;
-        let is_same = |known: &Known, stored: &_| Arc::ptr_eq(&known.stored, stored);
+        let is_same = |known: &CatalogEntry, stored: &_| Arc::ptr_eq(&known.stored, stored);
         let found = difference(&self.known, &configs.by_name, is_same);
         let mut changed = found.gone;
         for name in &changed {
@@ -119,7 +119,7 @@ impl Catalog {
                 known.read = self.reader.take(name, &stored.text);
                 self.claims.add(name, known.job_names());
             } else {
-                let known = Known {
+                let known = CatalogEntry {
                     stored: stored.clone(),
                     read: self.reader.take(name, &stored.text),
                     conflict: None,
@@ -161,7 +161,7 @@ impl Catalog {
 /// The configurations that lose a job name, with the reason. The one stored first wins, then the
 /// lower name, so all nodes decide alike.
 fn conflicts<'a>(
-    all: impl Iterator<Item = (&'a Arc<str>, &'a Known)>,
+    all: impl Iterator<Item = (&'a Arc<str>, &'a CatalogEntry)>,
 ) -> HashMap<Arc<str>, String> {
     let readable = all.filter_map(|(name, known)| {
         let instance = known.read.as_ref().ok()?;

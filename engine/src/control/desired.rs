@@ -4,7 +4,7 @@
 use super::jobs::Configured;
 use super::routes::Routes;
 use crate::config::{Config, Endpoint, ScrapeConfig};
-use crate::service::apply::{Catalog, Known};
+use crate::service::apply::{Catalog, CatalogEntry};
 use ringscrape_wal::definition::Route;
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Desired {
         desired
     }
 
-    fn add_stored(&mut self, name: &Arc<str>, known: &Known, routes: &mut Routes) {
+    fn add_stored(&mut self, name: &Arc<str>, known: &CatalogEntry, routes: &mut Routes) {
         if let Some(instance) = known.running() {
             let route = routes.of(&instance.endpoints);
             self.endpoints.extend(instance.endpoints.iter().cloned());

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The progress of sending the logs of earlier shard counts.
 #[derive(Debug, Default)]
-pub(super) struct OldShardLogs {
+pub(super) struct OldLogProgress {
     /// The shards that have finished, by endpoint and generation of the log.
     sent: BTreeMap<(String, u64), BTreeSet<ShardIndex>>,
 }
 
-impl OldShardLogs {
+impl OldLogProgress {
     /// Records that a shard has finished. Returns whether all have.
     pub(super) fn sent(
         &mut self,
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn all_shards_must_have_sent_the_same() {
-        let mut logs = OldShardLogs::default();
+        let mut logs = OldLogProgress::default();
         let what = |endpoint: &str, generation| (endpoint.to_owned(), generation);
         assert!(!logs.sent(what("a", 1), 0, 2));
         assert!(!logs.sent(what("a", 1), 0, 2));

@@ -5,7 +5,7 @@ use super::shards::reply_with;
 use crate::api::configs::{self, Access};
 use crate::api::{Health, TargetStatus};
 use crate::config::Config;
-use crate::service::apply::{Catalog, Known};
+use crate::service::apply::{Catalog, CatalogEntry};
 use crate::service::instance::InstanceRules;
 use crate::service::settings::{ServiceSettings, StoreKind};
 use crate::service::status::{NodeConfig, NodeConfigs};
@@ -106,7 +106,7 @@ impl Service {
         }
         self.note_running(changed);
         let known = self.catalog.known();
-        let refused: Vec<(&Arc<str>, &Known)> = changed
+        let refused: Vec<(&Arc<str>, &CatalogEntry)> = changed
             .iter()
             .filter_map(|name| Some((name, known.get(name)?)))
             .filter(|(_, known)| known.running().is_none())
@@ -132,7 +132,7 @@ impl Service {
         let now_ms = clock::now_ms();
         for name in names {
             let known = self.catalog.known().get(name);
-            match known.and_then(Known::running) {
+            match known.and_then(CatalogEntry::running) {
                 Some(_) => {
                     self.since_ms.entry(name.clone()).or_insert(now_ms);
                 }
@@ -144,7 +144,7 @@ impl Service {
     }
 
     /// This node's status of a configuration, without the counts of targets.
-    fn describe(&self, name: &Arc<str>, known: &Known) -> NodeConfig {
+    fn describe(&self, name: &Arc<str>, known: &CatalogEntry) -> NodeConfig {
         let running = known.running();
         let jobs = running.map(|one| one.job_names().map(str::to_owned).collect());
         let urls = running.map(|one| one.endpoints.iter().map(|e| e.display_url()).collect());
@@ -210,7 +210,7 @@ impl Control {
         view.revision = service.catalog.revision();
         let known = service.catalog.known();
         let mut keys = Vec::new();
-        let mut describe = |name: &Arc<str>, known: &Known| {
+        let mut describe = |name: &Arc<str>, known: &CatalogEntry| {
             keys.extend(self.jobs.keys_of(name));
             let described = service.describe(name, known);
             view.configs.insert(name.to_string(), described);

@@ -2,7 +2,7 @@
 
 use super::batching::merged;
 use super::jobs::Change;
-use super::old_logs::OldShardLogs;
+use super::old_logs::OldLogProgress;
 use crate::options::RunError;
 use crate::resolve::{Answer, Resolver};
 use ringscrape_assignment::shard_of;
@@ -30,7 +30,7 @@ pub(crate) struct Shards {
     resolver: Resolver,
     resolved: mpsc::UnboundedReceiver<Answer>,
     access: AccessReader,
-    old_logs: OldShardLogs,
+    old_logs: OldLogProgress,
 }
 
 /// An input for [`Shards::handle`].
@@ -62,7 +62,7 @@ impl Shards {
             resolver,
             resolved,
             access: AccessReader::default(),
-            old_logs: OldShardLogs::default(),
+            old_logs: OldLogProgress::default(),
         }
     }
 

@@ -20,13 +20,13 @@ pub(crate) type ViewId = u32;
 pub(crate) struct Views {
     nodes: BTreeMap<String, NodeId>,
     by_hash: BTreeMap<u128, ViewId>,
-    all: Vec<Known>,
+    all: Vec<CachedView>,
     /// The targets that are followed, and of which job each is.
     followed: Vec<(JobId, TargetKey)>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct CachedView {
     members: Vec<NodeId>,
     /// Whether all members have the same jobs and the same weight.
     is_even: bool,
@@ -63,7 +63,7 @@ impl Views {
             let followed = followed.map(|target| (world.jobs[target.job], target.key));
             self.followed = followed.collect();
         }
-        let known = Known {
+        let known = CachedView {
             owners: OnceCell::new(),
             shared: RefCell::default(),
             members: view

@@ -12,7 +12,7 @@ use crate::name::NAME_BYTES_MAX;
 use crate::now::Now;
 use crate::packet::OVERHEAD_BYTES;
 use crate::state::State;
-use crate::state::messages::{Crash, Delta, Known, Part, Side, Sketch};
+use crate::state::messages::{Crash, Delta, MemberVersion, Part, Side, Sketch};
 use crate::state::table::{KEEP_MS, Put, Table};
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -238,7 +238,7 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
 /// As many members and crash entries as there may be: what is listed of them fits, too.
 #[test]
 fn the_listing_of_a_full_table_fits_a_frame() {
-    let known = |place| Known {
+    let known = |place| MemberVersion {
         place,
         incarnation: NUMBER_MAX,
         version: NUMBER_MAX,

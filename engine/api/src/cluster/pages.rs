@@ -18,11 +18,11 @@ const LIMIT_MAX: usize = 1_000;
 pub(crate) struct PageQuery {
     /// Owned by this node.
     node: Option<String>,
-    /// Of this job.
+    /// Selects the targets of this job.
     job: Option<String>,
-    /// In this state.
+    /// Selects the targets in this state.
     pub state: Option<StateSelector>,
-    /// With this text, in lower case, in the URL or in the value of a label.
+    /// Lower-case text to search for in URLs and label values.
     search: Option<String>,
     offset: usize,
     limit: usize,

@@ -84,7 +84,7 @@ pub enum Answer {
     },
     /// To the questions about health.
     Health {
-        /// By key.
+        /// The health of each target, by target key.
         found: BTreeMap<u64, HealthView>,
         /// Whether there would have been more.
         is_cut: bool,

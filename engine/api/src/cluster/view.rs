@@ -88,11 +88,11 @@ pub struct WhatIfView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct WhatIfNode {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Targets now.
+    /// The number of its targets before the change.
     pub before: u64,
-    /// Targets afterwards.
+    /// The number of its targets after the change.
     pub after: u64,
 }
 
@@ -208,7 +208,7 @@ pub struct OverviewView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EndpointView {
-    /// Its name.
+    /// The endpoint's name.
     pub name: String,
     /// URL without credentials.
     pub url: String,
@@ -257,7 +257,7 @@ pub struct AnswerView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RefusedView {
-    /// Its labels.
+    /// The labels of the series.
     pub series: String,
     /// What the endpoint said.
     pub answer: String,

@@ -13,19 +13,19 @@ use std::sync::Arc;
 pub(super) struct JobIndex {
     /// The rules under which the texts were parsed.
     rules: Option<Arc<dyn Validate>>,
-    known: BTreeMap<Arc<str>, Known>,
+    known: BTreeMap<Arc<str>, IndexedConfig>,
     /// Two configurations can have the same job if two nodes stored them at once.
     claims: Claims,
 }
 
 #[derive(Debug)]
-struct Known {
+struct IndexedConfig {
     text: Arc<str>,
     /// None if the rules refuse it: it runs nowhere.
     jobs: Vec<String>,
 }
 
-impl Known {
+impl IndexedConfig {
     fn job_names(&self) -> impl Iterator<Item = &str> {
         self.jobs.iter().map(String::as_str)
     }
@@ -41,14 +41,14 @@ impl JobIndex {
                 ..Self::default()
             };
         }
-        let is_same = |known: &Known, stored: &Arc<StoredConfig>| known.text == stored.text;
+        let is_same = |known: &IndexedConfig, stored: &Arc<StoredConfig>| known.text == stored.text;
         let found = difference(&self.known, &configs.by_name, is_same);
         for name in &found.gone {
             self.forget(name);
         }
         for (name, stored) in found.fresh {
             self.forget(name);
-            let known = Known {
+            let known = IndexedConfig {
                 text: stored.text.clone(),
                 jobs: rules.jobs(name, &stored.text).unwrap_or_default(),
             };

@@ -34,7 +34,7 @@ pub(super) struct Page {
     after: Option<String>,
     /// What names begin with.
     prefix: String,
-    /// What is in a name or an owner's label, in lower case.
+    /// Lower-case text to search for in names and owner labels.
     search: String,
     managed_by: Option<String>,
     /// Whether to include the texts.

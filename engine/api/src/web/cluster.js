@@ -185,9 +185,9 @@ function whatIfForm() {
     });
   });
   function choices(names) {
-    const wish = select.value;
+    const selected = select.value;
     fill(select, names.map((name) => make("option", { value: name }, name)));
-    if (names.includes(wish)) select.value = wish;
+    if (names.includes(selected)) select.value = selected;
     button.disabled = names.length === 0;
   }
   return { node: make("div", {}, form, answer), choices };

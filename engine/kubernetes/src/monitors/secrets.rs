@@ -15,7 +15,7 @@ use std::time::Instant;
 pub(super) struct Secrets {
     client: ApiClient,
     refresh_interval: Duration,
-    /// By path.
+    /// What has been read, by API path.
     known: BTreeMap<String, Reading>,
     /// The server has failed in this round, and is not asked again before the next.
     outage: Option<Error>,

@@ -39,10 +39,10 @@ pub(super) enum Kind {
 
 /// A code of literals that are always much the same, made of the first that it is used for.
 #[derive(Debug, Default)]
-pub(super) struct KnownCode(Mutex<Option<Arc<Known>>>);
+pub(super) struct KnownCode(Mutex<Option<Arc<CachedTable>>>);
 
 #[derive(Debug)]
-struct Known {
+struct CachedTable {
     /// Unique in this process.
     id: u64,
     /// `None`: there is nothing to save.
@@ -55,15 +55,15 @@ struct Known {
 const WORSE_PERCENT: usize = 106;
 
 impl KnownCode {
-    fn get(&self, literals: &[u8]) -> Arc<Known> {
+    fn get(&self, literals: &[u8]) -> Arc<CachedTable> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known
-            .get_or_insert_with(|| Arc::new(Known::new(literals)))
+            .get_or_insert_with(|| Arc::new(CachedTable::new(literals)))
             .clone()
     }
 
     /// Forgets the code if `literals` bytes have become so many that another one is better.
-    fn check(&self, known: &Known, literals: usize, coded: usize) {
+    fn check(&self, known: &CachedTable, literals: usize, coded: usize) {
         let (len, became) = known.made_of;
         if coded * len * 100 > became * literals * WORSE_PERCENT {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -71,7 +71,7 @@ impl KnownCode {
     }
 }
 
-impl Known {
+impl CachedTable {
     fn new(literals: &[u8]) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
         // Any byte may occur later.

@@ -145,7 +145,11 @@ async fn texts_are_read_on_another_thread_than_the_control_loops() {
     let reading = tokio::task::spawn_blocking(move || ReloadedService::read(&config, Some(texts)));
     let fresh = reading.await.unwrap().unwrap();
     let runs = |service: &Service| {
-        let running = service.catalog.known().values().filter_map(Known::running);
+        let running = service
+            .catalog
+            .known()
+            .values()
+            .filter_map(CatalogEntry::running);
         running.count()
     };
     assert_eq!(runs(&service), 500);
