@@ -98,7 +98,11 @@ fn the_demo_verifies_all_samples_under_the_profile_of_containers() {
     let mut demo = Process::spawn("demo", &mut command);
     let status = demo.wait(Duration::from_secs(120));
     assert!(status.success(), "{}", demo.log_tail());
-    assert!(demo.log().contains("\nverified: "), "{}", demo.log_tail());
+    let log = demo.log();
+    assert!(log.contains("\nverified: "), "{log}");
+    let first = log.lines().find(|line| line.contains("samples/s")).unwrap();
+    let is_zero = |unit| first.contains(&format!(" 0 {unit}"));
+    assert_eq!(is_zero("samples/s"), is_zero("verified"), "{first}");
 }
 
 /// A control group that may use one and a half of the cores; it ends with the value.

@@ -20,6 +20,14 @@ pub(super) struct Figures {
 }
 
 impl Figures {
+    /// The first rates count from `start`.
+    pub(super) fn since(start: Instant) -> Self {
+        Self {
+            updated: Some(start),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn update(&mut self, sink: SinkReport, fleet: FleetReport, usage: Usage) {
         let before = self.updated.replace(Instant::now());
         let seconds = before.map_or(0.0, |before| before.elapsed().as_secs_f64());

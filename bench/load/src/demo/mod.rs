@@ -129,10 +129,10 @@ fn watch(
         engines.urls().join(" ")
     ))?;
     let mut display = Display::new(live);
-    let mut figures = Figures::default();
     let start = Instant::now();
+    let mut figures = Figures::since(start);
     let pause = Duration::from_secs(if live { 1 } else { 5 });
-    let mut next = start + pause;
+    let mut next = start + Duration::from_secs(1);
     while start.elapsed() < args.duration && !sys::signalled() {
         engines.check()?;
         std::thread::sleep(Duration::from_millis(50));
