@@ -15,6 +15,7 @@ use std::sync::Arc;
 /// # Panics
 /// If windows change the outcome, if a second scrape does not know the series of the first, or if
 /// the matcher refuses a line.
+#[inline]
 pub fn protobuf(data: &[u8]) {
     let Some((&choice, body)) = data.split_first() else {
         return;
@@ -66,6 +67,7 @@ pub fn protobuf(data: &[u8]) {
     }
 }
 
+#[inline]
 fn scrape(
     tables: &mut Tables,
     state: &mut TargetState,

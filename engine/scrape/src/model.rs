@@ -60,6 +60,7 @@ struct Pass {
 
 impl Model {
     /// A target that was never scraped.
+    #[inline]
     pub fn new(target: Arc<Target>, rules: Arc<ScrapeRules>) -> Self {
         Self {
             target,
@@ -74,6 +75,7 @@ impl Model {
     }
 
     /// Changes the rules, and clears the cache if they can change the series.
+    #[inline]
     pub fn set_rules(&mut self, rules: Arc<ScrapeRules>) {
         let same = SeriesRules::of(&self.rules) == SeriesRules::of(&rules)
             && self.rules.honor_timestamps == rules.honor_timestamps
@@ -87,6 +89,7 @@ impl Model {
     }
 
     /// A scrape without a body.
+    #[inline]
     pub fn fail(&mut self, failure: &Failure, report: &Report) -> Record {
         let body_bytes = match failure {
             Failure::BodySizeLimit { .. } => -1.0,
@@ -96,6 +99,7 @@ impl Model {
     }
 
     /// The target is gone.
+    #[inline]
     pub fn end_of_run(&mut self, timestamp_ms: i64) -> Option<Record> {
         if !std::mem::take(&mut self.reported) {
             return None;
@@ -109,6 +113,7 @@ impl Model {
     }
 
     /// A scrape with a body.
+    #[inline]
     pub fn scrape(&mut self, dialect: Dialect, body: &[u8], report: &Report) -> Record {
         if body.is_empty() {
             return self.nothing_seen(report, None, 0.0);
@@ -194,6 +199,7 @@ impl Model {
         record
     }
 
+    #[inline]
     fn sample(
         &self,
         pass: &mut Pass,
@@ -262,6 +268,7 @@ impl Model {
     }
 
     /// The final labels of a series; `None` if a rule drops it.
+    #[inline]
     fn relabelled(
         &self,
         dialect: Dialect,
@@ -313,6 +320,7 @@ impl Model {
         Ok(Some(labels.to_labels()))
     }
 
+    #[inline]
     fn nothing_seen(
         &mut self,
         report: &Report,
@@ -346,6 +354,7 @@ impl Model {
     }
 
     /// The series that were tracked and are not `now`.
+    #[inline]
     fn go_stale(&mut self, now: &BTreeSet<Labels>, timestamp_ms: i64) -> BTreeSet<Labels> {
         let automatic: BTreeSet<_> = self.automatic_labels().into_iter().collect();
         let mut stale: BTreeSet<_> = self.tracked.difference(now).cloned().collect();
@@ -362,6 +371,7 @@ impl Model {
         stale
     }
 
+    #[inline]
     fn automatic_labels(&self) -> Vec<Labels> {
         let count = if self.rules.extra_scrape_metrics {
             8
@@ -390,6 +400,7 @@ impl Model {
     }
 }
 
+#[inline]
 fn exemplar_of(pass: &mut Pass, series: Labels, exemplar: &Exemplar<'_>, timestamp_ms: i64) {
     let mut labels = exposition::exemplar_labels(exemplar.labels);
     labels.retain(|(_, value)| !value.is_empty());

@@ -42,7 +42,7 @@ impl MoveLog {
             if *at_ms > now_ms || *at_ms <= now_ms - KEPT_MS || is_known {
                 continue;
             }
-            let mut one = compare(before, after, |name| has_crashed(name, *at_ms));
+            let mut one = compare(before, after, &|name| has_crashed(name, *at_ms));
             one.at_ms = *at_ms;
             if one.nodes.is_empty() {
                 continue;
@@ -69,7 +69,7 @@ impl MoveLog {
 }
 
 /// Who changed, and in which respects.
-fn compare(before: &View, after: &View, has_crashed: impl Fn(&str) -> bool) -> MoveView {
+fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> MoveView {
     let stages = |view: &View| -> BTreeMap<Arc<str>, _> {
         let members = view.members().iter();
         members

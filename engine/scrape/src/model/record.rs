@@ -30,6 +30,7 @@ pub struct Record {
 
 impl Record {
     /// What `outcome` says of `target`. `None`: its blocks are damaged, or its parts don't fit.
+    #[inline]
     pub fn of(outcome: &Outcome, target: &Target) -> Option<Self> {
         let series = each(&outcome.layout.runs, target)?;
         if series.len() != outcome.values.len() || series.len() != outcome.layout.len as usize {
@@ -79,6 +80,7 @@ impl Record {
     }
 
     /// The same record as a receiver sees it: series and time to value, markers included.
+    #[inline]
     pub fn points(&self, timestamp_ms: i64) -> BTreeMap<(Labels, i64), u64> {
         let samples = self.samples.iter().map(|(l, v, t)| ((l.clone(), *t), *v));
         let stale = self
@@ -89,6 +91,7 @@ impl Record {
     }
 }
 
+#[inline]
 fn each(runs: &[Run], target: &Target) -> Option<Vec<Labels>> {
     let entries = runs
         .iter()
@@ -98,6 +101,7 @@ fn each(runs: &[Run], target: &Target) -> Option<Vec<Labels>> {
         .collect()
 }
 
+#[inline]
 fn kind_of(error: &ScrapeError) -> &'static str {
     match error {
         ScrapeError::Parse { .. } | ScrapeError::Protobuf { .. } => "parse",
