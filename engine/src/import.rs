@@ -65,7 +65,7 @@ pub fn send(endpoint: &Arc<Endpoint>, supply: &mut dyn Supply) -> Result<QueueSt
         .enable_all()
         .build()
         .map_err(ImportError::Start)?;
-    runtime.block_on(send_all(endpoint, supply))
+    task::block_on(&runtime, send_all(endpoint, supply))
 }
 
 async fn send_all(

@@ -58,7 +58,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         .map_err(|error| RunError::start("the control thread", &error))?;
     let network = Background::start("network");
     let network = network.map_err(|error| RunError::start("the network thread", &error))?;
-    let result = runtime.block_on(async {
+    let result = task::block_on(&runtime, async {
         let mut listeners = vec![listen(options.listen_address, &network)?];
         for address in &more.more_listen_addresses {
             listeners.push(listen(*address, &network)?);

@@ -1,6 +1,6 @@
 //! Tests that nodes find each other through a DNS server that goes down and changes its answers.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +92,7 @@ fn nodes_find_each_other_by_names() {
     let flags = ["--cluster.insecure", "--cluster.rejoin-interval=1s"];
     let mut nodes: Vec<Node> = (1..5)
         .map(|host| {
-            lan.set_resolver(host, IpAddr::V4(lan.address(SERVER)))
+            lan.set_resolver(host, lan.address(SERVER).into())
                 .expect("a host may have a resolver");
             let place = Place::Host(Arc::clone(&lan), host);
             let config = "scrape_configs: []\n";
@@ -109,7 +109,9 @@ fn nodes_find_each_other_by_names() {
     first.process().wait_for_log("a join address is not found");
     wait_members(&[first], 1);
 
-    // A service leads to a host and its port.
+    // A service leads to a host and its port, even if the first name server is silent.
+    let servers = [NOBODY.into(), address(SERVER).into()];
+    lan.set_resolvers(2, &servers).unwrap();
     let service = "_gossip._udp.peers.test,first.test,7946";
     server.start(dir.path(), &[(address(1), "first.test")], &[service]);
     second.start("dnssrv+_gossip._udp.peers.test");

@@ -130,9 +130,18 @@ impl Lan {
     /// # Errors
     /// If the file cannot be written.
     pub fn set_resolver(&self, host: usize, server: IpAddr) -> io::Result<()> {
+        self.set_resolvers(host, &[server])
+    }
+
+    /// As [`Self::set_resolver`], with several name servers.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn set_resolvers(&self, host: usize, servers: &[IpAddr]) -> io::Result<()> {
         let dir = self.etc(host);
         std::fs::create_dir_all(&dir)?;
-        let text = format!("nameserver {server}\noptions timeout:1 attempts:1\n");
+        let lines = servers.iter().map(|ip| format!("nameserver {ip}\n"));
+        let text = lines.collect::<String>() + "options timeout:1 attempts:1\n";
         std::fs::write(dir.join("resolv.conf"), text)
     }
 

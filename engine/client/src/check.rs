@@ -7,11 +7,12 @@ use crate::tokens::issuer::Machine;
 use crate::tokens::{azure, google, jwt};
 use ringscrape_model::cloud::AzureIdentity;
 use ringscrape_model::http_client::{Auth, Grant, HttpClientConfig, TlsConfig};
+use ringscrape_runtime::task;
 
 /// One message for each problem. Blocks on the disk; not to be called within a runtime.
 pub fn problems(config: &HttpClientConfig) -> Vec<String> {
     match tokio::runtime::Builder::new_current_thread().build() {
-        Ok(runtime) => runtime.block_on(find(config)),
+        Ok(runtime) => task::block_on(&runtime, find(config)),
         Err(error) => vec![format!("cannot look at its files: {error}")],
     }
 }

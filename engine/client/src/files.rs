@@ -1,6 +1,7 @@
 //! Takes the source of a value, and gives its current text, read at most once a second.
 
 use ringscrape_model::http_client::{Secret, Source};
+use ringscrape_runtime::task;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -52,7 +53,7 @@ impl Files {
             Some(reading) => reading.text.clone(),
             None => {
                 let (at, owned) = (Instant::now(), path.to_owned());
-                let text = tokio::task::spawn_blocking(move || read(&owned)).await;
+                let text = task::blocking(move || read(&owned)).await;
                 let text = text.unwrap_or_else(|error| Err(io::Error::other(error)));
                 let text = text.map_err(|error| error.to_string());
                 readings.push(Reading {

@@ -6,6 +6,7 @@ use crate::file;
 use crate::job::JobUpdate;
 use crate::manager::Discovery;
 use ringscrape_config::{ScrapeConfig, files_matching};
+use ringscrape_runtime::task;
 use ringscrape_target::JobTargets;
 use std::io;
 use std::path::PathBuf;
@@ -39,7 +40,7 @@ pub fn find_all_once(
         .enable_all()
         .build()?;
     let mut latest = vec![None::<JobUpdate>; jobs.len()];
-    let sources = runtime.block_on(async {
+    let sources = task::block_on(&runtime, async {
         let (sender, mut updates) = mpsc::channel(1);
         let mut discovery = Discovery::new(sender);
         discovery.apply(jobs);

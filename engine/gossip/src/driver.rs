@@ -50,7 +50,8 @@ impl Driver {
         let ended = match runtime {
             Ok(runtime) => {
                 let local = tokio::task::LocalSet::new();
-                let ended = local.block_on(&runtime, self.gossip_loop(sockets, messages));
+                let gossip = local.run_until(self.gossip_loop(sockets, messages));
+                let ended = task::block_on(&runtime, gossip);
                 // A look-up that hangs in the system's resolver must not keep the thread.
                 drop(local);
                 runtime.shutdown_background();

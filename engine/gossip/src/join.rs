@@ -1,8 +1,7 @@
 //! Takes `--cluster.join-addresses` and resolves them to socket addresses for each round of
 //! joining.
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::proto::rr::RData;
+use ringscrape_dns::Resolver;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -92,19 +91,11 @@ async fn look_up_one(address: &JoinAddress) -> Result<Vec<SocketAddr>, String> {
         JoinAddress::Ip(address) => Ok(vec![*address]),
         JoinAddress::Host(host, port) => look_up_host(host, *port).await,
         JoinAddress::Service(name) => {
-            let failed = |error: &dyn std::error::Error| format!("looking up {name}: {error}");
-            let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());
-            let resolver = resolver.map_err(|error| failed(&error))?;
-            let lookup = resolver.srv_lookup(name.as_str()).await;
-            let lookup = lookup.map_err(|error| failed(&error))?;
-            let services = lookup
-                .answers()
+            let services = Resolver::read()?.services(name).await;
+            let services = services.map_err(|error| format!("looking up {name}: {error}"))?;
+            let hosts = services
                 .iter()
-                .filter_map(|record| match &record.data {
-                    RData::SRV(service) => Some((service.target.to_utf8(), service.port)),
-                    _ => None,
-                });
-            let hosts = services.map(|(host, port)| async move { look_up_host(&host, port).await });
+                .map(|(host, port)| look_up_host(host, *port));
             let (mut addresses, mut errors) = (Vec::new(), Vec::new());
             for found in futures_util::future::join_all(hosts).await {
                 match found {

@@ -1,13 +1,8 @@
 //! Asks the name servers of `/etc/resolv.conf` for records and gives a target for each.
 
 use futures_util::future::join_all;
-use hickory_resolver::proto::op::{Edns, Message, Query, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use ringscrape_discovery::prelude::*;
-use std::io;
-use std::net::{IpAddr, SocketAddr};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use ringscrape_dns::{RData, RecordType, Resolver};
 
 pub(crate) static KIND: Kind = Kind {
     schema: Schema {
@@ -45,8 +40,6 @@ static FAILURES: Metric = Metric::counter(
 );
 
 const LOOKUPS_AT_ONCE: usize = 32;
-const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-const DATAGRAM_BYTES: u16 = 4096;
 
 async fn run(source: Source) {
     let mut by_name = vec![Vec::new(); source.texts("names").len()];
@@ -57,9 +50,7 @@ async fn run(source: Source) {
 
 /// Fails only if all names do. `by_name` keeps the last good targets of each.
 async fn list(source: &Source, by_name: &mut [Vec<Target>]) -> Result<Vec<Target>> {
-    let text = std::fs::read("/etc/resolv.conf")
-        .map_err(|cause| format!("cannot read /etc/resolv.conf: {cause}"))?;
-    let (resolver, _) = resolv_conf::Config::parse_with_errors(&text);
+    let resolver = Resolver::read()?;
     let mut results = Vec::new();
     for names in source.texts("names").chunks(LOOKUPS_AT_ONCE) {
         results.extend(join_all(names.iter().map(|name| look_up(source, &resolver, name))).await);
@@ -83,109 +74,16 @@ async fn list(source: &Source, by_name: &mut [Vec<Target>]) -> Result<Vec<Target
     Ok(by_name.concat())
 }
 
-/// The full names to try, in the order of resolver(3).
-fn candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
-    if name.ends_with('.') {
-        return vec![name.to_owned()];
-    }
-    let domains = resolver
-        .get_last_search_or_domain()
-        .map(|domain| domain.trim_matches('.'));
-    let mut names: Vec<String> = domains
-        .filter(|domain| !domain.is_empty())
-        .map(|domain| format!("{name}.{domain}."))
-        .collect();
-    let is_first = name.matches('.').count() >= resolver.ndots as usize;
-    names.insert(if is_first { 0 } else { names.len() }, format!("{name}."));
-    names
-}
-
-/// Takes the first candidate that exists, even if it has no records of this type.
-async fn look_up(
-    source: &Source,
-    resolver: &resolv_conf::Config,
-    name: &str,
-) -> Result<Vec<Target>> {
+async fn look_up(source: &Source, resolver: &Resolver, name: &str) -> Result<Vec<Target>> {
     let record_type = source.text("type").parse().unwrap_or(RecordType::SRV);
-    let mut outcome = Ok(Vec::new());
-    for candidate in candidates(resolver, name) {
-        match ask_any_server(resolver, &candidate, record_type).await {
-            Ok(None) => {}
-            Ok(Some(answer)) => {
-                let records = answer.answers.iter();
-                let mut targets: Vec<_> = records
-                    .filter_map(|record| target(name, &record.data, source.port()))
-                    .collect();
-                // Servers rotate their records, which must not look like a change.
-                targets.sort_by(|a, b| a.get("__address__").cmp(b.get("__address__")));
-                return Ok(targets);
-            }
-            Err(cause) => outcome = Err(format!("cannot look up {candidate}: {cause}").into()),
-        }
-    }
-    outcome
-}
-
-/// Gives `None` if the name does not exist.
-async fn ask_any_server(
-    resolver: &resolv_conf::Config,
-    name: &str,
-    record_type: RecordType,
-) -> Result<Option<Message>> {
-    let name = Name::from_ascii(name).map_err(|cause| cause.to_string())?;
-    let mut edns = Edns::new();
-    edns.set_max_payload(DATAGRAM_BYTES);
-    let mut query = Message::query();
-    query.metadata.recursion_desired = true;
-    query
-        .add_query(Query::query(name, record_type))
-        .set_edns(edns);
-    let mut causes = Vec::new();
-    for server in resolver.get_nameservers_or_local() {
-        let server = SocketAddr::new(IpAddr::from(server), 53);
-        let cause = match tokio::time::timeout(SERVER_TIMEOUT, exchange(server, &query)).await {
-            Ok(Ok(answer)) => match answer.metadata.response_code {
-                ResponseCode::NoError => return Ok(Some(answer)),
-                ResponseCode::NXDomain => return Ok(None),
-                code => code.to_string(),
-            },
-            Ok(Err(cause)) => cause.to_string(),
-            Err(_) => format!("no answer within {SERVER_TIMEOUT:?}"),
-        };
-        causes.push(format!("{server}: {cause}"));
-    }
-    Err(causes.join("; ").into())
-}
-
-/// Asks by UDP, and again by TCP if the answer is truncated.
-async fn exchange(server: SocketAddr, query: &Message) -> io::Result<Message> {
-    let sent = query.to_vec().map_err(io::Error::other)?;
-    let socket = UdpSocket::bind(if server.is_ipv4() {
-        "0.0.0.0:0"
-    } else {
-        "[::]:0"
-    })
-    .await?;
-    socket.connect(server).await?;
-    socket.send(&sent).await?;
-    let mut bytes = Vec::with_capacity(DATAGRAM_BYTES.into());
-    // A message begins with the id of its query.
-    while bytes.get(..2) != sent.get(..2) {
-        bytes.clear();
-        socket.recv_buf(&mut bytes).await?;
-    }
-    if let Ok(answer) = Message::from_vec(&bytes)
-        && !answer.metadata.truncation
-    {
-        return Ok(answer);
-    }
-    let mut stream = TcpStream::connect(server).await?;
-    stream
-        .write_all(&[&(sent.len() as u16).to_be_bytes(), &sent[..]].concat())
-        .await?;
-    bytes.resize(stream.read_u16().await?.into(), 0);
-    stream.read_exact(&mut bytes).await?;
-    Message::from_vec(&bytes).map_err(io::Error::other)
+    let records = resolver.records(name, record_type).await?;
+    let mut targets: Vec<_> = records
+        .iter()
+        .filter_map(|record| target(name, record, source.port()))
+        .collect();
+    // Servers rotate their records, which must not look like a change.
+    targets.sort_by(|a, b| a.get("__address__").cmp(b.get("__address__")));
+    Ok(targets)
 }
 
 fn target(name: &str, record: &RData, mut port: u64) -> Option<Target> {
@@ -212,20 +110,8 @@ fn target(name: &str, record: &RData, mut port: u64) -> Option<Target> {
 
 #[cfg(test)]
 mod tests {
-    use super::candidates;
     use crate::real_servers::{isolated, shell};
     use crate::testing::*;
-
-    #[test]
-    fn search_domains_come_first_for_names_with_few_dots() {
-        let resolver = resolv_conf::Config::parse("search x y.\noptions ndots:2").unwrap();
-        assert_eq!(candidates(&resolver, "a.b"), ["a.b.x.", "a.b.y.", "a.b."]);
-        assert_eq!(
-            candidates(&resolver, "a.b.c"),
-            ["a.b.c.", "a.b.c.x.", "a.b.c.y."]
-        );
-        assert_eq!(candidates(&resolver, "a."), ["a."]);
-    }
 
     /// The first server has no records and refuses every question.
     const DNSMASQ: &str = "

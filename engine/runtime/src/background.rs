@@ -22,7 +22,7 @@ impl Background {
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
-            let _ = runtime.block_on(stopped);
+            let _ = crate::task::block_on(&runtime, stopped);
             runtime.shutdown_background();
         })?;
         Ok(Self {

@@ -1,33 +1,56 @@
-//! Starts tasks of the control plane.
+//! Takes futures and blocking work, and runs them on tokio.
+//!
+//! tokio's task code is large and is compiled for each type of task in each crate that starts one.
+//! These functions erase the type, so that it is compiled once, here.
 
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+/// A task that stays on its thread.
+pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
+
 /// As `tokio::spawn`, for a task whose result nobody takes.
-///
-/// Boxing gives all tasks one type, so that tokio's task code is compiled only once.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task);
-    tokio::spawn(task)
+    fn erased(task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
+        tokio::spawn(task)
+    }
+    erased(Box::pin(task))
 }
 
 /// As `tokio::task::spawn_local`, for a task whose result nobody takes.
 pub fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
-    let task: Pin<Box<dyn Future<Output = ()>>> = Box::pin(task);
-    tokio::task::spawn_local(task)
+    fn erased(task: LocalTask) -> JoinHandle<()> {
+        tokio::task::spawn_local(task)
+    }
+    erased(Box::pin(task))
 }
 
-/// Like `tokio::task::spawn_blocking`, boxed as in [`spawn`]. The receiver fails if `work` panics.
+/// As `tokio::task::spawn_blocking`. The receiver fails if `work` panics.
 pub fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> oneshot::Receiver<T> {
+    fn erased(work: Box<dyn FnOnce() + Send>) {
+        tokio::task::spawn_blocking(work);
+    }
     let (answer, result) = oneshot::channel();
-    let work: Box<dyn FnOnce() + Send> = Box::new(move || {
+    erased(Box::new(move || {
         // The caller may have dropped the receiver.
         let _ = answer.send(work());
-    });
-    tokio::task::spawn_blocking(work);
+    }));
     result
+}
+
+/// As `Runtime::block_on`.
+pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
+    fn erased(runtime: &Runtime, future: Pin<&mut dyn Future<Output = ()>>) {
+        runtime.block_on(future);
+    }
+    // The block below would hold a large future twice on the stack.
+    let future = Box::pin(future);
+    let mut output = None;
+    erased(runtime, pin!(async { output = Some(future.await) }));
+    output.expect("BUG: block_on returns when its future has ended")
 }

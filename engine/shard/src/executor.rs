@@ -4,6 +4,8 @@
 //! The functions here serve the task that calls them, on whichever of the two it runs.
 
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use ringscrape_runtime::task::{self, LocalTask};
+use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -135,7 +137,8 @@ pub(crate) fn start<F: Future<Output = ()> + 'static>(
                 if let Some(core) = core {
                     pin_to(core);
                 }
-                tokio::task::LocalSet::new().block_on(&runtime, async move { main().await });
+                let tasks = tokio::task::LocalSet::new();
+                task::block_on(&runtime, tasks.run_until(async move { main().await }));
             };
             let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
             Ok(Thread::Epoll(thread.map_err(|error| error.to_string())?))
@@ -242,8 +245,10 @@ impl Task {
 
 /// Starts a task on this thread.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> Task {
+    // Boxed, so that glommio's task code is compiled once.
+    let task: LocalTask = Box::pin(task);
     match is_on_tokio() {
-        true => Task::Epoll(tokio::task::spawn_local(task)),
+        true => Task::Epoll(task::spawn_local(task)),
         false => Task::Uring(glommio::spawn_local(task)),
     }
 }
@@ -271,6 +276,14 @@ pub(crate) async fn sleep(time: Duration) {
 /// # Panics
 /// If `work` does.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = blocking_erased(Box::new(move || Box::new(work()))).await;
+    *done.downcast().expect("BUG: the result is that of `work`")
+}
+
+type AnyResult = Box<dyn Any + Send>;
+
+/// Not generic, so that the task code of both executors is compiled once.
+async fn blocking_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     if !is_on_tokio() {
         return glommio::executor().spawn_blocking(work).await;
     }

@@ -9,6 +9,7 @@ pub(crate) mod registry;
 pub(crate) mod store;
 
 use ringscrape_model::http_client::{HttpClientConfig, Secret, Source};
+use ringscrape_runtime::task;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ fn inline(text: String) -> Option<Source> {
 }
 
 pub(crate) async fn read_file(path: &std::path::Path) -> Result<String, String> {
-    let text = tokio::fs::read_to_string(path).await;
+    let owned = path.to_owned();
+    let text = task::blocking(move || std::fs::read_to_string(owned)).await;
+    let text = text.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
     text.map_err(|cause| format!("cannot read {}: {cause}", path.display()))
 }

@@ -8,6 +8,7 @@ const ROOMS: &[&str] = &[
     "cluster",
     "model",
     "runtime",
+    "dns",
     "client",
     "config",
     "target",

@@ -1,0 +1,174 @@
+//! Takes a name, and gives its records as the name servers of `/etc/resolv.conf` know them.
+
+mod query;
+
+pub use hickory_proto::rr::{RData, RecordType};
+
+use futures_util::future::select_ok;
+use std::net::SocketAddr;
+
+/// A datagram of this size fits into the smallest packet of IPv6.
+const UNFRAGMENTED_BYTES: u16 = 1232;
+
+/// The name servers and search domains of the system.
+#[derive(Debug)]
+pub struct Resolver(resolv_conf::Config);
+
+impl Resolver {
+    /// Reads `/etc/resolv.conf`, skipping lines that it does not understand.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read() -> Result<Self, String> {
+        let text = std::fs::read("/etc/resolv.conf")
+            .map_err(|cause| format!("cannot read /etc/resolv.conf: {cause}"))?;
+        Ok(Self(resolv_conf::Config::parse_with_errors(&text).0))
+    }
+
+    /// Looks up as Prometheus does: the servers are asked in order, and the first full name that
+    /// exists counts, even if it has no records of this type.
+    ///
+    /// # Errors
+    /// No full name is known to exist, and for one of them no server answered.
+    pub async fn records(&self, name: &str, kind: RecordType) -> Result<Vec<RData>, String> {
+        let mut outcome = Ok(Vec::new());
+        for candidate in candidates(&self.0, name) {
+            match self.ask_in_order(&candidate, kind).await {
+                Ok(None) => {}
+                Ok(Some(records)) => return Ok(records),
+                Err(cause) => outcome = Err(format!("cannot look up {candidate}: {cause}")),
+            }
+        }
+        outcome
+    }
+
+    /// The hosts and ports of a name's SRV records. All servers are asked at once and the first
+    /// to give records wins, so that a silent one causes no delay.
+    ///
+    /// # Errors
+    /// No server gives such records.
+    pub async fn services(&self, name: &str) -> Result<Vec<(String, u16)>, String> {
+        let names = service_candidates(&self.0, name);
+        let search = |server| Box::pin(self.services_at(server, &names));
+        let (services, _) = select_ok(self.servers().into_iter().map(search)).await?;
+        Ok(services)
+    }
+
+    /// Never empty: without a `nameserver` line, the local host is asked.
+    fn servers(&self) -> Vec<SocketAddr> {
+        let servers = self.0.get_nameservers_or_local().into_iter();
+        servers.map(|ip| SocketAddr::new(ip.into(), 53)).collect()
+    }
+
+    async fn ask_in_order(&self, name: &str, kind: RecordType) -> query::Answer {
+        let mut causes = Vec::new();
+        for server in self.servers() {
+            match query::ask(server, name, kind, Some(query::DATAGRAM_BYTES)).await {
+                Ok(records) => return Ok(records),
+                Err(cause) => causes.push(cause),
+            }
+        }
+        Err(causes.join("; "))
+    }
+
+    /// The SRV records of the first of `names` that has any.
+    async fn services_at(
+        &self,
+        server: SocketAddr,
+        names: &[String],
+    ) -> Result<Vec<(String, u16)>, String> {
+        let edns_bytes = self.0.edns0.then_some(UNFRAGMENTED_BYTES);
+        let mut error = format!("{server}: no SRV records");
+        for name in names {
+            let mut services = Vec::new();
+            match query::ask(server, name, RecordType::SRV, edns_bytes).await {
+                Ok(records) => services.extend(records.iter().flatten().filter_map(service)),
+                Err(cause) => error = cause,
+            }
+            if !services.is_empty() {
+                return Ok(services);
+            }
+        }
+        Err(error)
+    }
+}
+
+fn service(record: &RData) -> Option<(String, u16)> {
+    match record {
+        RData::SRV(service) => Some((service.target.to_ascii(), service.port)),
+        _ => None,
+    }
+}
+
+/// As [`candidates`], and last the name in the host's own domain.
+fn service_candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
+    let mut names = candidates(resolver, name);
+    let domain = resolver
+        .get_system_domain()
+        .filter(|_| !name.ends_with('.'));
+    let own = domain.map(|domain| format!("{name}.{}.", domain.trim_matches('.')));
+    names.extend(own.filter(|own| !names.contains(own)));
+    names
+}
+
+/// The full names to try, by `search` and `ndots`.
+fn candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
+    if name.ends_with('.') {
+        return vec![name.to_owned()];
+    }
+    let domains = resolver
+        .get_last_search_or_domain()
+        .map(|domain| domain.trim_matches('.'));
+    let mut names: Vec<String> = domains
+        .filter(|domain| !domain.is_empty())
+        .map(|domain| format!("{name}.{domain}."))
+        .collect();
+    let is_first = name.matches('.').count() >= resolver.ndots as usize;
+    names.insert(if is_first { 0 } else { names.len() }, format!("{name}."));
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_domains_come_first_for_names_with_few_dots() {
+        let resolver = resolv_conf::Config::parse("search x y.\noptions ndots:2").unwrap();
+        assert_eq!(candidates(&resolver, "a.b"), ["a.b.x.", "a.b.y.", "a.b."]);
+        assert_eq!(
+            candidates(&resolver, "a.b.c"),
+            ["a.b.c.", "a.b.c.x.", "a.b.c.y."]
+        );
+        assert_eq!(candidates(&resolver, "a."), ["a."]);
+    }
+
+    #[test]
+    fn services_are_also_searched_in_the_own_domain() {
+        let resolver = resolv_conf::Config::parse("domain own\nsearch x").unwrap();
+        assert_eq!(service_candidates(&resolver, "a"), ["a.x.", "a.", "a.own."]);
+        assert_eq!(service_candidates(&resolver, "a."), ["a."]);
+    }
+
+    #[tokio::test]
+    async fn services_are_asked_with_edns_only_if_configured() {
+        for (text, expected) in [("", None), ("options edns0", Some(1232))] {
+            let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let address = server.local_addr().unwrap();
+            let resolver = Resolver(resolv_conf::Config::parse(text).unwrap());
+            let (names, mut bytes) = (["a.test.".to_owned()], Vec::with_capacity(512));
+            tokio::select! {
+                ended = resolver.services_at(address, &names) => panic!("{ended:?}"),
+                _ = server.recv_buf_from(&mut bytes) => {}
+            }
+            let query = hickory_proto::op::Message::from_vec(&bytes).unwrap();
+            assert_eq!(query.edns.map(|edns| edns.max_payload()), expected);
+        }
+    }
+
+    #[test]
+    fn an_empty_file_means_the_local_server() {
+        let servers = Resolver(resolv_conf::Config::parse("").unwrap()).servers();
+        assert_eq!(servers[0].to_string(), "127.0.0.1:53");
+    }
+}
