@@ -59,6 +59,9 @@ fn pages_at_10_000_targets_do_not_stall_scraping() {
     for (node, width) in nodes.iter().zip([1_000, 400]) {
         browser.open(&format!("http://{}/", node.web), width);
         click_through(&mut browser);
+        let link = format!("http://{}/targets?search=node-001234", node.web);
+        browser.open(&link, width);
+        browser.expect(&["1–1 of 1 ", "node-001234"]);
     }
     assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
     // Last, since the browser complains of the 404 by which the API says so.

@@ -88,7 +88,11 @@ fn etcd_that_fails_stops_nothing_and_all_nodes_converge() {
         |node: &Node, job| node.send("PUT", "/agent/api/v1/config/a", &if_match, &text(job));
     update(&nodes[2], "b").expect(200);
     update(&nodes[1], "c").expect(412);
-    let mut last = wait_applied(&nodes, SOON, "a", first);
+    let second = wait_applied(&nodes, SOON, "a", first);
+    let batch = ["a", "c"].map(|name| (name.to_owned(), text(&format!("batch-{name}"))));
+    nodes[1].put_all(&batch).expect(200);
+    let mut last = wait_applied(&nodes, SOON, "a", second);
+    wait_applied(&nodes, SOON, "c", 0);
 
     etcd.kill();
     assert_eq!(nodes[0].put("a", &text("d")).status / 100, 5);
@@ -123,7 +127,7 @@ fn etcd_that_fails_stops_nothing_and_all_nodes_converge() {
             .iter()
             .all(|node| node.revisions() == nodes[0].revisions())
     });
-    assert_eq!(node::wait_converged(&nodes).len(), CONFIGS + 1);
+    assert_eq!(node::wait_converged(&nodes).len(), CONFIGS + 2);
     // The unchanged configurations were not disturbed.
     assert_eq!(fleet.missed_and_doubled(), (missed, 0));
 }

@@ -47,11 +47,20 @@ pub(crate) struct Connector {
     pub(crate) unix_socket: Option<PathBuf>,
 }
 
+/// An IPv6 address keeps its brackets.
+fn host_and_port(origin: &Uri) -> (&str, u16) {
+    let default_port = match origin.scheme_str() {
+        Some("https") => 443,
+        _ => 80,
+    };
+    let host = origin.host().unwrap_or_default();
+    (host, origin.port_u16().unwrap_or(default_port))
+}
+
 impl Connector {
     async fn connect(self, origin: Uri) -> Result<Stream, String> {
         let is_https = origin.scheme_str() == Some("https");
-        let host = origin.host().unwrap_or_default();
-        let port = origin.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let (host, port) = host_and_port(&origin);
         let (mut is_proxied, mut is_http2) = (false, false);
         let mut io = match self.proxies.choose(is_https, host, port) {
             None => self.direct(host, port).await?,
@@ -298,6 +307,17 @@ impl Write for Stream {
 mod tests {
     use super::*;
     use std::collections::HashSet;
+
+    #[test]
+    fn a_url_without_a_port_has_that_of_its_scheme() {
+        for (url, expected) in [
+            ("http://[::1]/prefix", ("[::1]", 80)),
+            ("https://a.test", ("a.test", 443)),
+            ("https://[::1]:80", ("[::1]", 80)),
+        ] {
+            assert_eq!(host_and_port(&url.parse().unwrap()), expected);
+        }
+    }
 
     #[test]
     fn with_round_robin_dns_each_address_comes_first_at_times() {

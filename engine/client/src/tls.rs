@@ -157,3 +157,24 @@ fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCert
     }
     Ok(Arc::new(pair.into()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rustls::RootCertStore;
+    use std::net::Ipv6Addr;
+
+    #[test]
+    fn an_ipv6_host_is_verified_by_its_address() {
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let tls = Tls {
+            config: Arc::new(config),
+            server_name: None,
+        };
+        assert_eq!(tls.name_for("[::1]"), Ok(Ipv6Addr::LOCALHOST.into()));
+    }
+}

@@ -7,7 +7,7 @@ use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::format::FRAMES_START;
 use ringscrape_wal::log::LogOptions;
 use ringscrape_wal::reader::LogReader;
-use ringscrape_wal::recovery::{last_scrapes, recover, samples_between};
+use ringscrape_wal::recovery::{last_scrapes, next_segment, recover, samples_between};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::{MemoryStorage, Storage};
 use ringscrape_wal::tail::Entry;
@@ -109,6 +109,30 @@ fn a_file_torn_within_its_header_is_removed() {
         assert_eq!(kinds, [DamageKind::TornTail]);
         assert!(storage.list(dir()).unwrap().is_empty());
     }
+}
+
+#[test]
+fn a_file_with_a_damaged_header_is_quarantined_unchanged() {
+    let mut bytes = bench(&steps(3, &[1]), false).file(1);
+    // Both copies of the header.
+    bytes[3] ^= 1;
+    bytes[67] ^= 1;
+    let (_, kinds, storage) = recovered(bytes.clone());
+    assert_eq!(kinds, [DamageKind::SegmentHeader]);
+    let moved = dir().join("quarantine/00000000000000000001.wal");
+    assert_eq!(storage.get(&moved), Some(bytes));
+}
+
+#[test]
+fn a_file_of_a_newer_version_stays_unchanged_and_keeps_its_number() {
+    let mut bytes = bench(&steps(3, &[1]), false).file(1);
+    bytes[8] = 3;
+    let checksum = crc32c::crc32c(&bytes[..60]);
+    bytes[60..64].copy_from_slice(&checksum.to_le_bytes());
+    let (_, kinds, storage) = recovered(bytes.clone());
+    assert_eq!(kinds, [DamageKind::Version]);
+    assert_eq!(storage.get(&segment_path(1)), Some(bytes));
+    assert_eq!(next_segment(&storage, dir()).unwrap(), 2);
 }
 
 #[test]

@@ -4,6 +4,33 @@ use super::network::{DETECTION_MS, Network, desired};
 use crate::state::Event;
 
 #[test]
+fn a_crash_is_taken_over_while_a_third_of_the_packets_is_lost() {
+    for seed in 0..5 {
+        let mut network = Network::cluster(seed, 4);
+        network.lost_percent = 33;
+        let killed_ms = network.time_ms;
+        network.kill(2);
+        network.run(DETECTION_MS + 1_000);
+        assert_eq!(network.active(), [0, 1, 3]);
+        let taken_over_ms = network.time_ms;
+        network.run(10_000);
+        let (missed, double) = network.missed_and_double(killed_ms);
+        assert!(missed > 0);
+        assert_eq!(double, 0);
+        assert_eq!(network.missed_and_double(taken_over_ms), (0, 0));
+
+        network.restart(2);
+        network.set_desired(2, desired(1, 7));
+        network.run(1_000);
+        network.join_round_over(2);
+        network.run(20_000);
+        assert_eq!(network.active(), [0, 1, 2, 3]);
+        assert_eq!(network.missed_and_double(taken_over_ms), (0, 0));
+        assert!(network.deaths(2).is_empty());
+    }
+}
+
+#[test]
 fn of_two_nodes_either_takes_over() {
     let mut network = Network::cluster(1, 2);
     network.kill(0);

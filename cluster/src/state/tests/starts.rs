@@ -2,7 +2,7 @@
 
 use super::network::{Network, desired};
 use crate::state::snapshot::MemberStatus;
-use crate::state::{Death, Delta, Event, MemberState};
+use crate::state::{Death, Delta, Event, MemberState, Refusal};
 
 #[test]
 fn a_single_node_scrapes_at_once() {
@@ -81,6 +81,24 @@ fn clusters_that_were_founded_apart_become_one() {
         }
         assert_eq!(network.digests().len(), 1);
     }
+}
+
+#[test]
+fn a_node_that_is_refused_for_its_name_and_dies_disturbs_no_slot() {
+    let mut network = Network::cluster(1, 3);
+    let from_ms = network.time_ms;
+    let second = network.start("n1", 0, &[0]);
+    network.set_desired(second, desired(1, 7));
+    network.run(1_000);
+    network.join_round_over(second);
+    network.run(10_000);
+    let refused = |event: &Event| matches!(event, Event::Refused(Refusal::DuplicateName { .. }));
+    assert!(network.has_event(second, refused));
+    network.kill(second);
+    network.run(10_000);
+    assert_eq!(network.active(), [0, 1, 2]);
+    assert!((0..3).all(|index| network.deaths(index).is_empty()));
+    assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
 /// The same name at another address is no other node if the former address does not answer.

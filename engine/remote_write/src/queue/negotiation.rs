@@ -283,6 +283,32 @@ mod tests {
     }
 
     #[test]
+    fn a_passing_500_does_not_end_the_second_version() {
+        use Message::{V1, V2};
+        // Codes, and whether they say what was written; the message that follows each.
+        for (answers, messages) in [
+            (
+                &[(500, false), (204, false), (204, true)][..],
+                &[V1, V2, V2][..],
+            ),
+            (&[(204, true), (500, false), (500, false)], &[V2, V2, V2]),
+            // It fails on each 2.0 message and takes 1.0.
+            (
+                &[(500, false), (204, false), (500, false), (204, false)],
+                &[V1, V2, V1, V1],
+            ),
+        ] {
+            let mut offer = offer(ProtobufMessage::Version2, CompressionChoice::Auto);
+            let mut sent = Vec::new();
+            for (code, says) in answers {
+                offer.answered(offer.form(), &status(*code, *says));
+                sent.push(offer.form().message);
+            }
+            assert_eq!(sent, messages, "{answers:?}");
+        }
+    }
+
+    #[test]
     fn second_version_is_given_up_when_the_receiver_does_not_know_it() {
         use Verdict::{Content, FallBackToV1};
         // Codes, and whether they say what was written; what the last one says.
