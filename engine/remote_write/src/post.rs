@@ -24,6 +24,7 @@ use http::header::{
 use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::settings::Endpoint;
 use std::collections::{HashMap, VecDeque};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
@@ -194,7 +195,16 @@ impl Poster {
     ///
     /// `shards[i]` receives the results of shard `i`. Requests beyond the limit of `pace` wait here
     /// in order. After cancellation it is unknown whether the requests in flight arrived.
-    pub async fn run(
+    // Boxed, so that it is compiled here, with the optimisation of the data plane.
+    pub fn run(
+        self,
+        requests: mpsc::Receiver<ShardRequest>,
+        shards: Vec<mpsc::UnboundedSender<PosterReply>>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.post_all(requests, shards))
+    }
+
+    async fn post_all(
         self,
         mut requests: mpsc::Receiver<ShardRequest>,
         shards: Vec<mpsc::UnboundedSender<PosterReply>>,

@@ -75,7 +75,8 @@ pub struct Wheel {
     lists: Box<[List]>,
     /// Per level, a bit for each slot that holds a timer.
     occupied: [u64; LEVELS],
-    /// The cached result of [`Wheel::next_deadline`].
+    /// The cached result of [`Wheel::next_deadline`]. Changes to later timers keep it: each scrape
+    /// sets and cancels some, and a search may walk a long list.
     found_ms: Cell<Option<u64>>,
 }
 
@@ -157,7 +158,7 @@ impl Wheel {
     /// back.
     pub fn advance(&mut self, now_ms: u64, due: &mut Vec<Due>) {
         let now_ms = now_ms.max(self.now_ms);
-        self.found_ms.set(None);
+        self.forget_found_up_to(now_ms);
         while let Some((level, slot, start_ms)) = self.next_slot() {
             if start_ms > now_ms {
                 break;
@@ -214,6 +215,12 @@ impl Wheel {
         Some(start_ms)
     }
 
+    /// Drops the cached deadline unless it is later than `time_ms`.
+    fn forget_found_up_to(&mut self, time_ms: u64) {
+        let found_ms = self.found_ms.get_mut();
+        found_ms.take_if(|found_ms| *found_ms <= time_ms);
+    }
+
     /// The first occupied slot: level, slot and the time when it begins.
     fn next_slot(&self) -> Option<(usize, usize, u64)> {
         // Timers of a lower level are due before all timers of higher levels.
@@ -227,8 +234,9 @@ impl Wheel {
 
     /// Puts a node in the list where its deadline belongs now.
     fn link(&mut self, index: u32) {
-        self.found_ms.set(None);
         let deadline_ms = self.nodes[index as usize].deadline_ms.max(self.now_ms);
+        let found_ms = self.found_ms.get_mut();
+        *found_ms = found_ms.map(|found_ms| found_ms.min(deadline_ms));
         let differing = (deadline_ms ^ self.now_ms) | 1;
         let level = ((u64::BITS - 1 - differing.leading_zeros()) / LEVEL_BITS) as usize;
         let slot = (deadline_ms >> (level as u32 * LEVEL_BITS)) as usize % SLOTS;
@@ -246,8 +254,8 @@ impl Wheel {
     }
 
     fn unlink(&mut self, index: u32) {
-        self.found_ms.set(None);
         let node = self.nodes[index as usize];
+        self.forget_found_up_to(node.deadline_ms);
         let list = usize::from(node.list);
         match node.previous {
             NONE => self.lists[list].first = node.next,
@@ -259,6 +267,7 @@ impl Wheel {
         }
         if self.lists[list].first == NONE {
             self.occupied[list / SLOTS] &= !(1 << (list % SLOTS));
+            self.found_ms.set(None);
         }
     }
 
@@ -416,6 +425,25 @@ mod tests {
         assert!(wheel.cancel(second));
         assert!(!wheel.cancel(second));
         assert!(wheel.is_empty());
+    }
+
+    #[test]
+    fn the_next_deadline_follows_changes_beside_a_list_too_long_to_scan() {
+        let mut wheel = Wheel::new(0);
+        let many: Vec<_> = (0..=SCAN_MAX).map(|_| wheel.set(0, 5_000)).collect();
+        assert_eq!(
+            wheel.next_deadline(),
+            Some(4_096),
+            "the start of their slot"
+        );
+        let early = wheel.set(1, 100);
+        assert_eq!(wheel.next_deadline(), Some(100));
+        wheel.cancel(early);
+        assert_eq!(wheel.next_deadline(), Some(4_096));
+        for timer in many {
+            wheel.cancel(timer);
+        }
+        assert_eq!(wheel.next_deadline(), None);
     }
 
     #[test]
