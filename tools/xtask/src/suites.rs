@@ -58,7 +58,8 @@ impl Built {
 pub(crate) struct Suite {
     package: String,
     version: String,
-    /// `wal all`: the package, without the prefix that most share, and the target.
+    /// `wal all`, `wal lib`: the package, without the prefix that most share, and the target or
+    /// its kind.
     pub(crate) name: String,
     manifest: PathBuf,
     program: PathBuf,
@@ -73,19 +74,20 @@ impl Suite {
         let folder = place.rsplit('/').next().unwrap_or_default();
         let (package, version) = id.split_once('@').unwrap_or((folder, id));
         let target = message["target"]["name"].as_str()?;
+        let kind = message["target"]["kind"][0].as_str()?;
         let short = package.strip_prefix("ringscrape-").unwrap_or(package);
         let is_own = target.replace('_', "-") == package;
         Some(Self {
             name: match (package, is_own) {
                 (DRIVING, false) => target.to_owned(),
-                (_, true) => short.to_owned(),
+                (_, true) => format!("{short} {kind}"),
                 (_, false) => format!("{short} {target}"),
             },
             package: package.to_owned(),
             version: version.to_owned(),
             manifest: message["manifest_path"].as_str()?.into(),
             program,
-            is_bench: message["target"]["kind"][0] == "bench",
+            is_bench: kind == "bench",
         })
     }
 
@@ -249,14 +251,20 @@ mod tests {
 
     #[test]
     fn suites_are_named_by_package_and_target() {
-        let of = |id: &str, target: &str| {
+        for (id, target, kind, name) in [
+            ("tests#ringscrape-tests@0.1.0", "crash", "test", "crash"),
+            ("wal#ringscrape-wal@0.1.0", "all", "test", "wal all"),
+            (
+                "wal#ringscrape-wal@0.1.0",
+                "ringscrape_wal",
+                "lib",
+                "wal lib",
+            ),
+            ("tools/xtask#0.1.0", "xtask", "bin", "xtask bin"),
+        ] {
             let id = format!("path+file:///root/{id}");
-            suite(&id, target, "test").name
-        };
-        assert_eq!(of("tests#ringscrape-tests@0.1.0", "crash"), "crash");
-        assert_eq!(of("wal#ringscrape-wal@0.1.0", "all"), "wal all");
-        assert_eq!(of("wal#ringscrape-wal@0.1.0", "ringscrape_wal"), "wal");
-        assert_eq!(of("tools/xtask#0.1.0", "xtask"), "xtask");
+            assert_eq!(suite(&id, target, kind).name, name);
+        }
     }
 
     #[test]
