@@ -50,8 +50,8 @@ use reconcile::Changed;
 use relabelling::Relabelling;
 use reloading::{Loaded, Reloader};
 use ringscrape_runtime::background::Background;
+use ringscrape_shard::clock;
 use ringscrape_shard::mailbox::ToShard;
-use ringscrape_shard::{ShardThread, clock};
 use routes::Routes;
 pub(crate) use service::Service;
 use service::StoreUpdate;
@@ -182,7 +182,6 @@ impl Control {
         let api = self.more.mount.apply(api);
         let servers: Vec<_> = {
             let _on_network = self.network.enter();
-            task::spawn(ShardThread::keep_awake(self.shards.threads()));
             let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
             let followed = task::spawn(self.sites.clone().follow());
             listeners.into_iter().map(serve).chain([followed]).collect()

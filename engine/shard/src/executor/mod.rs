@@ -3,6 +3,9 @@
 //!
 //! The functions here serve the task that calls them, on whichever of the two it runs.
 
+mod awake;
+
+use awake::MainTask;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use ringscrape_runtime::task::{self, LocalTask};
 use std::any::Any;
@@ -146,15 +149,15 @@ pub(crate) fn start<F: Future<Output = ()> + 'static>(
     }
 }
 
-/// Works around a bug of glommio 0.9 (`run_task_queues`). An executor that is descheduled for
-/// `PREEMPT` before its first task considers itself idle and sleeps forever. So this starts further
-/// executors until one of them takes `main`.
+/// The sleep that `awake` describes can also come before the first poll, when there is no waker to
+/// end it. So this starts further executors until one of them takes `main`.
 fn start_glommio<F: Future<Output = ()> + 'static>(
     name: &str,
     core: Option<usize>,
     main: impl FnOnce() -> F + Send + 'static,
 ) -> Result<Thread, String> {
-    let main = Arc::new(Mutex::new(Some(main)));
+    let task = MainTask::watched()?;
+    let main = Arc::new(Mutex::new(Some((task, main))));
     let (started, starts) = mpsc::channel();
     let mut threads = Vec::new();
     while threads.len() < STARTS_MAX {
@@ -174,8 +177,8 @@ fn start_glommio<F: Future<Output = ()> + 'static>(
                 let main = mine.lock().ok().and_then(|mut main| main.take());
                 start.has_begun = main.is_some();
                 drop(start);
-                if let Some(main) = main {
-                    main().await;
+                if let Some((task, main)) = main {
+                    task.run(main()).await;
                 }
             });
         threads.push(thread.map_err(|error| error.to_string())?);
@@ -300,6 +303,7 @@ mod tests {
     use super::*;
     use std::cell::Cell;
     use std::rc::Rc;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     #[test]
     fn tasks_run_beside_each_other_on_both() {
@@ -328,5 +332,41 @@ mod tests {
             assert_eq!(ended.recv_timeout(Duration::from_secs(20)), Ok(1), "{io:?}");
             thread.join();
         }
+    }
+
+    /// Holds up the interrupted thread, as a kernel does that has something else to run.
+    extern "C" fn deschedule(_signal: libc::c_int) {
+        std::thread::sleep(2 * PREEMPT);
+    }
+
+    #[test]
+    fn glommio_goes_on_wherever_it_is_descheduled() {
+        if let Some(reason) = uring_refused() {
+            return eprintln!("skipped: {reason}");
+        }
+        let (turn, turns) = mpsc::sync_channel(1);
+        let stop = Arc::new(AtomicBool::new(false));
+        let is_stopped = stop.clone();
+        let main = move || async move {
+            while !is_stopped.load(Relaxed) {
+                // SAFETY: the call has no preconditions.
+                let _is_full = turn.try_send(unsafe { libc::pthread_self() });
+                sleep(Duration::from_micros(20)).await;
+            }
+        };
+        // SAFETY: the handler only sleeps, and no other test uses this signal.
+        unsafe { libc::signal(libc::SIGUSR1, deschedule as *const () as libc::sighandler_t) };
+        let thread = start(Io::Uring, "test", None, main).expect("a thread");
+        let next_turn = || turns.recv_timeout(Duration::from_secs(60)).expect("a turn");
+        for round in 0..100 {
+            // The first turns may be from before the signal.
+            let id = [next_turn(), next_turn(), next_turn()][0];
+            // Each round interrupts another part of the executor's loop.
+            std::thread::sleep(Duration::from_micros(round));
+            // SAFETY: the thread runs until `stop` is set.
+            assert_eq!(unsafe { libc::pthread_kill(id, libc::SIGUSR1) }, 0);
+        }
+        stop.store(true, Relaxed);
+        thread.join();
     }
 }
