@@ -12,6 +12,8 @@ pub(crate) struct Counts {
     pub(crate) took: Vec<(String, Duration)>,
     /// Failures that the current program has named.
     named: usize,
+    /// Tests that were reported as slow and have not ended since.
+    unfinished: Vec<String>,
 }
 
 impl Counts {
@@ -22,6 +24,7 @@ impl Counts {
             .and_then(|line| line.rsplit_once(" ... "))
         {
             let (result, time) = result.split_once(" <").unwrap_or((result, ""));
+            self.unfinished.retain(|slow| slow != name);
             if result == "FAILED" {
                 self.failed.push(format!("test {name}"));
                 self.named += 1;
@@ -45,7 +48,18 @@ impl Counts {
                 self.failed.push("a test that is not named".to_owned());
             }
             self.named = 0;
+        } else if let Some((name, _)) = line
+            .strip_prefix("test ")
+            .and_then(|line| line.split_once(" has been running for over "))
+        {
+            self.unfinished.push(name.to_owned());
         }
+    }
+
+    /// Counts the tests that still ran as failures, after their program was killed.
+    pub(crate) fn fail_unfinished(&mut self) {
+        let named = |name| format!("test {name} did not end");
+        self.failed.extend(self.unfinished.drain(..).map(named));
     }
 }
 
@@ -72,5 +86,15 @@ mod tests {
         let took = [("a::b", 1_250), ("c", 0)];
         let took = took.map(|(name, ms)| (name.to_owned(), Duration::from_millis(ms)));
         assert_eq!(counts.took, took);
+    }
+
+    #[test]
+    fn tests_that_did_not_end_are_named() {
+        let mut counts = Counts::default();
+        counts.take("test slow has been running for over 60 seconds");
+        counts.take("test a::stuck has been running for over 60 seconds");
+        counts.take("test slow ... ok <61.000s>");
+        counts.fail_unfinished();
+        assert_eq!(counts.failed, ["test a::stuck did not end"]);
     }
 }

@@ -1,5 +1,6 @@
 //! Takes `cargo xtask COMMAND`, runs that chore, and ends with a summary line.
 
+mod bounded;
 mod compiler;
 mod cost;
 mod counts;

@@ -1,8 +1,8 @@
 //! Runs commands and gives their result or their output.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
 
 /// Prints one line; a reader that went away is no error.
@@ -49,11 +49,27 @@ pub(crate) fn in_idle_time(command: &Command) -> Command {
 
 /// Moves a process and its descendants to `SCHED_IDLE`. New children inherit the class.
 pub(crate) fn make_idle(id: u32) {
-    let words = ["--all-tasks", "--idle", "--pid", "0", &id.to_string()];
-    // The process may have ended meanwhile.
-    let _ = output(Command::new("chrt").args(words));
+    visit_tree(id, &mut |id| {
+        let words = ["--all-tasks", "--idle", "--pid", "0", &id.to_string()];
+        // The process may have ended meanwhile.
+        let _ = output(Command::new("chrt").args(words));
+    });
+}
+
+/// Kills a process and its descendants.
+pub(crate) fn kill_with_descendants(id: u32) {
+    // All are listed first, because the children of a killed process get another parent.
+    let mut script = "kill -KILL".to_owned();
+    visit_tree(id, &mut |id| script += &format!(" {id}"));
+    // Some may have ended meanwhile.
+    let _ = output(Command::new("sh").args(["-c", &script]));
+}
+
+/// Visits a process, then the children that it has after the visit, and so on.
+fn visit_tree(id: u32, visit: &mut dyn FnMut(u32)) {
+    visit(id);
     for (child, _) in parents().into_iter().filter(|(_, parent)| *parent == id) {
-        make_idle(child);
+        visit_tree(child, visit);
     }
 }
 
@@ -108,24 +124,6 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     } else {
         let reason = String::from_utf8_lossy(&output.stderr);
         Err(format!("{} failed: {}", text_of(command), reason.trim()))
-    }
-}
-
-/// Runs a command to its end: all that it wrote, both streams in order, and whether it succeeded.
-pub(crate) fn combined_output(command: &mut Command) -> (String, bool) {
-    let mut run = || -> io::Result<(Vec<u8>, bool)> {
-        let (mut reader, writer) = io::pipe()?;
-        command.stdout(writer.try_clone()?).stderr(writer);
-        let mut child = command.stdin(Stdio::null()).spawn()?;
-        // Close the command's ends of the pipe, or reading would never end.
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        let mut bytes = Vec::new();
-        reader.read_to_end(&mut bytes)?;
-        Ok((bytes, child.wait()?.success()))
-    };
-    match run() {
-        Ok((bytes, is_success)) => (String::from_utf8_lossy(&bytes).into_owned(), is_success),
-        Err(error) => (format!("cannot run {}: {error}\n", text_of(command)), false),
     }
 }
 

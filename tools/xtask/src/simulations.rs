@@ -2,7 +2,9 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
+use crate::bounded::{self, Ending};
 use crate::report::Report;
 use crate::run;
 
@@ -26,13 +28,15 @@ const RUNS: [(&str, &str); 3] = [
 /// Seeds of small clusters with many faults each.
 const SEEDS: std::ops::Range<u32> = 31..131;
 
-/// Runs them with the simulator in this folder.
-pub(crate) fn run(programs: &Path, report: &mut Report) {
+/// Runs them with the simulator in this folder, each for at most `limit`.
+pub(crate) fn run(programs: &Path, limit: Duration, report: &mut Report) {
     let simulate = |flags: &str| -> Vec<String> {
         let mut command = Command::new(programs.join("ringscrape-simulator"));
         command.args(flags.split_whitespace());
-        let (output, is_sound) = run::combined_output(&mut run::in_idle_time(&command));
-        if is_sound { vec![] } else { vec![output] }
+        match bounded::run("simulation", &mut run::in_idle_time(&command), limit) {
+            (_, Ending::Success) => Vec::new(),
+            (output, _) => vec![output],
+        }
     };
     for (name, flags) in RUNS {
         report.timed(name, |report| report.step(name, &simulate(flags)));

@@ -4,13 +4,14 @@ use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::bounded::{self, Ending};
 use crate::counts::Counts;
 use crate::report::Report;
 use crate::run::{self, say};
@@ -23,8 +24,6 @@ pub(crate) const WAITING_THREADS: &str = "--test-threads=8";
 const AT_ONCE: usize = 3;
 /// Those that take longest, which begin first.
 const LONG: [&str; 5] = ["cluster", "surface", "crash", "service", "waltools"];
-/// How often the running suites are named.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How suites are started.
 #[derive(Debug, Default)]
@@ -32,6 +31,8 @@ pub(crate) struct Environment {
     pub(crate) variables: Vec<(&'static str, OsString)>,
     /// Whether tests marked `#[ignore]` run too.
     pub(crate) includes_ignored: bool,
+    /// A suite that takes longer is killed and fails.
+    pub(crate) time_limit: Duration,
 }
 
 /// What cargo has built.
@@ -157,12 +158,15 @@ pub(crate) fn build(command: &mut Command, mut take: impl FnMut(Built, u32)) -> 
 }
 
 /// Runs a test program and counts its tests. Its output is shown only if it fails.
-pub(crate) fn run(name: &str, command: &mut Command, report: &mut Report) {
+pub(crate) fn run(name: &str, command: &mut Command, limit: Duration, report: &mut Report) {
     let began = Instant::now();
-    let (output, is_success) = run::combined_output(command);
+    let (output, ending) = bounded::run(name, command, limit);
     let mut counts = Counts::default();
     output.lines().for_each(|line| counts.take(line));
-    if !is_success && counts.failed.is_empty() {
+    if ending == Ending::TimedOut {
+        counts.fail_unfinished();
+    }
+    if ending != Ending::Success && counts.failed.is_empty() {
         counts.failed.push("no test named".to_owned());
     }
     let seconds = began.elapsed().as_secs_f64();
@@ -176,40 +180,20 @@ pub(crate) fn run(name: &str, command: &mut Command, report: &mut Report) {
 
 /// Runs suites side by side, as they come, and shows each when it ends.
 pub(crate) fn side_by_side(suites: Receiver<Suite>, environment: &Environment) -> Report {
-    let mut report = Report::default();
-    let suites = Mutex::new(suites);
+    let (suites, report) = (Mutex::new(suites), Mutex::new(Report::default()));
     let next = || lock(&suites).recv().ok();
-    let running = Mutex::new(Vec::new());
-    let (ended, all) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..AT_ONCE {
-            let ended = ended.clone();
             scope.spawn(|| {
-                let ended = ended;
                 while let Some(suite) = next() {
-                    lock(&running).push(suite.name.clone());
-                    let mut one = Report::default();
-                    run(&suite.name, &mut suite.command(environment), &mut one);
-                    lock(&running).retain(|name| *name != suite.name);
-                    let _ = ended.send(one);
+                    let (mut command, mut one) = (suite.command(environment), Report::default());
+                    run(&suite.name, &mut command, environment.time_limit, &mut one);
+                    lock(&report).merge(one);
                 }
             });
         }
-        drop(ended);
-        loop {
-            match all.recv_timeout(PROGRESS_INTERVAL) {
-                Ok(one) => report.merge(one),
-                Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => {
-                    let names = lock(&running).join(", ");
-                    if !names.is_empty() {
-                        say(&format!("still running: {names}"));
-                    }
-                }
-            }
-        }
     });
-    report
+    report.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -224,7 +208,12 @@ pub(crate) fn in_idle_time(
     let mut report = Report::default();
     for suite in suites {
         let mut command = run::in_idle_time(&suite.command(environment));
-        run(&suite.name, &mut command, &mut report);
+        run(
+            &suite.name,
+            &mut command,
+            environment.time_limit,
+            &mut report,
+        );
     }
     report
 }

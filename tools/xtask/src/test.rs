@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
+use std::time::Duration;
 
 use crate::instructions::{self, Purpose};
 use crate::report::Report;
@@ -41,6 +42,11 @@ const DEEP: [(&str, &str); 4] = [
     ("RINGSCRAPE_POWER_CASES", "600"),
     ("RINGSCRAPE_TEST_OUTAGE_S", "120"),
 ];
+/// The time limit of a suite, so that a test that hangs ends the run with its name. The longest
+/// suite takes about 200 s.
+const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
+/// The same with `--deep`, where the longest takes about 450 s.
+const DEEP_TIME_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// Runs all steps; a failed one does not stop the others, except that tests need a build.
 pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
@@ -68,6 +74,7 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
 /// Builds and runs all tests, each suite as soon as it is built. The build also runs clippy.
 fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let environment = environment(root, extent);
+    let limit = environment.time_limit;
     let (driving, driving_queue) = mpsc::channel();
     let (unit, unit_queue) = mpsc::channel();
     thread::scope(|scope| {
@@ -75,7 +82,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             scope.spawn(|| {
                 let mut report = suites::side_by_side(driving_queue, &environment);
                 if extent == Extent::Deep {
-                    over_epoll(root, &mut report);
+                    over_epoll(root, limit, &mut report);
                 }
                 report
             }),
@@ -98,12 +105,12 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
         if is_built {
             let words = ["test", "--quiet", "--workspace", "--doc"];
             let mut command = run::in_idle_time(&cargo(root, &words));
-            suites::run("documentation", &mut command, report);
+            suites::run("documentation", &mut command, limit, report);
         }
         if is_built && extent == Extent::Deep {
             lanes.push(scope.spawn(|| {
                 let mut report = Report::default();
-                simulations::run(&programs(root), &mut report);
+                simulations::run(&programs(root), limit, &mut report);
                 report
             }));
             report.timed("instructions", |report| {
@@ -122,7 +129,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
 }
 
 /// Repeats the usual tests of two suites with epoll in place of io_uring.
-fn over_epoll(root: &Path, report: &mut Report) {
+fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
     let mut command = cargo(root, &["test", "--quiet", "--workspace"]);
     command
         .args([
@@ -133,7 +140,7 @@ fn over_epoll(root: &Path, report: &mut Report) {
         ])
         .env("RINGSCRAPE_BIN", programs(root).join(PROGRAM))
         .env("RINGSCRAPE_TEST_IO", "epoll");
-    suites::run("crash and surface over epoll", &mut command, report);
+    suites::run("crash and surface over epoll", &mut command, limit, report);
 }
 
 /// Hands each built suite to its runner.
@@ -197,6 +204,10 @@ fn environment(root: &Path, extent: Extent) -> Environment {
     Environment {
         variables: all,
         includes_ignored: extent == Extent::Deep,
+        time_limit: match extent {
+            Extent::Deep => DEEP_TIME_LIMIT,
+            Extent::Quick | Extent::Usual => TIME_LIMIT,
+        },
     }
 }
 
