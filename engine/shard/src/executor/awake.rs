@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Weak, mpsc};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 /// How often a task that waits is woken.
@@ -43,6 +43,8 @@ impl MainTask {
 
     /// Runs `main` as this task.
     pub(super) async fn run(&self, main: impl Future<Output = ()>) {
+        // glommio may use freed memory if another thread drops a task's last waker, so one stays.
+        std::mem::forget(poll_fn(|context| Poll::Ready(context.waker().clone())).await);
         let mut main = pin!(main);
         poll_fn(|context| {
             self.waker.register(context.waker());
@@ -109,7 +111,7 @@ impl Watch {
 mod tests {
     use super::*;
     use std::sync::atomic::AtomicU64;
-    use std::task::{Context, Poll, Wake};
+    use std::task::{Context, Wake};
 
     #[derive(Default)]
     struct Wakes(AtomicU64);

@@ -11,6 +11,7 @@ use ringscrape_runtime::task::{self, LocalTask};
 use std::any::Any;
 use std::future::Future;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Waker};
@@ -288,11 +289,14 @@ type AnyResult = Box<dyn Any + Send>;
 /// Not generic, so that the task code of both executors is compiled once.
 async fn blocking_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     if !is_on_tokio() {
-        return glommio::executor().spawn_blocking(work).await;
+        // A panic would end glommio's only helper thread, and this task would wait for ever.
+        let work = || catch_unwind(AssertUnwindSafe(work));
+        let done = glommio::executor().spawn_blocking(work).await;
+        return done.unwrap_or_else(|panic| resume_unwind(panic));
     }
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         // The runtime is shutting down, so nobody waits for this task.
         Err(_) => std::future::pending().await,
     }
@@ -301,17 +305,22 @@ async fn blocking_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use std::cell::Cell;
     use std::rc::Rc;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+    fn allowed_backends() -> Vec<Io> {
+        let Some(reason) = uring_refused() else {
+            return vec![Io::Uring, Io::Epoll];
+        };
+        eprintln!("skipped: {reason}");
+        vec![Io::Epoll]
+    }
+
     #[test]
     fn tasks_run_beside_each_other_on_both() {
-        for io in [Io::Uring, Io::Epoll] {
-            if io == Io::Uring && uring_refused().is_some() {
-                eprintln!("skipped: {:?}", uring_refused());
-                continue;
-            }
+        for io in allowed_backends() {
             let (done, ended) = mpsc::channel();
             let main = move || async move {
                 let count = Rc::new(Cell::new(0));
@@ -334,9 +343,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_panic_in_blocking_work_reaches_its_task() {
+        for io in allowed_backends() {
+            let (done, ended) = mpsc::channel();
+            let main = move || async move {
+                let failing = AssertUnwindSafe(blocking::<()>(|| panic!("on purpose")));
+                let has_panicked = failing.catch_unwind().await.is_err();
+                let next = blocking(|| 7).await;
+                done.send((has_panicked, next)).expect("the test waits");
+            };
+            let thread = start(io, "test", None, main).expect("a thread");
+            let result = ended.recv_timeout(Duration::from_secs(60));
+            assert_eq!(result, Ok((true, 7)), "{io:?}");
+            thread.join();
+        }
+    }
+
     /// Holds up the interrupted thread, as a kernel does that has something else to run.
     extern "C" fn deschedule(_signal: libc::c_int) {
-        std::thread::sleep(2 * PREEMPT);
+        std::thread::sleep(PREEMPT + Duration::from_millis(1));
     }
 
     #[test]
@@ -358,11 +384,11 @@ mod tests {
         unsafe { libc::signal(libc::SIGUSR1, deschedule as *const () as libc::sighandler_t) };
         let thread = start(Io::Uring, "test", None, main).expect("a thread");
         let next_turn = || turns.recv_timeout(Duration::from_secs(60)).expect("a turn");
-        for round in 0..100 {
+        for round in 0..400 {
             // The first turns may be from before the signal.
             let id = [next_turn(), next_turn(), next_turn()][0];
-            // Each round interrupts another part of the executor's loop.
-            std::thread::sleep(Duration::from_micros(round));
+            // About one signal in a hundred arrives at the critical point of the executor's loop.
+            std::thread::sleep(Duration::from_micros(round % 100));
             // SAFETY: the thread runs until `stop` is set.
             assert_eq!(unsafe { libc::pthread_kill(id, libc::SIGUSR1) }, 0);
         }

@@ -77,7 +77,7 @@ fn on_executor<F: Future<Output = ()> + 'static>(
         done.send(()).unwrap();
     };
     executor::start(io, "test", None, main).unwrap().join();
-    assert!(ended.recv().is_ok(), "failed on {io:?}");
+    assert!(ended.try_recv().is_ok(), "failed on {io:?}");
 }
 
 pub(super) fn options(dir: &Path, first_segment: u64, sync: SyncPolicy) -> DriverOptions {
