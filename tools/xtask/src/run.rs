@@ -58,11 +58,17 @@ pub(crate) fn make_idle(id: u32) {
 
 /// Kills a process and its descendants.
 pub(crate) fn kill_with_descendants(id: u32) {
-    // All are listed first, because the children of a killed process get another parent.
-    let mut script = "kill -KILL".to_owned();
-    visit_tree(id, &mut |id| script += &format!(" {id}"));
-    // Some may have ended meanwhile.
-    let _ = output(Command::new("sh").args(["-c", &script]));
+    let signal = |name: &str, id: u32| {
+        // The process may have ended meanwhile.
+        let _ = output(Command::new("sh").args(["-c", &format!("kill -{name} {id}")]));
+    };
+    // All are stopped first: a running process can fork, and a killed one loses its children.
+    let mut stopped = Vec::new();
+    visit_tree(id, &mut |id| {
+        signal("STOP", id);
+        stopped.push(id);
+    });
+    stopped.into_iter().for_each(|id| signal("KILL", id));
 }
 
 /// Visits a process, then the children that it has after the visit, and so on.

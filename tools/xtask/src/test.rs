@@ -103,7 +103,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
         });
         drop(dispatcher);
         if is_built {
-            let words = ["test", "--quiet", "--workspace", "--doc"];
+            let words = ["test", "--workspace", "--doc"];
             let mut command = run::in_idle_time(&cargo(root, &words));
             suites::run("documentation", &mut command, limit, report);
         }
@@ -130,7 +130,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
 
 /// Repeats the usual tests of two suites with epoll in place of io_uring.
 fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
-    let mut command = cargo(root, &["test", "--quiet", "--workspace"]);
+    let mut command = cargo(root, &["test", "--workspace"]);
     command
         .args([
             "--test=crash",
