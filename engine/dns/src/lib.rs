@@ -1,4 +1,4 @@
-//! Takes a name, and gives its records as the name servers of `/etc/resolv.conf` know them.
+//! DNS resolver: looks up records using the name servers in `/etc/resolv.conf`.
 
 mod query;
 
@@ -7,7 +7,7 @@ pub use hickory_proto::rr::{RData, RecordType};
 use futures_util::future::select_ok;
 use std::net::SocketAddr;
 
-/// A datagram of this size fits into the smallest packet of IPv6.
+/// The largest UDP payload that fits IPv6's minimum MTU without fragmentation.
 const UNFRAGMENTED_BYTES: u16 = 1232;
 
 /// The name servers and search domains of the system.
@@ -25,11 +25,11 @@ impl Resolver {
         Ok(Self(resolv_conf::Config::parse_with_errors(&text).0))
     }
 
-    /// Looks up as Prometheus does: the servers are asked in order, and the first full name that
-    /// exists counts, even if it has no records of this type.
+    /// Looks up `name` as Prometheus does: queries the servers in order and stops at the first
+    /// fully qualified candidate name that exists, even if it has no records of this type.
     ///
     /// # Errors
-    /// No full name is known to exist, and for one of them no server answered.
+    /// No candidate name was found, and the lookup of at least one failed on every server.
     pub async fn records(&self, name: &str, kind: RecordType) -> Result<Vec<RData>, String> {
         let mut outcome = Ok(Vec::new());
         for candidate in candidates(&self.0, name) {
@@ -42,11 +42,11 @@ impl Resolver {
         outcome
     }
 
-    /// The hosts and ports of a name's SRV records. All servers are asked at once and the first
-    /// to give records wins, so that a silent one causes no delay.
+    /// Returns the hosts and ports of a name's SRV records. Queries all servers at once and uses
+    /// the first response with records, so that an unresponsive server causes no delay.
     ///
     /// # Errors
-    /// No server gives such records.
+    /// No server returned SRV records.
     pub async fn services(&self, name: &str) -> Result<Vec<(String, u16)>, String> {
         let names = service_candidates(&self.0, name);
         let search = |server| Box::pin(self.services_at(server, &names));
@@ -54,7 +54,7 @@ impl Resolver {
         Ok(services)
     }
 
-    /// Never empty: without a `nameserver` line, the local host is asked.
+    /// The name servers to query. Defaults to localhost if there is no `nameserver` line.
     fn servers(&self) -> Vec<SocketAddr> {
         let servers = self.0.get_nameservers_or_local().into_iter();
         servers.map(|ip| SocketAddr::new(ip.into(), 53)).collect()
@@ -100,7 +100,7 @@ fn service(record: &RData) -> Option<(String, u16)> {
     }
 }
 
-/// As [`candidates`], and last the name in the host's own domain.
+/// Returns the [`candidates`], followed by `name` qualified with the host's own domain.
 fn service_candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
     let mut names = candidates(resolver, name);
     let domain = resolver
@@ -111,7 +111,7 @@ fn service_candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String>
     names
 }
 
-/// The full names to try, by `search` and `ndots`.
+/// The fully qualified names to try, in order, according to the `search` and `ndots` settings.
 fn candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
     if name.ends_with('.') {
         return vec![name.to_owned()];

@@ -1,4 +1,4 @@
-//! Takes one question for one name server, and gives its answer.
+//! Sends one DNS query to one name server, over UDP with a fallback to TCP.
 
 use futures_util::future::BoxFuture;
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
@@ -15,10 +15,10 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(333);
 /// The largest answer that is read over UDP.
 pub(crate) const DATAGRAM_BYTES: u16 = 4096;
 
-/// The records, `None` if the name does not exist, or why the server did not tell.
+/// The records, `None` if the name does not exist, or an error message if the query failed.
 pub(crate) type Answer = Result<Option<Vec<RData>>, String>;
 
-/// With `edns_bytes`, the server is told that it may send datagrams of that size (RFC 6891).
+/// Queries `server`. `edns_bytes` advertises the largest acceptable UDP response (RFC 6891).
 ///
 /// Boxed, because an `async fn` is compiled again in each crate that awaits it.
 pub(crate) fn ask(
@@ -59,7 +59,8 @@ fn question(name: &str, kind: RecordType, edns_bytes: Option<u16>) -> Result<Mes
     Ok(query)
 }
 
-/// Asks by UDP until an answer comes, and again by TCP if that is truncated or unusable.
+/// Resends the query over UDP until a response arrives. Retries over TCP if the response is
+/// truncated or unusable.
 async fn exchange(server: SocketAddr, query: &Message) -> io::Result<Message> {
     let sent = query.to_vec().map_err(io::Error::other)?;
     let socket = UdpSocket::bind(if server.is_ipv4() {
@@ -90,7 +91,7 @@ async fn exchange(server: SocketAddr, query: &Message) -> io::Result<Message> {
     Message::from_vec(&bytes).map_err(io::Error::other)
 }
 
-/// Waits for the datagram that answers `query`: both begin with the same id.
+/// Waits for the response to `query`, recognised by the transaction ID in its first two bytes.
 async fn receive(socket: &UdpSocket, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(DATAGRAM_BYTES.into());
     while bytes.get(..2) != query.get(..2) {

@@ -38,7 +38,8 @@ pub(super) fn series(bytes: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// The end of the metric name at `at`; `None`: there is none, or it is near to the end of `bytes`.
+/// Returns the end of the metric name at `at`, or `None` if there is no name or it is too close to
+/// the end of `bytes`.
 #[inline(always)]
 pub(super) fn metric_name(bytes: &[u8], at: usize) -> Option<usize> {
     let end = find(bytes, at, |text| {

@@ -9,7 +9,7 @@ use crate::{
 };
 use ringscrape_model::labels::LabelsBuilder;
 
-/// Parses `data` as Prometheus text, whole and in windows that `data` decides.
+/// Parses `data` as Prometheus text, both at once and incrementally in pseudo-random steps.
 ///
 /// # Panics
 /// If the invariants of [`crate`] do not hold for `data`.
@@ -17,7 +17,7 @@ pub fn text(data: &[u8]) {
     check(Dialect::Text, data);
 }
 
-/// Parses `data` as OpenMetrics, whole and in windows that `data` decides.
+/// Parses `data` as OpenMetrics, both at once and incrementally in pseudo-random steps.
 ///
 /// # Panics
 /// If the invariants of [`crate`] do not hold for `data`.
@@ -29,7 +29,7 @@ pub fn openmetrics(data: &[u8]) {
 #[derive(Debug, PartialEq)]
 struct Outcome<'a> {
     samples: Vec<Sample<'a>>,
-    /// Where the tail starts, or offset and reason of the error.
+    /// The offset after the last sample line, or the offset and reason of the error.
     end: Result<usize, (usize, String)>,
 }
 
@@ -182,7 +182,8 @@ fn check_transplant(dialect: Dialect, prefix: &[u8], rest: &[u8]) {
     }
 }
 
-/// Checks that labels and comments decode, and depend on the TYPE only if `kind_matters`.
+/// Checks that labels and comments decode, and that the labels depend on the metric type only if
+/// `kind_matters` says so.
 fn check_labels(dialect: Dialect, sample: &Sample<'_>, kind: &mut FamilyKind) {
     comments(dialect, sample.prefix);
     *kind = kind_in_force(dialect, sample.prefix, *kind);
@@ -229,13 +230,13 @@ fn exemplar<'a>(exemplar: &Exemplar<'a>) -> (&'a [u8], u64, Option<i64>) {
     (exemplar.labels, value, exemplar.timestamp_ms)
 }
 
-/// FNV-1a, so that a finding replays from its bytes alone; never 0.
+/// Derives a non-zero seed from `data` (FNV-1a), so that the input alone reproduces a failure.
 fn seed(data: &[u8]) -> u64 {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     data.iter().fold(0xcbf2_9ce4_8422_2325, mix) | 1
 }
 
-/// Window growth: mostly a few bytes, now and then many.
+/// Returns how many bytes to add to the parse window: usually a few, occasionally many.
 fn step(random: &mut u64) -> usize {
     *random ^= *random << 13;
     *random ^= *random >> 7;

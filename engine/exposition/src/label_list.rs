@@ -5,11 +5,11 @@ use super::scan::{Input, Name, Part, Span, Stop};
 /// The syntax rules of a label list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Style {
-    /// Blanks between tokens, separating commas optional, raw newlines in values.
+    /// Prometheus text: allows blanks between tokens, omitted commas and raw newlines in values.
     Text,
-    /// No blanks, commas between labels.
+    /// OpenMetrics: allows no blanks and requires commas between labels.
     OpenMetrics,
-    /// As OpenMetrics, without a metric name.
+    /// Like `OpenMetrics`, but the list cannot contain a metric name.
     Exemplar,
 }
 

@@ -12,8 +12,8 @@ pub(super) use looped::Lanes;
 #[cfg(target_arch = "x86_64")]
 pub(super) use sse2::Lanes;
 
-/// The offset of the first byte from `at` on that `bits` selects. Only whole steps of 32 bytes are
-/// searched.
+/// Returns the offset of the first byte at or after `at` that the mask function `bits` selects.
+/// Searches 32 bytes at a time and ignores a shorter remainder.
 #[inline(always)]
 pub(super) fn find(bytes: &[u8], mut at: usize, bits: impl Fn(Lanes) -> u32) -> Option<usize> {
     // Many names are longer than 16 bytes, so steps of 16 would cause branch mispredictions.

@@ -89,12 +89,12 @@ pub struct Exemplar<'a> {
 pub enum Next<'a> {
     /// A complete sample line with its comments.
     Sample(Piece<'a>),
-    /// The body ends: the tail, which is comments, blank lines and for OpenMetrics `# EOF`.
+    /// The end of the body: only comments, blank lines and (in OpenMetrics) `# EOF` remain.
     End {
         /// The rest of the bytes.
         tail: &'a [u8],
     },
-    /// A whole piece is not there yet (only if `last` was false).
+    /// The input ends before the piece is complete. Only returned if `last` was false.
     NeedMore,
 }
 
@@ -102,7 +102,7 @@ pub enum Next<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason} at byte {offset} near {near:?}")]
 pub struct ParseError {
-    /// Byte offset in the bytes given.
+    /// Byte offset of the error in the input.
     pub offset: usize,
     /// What was expected and what was found.
     pub reason: String,
@@ -115,7 +115,7 @@ pub struct ParseError {
 pub enum Comment<'a> {
     /// `# HELP name text`, the text unescaped.
     Help(Cow<'a, str>, Cow<'a, str>),
-    /// `# TYPE name kind`.
+    /// `# TYPE name type`.
     Type(Cow<'a, str>, FamilyKind),
     /// `# UNIT name unit`.
     Unit(Cow<'a, str>, Cow<'a, str>),
@@ -123,7 +123,7 @@ pub enum Comment<'a> {
 
 /// What follows the comments at the start of a piece.
 enum AfterComments {
-    /// A series, at this offset.
+    /// A series starts at this offset.
     Series(usize),
     /// The body's end.
     End,
@@ -189,7 +189,8 @@ fn read_piece<'a>(dialect: Dialect, input: &Input<'a>) -> Result<Next<'a>, Stop>
     Ok(Next::Sample(piece))
 }
 
-/// Reads from `at` to the line's end; `len` counts from the start of the input.
+/// Parses from the value at `at` to the end of the line. The returned `len` counts from the start
+/// of the input.
 fn read_value<'a>(dialect: Dialect, input: &Input<'a>, at: usize) -> Result<ValueLine<'a>, Stop> {
     match dialect {
         Dialect::Text => text::value(input, at),
@@ -199,16 +200,16 @@ fn read_value<'a>(dialect: Dialect, input: &Input<'a>, at: usize) -> Result<Valu
 
 /// Reads the labels of a piece's `series`, `__name__` included, into `labels` (cleared first).
 ///
-/// `kind`: the TYPE in force at the piece ([`kind_in_force`]). In a histogram the values of `le`,
-/// in a summary those of `quantile` are written as Prometheus 3 writes them (`1` becomes `1.0`).
-/// Labels exposed with an empty value are left out; [`empty_labels`] has their names.
+/// `kind` is the metric type that applies to the piece ([`kind_in_force`]). A histogram's `le` and
+/// a summary's `quantile` are normalised as in Prometheus 3 (`1` becomes `1.0`). Labels with an
+/// empty value are omitted; [`empty_labels`] returns their names.
 ///
 /// A quoted empty metric name leaves `__name__` out: relabelling may still set one, and if it does
 /// not, the scrape fails.
 ///
 /// # Errors
-/// A duplicate label name (`__name__` included), an empty label name: the scrape fails. `offset`
-/// counts from the start of `series`.
+/// A label name is empty or duplicated (including `__name__`), which fails the scrape. The error's
+/// `offset` counts from the start of `series`.
 pub fn series_labels(
     dialect: Dialect,
     series: &[u8],
@@ -242,24 +243,24 @@ pub fn empty_labels(dialect: Dialect, series: &[u8]) -> Vec<String> {
     series::empty(dialect, series)
 }
 
-/// Whether the labels of a series depend on the TYPE in force: it has a label `le` or `quantile`.
+/// Whether the series has an `le` or `quantile` label, whose value depends on the metric type.
 pub fn kind_matters(dialect: Dialect, series: &[u8]) -> bool {
     series::kind_matters(dialect, series)
 }
 
-/// The number that a label such as `le` holds.
+/// Parses a numeric label value, such as that of `le`.
 pub fn parse_float(text: &str) -> Option<f64> {
     number::float(text.as_bytes()).ok()
 }
 
-/// The labels of an exemplar (`{` to `}`) as exposed, unescaped, in their order.
+/// Parses an exemplar's label set (from `{` to `}`) into unescaped pairs, in the order exposed.
 pub fn exemplar_labels(labels: &[u8]) -> Vec<(String, String)> {
     series::exemplar(labels)
 }
 
 /// The HELP, TYPE and UNIT lines of a prefix or tail that `next_piece` has accepted, in order.
 ///
-/// A quoted name that is not UTF-8 names no series; its lines are left out.
+/// Skips lines whose quoted metric name is not UTF-8, because no series can have such a name.
 pub fn comments(dialect: Dialect, prefix: &[u8]) -> Vec<Comment<'_>> {
     let mut comments = Vec::new();
     lines(dialect, prefix, |line| {
@@ -284,8 +285,8 @@ pub fn comments(dialect: Dialect, prefix: &[u8]) -> Vec<Comment<'_>> {
     comments
 }
 
-/// The TYPE in force after the comments of `prefix`: that of the last TYPE line, whatever family
-/// it names, or `before` if there is none. At the start of a body it is `Unknown`.
+/// Returns the metric type that applies after the comments of `prefix`: that of the last TYPE line,
+/// whichever family it names, or `before` if there is none. A body starts with `Unknown`.
 ///
 /// Source: `mtype` in prometheus/prometheus model/textparse/promparse.go, which no line resets.
 pub fn kind_in_force(dialect: Dialect, prefix: &[u8], before: FamilyKind) -> FamilyKind {
@@ -298,7 +299,7 @@ pub fn kind_in_force(dialect: Dialect, prefix: &[u8], before: FamilyKind) -> Fam
     in_force
 }
 
-/// Gives `each` the comment lines of a prefix or tail that has been accepted.
+/// Calls `each` for every HELP, TYPE and UNIT line of an already validated prefix or tail.
 fn lines(dialect: Dialect, prefix: &[u8], each: impl FnMut(Line)) {
     let input = Input {
         bytes: prefix,

@@ -1,18 +1,18 @@
 //! Parses numbers like Go's `strconv.ParseFloat`, with a fast path for those that exporters write.
 //!
-//! Prometheus refuses what Go's `ParseFloat` refuses and, besides, hexadecimal floats and digit
+//! Prometheus rejects everything that Go's `ParseFloat` rejects, plus hexadecimal floats and digit
 //! separators (`parseFloat` in prometheus/prometheus model/textparse/promparse.go). Rust's `parse`
-//! differs in two points: it takes a sign before `nan`, and gives infinity where Go says "out of
-//! range". Both are errors here.
+//! differs in two ways: it accepts a sign before `nan`, and returns infinity where Go reports "out
+//! of range". Both are errors here.
 
 use super::lanes::Lanes;
 use std::hint::select_unpredictable;
 
-/// The one NaN that leaves the parser, so that no target can expose a staleness marker.
+/// The only NaN that the parser returns, so that a target cannot expose a staleness marker.
 /// Source: `NormalNaN` in prometheus/prometheus model/value/value.go.
 pub const NORMAL_NAN: f64 = f64::from_bits(0x7ff8_0000_0000_0001);
 
-/// Powers of ten up to this one are exact in an f64.
+/// The largest exponent for which a power of ten is exact in an f64.
 const POWER_MAX: usize = 22;
 
 /// The powers of ten that an f64 holds exactly.
@@ -47,7 +47,7 @@ const SCALES: [u64; 9] = [
     100_000_000,
 ];
 
-/// Integers up to this one are exact in an f64.
+/// All integers up to this limit are exact in an f64.
 const EXACT_MAX: u64 = 1 << 53;
 
 /// Any number with this many digits fits a u64.
@@ -56,13 +56,13 @@ const DIGITS_MAX: usize = 19;
 /// Why a token is not a valid number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NumberError {
-    /// Not a number in Go's grammar less hexadecimal and `_`.
+    /// Invalid in Go's float syntax, or hexadecimal, or contains `_`.
     Syntax,
     /// Larger than the largest f64.
     Range,
 }
 
-/// Reads a whole token.
+/// Parses all of `token` as a float.
 pub(super) fn float(token: &[u8]) -> Result<f64, NumberError> {
     let (sign, magnitude) = match token {
         [b'+', rest @ ..] => (Some(1.0), rest),
@@ -82,7 +82,7 @@ pub(super) fn float(token: &[u8]) -> Result<f64, NumberError> {
     decimal(token)
 }
 
-/// Reads a token of digits, signs, points and `e` only.
+/// Parses a token that contains only digits, signs, decimal points and `e`.
 fn decimal(token: &[u8]) -> Result<f64, NumberError> {
     let text = std::str::from_utf8(token).map_err(|_| NumberError::Syntax)?;
     match text.parse::<f64>() {
@@ -92,7 +92,7 @@ fn decimal(token: &[u8]) -> Result<f64, NumberError> {
     }
 }
 
-/// Reads `VALUE\n` at `at`: the value and the bytes used, `\n` included.
+/// Parses `VALUE\n` at `at`. Returns the value and its length including the newline.
 #[inline(always)]
 pub(super) fn plain(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     match short(bytes, at) {
@@ -101,9 +101,9 @@ pub(super) fn plain(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     }
 }
 
-/// The bytes that `short` needs before a value.
+/// How many bytes `short` reads before the start of a value.
 const BEFORE: usize = 17;
-/// The bytes that `short` needs from the start of a value.
+/// How many bytes `short` reads from the start of a value onwards.
 const AFTER: usize = 24;
 
 /// Parses up to 15 digits with an optional point and a Go-style exponent such as `e+07`. That
@@ -118,7 +118,7 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     let others = !Lanes::new(text.first_chunk()?).within(b'0', b'9').bits();
     let first = others.trailing_zeros() as usize;
     if (1..8).contains(&first) && text[first] == b'\n' {
-        // The digits at the high end, zeros before them.
+        // Shift the digits to the high end of the word, which pads them with leading zeros.
         let word = u64::from_le_bytes(*text.first_chunk()?) << (64 - 8 * first);
         return Some((eight(word) as f64, first + 1));
     }
@@ -152,11 +152,11 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     let exponent = select_unpredictable(has_exponent, exponent as usize, 0);
     let (up, down) = SCALES_BOTH.get((POWER_MAX + exponent).checked_sub(fraction)?)?;
     let used = end + 1 + 4 * usize::from(has_exponent);
-    // Fifteen digits are below 2^53.
+    // Fifteen digits are below 2^53, so the mantissa converts to f64 exactly.
     Some((mantissa as f64 * up / down, used))
 }
 
-/// Reads any value, see `plain`.
+/// The general case of `plain`, for values that `short` cannot parse.
 ///
 /// A mantissa below 2^53 and a power of ten up to 10^22 are both exact, so one multiplication or
 /// division rounds once and gives the nearest f64 (Clinger, "How to read floating point numbers
@@ -192,7 +192,7 @@ fn any(rest: &[u8]) -> Option<(f64, usize)> {
     let used = at + 1;
     let exact = digits <= DIGITS_MAX && (power == 0 || mantissa <= EXACT_MAX);
     let magnitude = match (exact, POWERS.get(power.unsigned_abs() as usize)) {
-        // Conversion from u64 rounds to nearest, so with power 0 all 19 digits are right.
+        // Conversion from u64 rounds to nearest, so it is correct for up to 19 digits.
         (true, Some(_)) if power == 0 => mantissa as f64,
         (true, Some(scale)) if power > 0 => mantissa as f64 * scale,
         (true, Some(scale)) => mantissa as f64 / scale,
@@ -203,14 +203,14 @@ fn any(rest: &[u8]) -> Option<(f64, usize)> {
 
 const ONES: u64 = 0x0101_0101_0101_0101;
 
-/// The high bit of each byte that is a digit: at least '0', below ':', and ASCII.
+/// Returns a mask with the high bit set in each byte of `word` that is an ASCII digit.
 #[inline(always)]
 fn digits(word: u64) -> u64 {
     let low = word & (0x7f * ONES);
     (low + 0x50 * ONES) & !(low + 0x46 * ONES) & !word & (0x80 * ONES)
 }
 
-/// The number that eight digits make, the first in the lowest byte; their high bits do not matter.
+/// Converts eight digits, the first in the lowest byte, to a number. Ignores the high nibbles.
 ///
 /// Source: D. Lemire, "Quickly parsing eight digits" (2018).
 #[inline(always)]
@@ -221,7 +221,7 @@ fn eight(digits: u64) -> u64 {
     hundreds.wrapping_mul(0x2710_0000_0001) >> 32
 }
 
-/// Appends the digits from `at` on to `mantissa` (modulo 2^64); gives where they end.
+/// Appends the digits at `at` to `mantissa` (modulo 2^64). Returns it and the digits' end offset.
 #[inline(always)]
 fn digits_from(bytes: &[u8], mut at: usize, mut mantissa: u64) -> (u64, usize) {
     while let Some(eight_bytes) = bytes.get(at..).and_then(|rest| rest.first_chunk()) {
@@ -230,7 +230,7 @@ fn digits_from(bytes: &[u8], mut at: usize, mut mantissa: u64) -> (u64, usize) {
         if count == 0 {
             return (mantissa, at);
         }
-        // The digits at the high end, zeros before them.
+        // Shift the digits to the high end of the word, which pads them with leading zeros.
         let value = eight(word << (64 - 8 * count));
         mantissa = mantissa.wrapping_mul(SCALES[count]).wrapping_add(value);
         at += count;
@@ -251,7 +251,7 @@ fn digit(bytes: &[u8], at: usize) -> Option<u64> {
     (digit < 10).then_some(u64::from(digit))
 }
 
-/// Reads a signed exponent of one to four digits: its value and where it ends.
+/// Parses a signed exponent of one to four digits. Returns its value and end offset.
 #[inline]
 fn exponent(bytes: &[u8], mut at: usize) -> Option<(i32, usize)> {
     let sign = *bytes.get(at)?;
@@ -284,8 +284,8 @@ fn special(rest: &[u8]) -> Option<(f64, usize)> {
     }
 }
 
-/// Writes `le` and `quantile` values as Prometheus 3 stores them: the shortest decimal that reads
-/// back as the same f64, in Go's `%g` form, with `.0` where neither point nor exponent is.
+/// Formats an `le` or `quantile` value as Prometheus 3 stores it: the shortest decimal that
+/// round-trips, in Go's `%g` form, with `.0` appended if it has neither a point nor an exponent.
 /// Source: `FormatOpenMetricsFloat` in prometheus/prometheus model/labels.
 pub fn bound(value: f64) -> String {
     if value.is_nan() {

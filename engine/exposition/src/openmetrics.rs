@@ -1,10 +1,10 @@
 //! Parses the comments, series and values of OpenMetrics 0.0.1 and 1.0.0.
 //!
 //! The grammar is that of Prometheus 3 (prometheus/prometheus model/textparse, openmetricslex.l and
-//! openmetricsparse.go), which is laxer than the specification (no order of families, no checks
-//! between lines) but strict about bytes: one space between tokens, no blank lines, no comments
-//! but HELP, TYPE, UNIT and the final `# EOF`, after which nothing may follow. NUL may stand in
-//! label values and HELP texts.
+//! openmetricsparse.go). It is laxer than the specification (it checks neither the order of
+//! families nor consistency between lines) but strict about syntax: one space between tokens, no
+//! blank lines, and no comments except HELP, TYPE, UNIT and the final `# EOF`, after which nothing
+//! may follow. Label values and HELP texts may contain NUL.
 
 use ringscrape_wal::definition::FamilyKind;
 
@@ -111,7 +111,7 @@ fn family_kind(input: &Input<'_>, text: Span) -> Result<FamilyKind, Stop> {
     })
 }
 
-/// A unit must be the last part of its family's name.
+/// Checks that the unit is a suffix of its family's name.
 fn unit(input: &Input<'_>, name: Name, text: Span) -> Result<(), Stop> {
     let (family, unit) = (name.span.of(input.bytes), text.of(input.bytes));
     let suffix = family.strip_suffix(unit);
@@ -201,7 +201,7 @@ fn exemplar<'a>(input: &Input<'a>, from: usize) -> Result<(Exemplar<'a>, usize),
     Ok((exemplar, end))
 }
 
-/// The end of the token at `from`, which may not be empty; the byte there is a space or a newline.
+/// Returns the offset of the space or newline that ends the non-empty token at `from`.
 fn token(input: &Input<'_>, from: usize, what: &str) -> Result<usize, Stop> {
     let rest = input.bytes.get(from..).unwrap_or_default();
     let length = rest.iter().position(|byte| matches!(byte, b' ' | b'\n'));
@@ -221,7 +221,7 @@ fn end_of_line(input: &Input<'_>, at: usize) -> Result<usize, Stop> {
     }
 }
 
-/// Seconds as a float, in milliseconds truncated towards zero.
+/// Parses a timestamp in fractional seconds and returns milliseconds, truncated towards zero.
 fn timestamp(input: &Input<'_>, from: usize, to: usize) -> Result<i64, Stop> {
     let seconds = float(input, from, to)?;
     if !seconds.is_finite() {

@@ -6,7 +6,7 @@ use super::{ParseError, fast_path};
 /// Why parsing stopped early.
 #[derive(Debug)]
 pub(super) enum Stop {
-    /// The bytes end here, more may follow.
+    /// The input ends here, but more may follow.
     NeedMore,
     /// The bytes do not follow the grammar, whatever follows them.
     Bad(Box<ParseError>),
@@ -25,7 +25,8 @@ impl Span {
     }
 }
 
-/// A name as exposed: for a quoted one the bytes between the quotes, still escaped.
+/// The location of a name in the input. For a quoted name, the span excludes the quotes and is
+/// still escaped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Name {
     pub(super) span: Span,
@@ -37,7 +38,7 @@ pub(super) struct Name {
 pub(super) enum Part {
     /// The metric's name, quoted inside the braces.
     Metric(Name),
-    /// A label; the value is what stands between its quotes, still escaped.
+    /// A label's name and value. The value's span excludes the quotes and is still escaped.
     Label(Name, Span),
 }
 
@@ -46,7 +47,8 @@ const METRIC: u8 = 2;
 const LABEL_START: u8 = 4;
 const LABEL: u8 = 8;
 
-/// Classes of each byte: letters and `_` start names, digits go on, `:` is for metrics only.
+/// Character class flags for each byte. Letters and `_` may start a name, digits may only continue
+/// one, and `:` is valid only in metric names.
 static CLASS: [u8; 256] = {
     let mut class = [0; 256];
     let mut byte = 0;
@@ -66,7 +68,7 @@ static CLASS: [u8; 256] = {
     class
 };
 
-/// The bytes to parse. `last` says that the body ends with them.
+/// The bytes to parse. `last` is true if they reach the end of the body.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Input<'a> {
     pub(super) bytes: &'a [u8],
@@ -96,7 +98,7 @@ impl<'a> Input<'a> {
         self.bad(at, format!("expected {expected}, found {found}"))
     }
 
-    /// An error at `at`.
+    /// Builds a parse error at offset `at`.
     #[cold]
     #[inline(never)]
     pub(super) fn bad(&self, at: usize, reason: impl Into<String>) -> Stop {
@@ -154,7 +156,8 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Skips a quoted name whose opening quote is at `at`; it may hold raw newlines, no NUL.
+    /// Returns the end of the quoted name that opens at `at`. It may contain raw newlines but no
+    /// NUL.
     pub(super) fn quoted_name(&self, at: usize) -> Result<usize, Stop> {
         let mut from = at + 1;
         loop {
@@ -176,8 +179,8 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Skips a label value whose opening quote is at `at`. It may hold NUL, and raw newlines if
-    /// `newlines`.
+    /// Returns the end of the quoted label value that opens at `at`. The value may contain NUL, and
+    /// raw newlines if `newlines` is set.
     #[inline]
     pub(super) fn value(&self, at: usize, newlines: bool) -> Result<usize, Stop> {
         let mut from = at + 1;
@@ -191,7 +194,7 @@ impl<'a> Input<'a> {
                 b'"' => return Ok(from + 1),
                 b'\\' => {
                     from += 1;
-                    // Prometheus' lexer steps over NUL here, so it cannot be what is escaped.
+                    // Prometheus' lexer skips NULs here, so the escape applies to the next byte.
                     while self.get(from) == Some(0) {
                         from += 1;
                     }
@@ -218,7 +221,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// The first offset from `from` on that holds a quote, a backslash or a newline, or the end.
+/// The offset of the first quote, backslash or newline at or after `from`, or else `bytes.len()`.
 #[inline(always)]
 fn plain_value_end(bytes: &[u8], from: usize) -> usize {
     let ends = |text: Lanes| {
@@ -234,7 +237,7 @@ fn plain_value_end(bytes: &[u8], from: usize) -> usize {
         .unwrap_or(bytes.len())
 }
 
-/// Up to 40 bytes of the line around `at`, at most 24 of them before it.
+/// Context for an error message: up to 40 bytes of the line around `at`, at most 24 before it.
 fn near(bytes: &[u8], at: usize) -> String {
     let at = at.min(bytes.len());
     let line = memchr::memrchr(b'\n', &bytes[..at]).map_or(0, |newline| newline + 1);
@@ -244,7 +247,7 @@ fn near(bytes: &[u8], at: usize) -> String {
     String::from_utf8_lossy(&bytes[from..end]).into_owned()
 }
 
-/// A name without its escapes and quotes, if it is UTF-8.
+/// Returns the name unquoted and unescaped, or `None` if it is not UTF-8.
 pub(super) fn unescape_name(bytes: &[u8], name: Name) -> Option<std::borrow::Cow<'_, str>> {
     let text = std::str::from_utf8(name.span.of(bytes)).ok()?;
     Some(if name.quoted {

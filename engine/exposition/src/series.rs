@@ -1,4 +1,4 @@
-//! Takes the text of a parsed series or exemplar and gives its unescaped, validated labels.
+//! Extracts the unescaped, validated labels from the text of a series or exemplar.
 
 use std::borrow::Cow;
 
@@ -21,7 +21,7 @@ pub struct Exposed<'a> {
     at: usize,
 }
 
-/// See `series_labels`.
+/// Implements the public `series_labels`: decodes the labels of `series` into `labels`.
 pub(super) fn labels(
     dialect: Dialect,
     series: &[u8],
@@ -31,14 +31,14 @@ pub(super) fn labels(
     labels.clear();
     let mut exposed = Vec::new();
     sorted(dialect, series, kind, &mut exposed)?;
-    // Sorted, so that each label goes to the end of the set.
+    // The labels are sorted, so each insertion is a cheap append.
     for label in &exposed {
         labels.set_text(&label.name, &label.value);
     }
     Ok(())
 }
 
-/// See `sorted_labels`.
+/// Implements the public `sorted_labels`: decodes, sorts and validates the labels of `series`.
 pub(super) fn sorted<'a>(
     dialect: Dialect,
     series: &'a [u8],
@@ -73,14 +73,14 @@ pub(super) fn sorted<'a>(
     Ok(())
 }
 
-/// See `empty_labels`.
+/// Returns the names of the labels whose value is empty.
 pub(super) fn empty(dialect: Dialect, series: &[u8]) -> Vec<String> {
     let exposed = exposed(dialect, series).unwrap_or_default();
     let empty = exposed.into_iter().filter(|label| label.value.is_empty());
     empty.map(|label| label.name.into_owned()).collect()
 }
 
-/// See `kind_matters`.
+/// Whether the series has an `le` or `quantile` label that may need normalising.
 pub(super) fn kind_matters(dialect: Dialect, series: &[u8]) -> bool {
     if dialect == Dialect::Protobuf {
         return false;
@@ -90,7 +90,7 @@ pub(super) fn kind_matters(dialect: Dialect, series: &[u8]) -> bool {
     names.any(|name| name == "le" || name == "quantile")
 }
 
-/// See `exemplar_labels`.
+/// Decodes an exemplar's label set into unescaped name-value pairs.
 pub(super) fn exemplar(labels: &[u8]) -> Vec<(String, String)> {
     let mut out = Vec::new();
     // This cannot fail, because the exemplar has been parsed before.
@@ -148,7 +148,7 @@ fn read_exposed<'a>(
     Ok(())
 }
 
-/// Gives `each` the labels of a list that starts before `from`.
+/// Calls `each` for every label of a list. `from` is the offset after the opening `{`.
 fn walk<'a>(
     bytes: &'a [u8],
     style: Style,

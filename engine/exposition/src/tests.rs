@@ -13,7 +13,7 @@ use ringscrape_model::labels::Value;
 struct Row {
     /// `name{a="b",…}`, sorted, unescaped.
     series: String,
-    /// Bits, so that NaN equals itself.
+    /// The value's bit pattern, so that NaN equals itself.
     value: u64,
     timestamp_ms: Option<i64>,
     exemplar: Option<String>,
@@ -40,7 +40,7 @@ fn pieces(dialect: Dialect, body: &[u8]) -> Result<(Vec<Piece<'_>>, &[u8]), Pars
     }
 }
 
-/// Checks that each body fails at its offset, with an error that contains its text.
+/// Checks that each body fails at the expected offset with an error containing the expected text.
 fn assert_refused(dialect: Dialect, cases: &[(&[u8], usize, &str)]) {
     for (body, offset, reason) in cases {
         let shown = String::from_utf8_lossy(body);

@@ -1,13 +1,14 @@
 //! Parses the comments, series and values of the Prometheus text formats 0.0.4 and 1.0.0.
 //!
 //! The grammar is that of Prometheus 3 (prometheus/prometheus model/textparse, promlex.l and
-//! promparse.go): blanks and tabs between tokens, optional commas between labels, raw newlines
-//! inside quotes, comments of any kind, HELP and TYPE in any order and place. `\r` is an ordinary
-//! byte: fine in comments and values, an error anywhere else. NUL may stand in label values, HELP
-//! texts and `# ` comments; at the start of a line it ends the body, silently.
+//! promparse.go). It allows spaces and tabs between tokens, omitted commas between labels, raw
+//! newlines inside quotes, arbitrary comments, and HELP and TYPE lines anywhere. `\r` is an
+//! ordinary byte: valid in comments and label values, an error elsewhere. NUL may appear in label
+//! values, HELP texts and `# ` comments; at the start of a line it silently ends the body.
 //!
-//! Deviations, on lines that no client library writes: blanks before a metric name do not become a
-//! part of it, and a value must not touch the name (`a+1`, which Prometheus takes).
+//! There are two deviations, both on lines that no client library writes: leading blanks do not
+//! become part of a metric name, and a blank must separate name and value (Prometheus accepts
+//! `a+1`).
 
 use ringscrape_wal::definition::FamilyKind;
 
@@ -16,7 +17,7 @@ use super::number::{self, NumberError};
 use super::scan::{Input, Name, Span, Stop};
 use super::{AfterComments, Line, ValueLine};
 
-/// Skips comments and blank lines; `each` sees HELP and TYPE lines.
+/// Skips comments and blank lines, calling `each` for every HELP and TYPE line.
 #[inline]
 pub(super) fn skip_comments(
     input: &Input<'_>,
@@ -39,7 +40,7 @@ pub(super) fn skip_comments(
     }
 }
 
-/// Reads a comment line that starts at `at`: the offset of the next line, or nothing if a NUL ends
+/// Parses the comment line at `at`. Returns the offset of the next line, or `None` if a NUL ends
 /// the body here.
 fn comment(
     input: &Input<'_>,
@@ -99,7 +100,7 @@ fn comment(
     Ok(Some(next))
 }
 
-/// The name after HELP, TYPE or UNIT, plain or quoted, and where it ends.
+/// Parses the plain or quoted name after HELP, TYPE or UNIT. Returns it and its end offset.
 pub(super) fn family_name(input: &Input<'_>, from: usize) -> Result<(Name, usize), Stop> {
     if input.get(from) == Some(b'"') {
         let end = input.quoted_name(from)?;
@@ -116,7 +117,8 @@ pub(super) fn family_name(input: &Input<'_>, from: usize) -> Result<(Name, usize
     Ok((Name { span, quoted }, to))
 }
 
-/// The text after a HELP or TYPE name, without the separating byte. All blanks count as empty.
+/// Returns the text after the name in a HELP or TYPE line, without the separating byte. A text of
+/// only blanks counts as empty.
 fn after_name(input: &Input<'_>, end: usize, line_end: usize) -> Result<Span, Stop> {
     if input.get(end) == Some(0) {
         return Err(input.unexpected(end, "a text after the metric name"));
@@ -187,7 +189,7 @@ pub(super) fn value<'a>(input: &Input<'a>, at: usize) -> Result<ValueLine<'a>, S
     })
 }
 
-/// The number between two offsets.
+/// Parses the bytes at `from..to` as a float.
 pub(super) fn float(input: &Input<'_>, from: usize, to: usize) -> Result<f64, Stop> {
     let token = &input.bytes[from..to];
     number::float(token).map_err(|fault| {
@@ -200,7 +202,7 @@ pub(super) fn float(input: &Input<'_>, from: usize, to: usize) -> Result<f64, St
     })
 }
 
-/// Milliseconds in decimal digits, and where they end.
+/// Parses a timestamp in decimal milliseconds. Returns it and its end offset.
 fn timestamp(input: &Input<'_>, from: usize) -> Result<(i64, usize), Stop> {
     let mut at = from;
     let mut value = Some(0_i64);

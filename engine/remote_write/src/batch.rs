@@ -1,7 +1,8 @@
-//! Takes encoded samples and gives compressed requests that can be split without reading the log.
+//! Batches of encoded samples, and their compressed payloads, which can be split without reading
+//! the log again.
 //!
-//! A batch keeps only its compressed requests: to halve one it is uncompressed and walked, so what
-//! waits for a receiver costs a tenth or less of its encoded size.
+//! A batch keeps only compressed payloads, so pending data takes a tenth or less of its encoded
+//! size. Splitting a payload decompresses and parses it.
 
 use super::cut::Cut;
 use super::request::{Compressor, Form, Message, OpenRequest, uncompress};
@@ -11,18 +12,18 @@ use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
 use std::ops::Range;
 
-/// The samples of one record in a payload. They arrive together or not at all.
+/// The samples of one record in a payload. They reach the receiver together or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct RecordSlice {
     /// The record's position in the log.
     pub(super) position: Position,
-    /// `timeseries` fields of the slice that are in this request.
+    /// The number of the record's `timeseries` fields in this payload.
     pub(super) series: u32,
     /// Key of the record's target.
     pub(super) target: u64,
 }
 
-/// Which records of one target a batch holds.
+/// The log positions of one target's first and last record in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) first: Position,
@@ -30,8 +31,8 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Whether requests with these two may be in flight together: slices of one record may,
-    /// because no series is in two of them.
+    /// Whether two requests with these spans may be in flight at once. That is safe only if both
+    /// hold slices of the same single record, because such slices share no series.
     pub(super) fn may_overlap(self, other: Self) -> bool {
         self.first == self.last && self == other
     }
@@ -43,11 +44,11 @@ pub(super) struct Payload {
     pub(super) body: Bytes,
     pub(super) form: Form,
     pub(super) series: u32,
-    /// In log order; the sum of their series is `series`.
+    /// The record slices, in log order. Their series counts add up to `series`.
     pub(super) slices: Vec<RecordSlice>,
-    /// An attempt ended without a clear answer: the receiver may have it.
+    /// Whether an attempt ended without a clear response, so the receiver may have the samples.
     pub(super) may_have_arrived: bool,
-    /// Whether known refused series have been separated from the others.
+    /// Whether series that the receiver is known to reject have already been split off.
     pub(super) is_filtered: bool,
 }
 
@@ -68,7 +69,7 @@ impl Payload {
         uncompress(&self.body, self.form.compression)
     }
 
-    /// Makes it of this form if it is not. A 1.0 message stays one.
+    /// Converts the payload to `form`, except that a 1.0 message is never upgraded to 2.0.
     pub(super) fn transform(&mut self, form: Form, compressor: &mut Compressor) {
         if self.form == form || self.form == Form::v1(form.compression) {
             return;
@@ -83,15 +84,16 @@ impl Payload {
         self.body = compressor.compress_message(&raw, self.form);
     }
 
-    /// Label fields of the first series, in the form of 1.0.
+    /// The label fields of the first series, in the remote write 1.0 encoding.
     pub(super) fn first_labels(&self) -> Vec<u8> {
         let raw = self.raw();
         let mut cut = Cut::new(&raw, self.form.message);
         cut.next().map_or_else(Vec::new, <[u8]>::to_vec)
     }
 
-    /// Cuts it in two, order kept in both: the series for which `in_first` holds (given their
-    /// index and label fields as in 1.0), and the others. An empty part is `None`.
+    /// Splits the payload in two, preserving order: the series for which `in_first` returns true,
+    /// and the rest. `in_first` receives a series' index and its label fields in the 1.0 encoding.
+    /// An empty part is `None`.
     pub(super) fn split(
         &self,
         compressor: &mut Compressor,
@@ -134,14 +136,15 @@ impl Payload {
         [part(&first, slices_first), part(&second, slices_second)]
     }
 
-    /// Keys of its targets, in order, each once.
+    /// The distinct keys of the payload's targets, in order of first appearance.
     pub(super) fn targets(&self) -> Vec<u64> {
         let mut seen = AHashSet::with_capacity(self.slices.len());
         let keys = self.slices.iter().map(|slice| slice.target);
         keys.filter(|key| seen.insert(*key)).collect()
     }
 
-    /// The series of the first record of the `nth` target that has several.
+    /// Finds the `nth` target that has several records in this payload, and returns the series
+    /// indices of its first record.
     pub(super) fn first_of_several(&self, nth: usize) -> Option<Range<u32>> {
         let mut records: AHashMap<u64, u32> = AHashMap::new();
         for slice in &self.slices {
@@ -151,7 +154,7 @@ impl Payload {
         for slice in &self.slices {
             let series = start..start + slice.series;
             start = series.end;
-            // Those that come later of the same target are not looked at.
+            // Removing the entry makes the loop skip the target's later slices.
             if records
                 .remove(&slice.target)
                 .is_some_and(|records| records > 1)
@@ -165,14 +168,14 @@ impl Payload {
         None
     }
 
-    /// The target of each series.
+    /// The target key of each series, in payload order.
     pub(super) fn target_of_each(&self) -> Vec<u64> {
         let of_slice =
             |slice: &RecordSlice| std::iter::repeat_n(slice.target, slice.series as usize);
         self.slices.iter().flat_map(of_slice).collect()
     }
 
-    /// Cuts it between targets: those for which `in_first` holds, and the others.
+    /// Splits the payload by target: the targets for which `in_first` returns true, and the rest.
     pub(super) fn split_targets(
         self,
         compressor: &mut Compressor,
@@ -188,7 +191,7 @@ impl Payload {
         self.split(compressor, |index, _| in_first(targets[index as usize]))
     }
 
-    /// Cuts it between slices: those for which `in_first` holds, and the others.
+    /// Splits the payload by record slice: those for which `in_first` returns true, and the rest.
     pub(super) fn split_slices(
         &self,
         compressor: &mut Compressor,
@@ -200,13 +203,14 @@ impl Payload {
         self.split(compressor, |index, _| are_first[index as usize])
     }
 
-    /// Cuts it in the middle; the second is `None` if there is one series only.
+    /// Splits the payload in half. The second half is `None` if there is only one series.
     pub(super) fn halve(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
         let middle = self.series.div_ceil(2);
         self.split(compressor, |index, _| index < middle)
     }
 
-    /// Cuts it between slices, near the middle; the second is `None` if there is one slice only.
+    /// Splits the payload at the middle slice boundary. The second half is `None` if there is only
+    /// one slice.
     pub(super) fn halve_between_slices(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
         let first = &self.slices[..self.slices.len().div_ceil(2)];
         let middle: u32 = first.iter().map(|slice| slice.series).sum();
@@ -214,32 +218,32 @@ impl Payload {
     }
 }
 
-/// Samples that are gathered for the next batch.
+/// The batch that is currently being filled with samples.
 #[derive(Debug, Default)]
 pub(super) struct OpenBatch {
     /// The samples so far, compressed.
     pub(super) request: OpenRequest,
     pub(super) slices: Vec<RecordSlice>,
     pub(super) samples: u32,
-    /// By target key.
+    /// The span of each target's records, by target key.
     pub(super) targets: AHashMap<u64, Span>,
     /// Nothing more may be added.
     pub(super) full: bool,
-    /// Samples that came before in the same record are in an earlier batch.
+    /// Whether the batch continues a record whose first samples are in an earlier batch.
     pub(super) has_rest: bool,
-    /// Monotonic time of the first sample.
+    /// When the first sample was added, in monotonic milliseconds.
     pub(super) opened_ms: u64,
     /// The position of the oldest record.
     pub(super) first: Position,
-    /// End of the last record.
+    /// The log position after the last record.
     pub(super) end: Position,
     /// Scrape time of the first record, Unix ms.
     pub(super) timestamp_ms_oldest: i64,
-    /// Newest sample, Unix ms.
+    /// Timestamp of the newest sample, Unix ms.
     pub(super) timestamp_ms_newest: i64,
 }
 
-/// What `OpenBatch::add` is told about a slice whose samples are in `request` already.
+/// The argument of `OpenBatch::add`: a record slice that has just been encoded into the request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Added {
     pub(super) target_key: u64,
@@ -258,7 +262,7 @@ impl OpenBatch {
         self.samples == 0
     }
 
-    /// Takes note of a slice of at least one sample.
+    /// Updates the batch's bookkeeping for a newly encoded slice of at least one sample.
     pub(super) fn add(&mut self, added: Added) {
         if self.is_empty() {
             self.opened_ms = added.now_ms;
@@ -288,7 +292,7 @@ impl OpenBatch {
             .or_insert(span);
     }
 
-    /// Makes what was gathered a request and starts anew.
+    /// Finishes the open request, returns it as a payload and resets the batch for reuse.
     pub(super) fn take_payload(&mut self, compressor: &mut Compressor) -> Payload {
         let slices = std::mem::take(&mut self.slices);
         let form = self.request.form();

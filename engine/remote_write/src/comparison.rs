@@ -1,6 +1,7 @@
-//! Takes constructed requests and tells whether a general compressor would make much smaller ones.
+//! Decides whether a general-purpose compressor would produce much smaller requests than writing
+//! them directly in compressed form ("constructing" them) does.
 //!
-//! Now and then a part of a request is compressed both ways.
+//! Periodically, part of a request is compressed both ways and the sizes are compared.
 
 use super::compress::{Compression, Compressor};
 use super::construct::Template;
@@ -10,47 +11,48 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Requests from one comparison to the next.
+/// A comparison is made once in this many requests.
 const REQUESTS: u32 = 64;
-/// Uncompressed bytes of a request that are compared.
+/// How many uncompressed bytes of a request are used for a comparison.
 const PART_LEN: usize = 512 << 10;
-/// A larger scrape is sampled in so many pieces.
+/// A scrape too large to compare whole is sampled in this many evenly spaced pieces.
 const PIECES: usize = 16;
 
-/// Compares both ways from time to time.
+/// State of the periodic size comparison between constructed and library-compressed requests.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    /// Requests until one is compared.
+    /// The number of requests to skip before the next comparison.
     due_in: u32,
-    /// A part of the open request, uncompressed, if it is compared.
+    /// An uncompressed sample of the open request. Empty unless a comparison is due.
     part: Vec<u8>,
-    /// What the series of the scrape are written from, by block.
+    /// For each block of the current scrape, its relabelled version, if it has one.
     blocks: Vec<(Id, Option<Arc<Block>>)>,
-    /// Of the requests that were compared since the last verdict: how many, and the bytes that a
-    /// search and construction made of their parts.
+    /// The number of requests compared since the last verdict. `lens` has the total size of their
+    /// samples: (library-compressed, constructed).
     compared: u32,
     lens: (usize, usize),
 }
 
 impl Comparison {
-    /// The next request is compared.
+    /// Restarts the comparison, beginning with the next request.
     pub(super) fn next(&mut self) {
         (self.due_in, self.compared, self.lens) = (0, 0, (0, 0));
     }
 
-    /// The open request is empty again.
+    /// Discards the sample taken from the open request.
     pub(super) fn clear(&mut self) {
         self.part = Vec::new();
     }
 
-    /// Takes note of what a run is written from.
+    /// Remembers the relabelled block that a run is encoded from, if a comparison is due.
     pub(super) fn run(&mut self, block: &Arc<Block>, template: &Template) {
         if self.due_in == 0 {
             self.blocks.push((block.id, template.block.clone()));
         }
     }
 
-    /// Samples `range` of a scrape, which has `len` bytes. `run` was called for each of its runs.
+    /// Adds some of the scrape's `range`, whose encoded size is `len`, to the comparison sample.
+    /// `run` must have been called for each of the scrape's runs.
     pub(super) fn scrape(
         &mut self,
         scrape: &Scrape,
@@ -77,9 +79,9 @@ impl Comparison {
         self.blocks.clear();
     }
 
-    /// A request has ended: whether a search would have been much better; `None`: that is not known
-    /// yet. `lens`: its bytes, uncompressed and constructed. Much better is what makes at most
-    /// `percent_max` of it, for `requests` together.
+    /// Ends a request whose (uncompressed, constructed) sizes are `lens`. Once `requests` requests
+    /// have been compared, returns whether the library compressor's output was at most
+    /// `percent_max` % of the constructed size. Otherwise returns `None`.
     pub(super) fn end(
         &mut self,
         lens: (usize, usize),
@@ -91,7 +93,7 @@ impl Comparison {
             self.due_in -= 1;
             return None;
         }
-        // A compressor of its own, whose memory goes with it.
+        // Use a temporary compressor, so that its memory is freed straight away.
         self.lens.0 += Compressor::new().compress(&part, compression).len();
         // The part's share of the constructed bytes.
         self.lens.1 += lens.1 * part.len() / lens.0.max(1);

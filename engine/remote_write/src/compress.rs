@@ -1,9 +1,10 @@
-//! Takes a whole request and gives it compressed by a library; names the forms that bodies have.
+//! Body formats of remote write, and compression of whole requests with the snappy and zstd
+//! libraries.
 
 use super::zstd::{ZstdSearch, decompress};
 use bytes::Bytes;
 
-/// The message that a request holds: `protobuf_message`.
+/// The protobuf message type of a request, as set by `protobuf_message`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Message {
     /// `prometheus.WriteRequest`: remote write 1.0.
@@ -18,12 +19,12 @@ pub enum Message {
 pub struct Form {
     /// The version of remote write.
     pub message: Message,
-    /// How it is compressed.
+    /// The compression of the body.
     pub compression: Compression,
 }
 
 impl Form {
-    /// A 1.0 message.
+    /// The form of a remote write 1.0 body with this compression.
     pub fn v1(compression: Compression) -> Self {
         Self {
             message: Message::V1,
@@ -31,7 +32,7 @@ impl Form {
         }
     }
 
-    /// A 2.0 message.
+    /// The form of a remote write 2.0 body with this compression.
     pub fn v2(compression: Compression) -> Self {
         Self {
             message: Message::V2,
@@ -60,7 +61,7 @@ impl Compression {
     }
 }
 
-/// Compresses with reused memory.
+/// A snappy and zstd compressor that reuses its buffers between requests.
 #[derive(Debug)]
 pub struct Compressor {
     snappy: snap::raw::Encoder,
@@ -84,7 +85,7 @@ impl Compressor {
         }
     }
 
-    /// Compresses `raw`, which is far below the 4 GiB that snappy allows, by searching.
+    /// Compresses `raw` with the library's match search. `raw` must be below snappy's 4 GiB limit.
     pub fn compress(&mut self, raw: &[u8], compression: Compression) -> Bytes {
         if compression == Compression::Zstd {
             let search = self.zstd_search.get_or_insert_with(ZstdSearch::new);

@@ -1,18 +1,19 @@
-//! Takes a scrape and writes its series for remote write 1.0 directly in compressed form.
+//! Encodes a scrape for remote write 1.0 directly in compressed form ("construction").
 //!
-//! The same request as `encode` makes, but never as a whole: a series mostly repeats the one
-//! before, and where it does is known (`edits`), so what goes to the sink is a few bytes of its own
-//! and repetitions. Of a record, `0x0a len labels 0x12 len 0x09 value 0x10 timestamp`:
-//! - the length is its own if it differs;
-//! - labels are edits of those before, holes are repeated with them;
-//! - the value's own bytes are those in the middle that differ from the value before; the equal
-//!   ones at its ends belong to the repetitions around it;
-//! - all else is repeated.
+//! The output decompresses to the same request as `encode` produces, but that request is never
+//! built. A series mostly repeats the previous one, and `edits` records where, so the sink receives
+//! a few literals and matches without any search. Each series is encoded as
+//! `0x0a len labels 0x12 len 0x09 value 0x10 timestamp`, where:
+//! - the length is a literal if it differs from that of the previous series;
+//! - the labels are edits of the previous labels, and the matches include the target's labels;
+//! - the value's differing middle bytes are literals, and its unchanged outer bytes extend the
+//!   adjacent matches;
+//! - everything else is a match.
 //!
-//! Every record begins and ends where it would be, so the distance is that of the record before,
-//! and after the labels that of its own.
+//! Series are adjacent, so the match offset starts as the length of the previous series and, after
+//! the labels, is the length of the current one.
 //!
-//! **Invariant**: uncompressed, it is what `encode` gives (property tests in `tests/construct.rs`).
+//! **Invariant**: decompressed, the output equals that of `encode` (see `tests/construct.rs`).
 
 use super::edits::{Edits, EditsBuilder};
 use super::encode::{Counts, ENTRIES_PER_CHECK, Options, TargetLabels, clip};
@@ -28,7 +29,7 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A sink that may be a zstd stream. Only zstd takes blocks that were coded beforehand.
+/// A sink that can be downcast to a zstd stream, the only sink that accepts precoded blocks.
 pub(super) trait Output: Sink {
     fn as_zstd(&mut self) -> Option<&mut ZstdStream> {
         None
@@ -43,19 +44,19 @@ impl Output for ZstdStream {
     }
 }
 
-/// Writes scrapes to one request after the other, and knows what the open one holds.
+/// Encodes scrapes as literals and matches, tracking the open request's contents to match against.
 #[derive(Debug, Default)]
 pub struct Constructor {
-    /// Edits of a block whose edits are not cached.
+    /// Temporary edits for a block whose edits are not cached.
     passing: EditsBuilder,
-    /// Edits of a single entry.
+    /// Temporary edits between two series that are not adjacent in one block.
     single: EditsBuilder,
     state: State,
     rows: Rows,
     /// The template of each run of the current scrape.
     templates: Vec<Template>,
     blocks: Vec<Arc<Block>>,
-    /// The bytes that the target's labels take in each list of holes.
+    /// For each list of holes, the total encoded length of the target labels that fill it.
     hole_lens: Vec<usize>,
     single_hole_lens: Vec<usize>,
     raw: Vec<u8>,
@@ -63,7 +64,7 @@ pub struct Constructor {
 }
 
 impl Constructor {
-    /// Forgets the open request: the sink is empty.
+    /// Resets the match history for a new, empty request.
     pub(super) fn start(&mut self) {
         self.state.clear();
         self.rows.clear();
@@ -178,7 +179,8 @@ impl Constructor {
         counts
     }
 
-    /// Writes a run; gives the position after it, or at which `sink_end` was reached.
+    /// Writes a run of series. Returns the position after it, or an earlier one if the sink reached
+    /// `sink_end` bytes.
     fn run<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -234,7 +236,7 @@ impl Constructor {
     }
 }
 
-/// Where writing is to stop.
+/// The uncompressed sink length at which `options.bytes_max` stops the encoding.
 fn sink_end<S: Sink>(sink: &S, options: Options) -> usize {
     match options.bytes_max {
         0 => usize::MAX,

@@ -1,23 +1,23 @@
-//! Takes an uncompressed request, 1.0 or 2.0, and splits its series into two requests.
+//! Splits the series of an uncompressed remote write 1.0 or 2.0 request into two requests.
 
 use super::request::Message;
 use super::v2::rewrite::{Part, Reader};
 use super::wire::SeriesWalk;
 
-/// Deals the series of a request out to two others.
+/// Iterates over the series of a request and copies each to one of two output requests.
 pub(super) enum Cut<'a> {
     First {
         raw: &'a [u8],
         walk: SeriesWalk<'a>,
-        /// The present series.
+        /// The current series' whole `timeseries` field.
         field: &'a [u8],
         parts: [Vec<u8>; 2],
     },
     Second {
         reader: Reader<'a>,
-        /// The present series.
+        /// The current series' encoded message.
         series: &'a [u8],
-        /// Its labels in the form of 1.0.
+        /// The current series' labels in the 1.0 encoding.
         labels: Vec<u8>,
         parts: Box<[Part; 2]>,
     },
@@ -41,7 +41,7 @@ impl<'a> Cut<'a> {
         }
     }
 
-    /// Goes on to the next series and gives its labels in the form of 1.0.
+    /// Advances to the next series and returns its labels in the 1.0 encoding.
     pub(super) fn next(&mut self) -> Option<&[u8]> {
         match self {
             Self::First {
@@ -65,7 +65,7 @@ impl<'a> Cut<'a> {
         }
     }
 
-    /// Puts the present series in one of the parts.
+    /// Appends the current series to output request `part` (0 or 1).
     pub(super) fn put(&mut self, part: usize) {
         match self {
             Self::First { field, parts, .. } => parts[part].extend_from_slice(field),
@@ -78,7 +78,7 @@ impl<'a> Cut<'a> {
         }
     }
 
-    /// The parts; one without series is empty.
+    /// Returns the two uncompressed requests. A request without series is an empty vector.
     pub(super) fn finish(self) -> [Vec<u8>; 2] {
         match self {
             Self::First { parts, .. } => parts,

@@ -1,15 +1,16 @@
-//! Takes a block and gives it with external labels and write relabelling applied, from a cache.
+//! Applies an endpoint's external labels and write relabelling to blocks, and caches the results.
 //!
-//! The labels that leave for an endpoint are a function of (block, endpoint setting, shape of the
-//! target), so they are templates again: holes stay holes wherever no rule reads the value. A
-//! series that write relabelling drops becomes an entry without bytes and holes.
+//! The labels sent depend only on the block, the endpoint's settings and the target's shape. So the
+//! result, a *derived* block, is again a template: a hole for a target label stays a hole unless a
+//! rule reads its value. A series that write relabelling drops becomes an empty entry.
 //!
-//! **Shape**: the names of the target's labels, and the values of those that write rules read.
-//! **Invariant**: derived template + fill == external labels and `Rules::apply` on the plain label
-//! set (property test in `tests/derive.rs`).
+//! **Shape**: the names of the target's labels, plus the values that write relabelling reads.
+//! **Invariant**: filling a derived block's holes gives the same labels as applying external labels
+//! and `Rules::apply` to the plain label set (property test in `tests/derive.rs`).
 //!
-//! Source of the order: prometheus/prometheus storage/remote/queue_manager.go `StoreSeries`
-//! (external labels do not override, and are there when the rules run).
+//! The order of the steps follows `StoreSeries` in prometheus/prometheus
+//! storage/remote/queue_manager.go: external labels are added before the rules run, and never
+//! override a series' own labels.
 
 use super::construct::Template;
 use super::edits::{Edits, EditsBuilder};
@@ -29,39 +30,39 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// Bytes of derived blocks kept, about; at the bound those longest unused are derived anew.
+/// Approximate size limit of the cache of derived blocks. The least recently used are evicted.
 const DERIVED_BYTES_MAX: usize = 256 << 20;
-/// Bytes of edits kept, about.
+/// Approximate size limit of the cache of label edits.
 const EDITS_BYTES_MAX: usize = 64 << 20;
-/// The cache of packs is large, because packing a block for each scrape costs more than
-/// compressing.
+/// Size limit of the cache of packs (precoded zstd blocks). It is large because rebuilding a pack
+/// for every scrape costs more than ordinary compression.
 const PACKS_BYTES_MAX: usize = 512 << 20;
-/// Bytes of references kept, about.
+/// Approximate size limit of the cache of remote write 2.0 symbol references.
 const REFERENCES_BYTES_MAX: usize = 64 << 20;
-/// Series of a large block: see `Uses::large_packs`.
+/// A block with at least this many series counts as large for `Uses::large_packs`.
 const LARGE_SERIES_MIN: u32 = 256;
-/// Edits are dropped if less than one run in so many is written from edits.
+/// The cache of edits is emptied if fewer than one in this many runs can use it.
 const EDITS_SHARE: u64 = 8;
-/// Memory of a target's encoded labels, about.
+/// Approximate memory used by one target's encoded labels.
 const TARGET_BYTES: usize = 224;
-/// Blocks that are remembered as seen once.
+/// The number of slots in `Deriver::seen`, the table of recently seen blocks.
 const SEEN_BLOCKS: usize = 1 << 12;
-/// Targets whose encoded labels are kept, about.
+/// Approximate limit on the number of targets whose encoded labels are cached.
 const TARGETS_MAX: usize = 1 << 17;
 
-/// A target as an endpoint's derivation knows it.
+/// The data that a `Deriver` caches for one target.
 #[derive(Debug)]
 pub struct KnownTarget {
-    /// Its labels in wire form, to fill holes with.
+    /// The target's protobuf-encoded labels, which fill the holes in blocks.
     pub labels: TargetLabels,
-    /// Index of its shape in this deriver; 0 for all targets if nothing is derived.
+    /// Index of the target's `Shape` in the deriver. Always 0 without external labels and rules.
     shape: u32,
 }
 
-/// Names, and values where a rule reads them, of a target's labels.
+/// A target's label names, each with its value if a write relabelling rule reads it.
 type Shape = Box<[(Box<str>, Option<Box<str>>)]>;
 
-/// Derived blocks of one endpoint setting, kept while they are used.
+/// Applies one endpoint's external labels and write relabelling to blocks, with caching.
 #[derive(Debug)]
 pub struct Deriver {
     external_labels: Labels,
@@ -71,23 +72,22 @@ pub struct Deriver {
     targets: Generations<Id, Arc<KnownTarget>>,
     blocks: Generations<(Id, u32), Arc<Block>>,
     edits: Generations<(Id, u32), Arc<Edits>>,
-    /// `None`: to pack the block would save nothing.
+    /// Cached packs. `None` marks a block for which a pack would save nothing.
     packs: Generations<(Id, u32), Option<Arc<Pack>>>,
     references: Generations<(Id, u32), Arc<References>>,
-    /// Recently used blocks, in slots by hash. A block gets cached edits only if it comes again
-    /// while it has its slot, so that unshared blocks do not evict those that are used all the
-    /// time.
+    /// Recently used blocks, in slots by hash. A block's edits are cached only if it is seen again
+    /// while it still has its slot, so that rarely used blocks do not evict frequently used ones.
     seen: Box<[Option<(Id, u32)>]>,
-    /// The blocks from which something was derived.
+    /// The source blocks of cached entries. `sweep` evicts an entry once its source is dropped.
     sources: AHashMap<Id, Weak<Block>>,
-    /// Runs since the last sweep: those that could use edits, and all.
+    /// Counts of runs since the last sweep: (runs that could use edits, all runs).
     runs: (u64, u64),
     edits_builder: EditsBuilder,
     malformed_blocks: u64,
 }
 
 impl Deriver {
-    /// A deriver for the setting of `endpoint`.
+    /// Creates a deriver for the external labels and write relabelling rules of `endpoint`.
     pub fn new(endpoint: &Endpoint) -> Self {
         Self {
             external_labels: endpoint.external_labels.clone(),
@@ -107,8 +107,8 @@ impl Deriver {
         }
     }
 
-    /// The derived block for a scrape at `timestamp_ms`, with edits or a pack if `uses` asks for
-    /// them and the block comes often.
+    /// Returns the derived block for a scrape at `timestamp_ms`. Includes its edits or its pack if
+    /// `uses` asks for them and the block is used repeatedly.
     pub fn template(
         &mut self,
         block: &Arc<Block>,
@@ -117,7 +117,7 @@ impl Deriver {
         timestamp_ms: i64,
     ) -> Template {
         let is_large = block.labels.count() >= LARGE_SERIES_MIN && block.labels.is_compressed();
-        // A large block is packed when it comes again: a first scrape is costly enough.
+        // Pack a large block only on its second use, because a first scrape is already expensive.
         let is_known = is_large
             && self
                 .sources
@@ -163,8 +163,8 @@ impl Deriver {
         }
     }
 
-    /// What the series of `block`, or of its derivation, refer to; with their metadata, if `known`
-    /// is given. `None` if the bytes cannot be read.
+    /// Returns the remote write 2.0 symbol references for the derived `block`, including metadata
+    /// if `known` is given. Returns `None` if the block is malformed.
     pub fn references(
         &mut self,
         block: &Arc<Block>,
@@ -192,7 +192,7 @@ impl Deriver {
         }
     }
 
-    /// Samples at `range` of a scrape that write relabelling does not drop.
+    /// Counts the samples in `range` of a scrape that write relabelling keeps.
     pub fn kept(&mut self, scrape: &Scrape, target: &KnownTarget, range: Range<u32>) -> u32 {
         if self.is_identity() {
             return range.end - range.start;
@@ -214,17 +214,17 @@ impl Deriver {
         kept
     }
 
-    /// Whether every block is its own derivation.
+    /// Whether blocks pass through unchanged, because there are no external labels or rules.
     pub fn is_identity(&self) -> bool {
         self.external_labels.is_empty() && self.rules.is_empty()
     }
 
-    /// Blocks whose bytes could not be read; all their series are dropped.
+    /// The number of malformed blocks encountered. All their series are dropped.
     pub fn malformed_blocks(&self) -> u64 {
         self.malformed_blocks
     }
 
-    /// The target with its labels encoded, from memory if it was seen lately.
+    /// Returns the target's encoded labels and shape, from the cache if possible.
     pub fn target(&mut self, target: &Target) -> Arc<KnownTarget> {
         if let Some(known) = self.targets.get(&target.id) {
             return known;
@@ -242,7 +242,8 @@ impl Deriver {
         known
     }
 
-    /// The block to encode from in place of `block`; `None` means `block` itself.
+    /// Returns `block` with external labels and write relabelling applied, or `None` if the
+    /// endpoint has neither.
     pub fn block(&mut self, block: &Arc<Block>, target: &KnownTarget) -> Option<Arc<Block>> {
         if self.is_identity() {
             return None;
@@ -276,7 +277,8 @@ impl Deriver {
         Some(derived)
     }
 
-    /// Frees what was derived from blocks that are gone, and edits that are hardly used.
+    /// Evicts the cache entries of blocks that no longer exist, and all edits if they are rarely
+    /// used.
     pub fn sweep(&mut self) {
         self.sources.retain(|_, block| block.strong_count() > 0);
         let room = 2 * self.sources.len();
@@ -295,7 +297,7 @@ impl Deriver {
         });
     }
 
-    /// Bytes of memory that this holds, about.
+    /// Approximate memory used by the caches, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.targets.cost() * TARGET_BYTES
             + self.blocks.cost()
@@ -304,14 +306,14 @@ impl Deriver {
             + self.references.cost()
     }
 
-    /// Frees what was derived from the blocks and targets of a backlog that has been sent. Packs
-    /// of live blocks stay: making them again could put the endpoint behind once more.
+    /// Frees the cache entries that only a finished backlog needed. Keeps the packs of live blocks,
+    /// because rebuilding them could make the endpoint fall behind again.
     pub(super) fn end_backlog(&mut self) {
         self.targets.clear();
         self.sweep();
     }
 
-    /// Forgets what was derived: the blocks and targets that come now have other ids.
+    /// Clears the caches, for when the IDs of blocks and targets are no longer valid.
     pub fn forget(&mut self) {
         self.targets.clear();
         self.blocks.clear();
@@ -365,7 +367,7 @@ fn derive(
             }
         }
         if rules.apply(&mut labels) == Verdict::Keep {
-            // A labelmap can make an empty name, which no receiver takes.
+            // `labelmap` can produce an empty name, which no receiver accepts.
             for (name, value) in labels.iter().filter(|(name, _)| !name.is_empty()) {
                 match value {
                     Value::Text(text) => put_label(&mut bytes, name, text),
@@ -394,7 +396,8 @@ fn derive(
     })
 }
 
-/// Reads entry `index` as labels; the target's are text where `shape` has the value, else holes.
+/// Decodes entry `index` into `labels`. A target label becomes text if `shape` has its value, and
+/// otherwise stays a hole.
 fn read_entry(
     block: &BlockLabels,
     index: u32,
@@ -420,7 +423,7 @@ fn read_entry(
     Ok(())
 }
 
-/// A block of as many entries as `block`, all of them dropped.
+/// Returns a block with as many entries as `block`, all marked as dropped.
 fn without_series(block: &Block) -> Block {
     let dropped = BlockEntry {
         bytes_end: 0,

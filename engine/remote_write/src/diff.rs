@@ -1,27 +1,27 @@
-//! Takes the label bytes of two series and gives the edits that turn the first into the second.
+//! Computes the edits that turn one series' encoded labels into another's.
 
 use super::wire::{LabelParts, label_parts};
 
-/// Shorter repetitions are written out: referring to them costs as much.
+/// The minimum match length. A shorter match would cost as much as its literals.
 pub(super) const COPY_LEN_MIN: usize = 4;
 
-/// Own bytes of an entry, in place of `replaced` bytes of the one before.
+/// Replaces `replaced` bytes of the previous series' labels with the literal `start..end`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Edit {
-    /// In the block's bytes.
+    /// Start of the literal, as an offset into the block's bytes.
     pub(super) start: usize,
     pub(super) end: usize,
     pub(super) replaced: usize,
 }
 
-/// Appends the edits that make `new`, which stands at `start`, of `old`: label by label, both
-/// sorted by name.
+/// Appends the edits that turn `old` into `new`, comparing label by label. Both are sorted by name.
+/// `start` is the offset of `new` in its block.
 pub(super) fn diff(old: &[u8], new: &[u8], start: usize, edits: &mut Vec<Edit>) {
     let equal = common_prefix(old, new);
     if equal == old.len() && equal == new.len() {
         return;
     }
-    // Labels before the first difference are the same ones.
+    // Skip the labels that lie entirely before the first difference.
     let mut label = 0;
     while let Some(parts) = label_parts(new, label)
         && parts.end <= equal
@@ -50,7 +50,7 @@ pub(super) fn diff(old: &[u8], new: &[u8], start: usize, edits: &mut Vec<Edit>) 
                 push(edits, start + new_at, start + here.end, 0);
                 new_at = here.end;
             }
-            // Bytes that are no labels are compared as plain bytes.
+            // Bytes that do not parse as labels are compared as plain bytes.
             _ => {
                 diff_plain(&old[old_at..], &new[new_at..], start + new_at, edits);
                 return;
@@ -59,7 +59,7 @@ pub(super) fn diff(old: &[u8], new: &[u8], start: usize, edits: &mut Vec<Edit>) 
     }
 }
 
-/// Two labels of the same name.
+/// Appends the edits between two labels of the same name.
 fn diff_label(
     (old, there, old_at): (&[u8], &LabelParts, usize),
     (new, here, new_at): (&[u8], &LabelParts, usize),
@@ -75,7 +75,7 @@ fn diff_label(
         );
         return;
     }
-    // Other lengths: that of the label, that of the value, and the value.
+    // The lengths differ, so diff the label's length, name, value length and value separately.
     let parts = |parts: &LabelParts, at: usize| {
         [
             at..parts.name_field,
@@ -90,7 +90,7 @@ fn diff_label(
     }
 }
 
-/// What is between the equal bytes at the beginning and those at the end.
+/// Appends one edit that covers everything between the common prefix and the common suffix.
 fn diff_plain(old: &[u8], new: &[u8], start: usize, edits: &mut Vec<Edit>) {
     let prefix = common_prefix(old, new);
     let (old, new) = (&old[prefix..], &new[prefix..]);
@@ -109,8 +109,8 @@ fn push(edits: &mut Vec<Edit>, start: usize, end: usize, replaced: usize) {
     }
 }
 
-/// Joins edits with less than `COPY_LEN_MIN` equal bytes between them; also with the beginning
-/// (`first`) and the end (`last`) of the entry, if they are given.
+/// Merges edits that are fewer than `COPY_LEN_MIN` bytes apart. Likewise extends an edit to the
+/// start (`first`) or end (`last`) of the entry, if given.
 pub(super) fn merge_near(edits: &mut Vec<Edit>, first: Option<usize>, last: Option<usize>) {
     if let (Some(first), Some(edit)) = (first, edits.first_mut())
         && edit.start - first < COPY_LEN_MIN
@@ -135,7 +135,7 @@ pub(super) fn merge_near(edits: &mut Vec<Edit>, first: Option<usize>, last: Opti
     }
 }
 
-/// Number of equal bytes at the beginning.
+/// The length of the common prefix of `a` and `b`.
 #[inline]
 pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let mut len = 0;
@@ -150,7 +150,7 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     len + rest.take_while(|(a, b)| a == b).count()
 }
 
-/// Number of equal bytes at the end.
+/// The length of the common suffix of `a` and `b`.
 #[inline]
 pub(super) fn common_suffix(a: &[u8], b: &[u8]) -> usize {
     let both = a.iter().rev().zip(b.iter().rev());

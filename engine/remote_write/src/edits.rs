@@ -1,17 +1,19 @@
-//! Takes a block and gives, for each series, the edits that make it from the previous series.
+//! Precomputes, for each series of a block, the edits that turn the previous series' labels into
+//! its own.
 //!
-//! Series that follow each other mostly have the same labels. What stays equal is known from the
-//! block alone, so it is found once, stored in about 10 bytes a series, and a compressor is told
-//! instead of searching for it (see `construct`).
+//! Consecutive series mostly share their labels, and which bytes they share depends only on the
+//! block. So the matches are found once, stored in about 10 bytes per series, and passed to the
+//! compressor, which then needs no match search (see `construct`).
 //!
-//! **Form**: per entry one word (how many words follow, the entry's holes, how it is written) and
-//! then operations, one word each: copy from the entry before, constant bytes and whole holes; then
-//! bytes of its own, in place of some that the one before has there. Own bytes of some length have
-//! a number besides (**text**), the same for the same bytes, so that they can be copied from where
-//! they were written last. The first entry, and one whose holes are others, is written **whole**.
+//! **Format**: each entry is a header word (word count, list of holes, form) followed by one word
+//! per operation. An operation is a match against the previous entry, covering constant bytes and
+//! whole holes, then a literal that replaces some of that entry's bytes. A long literal is a
+//! **text**: it is interned, and its number follows in an extra word, so that it can be written as
+//! a match with its last occurrence. The first entry, and any entry whose holes differ from the
+//! previous entry's, is written **whole**, without matches against that entry.
 //!
-//! **Invariant**: `Edits` of a block, applied entry by entry, give the block's label bytes (tests
-//! in `tests/construct.rs`); a copy is of `COPY_LEN_MIN` bytes or more, or there is none.
+//! **Invariant**: applying a block's `Edits` entry by entry reproduces its label bytes (tests in
+//! `tests/construct.rs`). Every match is at least `COPY_LEN_MIN` bytes long.
 
 use super::diff::{Edit, diff, merge_near};
 use super::encode::TargetLabels;
@@ -20,31 +22,32 @@ use ringscrape_wal::definition::{Block, BlockLabels, Hole, Id, next_id};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Own bytes of this length have a number.
+/// Literals at least this long are interned.
 const TEXT_LEN_MIN: usize = 8;
-/// Label bytes of one entry; longer ones have no edits, nor has their block.
+/// The maximum size of one entry's labels. A block with a longer entry gets no edits.
 const ENTRY_BYTES_MAX: usize = 1 << 16;
-/// Distinct lists of holes in a block.
+/// The maximum number of distinct lists of holes in a block.
 const HOLE_LISTS_MAX: usize = 128;
-/// Entries between two places at which reading can begin.
+/// The seek index (`Edits::marks`) has one mark per this many entries.
 const ENTRIES_PER_MARK: usize = 64;
 
-/// A block that gets no edits, because its labels are too long or its holes too varied.
+/// Error for a block that cannot have edits: its labels are too long or its holes too varied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unfit;
 
 /// How an entry is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// Edits of the entry before that is not dropped.
+    /// As edits of the nearest earlier entry that is not dropped.
     Edited,
-    /// On its own: no copies; the holes of an operation are filled before its bytes are written.
+    /// Without matches against the previous entry. Each operation fills its holes, then writes its
+    /// literal.
     Whole,
-    /// A series without labels, which is not sent.
+    /// Not at all: the series has no labels and is not sent.
     Dropped,
 }
 
-/// The first word of an entry.
+/// The header word of an entry's edits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head(u32);
 
@@ -55,13 +58,13 @@ impl Head {
         Ok(Self((form as u32) << 24 | holes << 16 | u32::from(words)))
     }
 
-    /// Words of the entry after this one.
+    /// The number of words that follow this header in the entry.
     #[inline]
     pub(super) fn words(self) -> usize {
         (self.0 & 0xffff) as usize
     }
 
-    /// Number of the list of all holes.
+    /// The index in `HoleLists` of the list of all the entry's holes.
     #[inline]
     pub(super) fn holes(self) -> usize {
         (self.0 >> 16 & 0xff) as usize
@@ -77,8 +80,8 @@ impl Head {
     }
 }
 
-/// Copy `copied` constant bytes and the holes of list `holes`; write `own` bytes of the block in
-/// place of `replaced`.
+/// One edit: a match of `copied` constant bytes plus the holes in list `holes`, then a literal of
+/// `own` bytes that replaces `replaced` bytes of the previous entry.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Operation(u32);
 
@@ -105,19 +108,19 @@ impl Operation {
         (self.0 >> 24 & 0x7f) as usize
     }
 
-    /// Whether the number of its text follows.
+    /// Whether the literal is interned, in which case the next word is its number.
     #[inline]
     pub(super) fn has_text(self) -> bool {
         self.0 & Self::TEXT != 0
     }
 }
 
-/// The operations of some entries, one after the other.
+/// A cursor over the encoded edits of consecutive entries.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Words<'a>(pub(super) &'a [u32]);
 
 impl<'a> Words<'a> {
-    /// The next entry; `None` at the end.
+    /// Returns the header and operations of the next entry, or `None` at the end.
     #[inline]
     pub(super) fn next_entry(&mut self) -> Option<(Head, Words<'a>)> {
         let (head, rest) = self.0.split_first()?;
@@ -127,7 +130,7 @@ impl<'a> Words<'a> {
         Some((head, Words(own)))
     }
 
-    /// The next operation of an entry and the number of its text.
+    /// Returns the entry's next operation, with its literal's number if that is interned.
     #[inline]
     pub(super) fn next_operation(&mut self) -> Option<(Operation, Option<u32>)> {
         let (operation, mut rest) = self.0.split_first()?;
@@ -142,7 +145,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// Lists of target labels, numbered; number 0 is the empty one.
+/// Interned lists of target label indices, used to fill holes. List 0 is empty.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HoleLists(Vec<Box<[u16]>>);
 
@@ -161,7 +164,8 @@ impl HoleLists {
         Ok(self.0.len() as u32 - 1)
     }
 
-    /// What the holes of each list take for a target; false if the target has not all of them.
+    /// Computes the encoded length of each list's labels for `target`. Returns false if the target
+    /// lacks one of the labels.
     pub(super) fn lens(&self, target: &TargetLabels, lens: &mut Vec<usize>) -> bool {
         lens.clear();
         for labels in &self.0 {
@@ -190,21 +194,21 @@ impl HoleLists {
 /// The edits of one block.
 #[derive(Debug)]
 pub struct Edits {
-    /// Unique in this process.
+    /// An ID that is unique in this process.
     pub(super) id: Id,
     words: Box<[u32]>,
     /// Index in `words` of every `ENTRIES_PER_MARK`th entry.
     marks: Box<[u32]>,
     pub(super) hole_lists: HoleLists,
-    /// Number of texts.
+    /// The number of interned literals.
     pub(super) texts: u32,
 }
 
 impl Edits {
-    /// The edits of `block`, made with the memory of `builder`.
+    /// Computes the edits of `block`, reusing the buffers of `builder`.
     ///
     /// # Errors
-    /// `Unfit`, for blocks that no exporter has.
+    /// `Unfit` if the labels are too long or the holes too varied; real exporters cause neither.
     pub fn new(block: &Block, builder: &mut EditsBuilder) -> Result<Self, Unfit> {
         builder.entries(&block.labels.get(), 0..block.labels.count())?;
         Ok(Self {
@@ -216,7 +220,7 @@ impl Edits {
         })
     }
 
-    /// The words of entry `index` and of those after it.
+    /// Returns a cursor over the edits, starting at entry `index`.
     pub(super) fn from(&self, index: u32) -> Words<'_> {
         let index = index as usize;
         let mark = self.marks.get(index / ENTRIES_PER_MARK).copied();
@@ -233,21 +237,22 @@ impl Edits {
     }
 }
 
-/// Makes edits; its memory is used again.
+/// Computes edits, reusing its buffers between calls.
 #[derive(Debug, Default)]
 pub struct EditsBuilder {
     words: Vec<u32>,
     marks: Vec<u32>,
     pub(super) hole_lists: HoleLists,
     pub(super) texts: u32,
-    /// By hash: where the text stands in the block's bytes, and its number.
+    /// Interned literals by hash: (offset in the block's bytes, length, number).
     known: AHashMap<u64, (u32, u32, u32)>,
     edits: Vec<Edit>,
     holes: Vec<u16>,
 }
 
 impl EditsBuilder {
-    /// Makes the edits of these entries of a block, to be read with `all`; the first is whole.
+    /// Computes the edits of a range of entries; `all` returns them. The first entry is written
+    /// whole.
     pub(super) fn entries(
         &mut self,
         block: &BlockLabels,
@@ -268,8 +273,8 @@ impl EditsBuilder {
         Ok(())
     }
 
-    /// Makes the edits of one entry, to be read with `all`. `None` if the two have not the same
-    /// holes, or are too long.
+    /// Computes the edits from `before` to `entry`; `all` returns them. Returns `None` if the two
+    /// entries have different holes or are too long.
     pub(super) fn between(
         &mut self,
         before: (&BlockLabels, u32),
@@ -281,7 +286,7 @@ impl EditsBuilder {
         (head.form() == Form::Edited).then_some(head)
     }
 
-    /// The edits that were made last.
+    /// The most recently computed edits.
     pub(super) fn all(&self) -> Words<'_> {
         Words(&self.words)
     }
@@ -396,7 +401,7 @@ impl EditsBuilder {
         Ok(())
     }
 
-    /// Appends operations for one copy, with the holes gathered, and one replacement.
+    /// Appends the operations for one match (including the pending holes) followed by one literal.
     fn put(
         &mut self,
         block: &BlockLabels,
@@ -431,7 +436,7 @@ impl EditsBuilder {
         }
     }
 
-    /// The number of a text.
+    /// Interns the literal at `start..start + len` and returns its number.
     fn text(&mut self, block: &BlockLabels, start: usize, len: usize) -> u32 {
         let bytes = &block.bytes[start..start + len];
         let hash = xxh3_64(bytes);
@@ -448,7 +453,7 @@ impl EditsBuilder {
     }
 }
 
-/// An entry's constant bytes, cut at its holes: each part with the hole after it.
+/// Splits an entry's constant bytes at its holes. Yields each range with the hole that follows it.
 pub(super) fn segments(
     bytes: Range<usize>,
     holes: &[Hole],

@@ -1,10 +1,10 @@
-//! Takes a scrape and gives its uncompressed `timeseries` fields for remote write 1.0.
+//! Encodes a scrape as the uncompressed `timeseries` fields of a remote write 1.0 request.
 //!
 //! Every sample becomes one `TimeSeries` message: the template's label bytes with the target's own
 //! labels inserted at the holes, then one sample (or native histogram), then exemplars. Labels come
 //! out sorted because templates are. A request is the concatenation of such fields.
 //!
-//! Cost: a few short copies a sample, no allocation but the growth of `out`.
+//! Each sample costs a few short copies. The only allocation is the growth of `out`.
 
 use super::histograms::{has_custom_buckets, put_histogram};
 use super::labels::SeriesLabels;
@@ -18,7 +18,7 @@ use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What applies to all samples of an encoding call.
+/// Options that apply to all samples of one encoding call.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     /// Whether exemplars are written.
@@ -27,13 +27,14 @@ pub struct Options {
     pub without_histograms: bool,
     /// Samples older than this (Unix ms) are left out and counted.
     pub timestamp_ms_min: Option<i64>,
-    /// Encoding stops soon after this many bytes were appended; 0 = no bound. The place depends on
-    /// the content and on where `range` begins alone.
+    /// Encoding stops soon after this many bytes have been appended; 0 means no limit. The stopping
+    /// point depends only on the content and on the start of `range`.
     pub bytes_max: usize,
 }
 
 impl Options {
-    /// Whether a request of 1.0 goes without this histogram; counts one that it cannot hold.
+    /// Whether a 1.0 request omits this histogram. Counts it if it has custom buckets, which 1.0
+    /// cannot carry.
     pub(super) fn omits(self, histogram: &[u8], counts: &mut Counts) -> bool {
         let is_custom = has_custom_buckets(histogram);
         counts.custom_buckets += u32::from(is_custom);
@@ -41,32 +42,32 @@ impl Options {
     }
 }
 
-/// What an encoding call did.
+/// Counts of the samples that an encoding call wrote or omitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     /// `TimeSeries` messages written: samples, staleness markers, histograms.
     pub samples: u32,
-    /// Of `samples`, the native histograms.
+    /// How many of `samples` are native histograms.
     pub histograms: u32,
     /// The number of exemplars written.
     pub exemplars: u32,
-    /// Positions left out because write relabelling dropped the series.
+    /// Samples omitted because write relabelling dropped the series.
     pub relabel_dropped: u32,
-    /// Positions left out because of `Options::timestamp_ms_min`.
+    /// Samples omitted because they are older than `Options::timestamp_ms_min`.
     pub too_old: u32,
-    /// Positions left out because the record contradicts its layout.
+    /// Samples omitted because the record is inconsistent with its layout.
     pub malformed: u32,
     /// Histograms left out because 1.0 has no custom buckets.
     pub custom_buckets: u32,
     /// Newest timestamp written, Unix ms; meaningless if `samples` is 0.
     pub timestamp_ms_newest: i64,
-    /// Position after the last one that was dealt with: the end of `range` unless `bytes_max`
-    /// stopped it before.
+    /// The index after the last sample processed. This is the end of `range`, unless `bytes_max`
+    /// stopped the encoding early.
     pub end: u32,
 }
 
 impl Counts {
-    /// Adds what another call did before; `end` stays.
+    /// Adds the counts of another call. Leaves `end` unchanged.
     pub(super) fn add(&mut self, other: &Self) {
         self.samples += other.samples;
         self.histograms += other.histograms;
@@ -79,10 +80,10 @@ impl Counts {
     }
 }
 
-/// Entries between two looks at `Options::bytes_max`.
+/// `Options::bytes_max` is checked once per this many entries.
 pub(super) const ENTRIES_PER_CHECK: u32 = 256;
 
-/// Positions of a scrape: its values, then its staleness markers.
+/// The number of sample positions in a scrape: its values, followed by its staleness markers.
 pub fn positions(scrape: &Scrape) -> u32 {
     let stale: u32 = scrape.stale.iter().map(|run| run.to - run.from).sum();
     scrape.layout.len + stale
@@ -90,8 +91,8 @@ pub fn positions(scrape: &Scrape) -> u32 {
 
 /// Appends the samples at `range` (within `0..positions(scrape)`) to `out`.
 ///
-/// `template` gives the block to copy labels from in place of the scrape's own (an entry without
-/// bytes and holes is a dropped series); `None` means the block itself. It is called once per run.
+/// `template` is called once per run. It returns the relabelled block to copy labels from, or
+/// `None` to use the scrape's own block. An empty entry in that block is a dropped series.
 pub fn encode(
     out: &mut Vec<u8>,
     scrape: &Scrape,
@@ -160,8 +161,8 @@ fn encode_runs(
     counts
 }
 
-/// The part of `run`, which begins at position `*at`, that lies in `range`: its first entry, its
-/// first position and its end. Moves `*at` to the end of the run.
+/// Intersects `range` with `run`, which starts at scrape position `*at`. Returns the first block
+/// entry and the start and end positions of the overlap. Advances `*at` to the end of the run.
 pub(super) fn clip(run: &Run, at: &mut u32, range: &Range<u32>) -> Option<(u32, u32, u32)> {
     let start = *at;
     *at += run.to - run.from;
@@ -179,7 +180,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes some entries of a block, whose first has this position in the scrape.
+    /// Writes a range of a block's entries, the first of which is at `position` in the scrape.
     fn part(
         &mut self,
         scrape: &Scrape,
@@ -210,7 +211,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes samples that all have the scrape's timestamp and nothing beside a value.
+    /// Writes plain float samples that all have the scrape's timestamp.
     fn plain(
         &mut self,
         block: &impl SeriesLabels,
@@ -235,8 +236,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes samples of a scrape with side columns. `first`: entry of the first value; `from`: its
-    /// position.
+    /// Writes samples that may have their own timestamps, histograms or exemplars. `first` is the
+    /// block entry of `values[0]`, and `from` is its position in the scrape.
     fn mixed(
         &mut self,
         scrape: &Scrape,
@@ -308,7 +309,7 @@ fn put_series(
     target: &TargetLabels,
     tail: &[u8],
 ) {
-    // The length is filled in afterwards, which saves a pass over the labels. Most take two bytes.
+    // Patching the length in afterwards saves a pass over the labels. It usually takes two bytes.
     let at = out.len() + 1;
     out.extend_from_slice(&[TAG_FIELD_1, 0, 0]);
     block.put(entry, target, out);
@@ -346,12 +347,12 @@ pub(super) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {
     put_varint(out, exemplar.timestamp_ms as u64);
 }
 
-/// The part of a side column from position `from` on.
+/// The elements of an optional column whose sample position is `from` or later.
 pub(super) fn tail_from<T>(column: &[T], from: u32, index: impl Fn(&T) -> u32) -> &[T] {
     &column[column.partition_point(|side| index(side) < from)..]
 }
 
-/// The first element if it belongs to `position`; it is taken off then.
+/// Removes and returns the column's first element if it belongs to `position`.
 pub(super) fn take<'a, T>(
     column: &mut &'a [T],
     position: u32,
@@ -364,7 +365,7 @@ pub(super) fn take<'a, T>(
     })
 }
 
-/// Appends one `metadata` field: `MetricMetadata`.
+/// Appends one `metadata` field (a `MetricMetadata` message).
 pub fn put_metadata(out: &mut Vec<u8>, family: &ringscrape_wal::definition::Family) {
     let mut inner = Vec::new();
     if family.kind as u8 != 0 {

@@ -1,7 +1,8 @@
-//! Takes one shard's log and gives an endpoint's records, from memory or else from the files.
+//! Reads an endpoint's records from one shard's log, from memory if possible and otherwise from the
+//! segment files.
 //!
-//! **Runs on**: shard. Reading a file is a blocking read of at most 256 KiB from the page cache or
-//! the disk, some of them for a record that needs a definition.
+//! **Runs on**: shard. File reads block, but each is at most 256 KiB. A record that needs a
+//! definition may take several reads.
 
 use super::source::{LogSource, Next};
 use ringscrape_wal::definition::{Id, Route};
@@ -15,27 +16,27 @@ use ringscrape_wal::tail::TailRead;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Definitions and keyframes that one endpoint keeps while it reads files (bytes, about).
+/// Approximate size of each endpoint's cache of definitions and keyframes read from files.
 const CACHE_BYTES: usize = 16 << 20;
-/// How much of a segment that cannot be read is passed over before it is tried again (bytes).
+/// How many bytes of an unreadable segment to skip before trying to read again.
 const PASSED_OVER_BYTES: u32 = 256 << 10;
 
-/// What one endpoint keeps between polls to read one shard's log.
+/// One endpoint's state for reading one shard's log, kept between polls.
 #[derive(Debug)]
 pub struct EndpointReader {
-    /// Its identity, and those it had before.
+    /// The endpoint's current identity, followed by its former ones.
     identities: Vec<Box<str>>,
-    /// Records before it are wanted whatever their route.
+    /// Records before this position are sent to the endpoint regardless of their route.
     all_until: Position,
     files: LogReader,
-    /// Files were read since the endpoint was last up to the tail.
+    /// Whether the reader has fallen behind the in-memory tail and is reading files.
     behind: bool,
     has_caught_up: bool,
-    /// The route looked at last, and whether it has the endpoint.
+    /// The most recently checked route, and whether it includes the endpoint.
     route: Option<(Id, bool)>,
     segments_missing: u64,
     error: Option<ReadError>,
-    /// Where the last read failed, until reading gets past it.
+    /// The segment and position of the last failed read. Cleared once reading gets past it.
     stuck_at: Option<(u64, Position)>,
     /// The segment whose unreadable parts are skipped.
     given_up: Option<u64>,
@@ -60,19 +61,20 @@ impl EndpointReader {
         }
     }
 
-    /// Records for these identities are for the endpoint as well.
+    /// Sets the endpoint's former identities, whose records it also receives.
     pub fn set_former(&mut self, identities: impl IntoIterator<Item = Box<str>>) {
         self.identities.truncate(1);
         self.identities.extend(identities);
         self.route = None;
     }
 
-    /// Records before `until` are for the endpoint, whatever their route.
+    /// Makes the endpoint receive all records before `until`, regardless of their route.
     pub fn set_all_until(&mut self, until: Position) {
         self.all_until = until;
     }
 
-    /// What to give to `ShardQueue::poll`. `log` is the log of this reader's directory.
+    /// Returns the source to pass to `ShardQueue::poll`. `log` must be the log in this reader's
+    /// directory.
     pub fn over<'a>(&'a mut self, log: &'a ShardLog) -> FromLog<'a> {
         FromLog { reader: self, log }
     }
@@ -85,22 +87,22 @@ impl EndpointReader {
         }
     }
 
-    /// Whether the endpoint reads files, because it is behind what is in memory.
+    /// Whether the endpoint is reading files because it has fallen behind the in-memory tail.
     pub fn is_behind(&self) -> bool {
         self.behind
     }
 
-    /// Whether the endpoint came up to what is in memory, since the last call.
+    /// Whether the endpoint has caught up with the in-memory tail since the last call.
     pub fn take_caught_up(&mut self) -> bool {
         std::mem::take(&mut self.has_caught_up)
     }
 
-    /// Segments that were passed over because their file is gone.
+    /// The number of segments skipped because their file is missing.
     pub fn segments_missing(&self) -> u64 {
         self.segments_missing
     }
 
-    /// Places of files that were passed over since the last call, because they are damaged.
+    /// Returns the damaged file ranges that were skipped since the last call.
     pub fn take_damage(&mut self) -> Vec<Damage> {
         let mut damage = self.files.take_damage();
         damage.append(&mut self.passed_over);
@@ -125,7 +127,7 @@ impl EndpointReader {
     }
 }
 
-/// The log as one endpoint sees it, for the time of a poll.
+/// One endpoint's view of a live log, borrowed for one poll.
 #[derive(Debug)]
 pub struct FromLog<'a> {
     reader: &'a mut EndpointReader,
@@ -154,14 +156,14 @@ impl LogSource for FromLog<'_> {
                     let next = next_of(&readable, self.log);
                     reader.read(&readable, from, next)
                 }
-                // Recovery has not told yet what is there.
+                // Recovery has not yet determined the contents of this segment.
                 DiskRead::NotYet | DiskRead::Nothing => Next::Pending,
             },
         }
     }
 }
 
-/// The files of a log that nobody writes any more, for the time of a poll.
+/// One endpoint's view of a log that is no longer written, borrowed for one poll.
 #[derive(Debug)]
 pub struct FromFiles<'a> {
     reader: &'a mut EndpointReader,
@@ -182,8 +184,8 @@ impl LogSource for FromFiles<'_> {
 }
 
 impl EndpointReader {
-    /// What the file has at `from` for this endpoint; `next`: where to go on if it has nothing
-    /// more.
+    /// Reads the endpoint's next record at or after `from` from a segment file. `next` is the
+    /// position to continue at if the file has no more records.
     fn read(&mut self, readable: &Readable, from: Position, next: Position) -> Next {
         self.behind = true;
         let (identities, all_until) = (&self.identities, self.all_until);
@@ -198,7 +200,7 @@ impl EndpointReader {
             Ok(Some(entry)) => Next::Record(entry),
             Ok(None) if next > from => Next::Skip { next },
             Ok(None) => Next::Pending,
-            // Somebody deleted it: what was in it is not coming back.
+            // The file was deleted, so its records are lost and retrying is pointless.
             Err(error) if error.source.kind() == std::io::ErrorKind::NotFound && next > from => {
                 self.segments_missing += 1;
                 self.error = Some(error);
@@ -215,7 +217,7 @@ impl EndpointReader {
         }
     }
 
-    /// Where to go on behind a place of a file that cannot be read.
+    /// Records an unreadable range of a file as damage and returns the position after it.
     fn pass_over(&mut self, readable: &Readable, from: Position, next: Position) -> Position {
         let begin = match from.segment == readable.segment {
             true => from.offset,
@@ -244,7 +246,7 @@ impl EndpointReader {
         next
     }
 
-    /// Lets go of the file and the definitions.
+    /// Marks the reader as caught up, closing its file and freeing the cached definitions.
     fn caught_up(&mut self) {
         self.stuck_at = None;
         if std::mem::take(&mut self.behind) {
@@ -265,9 +267,9 @@ impl EndpointReader {
     }
 }
 
-/// Where to go on when everything in a segment's file is read. Not in the next segment if this one
-/// has records that its file lacks, since the disk failed: they are in memory, or were written
-/// again elsewhere.
+/// Returns the position to continue at after reading a segment's whole file. This is normally the
+/// next segment. After a disk failure, however, this segment may have records that are missing from
+/// its file, because they are still in memory or were rewritten elsewhere.
 fn next_of(readable: &Readable, log: &ShardLog) -> Position {
     let end = Position {
         segment: readable.segment,

@@ -1,9 +1,9 @@
-//! Takes keys and values and gives back those that were used lately: a cache of bounded cost.
+//! A size-limited cache that keeps recently used entries.
 
 use ahash::AHashMap;
 
-/// A bounded map that forgets what was not used for a while: when the young generation has used
-/// half of the budget, the old one goes and the young one takes its place.
+/// An approximate LRU cache with two generations. When the young generation reaches half of the
+/// budget, it replaces the old one, whose entries are dropped.
 #[derive(Debug)]
 pub(super) struct Generations<K, V> {
     young: AHashMap<K, (V, usize)>,
@@ -62,7 +62,7 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
     }
 
     pub(super) fn clear(&mut self) {
-        // With the memory of the tables.
+        // Replace the maps instead of clearing them, to free their memory.
         (self.young, self.old) = (AHashMap::new(), AHashMap::new());
         self.young_cost = 0;
     }

@@ -1,4 +1,4 @@
-//! Takes a native histogram of the log and writes it for remote write 1.0, if it can go that way.
+//! Encodes native histograms from the log for remote write 1.0, and detects those it cannot carry.
 
 use super::wire::{TAG_HISTOGRAMS, put_varint, varint_len};
 use ringscrape_exposition::protobuf::{Fields, zigzag};

@@ -1,13 +1,13 @@
-//! Takes a series of a block and a target, and gives the series' encoded labels with holes filled.
+//! Encodes the labels of a series by filling the holes in its block entry with the target's labels.
 
 use super::wire::put_label;
 use ringscrape_wal::definition::{BlockLabels, Hole, LabelTable, Target};
 use std::ops::Range;
 
-/// A target's labels in wire form, encoded once per target.
+/// A target's labels, protobuf-encoded once per target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetLabels {
-    /// One `labels` field after the other, in the order of `Target::labels`.
+    /// Concatenated `labels` fields, in the order of `Target::labels`.
     pub(super) bytes: Box<[u8]>,
     /// End (exclusive) of each label in `bytes`.
     pub(super) ends: Box<[u32]>,
@@ -28,7 +28,7 @@ impl TargetLabels {
         }
     }
 
-    /// Bytes of label `index`; empty if the target has no such label.
+    /// The byte range of label `index`, or an empty range if the target has no such label.
     #[inline]
     pub(super) fn range(&self, index: u16) -> Range<usize> {
         let index = usize::from(index);
@@ -39,7 +39,7 @@ impl TargetLabels {
         start as usize..*end as usize
     }
 
-    /// The bytes of adjacent labels, without those that the target lacks.
+    /// The encoded bytes of a range of labels. Indices beyond the target's last label are ignored.
     #[inline]
     fn slice(&self, labels: Range<u16>) -> &[u8] {
         let start = |index: u16| {
@@ -50,7 +50,7 @@ impl TargetLabels {
     }
 }
 
-/// A block's labels in a form from which single series can be written.
+/// Random access to the encoded labels of each series in a block.
 pub(super) trait SeriesLabels {
     /// The number of series.
     fn count(&self) -> u32;
@@ -110,7 +110,7 @@ pub(super) fn put_labels(
         let offset = (hole.offset as usize).clamp(at, bytes.end);
         out.extend_from_slice(&block.bytes[at..offset]);
         at = offset;
-        // Adjacent target labels at one offset, usually `instance` and `job`, take one copy.
+        // Copy consecutive target labels at one offset (usually `instance` and `job`) in one go.
         let mut label = target.range(hole.target_label);
         next += 1;
         while let Some(more) = holes.get(next)

@@ -1,13 +1,14 @@
-//! Takes records of the log and gives remote write requests; takes answers and moves cursors.
+//! The remote write sender: turns log records into requests, and advances cursors as the receiver
+//! acknowledges them.
 //!
-//! The way of a sample:
+//! A sample goes through these steps:
 //! 1. `source` and `from_log` read its record.
 //! 2. `derive` applies external labels and write relabelling, once for each block.
 //! 3. `request` writes the body in one of three ways: uncompressed for a library (`encode`,
 //!    `compress`); directly in compressed form (`construct`, from `edits`, `rows` or a `pack`, into
 //!    `snappy` or `zstd`); or with the symbols of remote write 2.0 (`v2`).
-//! 4. `queue` gathers each `batch`, keeps the order of samples and acts on answers, which `retry`
-//!    classifies. `stats` and `progress` report on it.
+//! 4. `queue` collects samples into each `batch`, keeps them in order and handles the responses,
+//!    which `retry` classifies. `stats` and `progress` report on the queue.
 //! 5. `post` sends on the network thread, as many requests at once as `pace` and `permits` allow.
 //!
 //! Everything but `post` and `from_log` is pure: no runtime, socket, file or clock.

@@ -1,31 +1,33 @@
-//! Takes a string of symbols and gives its LZ77 matches and literals, block by block.
+//! LZ77 match finder: splits a string of symbols into matches and literals, one zstd block at a
+//! time.
 //!
-//! A greedy search along hash chains. Its result is used for many requests, so it may cost more
-//! than the search of a compressor that sees each request once.
+//! The search is greedy and uses hash chains. Its result is reused for many requests, so it can
+//! afford to be slower than a compressor that searches every request.
 
 use super::zstd::Sequence;
 use std::ops::Range;
 
 const MATCH_LEN_MIN: usize = 4;
 const HASH_BITS: u32 = 15;
-/// How many earlier places with the same hash are compared.
+/// The maximum number of hash chain candidates compared at each position.
 const CANDIDATES_MAX: usize = 16;
-/// Only so many places at each end of a match are indexed: its middle is in the index already.
+/// Only this many positions at each end of a match are indexed. The rest were indexed at the
+/// match's source.
 const EDGE_LEN: usize = 4;
-/// Symbols from here on occur once, so no match is looked for.
+/// Symbols with this value or higher occur only once, so they never start a match.
 pub(super) const UNIQUE: u32 = 1 << 31;
-/// What a literal costs, and a match without its distance, about.
+/// Approximate costs in bits of a literal, and of a match excluding its offset.
 const LITERAL_BITS: usize = 6;
 const MATCH_BITS: usize = 14;
 
-/// The state of one search.
+/// The hash chains and recent offsets for a match search over one string of symbols.
 pub(super) struct MatchFinder<'a> {
     symbols: &'a [u32],
-    /// By hash, the latest link of its chain; 0: none.
+    /// For each hash, the index in `links` of its chain's newest link, or 0 if the chain is empty.
     heads: Vec<u32>,
-    /// Links of all chains: a place, and the previous link with the same hash.
+    /// The links of all chains: (position, index of the previous link with the same hash).
     links: Vec<(u32, u32)>,
-    /// The latest distances, for which zstd has short codes.
+    /// The three most recent match offsets, which zstd encodes cheaply as repeat offsets.
     recent: [usize; 3],
 }
 
@@ -65,7 +67,7 @@ impl<'a> MatchFinder<'a> {
         (sequences, literals)
     }
 
-    /// Adds a place to its chain and returns the previous link.
+    /// Adds position `at` to its hash chain and returns the chain's previous head.
     fn index(&mut self, at: usize) -> u32 {
         let Some([a, b, c, d]) = self.symbols[at..].first_chunk() else {
             return 0;
@@ -76,7 +78,7 @@ impl<'a> MatchFinder<'a> {
         previous
     }
 
-    /// Indexes `at`, and returns length and distance of the match there that saves most.
+    /// Indexes `at` and returns the length and offset of the match there that saves the most bits.
     fn best(&mut self, at: usize, end: usize) -> Option<(usize, usize)> {
         if self.symbols[at] >= UNIQUE {
             return None;

@@ -1,17 +1,18 @@
-//! Collects the metric families of records and gives metadata requests, or a series' family.
+//! Collects metric family metadata from records, to build metadata requests and to look up a
+//! series' family.
 //!
-//! Families are collected where they are seen anyway (one set lookup a record) and sent every
-//! `metadata_interval_ms` in requests of their own. A family that was not seen for some rounds is
-//! forgotten. If two targets differ about a family, the one seen last wins.
+//! Families are collected as records are read, at the cost of one set lookup per record. They are
+//! sent in separate requests once per round, which lasts `metadata_interval_ms`. A family not seen
+//! for several rounds is forgotten. If two targets disagree about a family, the last one seen wins.
 
 use super::encode::put_metadata;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Family, FamilyKind, Id, Layout};
 use std::sync::OnceLock;
 
-/// Families in one request: Prometheus' `metadata_config.max_samples_per_send`.
+/// The maximum families per request, like Prometheus' `metadata_config.max_samples_per_send`.
 pub const FAMILIES_PER_REQUEST_MAX: usize = 2_000;
-/// Families kept; more are ignored and counted.
+/// The maximum number of families stored. Further ones are ignored and counted.
 const FAMILIES_MAX: usize = 100_000;
 /// The automatic series. No target exposes their metadata, and receivers of 2.0 may refuse series
 /// without a type.
@@ -25,11 +26,11 @@ const AUTOMATIC_NAMES: [&str; 8] = [
     "scrape_sample_limit",
     "scrape_body_size_bytes",
 ];
-/// Rounds after which a family that was not seen is forgotten. Scrape intervals may be longer
-/// than the metadata interval.
+/// A family is forgotten after this many metadata intervals without being seen. Several are needed
+/// because a scrape interval may be longer than the metadata interval.
 const ROUNDS_KEPT: u64 = 10;
 
-/// The families that one queue has seen lately.
+/// The metric families that one queue has seen recently.
 #[derive(Debug, Default)]
 pub struct Metadata {
     families: AHashMap<Box<str>, (Family, u64)>,
@@ -40,7 +41,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Takes note of the families of a record's layout.
+    /// Collects the metric families in a record's layout.
     pub fn observe(&mut self, layout: &Layout) {
         if !self.layouts_seen.insert(layout.id) {
             return;
@@ -70,8 +71,9 @@ impl Metadata {
         }
     }
 
-    /// The family that a metric belongs to, going by its name: among those of the metric's block,
-    /// or those seen lately, as blocks of large families after the first have no comments.
+    /// Finds a metric's family by name. Searches `own`, the families of the metric's block, and
+    /// then all recently seen ones, because only the first block of a large family has its
+    /// metadata.
     pub fn family<'a>(&'a self, own: &'a [Family], metric: &str) -> Option<&'a Family> {
         let named = |name: &str| {
             let found = own.iter().find(|family| *family.name == *name);
@@ -98,12 +100,12 @@ impl Metadata {
         self.families.is_empty()
     }
 
-    /// Families that were ignored because too many are known.
+    /// How often a family was ignored because the limit on families was reached.
     pub fn refused(&self) -> u64 {
         self.refused
     }
 
-    /// Ends a round: forgets what was not seen for long.
+    /// Ends a metadata interval and forgets the families not seen for `ROUNDS_KEPT` intervals.
     pub fn end_round(&mut self) {
         self.families
             .retain(|_, (_, seen)| *seen + ROUNDS_KEPT > self.round);
@@ -112,7 +114,7 @@ impl Metadata {
         self.blocks_seen.clear();
     }
 
-    /// All families as requests, uncompressed, each with its number of families.
+    /// Encodes all families as uncompressed requests. Returns each with its number of families.
     pub fn requests(&self) -> Vec<(Vec<u8>, u32)> {
         let mut families: Vec<&Family> = self.families.values().map(|(family, _)| family).collect();
         families.sort_unstable_by(|a, b| a.name.cmp(&b.name));

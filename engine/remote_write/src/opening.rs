@@ -1,7 +1,7 @@
-//! Takes a scrape whose layout often begins a request, and gives precoded zstd blocks for it.
+//! Precoded zstd blocks for the first scrape of a request, for layouts that often come first.
 //!
-//! The first scrape of a request cannot refer to an earlier one. Its matches within itself are
-//! searched once and reused.
+//! The first scrape has no earlier scrape to match against. So the matches within it are found once
+//! and reused for later requests.
 
 use super::encode::TargetLabels;
 use super::ready::{Ready, Records};
@@ -12,25 +12,26 @@ use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 
-/// The largest size of an opening, in percent of what libzstd makes of the same bytes.
+/// An opening is used only if its size is at most this percentage of libzstd's output.
 const LARGER_PERCENT_MAX: usize = 115;
-/// The most uncompressed bytes of an opening: the search blocks the shard for some milliseconds.
+/// The maximum uncompressed size of an opening, since the match search blocks the shard for several
+/// milliseconds.
 const LEN_MAX: usize = 512 << 10;
 
-/// The beginning of a request.
+/// Precoded zstd blocks for the first scrape in a request.
 #[derive(Debug)]
 pub(super) struct Opening {
     ready: Ready,
-    /// Uncompressed bytes of the scrape.
+    /// The uncompressed size of the scrape.
     pub(super) len: usize,
-    /// Series with labels, and those that write relabelling dropped.
+    /// The number of series that write relabelling (kept, dropped).
     pub(super) counts: (u32, u32),
 }
 
 impl Opening {
-    /// For scrapes like this one, whole and of values only, whose series are written from `blocks`.
-    /// `None`: it is too long to be searched, or it would be much larger than it need be, since
-    /// values are like those before them.
+    /// Builds an opening for complete, float-only scrapes like this one, with labels from `blocks`.
+    /// Returns `None` if the scrape is too long to search, or if libzstd compresses it much better,
+    /// as it does when neighbouring values are similar.
     pub(super) fn new(
         scrape: &Scrape,
         target: &TargetLabels,
@@ -57,7 +58,7 @@ impl Opening {
         (body.len() * 100 <= searched.len() * LARGER_PERCENT_MAX).then_some(opening)
     }
 
-    /// Writes a scrape of the kind to an empty request.
+    /// Writes a scrape with this opening's layout to an empty request.
     pub(super) fn write(
         &self,
         sink: &mut ZstdStream,

@@ -1,54 +1,54 @@
-//! Takes a receiver's responses and gives the number of requests that may be in flight.
+//! Congestion control: adapts the limit on requests in flight to the receiver's responses.
 //!
-//! The bound follows additive increase and multiplicative decrease, once per round of as many
-//! responses as the bound. A fast round that reached the bound raises it by one. A slow round takes
-//! a quarter off. A failure (429, 5xx, no response) halves it, once for all requests then in
-//! flight. The level that drew a 429 is avoided for 30 s and then probed with one request at a
-//! time.
+//! The limit (`bound`) follows additive increase and multiplicative decrease. It is adjusted once
+//! per round, and a round is `bound` responses. A fast round that reached the limit raises it by
+//! one. A slow round lowers it by a quarter. A failure (429, 5xx, no response) halves it, but only
+//! once for all requests then in flight. The concurrency that caused a 429 is avoided for 30 s and
+//! then probed with one request at a time.
 //!
-//! "Fast" is relative to the least latency seen for requests of that size, by power of two. It is
-//! measured anew at the minimum bound, so a receiver that has become slower is not throttled for
-//! ever.
+//! "Fast" is relative to the lowest latency seen for requests of similar size (bucketed by powers
+//! of two). That baseline is measured again while the limit is at its minimum, so a receiver that
+//! has become slower is not throttled for ever.
 //!
 //! Sources: Chiu and Jain, "Analysis of the Increase and Decrease Algorithms for Congestion
 //! Avoidance"; RFC 6817, LEDBAT.
 
 /// Queueing delay that is always tolerated: it keeps the receiver busy between two ticks.
 pub(super) const DELAY_US: u64 = 100_000;
-/// How long the bound at which a 429 came is not tried again, in microseconds.
+/// How long to stay below the concurrency that caused a 429, in microseconds.
 pub(super) const CEILING_US: u64 = 30_000_000;
-/// Powers of two of request sizes.
+/// The number of request size buckets, one per power of two.
 const SIZES: usize = 32;
 
-/// What an answer says of the receiver's load.
+/// The receiver's load, as indicated by a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Load {
-    /// It took the request.
+    /// The receiver accepted the request.
     Fine,
-    /// It says that requests come too fast (429).
+    /// The receiver is rate limiting (429).
     Limited,
-    /// It failed, or did not answer.
+    /// The receiver failed or did not respond.
     Failing,
-    /// Nothing: the answer is about the request.
+    /// The response concerns the request itself and says nothing about load.
     Unknown,
 }
 
-/// A request that has ended. Times are of one clock that never steps, in microseconds.
+/// A completed request. Times are monotonic, in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Ended {
-    /// When it was sent.
+    /// When the request was sent.
     pub started_us: u64,
-    /// When it ended.
+    /// When the request completed.
     pub ended_us: u64,
-    /// Size of its body.
+    /// The size of the request body.
     pub bytes: u64,
-    /// What its answer says.
+    /// The load that the response indicates.
     pub load: Load,
-    /// `Retry-After`: the receiver wants no request for so long.
+    /// The response's `Retry-After` delay, during which no request is sent.
     pub retry_after_us: Option<u64>,
 }
 
-/// The control of one endpoint.
+/// Congestion control state for one endpoint.
 #[derive(Debug, Clone)]
 pub struct Pace {
     min: u32,
@@ -56,17 +56,17 @@ pub struct Pace {
     bound: u32,
     /// Failures of requests sent before this time do not halve the bound again.
     halved_at_us: u64,
-    /// The level that drew a 429, and until when it is avoided.
+    /// The concurrency that caused a 429, and the time until which it is avoided.
     ceiling: Option<(u32, u64)>,
-    /// When the request was sent that tries the ceiling, while it has no answer.
+    /// The start time of the in-flight request, if any, that probes the ceiling.
     probe_us: Option<u64>,
     paused_until_us: u64,
-    /// Least time of a request by the logarithm of its size; 0: none yet.
+    /// The lowest latency seen, indexed by log2 of the request size; 0 if not yet measured.
     least_us: [u64; SIZES],
     round: Round,
 }
 
-/// Answers since the bound was judged.
+/// Statistics of the responses since the limit was last evaluated.
 #[derive(Debug, Clone, Copy, Default)]
 struct Round {
     answers: u32,
@@ -79,7 +79,7 @@ struct Round {
 }
 
 impl Pace {
-    /// Begins at `min`, at least 1, and never passes `max`.
+    /// Creates a controller whose limit starts at `min` (at least 1) and never exceeds `max`.
     pub fn new(min: u32, max: u32) -> Self {
         let max = max.max(1);
         let min = min.clamp(1, max);
@@ -96,12 +96,12 @@ impl Pace {
         }
     }
 
-    /// Requests that may be on their way.
+    /// The current limit on requests in flight.
     pub fn bound(&self) -> u32 {
         self.bound
     }
 
-    /// Nothing is to be sent before this time.
+    /// The time before which no request may be sent, because of `Retry-After`.
     pub fn paused_until_us(&self) -> u64 {
         self.paused_until_us
     }
@@ -114,7 +114,7 @@ impl Pace {
             && !(is_tried && self.is_at_ceiling(on_their_way + 1))
     }
 
-    /// Notes a request; `on_their_way` includes it.
+    /// Records the start of a request. `on_their_way` counts the requests in flight, including it.
     pub fn started(&mut self, now_us: u64, on_their_way: usize) {
         self.round.reached |= on_their_way >= self.bound as usize;
         if self.is_at_ceiling(on_their_way) {
@@ -127,7 +127,7 @@ impl Pace {
         self.ceiling.is_some_and(is_reached)
     }
 
-    /// Takes the end of a request.
+    /// Records a completed request and adjusts the limit.
     pub fn ended(&mut self, ended: Ended) {
         if let Some(delay_us) = ended.retry_after_us {
             let until_us = ended.ended_us.saturating_add(delay_us);

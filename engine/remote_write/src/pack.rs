@@ -1,6 +1,7 @@
-//! Takes a block of series and gives precoded zstd blocks that lack only values and timestamps.
+//! Packs: precoded zstd blocks for a block of series, which only need each scrape's values,
+//! timestamp and target labels filled in.
 //!
-//! The matches are searched once. Afterwards a request needs neither a search nor the labels.
+//! The match search runs once. After that, requests need neither a search nor the block's labels.
 
 use super::encode::{Counts, TargetLabels};
 use super::ready::{Ready, Records};
@@ -10,15 +11,15 @@ use super::zstd::ZstdStream;
 use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::Scrape;
 
-/// Fewer series are not worth a zstd block.
+/// The minimum number of series that is worth a zstd block of its own.
 pub(super) const SERIES_MIN: u32 = 64;
 
-/// Series of a block, packed.
+/// The series of one block, precoded as zstd blocks.
 #[derive(Debug)]
 pub struct Pack {
     ready: Ready,
     series: u32,
-    /// The series that write relabelling keeps.
+    /// The number of series that write relabelling keeps.
     samples: u32,
     /// The uncompressed size of all series.
     len: usize,
@@ -28,8 +29,8 @@ pub struct Pack {
 }
 
 impl Pack {
-    /// For targets whose labels are as long as those of `target`, and timestamps as long as this
-    /// one. `None`: it would save nothing.
+    /// Builds a pack for targets and timestamps with the same encoded lengths as `target` and
+    /// `timestamp_ms`. Returns `None` if a pack would save nothing.
     pub fn new(block: &Block, target: &TargetLabels, timestamp_ms: i64) -> Option<Self> {
         if block.labels.count() < SERIES_MIN {
             return None;
@@ -53,7 +54,7 @@ impl Pack {
         self.ready.cost()
     }
 
-    /// Uncompressed bytes of all its series.
+    /// The uncompressed size of all series in the pack.
     pub(super) fn len(&self) -> usize {
         self.len
     }

@@ -1,4 +1,5 @@
-//! Holds what `construct` passes to `record`: some entries of a block, and their edits.
+//! Argument types that `construct` passes to `record`: a range of a block's entries and their
+//! edits.
 
 use super::edits::{EditsBuilder, HoleLists, Words};
 use super::encode::{Options, TargetLabels};
@@ -6,22 +7,22 @@ use ringscrape_wal::definition::{Block, BlockLabels};
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 
-/// Where the edits of a run are read from.
+/// The edits of a run of series, with the tables needed to apply them.
 pub(super) struct Source<'a> {
     pub(super) words: Words<'a>,
     pub(super) hole_lists: &'a HoleLists,
     pub(super) hole_lens: &'a [usize],
-    /// The index of its first text in `Places`.
+    /// The index in `Places` of the first interned literal of these edits.
     pub(super) texts: usize,
 }
 
-/// Makes edits of single entries.
+/// Scratch space for computing the edits between two individual entries.
 pub(super) struct Single<'a> {
     pub(super) builder: &'a mut EditsBuilder,
     pub(super) hole_lens: &'a mut Vec<usize>,
 }
 
-/// Entries of a block that come next.
+/// A range of a block's entries to be written, with the scrape and target they belong to.
 #[derive(Clone, Copy)]
 pub(super) struct Part<'a> {
     pub(super) scrape: &'a Scrape,
@@ -29,9 +30,9 @@ pub(super) struct Part<'a> {
     pub(super) options: Options,
     pub(super) block: &'a Arc<Block>,
     pub(super) labels: &'a Arc<BlockLabels>,
-    /// The first entry in the block.
+    /// The index in the block of the first entry.
     pub(super) entry: u32,
-    /// Its position in the scrape.
+    /// The position in the scrape of the first entry.
     pub(super) position: u32,
     pub(super) len: u32,
 }

@@ -1,40 +1,41 @@
-//! Takes a layout and gives the offsets of the target's labels and the values in its encoding.
+//! Computes the byte offsets of the target's labels and of the values in an encoded scrape.
 //!
-//! Scrapes with the same layout, of targets whose labels have the same lengths, are equally long,
-//! series by series.
+//! These offsets are the same for all scrapes that have the same layout and whose target labels
+//! have the same lengths.
 
 use super::encode::TargetLabels;
 use super::wire::varint_len;
 use ringscrape_wal::definition::{Block, Layout};
 use std::sync::Arc;
 
-/// In place of a label: the record of a series ends there.
+/// A sentinel label index that marks the end of an encoded series.
 pub(super) const RECORD_END: u16 = u16::MAX;
 
-/// A place in the bytes of a scrape.
+/// The location of a target label, or of the end of a series, in an encoded scrape.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PatchOffset {
-    /// Counted from the scrape's first byte.
+    /// The offset from the scrape's first byte.
     pub(super) at: u32,
     /// The position of the series in the scrape.
     pub(super) number: u32,
-    /// The target's label that begins there, or `RECORD_END`.
+    /// The index of the target label that starts at this offset, or `RECORD_END`.
     pub(super) label: u16,
 }
 
-/// The places of one kind, in the order of the bytes.
+/// The patch offsets shared by scrapes of one layout and equal label lengths, in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct PatchOffsets {
     patches: Vec<PatchOffset>,
-    /// By label of the target: whether its places are among them. Empty: nothing was found yet.
+    /// For each target label, whether `patches` includes its offsets. Empty before the first
+    /// `find`.
     labels: Vec<bool>,
     samples: u32,
     dropped: u32,
 }
 
 impl PatchOffsets {
-    /// Finds the ends of all records, and the places of the labels that differ, unless they are
-    /// known.
+    /// Computes the offsets of every series' end and of the target labels for which `differs` is
+    /// true. Does nothing if they are already known.
     pub(super) fn find(
         &mut self,
         layout: &Layout,
@@ -95,7 +96,7 @@ impl PatchOffsets {
         &self.patches
     }
 
-    /// Series with labels, and those that write relabelling dropped.
+    /// The number of series that write relabelling (kept, dropped).
     pub(super) fn counts(&self) -> (u32, u32) {
         (self.samples, self.dropped)
     }

@@ -1,4 +1,5 @@
-//! Takes the bytes in which scrapes of one layout differ, and gives precoded zstd sequences.
+//! Precodes the zstd sequences that express a scrape as a match against an earlier one of the same
+//! layout, with literals where they differ.
 //!
 //! A byte that has differed once between two scrapes is a literal from then on. Everything between
 //! the literals is a match with the previous scrape, always at the same distance. So the sequences
@@ -13,18 +14,19 @@ use super::wire::TAG_FIELD_1;
 use super::zstd::{BLOCK_LEN_MAX, Fixed, Part, Sequence, ZstdStream};
 use std::ops::Range;
 
-/// Where the value begins in a stamp, where it ends, and where the timestamp begins.
+/// Offsets in a `Stamp` (an encoded sample): start of the value, its end, start of the timestamp.
 const VALUE_AT: usize = 3;
 const VALUE_END: usize = 11;
 const TIMESTAMP_AT: usize = 12;
-/// How many bytes of a timestamp, from the first, may differ: another pattern for each.
+/// The supported numbers of leading timestamp bytes that may differ. Each has its own pattern.
 const TIMESTAMP_LENS: [usize; 4] = [0, 2, 3, 10];
-/// The offsets at which a value's literal may begin. With few steps the pattern settles soon.
+/// The byte offsets at which a value's literal may start. Having few makes the pattern stabilise
+/// quickly.
 const VALUE_STEPS: [u32; 6] = [6, 5, 4, 3, 2, 0];
 /// The shortest match before the first literal that can form a zstd block.
 const HEAD_LEN_MIN: usize = 32;
 
-/// Where scrapes of a kind differ.
+/// The bytes that have differed so far between scrapes that share a pattern.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
     /// For each label of the target, the range of bytes that has differed.
@@ -34,7 +36,7 @@ pub(super) struct Differences {
 }
 
 impl Differences {
-    /// Adds the differences of two targets' labels of equal lengths. Returns whether any is new.
+    /// Records where two targets' labels, of equal lengths, differ. Returns whether a range grew.
     pub(super) fn add_labels(&mut self, before: &TargetLabels, target: &TargetLabels) -> bool {
         self.labels.resize(target.ends.len(), 0..0);
         let mut is_new = false;
@@ -48,7 +50,7 @@ impl Differences {
             let first = (0..new.len()).find(differs).unwrap_or(0);
             let mut end = (0..new.len()).rfind(differs).map_or(0, |last| last + 1);
             if end + COPY_LEN_MIN > new.len() {
-                // Too little to be repeated, if nothing equal follows.
+                // The rest of the label may be too short for a match, so make it a literal too.
                 end = new.len();
             }
             let all = match place.end == 0 {
@@ -61,7 +63,7 @@ impl Differences {
         is_new
     }
 
-    /// Adds the differences of two scrapes' values. Returns whether any is new.
+    /// Records where two scrapes' values differ. Returns whether any new bytes differ.
     pub(super) fn add_values(&mut self, before: &[f64], values: &[f64]) -> bool {
         self.equal.resize(values.len(), u64::MAX);
         let pairs = || before.iter().zip(values);
@@ -88,29 +90,30 @@ impl Differences {
     }
 }
 
-/// One literal of a scrape.
+/// Identifies one literal in a scrape: part of a target label or of a sample.
 #[derive(Debug, Clone, Copy)]
 struct Fragment {
     /// The position of the series in the scrape.
     number: u32,
     /// The index of a target label, or `RECORD_END` for the sample.
     label: u16,
-    /// Where in the stamp it begins.
+    /// For a sample, the offset in its `Stamp` at which the literal starts.
     from: u8,
 }
 
-/// Fragments, and what is repeated around them.
+/// The literals of a scrape and the matches between them, before they are split into blocks.
 #[derive(Debug, Default)]
 struct Found {
     fragments: Vec<Fragment>,
-    /// Literals and the match behind them, by their lengths, and the fragments up to there.
+    /// For each sequence: (literal length, match length, end index in `fragments`).
     sequences: Vec<(u32, u32, u32)>,
-    /// What is repeated before the first fragment.
+    /// The length of the match before the first literal.
     head_len: usize,
 }
 
 impl Found {
-    /// In a scrape of `len` bytes; `None` if there is nothing, or too little before it.
+    /// Finds the sequences for a scrape of `len` bytes. Returns `None` if there is no literal, or
+    /// if a match would be too short.
     fn new(
         patches: &PatchOffsets,
         differences: &Differences,
@@ -132,7 +135,7 @@ impl Found {
                     range.end = stamp_at + TIMESTAMP_AT + timestamp_len;
                 }
                 if range.start < end + COPY_LEN_MIN {
-                    // The target's label ends where the stamp begins.
+                    // The previous literal ends too close for a match, so start at the stamp.
                     (from, range.start) = (0, stamp_at);
                 }
             } else if let Some(place) = differences.labels.get(usize::from(patch.label)) {
@@ -170,7 +173,7 @@ impl Found {
     }
 }
 
-/// A block of the pattern.
+/// One zstd block of a pattern.
 #[derive(Debug)]
 struct Block {
     fragments_end: usize,
@@ -179,12 +182,14 @@ struct Block {
     len: usize,
 }
 
-/// How a scrape is written after one of its kind, given how many bytes of the timestamps differ.
+/// Precoded sequences for writing a scrape as a match against an earlier one of the same layout,
+/// for a given number of differing timestamp bytes.
 #[derive(Debug)]
 pub(super) struct Pattern {
     fragments: Vec<Fragment>,
     blocks: Vec<Block>,
-    /// By block; then the first one with what is before the first fragment.
+    /// The coded sequences of each block, then a variant of block 0 that includes the leading
+    /// match.
     fixed: Fixed,
     head_len: usize,
     timestamp_len: usize,
@@ -198,8 +203,8 @@ impl Pattern {
             distance: 1,
         };
         let mut sequences = Vec::with_capacity(found.sequences.len() + 1);
-        // The first byte of a record is written, since a match needs a literal before it to have
-        // the distance of the last one.
+        // Write the first byte as a literal, because zstd can repeat the most recent offset only in
+        // a sequence that has at least one literal.
         sequences.push(sequence(1, found.head_len as u32 - 1));
         let mut ends = Vec::new();
         let mut blocks: Vec<Block> = Vec::new();
@@ -252,11 +257,12 @@ impl Pattern {
         })
     }
 
-    /// Writes a scrape that follows one of its kind, `distance` before.
+    /// Writes a scrape as a match against the one that starts `distance` bytes earlier.
     fn write(&self, sink: &mut ZstdStream, distance: usize, own: Own<'_>, literals: &mut Buffer) {
         let has_head = sink.is_at(distance);
         if !has_head {
-            // A block of its own: it is surely coded, so that its distance is the last one.
+            // Give the leading match its own block. That block is certain to be compressed rather
+            // than stored raw, so its offset becomes zstd's most recent one.
             sink.end_block();
             sink.copy(self.head_len, distance);
             sink.end_block();
@@ -296,7 +302,7 @@ pub(super) struct Own<'a> {
 }
 
 impl Own<'_> {
-    /// Appends the bytes of fragments, `len` in all.
+    /// Appends the literal bytes of `fragments`, which total `len` bytes.
     fn put(&self, fragments: &[Fragment], timestamp_len: usize, len: usize, out: &mut Buffer) {
         out.reserve(len);
         let timestamp = self.stamp.word(VALUE_END);
@@ -326,7 +332,7 @@ impl Own<'_> {
     }
 }
 
-/// The patterns of a kind, by how many bytes of the timestamps differ.
+/// The patterns for one layout, one for each entry of `TIMESTAMP_LENS`.
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
     patterns: [Option<Pattern>; TIMESTAMP_LENS.len()],
@@ -339,8 +345,9 @@ impl Patterns {
         self.patterns = Default::default();
     }
 
-    /// Writes a scrape as its own bytes and repetitions of the one `distance` before it, which had
-    /// the stamp `before` and as many bytes, `len`; false if that cannot be: nothing is written.
+    /// Writes a scrape as literals and matches against the scrape `distance` bytes earlier, which
+    /// had the stamp `before` and the same length `len`. Returns false and writes nothing if there
+    /// is no usable pattern.
     pub(super) fn write(
         &mut self,
         sink: &mut ZstdStream,

@@ -1,13 +1,12 @@
-//! Takes an endpoint's limit of requests in flight and each shard's backlog, and gives their
-//! shares.
+//! Divides an endpoint's limit on requests in flight among the shards, according to their backlogs.
 //!
 //! Each shard gets at least one request. If that exceeds the limit, the network thread queues them.
 
-/// Deals out `in_flight_max` by backlog: `allowances[i] >= 1`, and their sum is at most
-/// `max(in_flight_max, backlogs.len())`.
+/// Returns each shard's share of `in_flight_max`. Every share is at least 1, and their sum is at
+/// most `max(in_flight_max, backlogs.len())`.
 ///
-/// What is left after one for each shard goes in proportion to `backlogs` (samples waiting), the
-/// rest of the division to the largest; without any backlog it is dealt out evenly.
+/// After each shard has one request, the rest are divided in proportion to `backlogs` (samples
+/// waiting), and any remainder goes to the largest backlogs. With no backlog, shares are equal.
 pub fn deal(in_flight_max: u32, backlogs: &[u64]) -> Vec<u32> {
     let shards = backlogs.len() as u64;
     let spare = u64::from(in_flight_max).saturating_sub(shards);

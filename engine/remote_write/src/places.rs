@@ -1,4 +1,5 @@
-//! Takes texts and target labels and writes them as matches if the open request has them already.
+//! Tracks where interned literals and target labels occur in the open request, so that repeats can
+//! be written as matches.
 
 use super::diff::{COPY_LEN_MIN, common_prefix, common_suffix};
 use super::edits::Words;
@@ -7,10 +8,10 @@ use super::sink::Sink;
 use ahash::AHashMap;
 use ringscrape_wal::definition::Id;
 
-/// A place in the open request: its offset plus 1; 0: nowhere.
+/// An offset in the uncompressed request plus 1, or 0 if the item has not been written.
 type Place = u32;
 
-/// Labels of a target, and where each stands.
+/// A target's encoded labels, and where each was last written in the request.
 #[derive(Debug, Default)]
 struct Filled {
     bytes: Vec<u8>,
@@ -25,7 +26,7 @@ impl Filled {
         self.places.clear();
     }
 
-    /// The label of this number and its place, if it was written.
+    /// Returns the bytes of label number `label` and its offset in the request, if it was written.
     fn get(&self, label: usize) -> Option<(&[u8], usize)> {
         let place = *self.places.get(label).filter(|place| **place > 0)?;
         let start = if label == 0 { 0 } else { self.ends[label - 1] };
@@ -34,10 +35,10 @@ impl Filled {
     }
 }
 
-/// The offsets of texts and labels in the open request.
+/// The offsets at which interned literals ("texts") and target labels occur in the open request.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    /// By id of the edits: the first of its texts in `texts`.
+    /// For each `Edits` ID, the index in `texts` of its first interned literal.
     tables: AHashMap<Id, u32>,
     texts: Vec<Place>,
     target: Filled,
@@ -45,7 +46,7 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// The request is empty.
+    /// Forgets all offsets, for a new request.
     pub(super) fn clear(&mut self) {
         self.tables.clear();
         self.texts.clear();
@@ -53,7 +54,8 @@ impl Places {
         self.target_before.clear();
     }
 
-    /// From now on holes are filled with these labels.
+    /// Switches to the labels of the next scrape's target, keeping the previous ones to match
+    /// against.
     pub(super) fn begin_scrape(&mut self, labels: &TargetLabels) {
         std::mem::swap(&mut self.target, &mut self.target_before);
         let target = &mut self.target;
@@ -63,7 +65,7 @@ impl Places {
         target.places.resize(labels.ends.len(), 0);
     }
 
-    /// The first of the places of kept edits with this many texts.
+    /// Returns the first of the `count` slots in `texts` for cached edits, allocating on first use.
     pub(super) fn kept_texts(&mut self, id: Id, count: u32) -> usize {
         let texts = &mut self.texts;
         let first = self.tables.entry(id).or_insert_with(|| {
@@ -74,7 +76,7 @@ impl Places {
         *first as usize
     }
 
-    /// The first of the places of edits that are used once; `end_texts` gives them back.
+    /// Allocates `count` slots for temporary edits and returns the first. `end_texts` frees them.
     pub(super) fn passing_texts(&mut self, count: u32) -> usize {
         let first = self.texts.len();
         self.texts.resize(first + count as usize, 0);
@@ -85,7 +87,7 @@ impl Places {
         self.texts.truncate(first);
     }
 
-    /// Writes a text, or repeats it.
+    /// Writes an interned literal, as a match if it already occurs in the request.
     #[inline]
     pub(super) fn write_text<S: Sink>(&mut self, sink: &mut S, text: usize, bytes: &[u8]) {
         let here = sink.len();
@@ -97,7 +99,7 @@ impl Places {
         }
     }
 
-    /// Whether the first text of a whole entry stands somewhere.
+    /// Whether the first interned literal in an entry's `words` already occurs in the request.
     pub(super) fn knows(&self, mut words: Words<'_>, texts: usize) -> bool {
         while let Some((_, text)) = words.next_operation() {
             if let Some(text) = text {
@@ -107,8 +109,8 @@ impl Places {
         false
     }
 
-    /// Takes note of the texts of a whole entry whose labels were written at `start` by other
-    /// means.
+    /// Records the offsets of the interned literals of a `Form::Whole` entry whose labels were
+    /// written at `start` without `write_text`.
     pub(super) fn note(
         &mut self,
         mut words: Words<'_>,
@@ -126,7 +128,8 @@ impl Places {
         }
     }
 
-    /// Writes a label of the target: as it stands elsewhere, or like that of the target before.
+    /// Writes a target label as a match with its last occurrence if there is one, and otherwise as
+    /// a diff against the previous target's label.
     pub(super) fn write_label<S: Sink>(&mut self, sink: &mut S, target: &TargetLabels, label: u16) {
         let bytes = &target.bytes[target.range(label)];
         let label = usize::from(label);
@@ -144,8 +147,8 @@ impl Places {
     }
 }
 
-/// Writes `bytes`, repeating what is equal at both ends of `before`, which begins `distance`
-/// earlier.
+/// Writes `bytes`, using matches for the prefix and suffix it shares with `before`, which starts
+/// `distance` bytes earlier.
 pub(super) fn write_like<S: Sink>(sink: &mut S, bytes: &[u8], before: &[u8], distance: usize) {
     let mut prefix = common_prefix(before, bytes);
     if prefix < COPY_LEN_MIN && sink.match_distance() != distance {

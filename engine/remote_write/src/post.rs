@@ -1,13 +1,13 @@
-//! Takes the shards' requests for one endpoint, posts them, and gives each shard its responses.
+//! Posts the shards' requests to one endpoint and returns the responses to the shards.
 //!
 //! Each endpoint has one `Poster` on the network thread. Requests arrive through a bounded channel.
 //! The channels for responses need no bound, because each request has only one.
 //!
 //! `pace` limits the requests in flight. A `Retry-After` pauses the requests of all shards.
 //!
-//! Headers: remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>, and 2.0,
-//! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>; for 1.0 as zstd those of
-//! VictoriaMetrics' remote write protocol, which is the same but for the compression.
+//! The headers follow remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>,
+//! and 2.0, <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>. With zstd, 1.0 uses the
+//! headers of VictoriaMetrics' remote write protocol, which differs only in its compression.
 //! `ringscrape_client` handles credentials, TLS, proxies and redirects.
 
 mod dealer;
@@ -46,7 +46,7 @@ const DEAL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ShardRequest {
     /// Index of the shard.
     pub shard: usize,
-    /// What to send.
+    /// The request to send.
     pub request: Request,
     /// Samples that wait in the shard's queue. They decide its share of the concurrency limit.
     pub backlog_samples: u64,
@@ -61,7 +61,7 @@ pub enum PosterReply {
         id: RequestId,
         /// The response, or why there is none.
         result: SendResult,
-        /// From its start to its end, microseconds.
+        /// The duration of the request in microseconds.
         elapsed_us: u64,
     },
     /// How many requests may be in flight from now on.
@@ -73,7 +73,7 @@ pub enum PosterReply {
     },
 }
 
-/// Endpoint settings with which no request can be sent.
+/// An error in an endpoint's settings that prevents sending any request.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     /// The URL cannot be used.
@@ -81,7 +81,7 @@ pub enum PostError {
     Url {
         /// The endpoint's identity.
         identity: String,
-        /// What is wrong.
+        /// Why the URL is unusable.
         reason: String,
     },
     /// A header cannot be used.
@@ -92,7 +92,7 @@ pub enum PostError {
         /// The header's name.
         name: String,
     },
-    /// Never returned: a client starts with its first request. Kept for code that names it.
+    /// Never returned, because the client starts lazily. Kept for API compatibility.
     #[error("cannot start the HTTP client: {0}")]
     Client(#[source] std::io::Error),
 }
@@ -105,7 +105,7 @@ pub struct Poster {
     reporter: Option<FormReporter>,
 }
 
-/// Where the negotiated form is reported, so that it outlasts a restart.
+/// Reports the negotiated protocol version and compression, so that they are saved across restarts.
 #[derive(Debug)]
 struct FormReporter {
     /// The key under which the form is saved.
@@ -114,19 +114,19 @@ struct FormReporter {
     to: mpsc::UnboundedSender<(String, Form)>,
 }
 
-/// What all requests to one endpoint share.
+/// The HTTP client and settings shared by all requests to one endpoint.
 #[derive(Debug)]
 struct Call {
     client: Client,
     url: Url,
     headers: HeaderMap,
     timeout: Duration,
-    /// With `failed_request_logging`: the URL as it may be shown.
+    /// The URL to show in logs, set only with `failed_request_logging`.
     logged_as: Option<String>,
 }
 
 impl Poster {
-    /// Prepares what requests to `endpoint` have in common. `version`: for the User-Agent header.
+    /// Creates the poster for `endpoint`. `version` goes into the User-Agent header.
     ///
     /// # Errors
     /// A URL that is not http or https, or a header that HTTP does not allow. Neither error text
@@ -191,7 +191,7 @@ impl Poster {
         self.reporter = Some(FormReporter { key, last, to });
     }
 
-    /// Sends what comes in until all senders of `requests` are gone and everything has ended.
+    /// Posts requests until all senders of `requests` are dropped and every request has completed.
     ///
     /// `shards[i]` receives the results of shard `i`. Requests beyond the limit of `pace` wait here
     /// in order. After cancellation it is unknown whether the requests in flight arrived.
@@ -236,7 +236,7 @@ impl Poster {
                 Some(ended) = in_flight.join_next_with_id(), if !in_flight.is_empty() => {
                     let (task, result, elapsed_us) = match ended {
                         Ok((task, (result, elapsed_us))) => (task, result, elapsed_us),
-                        // A shard that gets no answer waits for ever.
+                        // Report a failed task too, or the shard would wait for ever.
                         Err(error) => (error.id(), SendResult::Failed(error.to_string()), 0),
                     };
                     if let Some(owner) = owners.remove(&task) {
@@ -293,7 +293,7 @@ impl Poster {
     }
 }
 
-/// What is kept about a request in flight.
+/// Bookkeeping for a request in flight.
 struct InFlight {
     shard: usize,
     id: RequestId,
@@ -303,7 +303,7 @@ struct InFlight {
     form: Option<Form>,
 }
 
-/// What an answer says of the receiver's load.
+/// Classifies a response by what it indicates about the receiver's load.
 fn load(result: &SendResult) -> Load {
     match result {
         SendResult::Status { code, .. } => match code {
@@ -316,7 +316,7 @@ fn load(result: &SendResult) -> Load {
     }
 }
 
-/// How long the receiver wants no request at all.
+/// The pause that the receiver requests with `Retry-After`, capped at `RETRY_AFTER_MS_MAX`.
 fn asked_pause_us(result: &SendResult) -> Option<u64> {
     match (load(result), result) {
         (
@@ -385,7 +385,7 @@ impl Call {
         let retry_after_ms = response
             .header("retry-after")
             .and_then(|value| retry_after_ms(value, unix_ms()));
-        // A 1.0 receiver may have such headers from elsewhere.
+        // Ignore the `-Written` headers for 1.0, where the protocol does not define them.
         let written = match form.message {
             Message::V1 => None,
             Message::V2 => written(&response.headers),
@@ -395,7 +395,7 @@ impl Call {
         let mut answer = Vec::new();
         let _ = timeout_at(deadline, response.read(&mut answer, ANSWER_BYTES_MAX)).await;
         let answer = String::from_utf8_lossy(&answer);
-        // Such a 400 says nothing of the samples, which must not be given up.
+        // A 400 caused by a TLS mismatch is not about the samples, so they must not be dropped.
         if let Some(advice) = explain::tls_complaint(code, &answer) {
             return SendResult::Unreached(advice.to_owned());
         }
@@ -414,7 +414,7 @@ impl Call {
     }
 }
 
-/// What a receiver says that it has written; `None` if it says nothing.
+/// Parses the `X-Prometheus-Remote-Write-*-Written` headers. Returns `None` if all are absent.
 fn written(headers: &HeaderMap) -> Option<Written> {
     let number = |name| {
         let text = headers.get(name)?.to_str().ok()?;

@@ -1,4 +1,4 @@
-//! Takes log segments and a cursor, and gives an endpoint's backlog and how fast it shrinks.
+//! Estimates an endpoint's backlog from the log's segments and its cursor, and how fast it shrinks.
 //!
 //! These are estimates: a segment knows its number of samples, but not their positions or
 //! endpoints.
@@ -7,20 +7,20 @@ use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::SegmentInfo;
 use std::collections::VecDeque;
 
-/// How far back readings count, in milliseconds.
+/// How long backlog readings are kept for the rate estimate, in milliseconds.
 const WINDOW_MS: u64 = 30_000;
-/// Distance of readings, in milliseconds.
+/// The interval between backlog readings, in milliseconds.
 const STEP_MS: u64 = 1_000;
 
-/// An endpoint that lags less than that is not behind, in milliseconds.
+/// An endpoint whose lag is below this many milliseconds counts as caught up.
 const LAG_MS_FINE: u64 = 10_000;
 
 /// The part of a log that an endpoint has not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Left {
-    /// Bytes of the log, those of definitions and of other endpoints' records included.
+    /// Log bytes, including definitions and other endpoints' records.
     pub bytes: u64,
-    /// Samples, those of other endpoints' records included.
+    /// Samples, including those in other endpoints' records.
     pub samples: u64,
 }
 
@@ -34,7 +34,7 @@ impl Left {
     }
 }
 
-/// What lies at or after `low_water`.
+/// Estimates the bytes and samples in the log at or after `low_water`.
 pub fn left<'a>(segments: impl Iterator<Item = &'a SegmentInfo>, low_water: Position) -> Left {
     let mut left = Left::default();
     for info in segments {
@@ -56,7 +56,7 @@ pub fn left<'a>(segments: impl Iterator<Item = &'a SegmentInfo>, low_water: Posi
 /// Recent readings of a backlog.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Time and samples left, oldest first, a second or more apart.
+    /// Pairs of (time, samples left), oldest first and at least a second apart.
     readings: VecDeque<(u64, u64)>,
 }
 
@@ -67,7 +67,7 @@ impl Progress {
         last.is_none_or(|(last_ms, _)| now_ms >= last_ms + STEP_MS)
     }
 
-    /// Takes a reading.
+    /// Records the current backlog and discards readings that have left the window.
     pub fn read(&mut self, now_ms: u64, samples_left: u64) {
         while self.readings.len() > 1 && self.readings[1].0 + WINDOW_MS <= now_ms {
             self.readings.pop_front();
@@ -75,7 +75,7 @@ impl Progress {
         self.readings.push_back((now_ms, samples_left));
     }
 
-    /// Samples by which the backlog shrank per second over the last 30 s; 0 if not yet known.
+    /// How fast the backlog shrank over the last 30 s, in samples per second; 0 if not yet known.
     pub fn samples_fewer_per_s(&self) -> f64 {
         let (Some((from_ms, from)), Some((to_ms, to))) =
             (self.readings.front(), self.readings.back())

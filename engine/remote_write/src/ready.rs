@@ -1,7 +1,9 @@
-//! Takes series with placeholders for what changes, and gives zstd blocks with precoded sequences.
+//! Precodes zstd blocks for a list of series, with placeholders for the bytes that change between
+//! scrapes.
 //!
-//! Placeholders of values match nothing. Those of the timestamp and of the target's labels match
-//! only themselves. So the matches hold for every scrape, and only the literals are filled in.
+//! A value's placeholders match nothing, and those of the timestamp and the target's labels match
+//! only themselves. So the matches are valid for every scrape, and only the literals need filling
+//! in.
 
 use super::encode::TargetLabels;
 use super::match_finder::{MatchFinder, UNIQUE};
@@ -12,32 +14,32 @@ use super::zstd::{BLOCK_LEN_MAX, Fixed, Part, Sequence, ZstdStream};
 use ringscrape_wal::definition::{Block, Hole};
 use std::ops::Range;
 
-/// Where the value begins in a stamp, where it ends, and where the timestamp begins.
+/// Offsets in a `Stamp` (an encoded sample): the value's range, and the start of the timestamp.
 const VALUE: Range<usize> = 3..11;
 const TIMESTAMP_AT: usize = 12;
-/// The first placeholder for a byte of the target's labels.
+/// Placeholder symbols for the bytes of the target's labels start at this value.
 const LABEL: u32 = 1 << 8;
-/// The first placeholder for a byte of the timestamp.
+/// Placeholder symbols for the bytes of the timestamp start at this value.
 const TIMESTAMP: u32 = 1 << 30;
-/// Memory of the Huffman code and the headers of a `Ready`, about.
+/// Approximate memory used by the Huffman table and headers of a `Ready`.
 const OVERHEAD_BYTES: usize = 1_800;
-/// In place of a number of literals: the series is dropped, and has no value.
+/// A sentinel in `ReadyBlock::gaps` for a dropped series, whose value is not written.
 const DROPPED: u16 = u16::MAX;
-/// What a block takes beside its literals and sequences, about.
+/// The approximate size of a zstd block excluding its literals and sequences.
 const HEAD_LEN: usize = 32;
 
 /// Encoded series as a string of bytes and placeholders.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     symbols: Vec<u32>,
-    /// By series, where its record ends.
+    /// The end offset of each series in `symbols`.
     ends: Vec<usize>,
-    /// Series with labels.
+    /// The number of series that write relabelling kept.
     pub(super) samples: u32,
 }
 
 impl Records {
-    /// Appends some entries of a block, for targets with labels of these lengths.
+    /// Appends a range of a block's entries, for targets whose labels are as long as `target`'s.
     pub(super) fn add(
         &mut self,
         block: &Block,
@@ -99,18 +101,18 @@ impl Records {
         self.symbols.len()
     }
 
-    /// Series, with those that write relabelling dropped.
+    /// The number of series, including those that write relabelling dropped.
     pub(super) fn series(&self) -> u32 {
         self.ends.len() as u32
     }
 
-    /// Where the record of a series begins.
+    /// The start offset of a series in `symbols`.
     fn start(&self, series: usize) -> usize {
         series.checked_sub(1).map_or(0, |before| self.ends[before])
     }
 
-    /// The series of each zstd block: as many as fit. Blocks end with a record, so that none
-    /// divides a value. `None`: a record is too long.
+    /// Groups the series into zstd blocks, as many as fit into each. Blocks end at series
+    /// boundaries, so that no value is split. Returns `None` if one series is too long for a block.
     fn blocks(&self) -> Option<Vec<Range<usize>>> {
         let mut blocks = Vec::new();
         let mut first = 0;
@@ -128,7 +130,7 @@ impl Records {
     }
 }
 
-/// zstd blocks that lack values, the timestamp and the target's labels.
+/// Precoded zstd blocks that only need the values, timestamp and target labels filled in.
 #[derive(Debug)]
 pub(super) struct Ready {
     fixed: Fixed,
@@ -141,14 +143,16 @@ struct ReadyBlock {
     literals: Box<[u8]>,
     /// For each series, the number of literals since the previous value, or `DROPPED`.
     gaps: Box<[u16]>,
-    /// Offset in the literals and placeholder of each byte of the timestamp or the target's labels.
+    /// For each literal byte of the timestamp or a target label: (offset in the literals,
+    /// placeholder).
     own: Box<[(u32, u32)]>,
     /// The uncompressed size.
     len: usize,
 }
 
 impl Ready {
-    /// Blocks that may stand anywhere in a frame. `None`: they cannot be made, or save nothing.
+    /// Precodes blocks that are valid anywhere in a frame. Returns `None` if that is impossible or
+    /// saves nothing.
     pub(super) fn new(records: &Records) -> Option<Self> {
         let mut search = MatchFinder::new(&records.symbols);
         let (mut sequences, mut blocks) = (Vec::new(), Vec::new());
@@ -186,7 +190,7 @@ impl Ready {
         OVERHEAD_BYTES + self.blocks.iter().enumerate().map(block).sum::<usize>()
     }
 
-    /// Writes all blocks. `values` begins with that of the first series.
+    /// Writes all blocks, filling in the literals. `values[0]` belongs to the first series.
     pub(super) fn write(
         &self,
         sink: &mut ZstdStream,
@@ -235,7 +239,7 @@ impl Ready {
 }
 
 impl ReadyBlock {
-    /// `None` if too many literals lie between two values.
+    /// Builds a block from its literal symbols. Returns `None` if too many lie between two values.
     fn new(symbols: &[u32], dropped: impl Iterator<Item = bool>, len: usize) -> Option<Self> {
         let (mut literals, mut own) = (Vec::new(), Vec::new());
         let mut values = Vec::new();

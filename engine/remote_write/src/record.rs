@@ -1,6 +1,6 @@
-//! Takes samples one by one and writes each series as literals and matches with the previous one.
+//! Writes each series as literals and matches against the previous series.
 //!
-//! See `construct` for what is repeated of the record before.
+//! A *record* here is one encoded `timeseries` field. `construct` describes which parts match.
 
 use super::edits::{Form, Head, Words, segments};
 use super::encode::{Counts, Options, TargetLabels, encode, put_exemplar, tail_from, take};
@@ -14,38 +14,38 @@ use ringscrape_wal::definition::{Block, BlockLabels};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS};
 use std::sync::Arc;
 
-/// A stamp of this length has enough constant bytes after the value to be repeated.
+/// An encoded sample at least this long has enough constant bytes after its value for a match.
 const STAMP_LEN_MIN: usize = 17;
 
-/// What the last record of the open request was.
+/// Describes the last series written to the open request, which the next one matches against.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) places: Places,
-    /// Block of the last record, if it is of this scrape.
+    /// The block of the last series, if that series belongs to the current scrape.
     block: Option<Arc<BlockLabels>>,
-    /// The entry of the last record in that block.
+    /// The index of the last series in `block`.
     entry: u32,
-    /// The entry of the block whose edits are those of the last record; `u32::MAX`: none.
+    /// The entry whose precomputed edits apply to the last series, or `u32::MAX` if there is none.
     entry_next: u32,
-    /// Bytes of the last record after its length, and all its bytes.
+    /// The encoded size of the last series without its tag and length; `record_len` includes them.
     body_len: usize,
     record_len: usize,
     stamp: Stamp,
-    /// The value of the last record, if what follows its labels is that in the stamp.
+    /// The last series' value, if its labels were followed by just `stamp` with that value.
     plain_bits: Option<u64>,
-    /// What follows the labels of the last record, if `plain_bits` is `None`.
+    /// The bytes after the last series' labels, if `plain_bits` is `None`.
     tail: Vec<u8>,
     tail_new: Vec<u8>,
 }
 
 impl State {
-    /// Forgets the open request.
+    /// Resets the state for a new request.
     pub(super) fn clear(&mut self) {
         self.places.clear();
         self.unlike();
     }
 
-    /// Forgets the last record, so that the next one does not refer to it.
+    /// Forgets the last series, so that the next one does not match against it.
     pub(super) fn unlike(&mut self) {
         self.block = None;
         self.entry_next = u32::MAX;
@@ -61,7 +61,7 @@ impl State {
         self.places.begin_scrape(target);
     }
 
-    /// Puts what follows the labels of the last record in `tail`.
+    /// Ensures that `tail` holds the bytes after the last series' labels.
     fn keep_tail(&mut self) {
         if let Some(bits) = self.plain_bits.take() {
             self.tail.clear();
@@ -69,7 +69,7 @@ impl State {
         }
     }
 
-    /// Writes a run without edits as literals. Returns the position that it reached.
+    /// Writes a run that has no edits entirely as literals. Returns the position reached.
     pub(super) fn unfit<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -136,7 +136,7 @@ impl State {
             }
         }
         if !stale || too_old {
-            // Not all entries were read.
+            // Not all entries' edits were consumed, so advance the cursor past them.
             source.words = after;
             for _ in 0..len {
                 source.words.next_entry();
@@ -144,7 +144,7 @@ impl State {
         }
     }
 
-    /// Whether the edits of `part`'s first entry are those of the last record.
+    /// Whether the precomputed edits of `part`'s first entry apply to the last series written.
     fn is_next(&self, part: &Part<'_>) -> bool {
         let same = |block: &Arc<BlockLabels>| Arc::ptr_eq(block, part.labels);
         self.entry_next == part.entry && self.block.as_ref().is_some_and(same)
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// Writes samples that all have the scrape's timestamp and nothing beside a value.
+    /// Writes plain float samples that all have the scrape's timestamp.
     fn plain<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -211,7 +211,7 @@ impl State {
         }
     }
 
-    /// Writes samples of a scrape with side columns.
+    /// Writes samples that may have their own timestamps, histograms or exemplars.
     fn mixed<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -291,7 +291,8 @@ impl State {
         };
     }
 
-    /// Begins a record whose labels are edits of the last one's; gives their distance.
+    /// Writes the tag and length of a series that edits the last one. Returns the labels' match
+    /// offset.
     #[inline]
     fn begin_like<S: Sink>(&mut self, sink: &mut S, body_len: usize) -> usize {
         let distance = self.record_len;
@@ -312,7 +313,7 @@ impl State {
         distance + len - len_before
     }
 
-    /// Begins any other record.
+    /// Writes the tag and length of a series as literals.
     fn begin_unlike<S: Sink>(&mut self, sink: &mut S, body_len: usize) {
         let (varint, len) = varint(body_len);
         sink.literal_word(varint << 8 | u64::from(TAG_FIELD_1), 1 + len);
@@ -320,7 +321,7 @@ impl State {
         self.record_len = 1 + len + body_len;
     }
 
-    /// Writes labels as edits of those `distance` before.
+    /// Writes labels as edits of the labels `distance` bytes earlier.
     #[inline]
     fn edited<S: Sink>(
         &mut self,
@@ -352,7 +353,7 @@ impl State {
         }
     }
 
-    /// Writes the length and labels of a record that is not the next one of a block.
+    /// Writes the length and labels of a series that has no precomputed edits against the last one.
     #[cold]
     fn apart<S: Sink>(
         &mut self,
@@ -405,7 +406,7 @@ impl State {
         }
     }
 
-    /// Writes the labels of a whole entry.
+    /// Writes the labels of a `Form::Whole` entry, which has no matches against the previous one.
     fn whole<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -431,7 +432,7 @@ impl State {
         }
     }
 
-    /// Ends a record with the scrape's stamp.
+    /// Ends a series with a sample of value `bits` at the scrape's timestamp.
     #[inline]
     fn value<S: Sink>(&mut self, sink: &mut S, bits: u64) {
         let Some(before) = self.plain_bits else {
@@ -457,7 +458,7 @@ impl State {
             sink.copy(3 + low, distance);
             sink.literal_word(bits >> (8 * low), 8 - low - high);
         } else {
-            // The three bytes before the value are too few to be repeated.
+            // The three bytes before the value are too short for a match.
             let head = u64::from(self.stamp.head());
             sink.literal_word(head, 3);
             sink.literal_word(bits, 8 - high);
@@ -465,7 +466,7 @@ impl State {
         sink.copy(high + self.stamp.len() - 11, distance);
     }
 
-    /// Ends a record with these bytes.
+    /// Ends a series with `tail`, matching against the previous series' tail where possible.
     fn end<S: Sink>(&mut self, sink: &mut S, tail: Vec<u8>) {
         self.keep_tail();
         if self.tail.is_empty() {
@@ -479,7 +480,7 @@ impl State {
     }
 }
 
-/// A length as a varint in the low bytes of a word, and its number of bytes.
+/// Encodes `len` as a varint in the low bytes of a word. Returns the word and the byte count.
 #[inline]
 fn varint(len: usize) -> (u64, usize) {
     match len {

@@ -1,7 +1,8 @@
-//! Takes a block and gives its distinct texts and each series' references to them, for 2.0.
+//! Interns the strings of a block and lists each series' references to them, for remote write 2.0.
 //!
-//! Found once per derived block and kept with it: what remains for a request is to number the
-//! texts. A hole stays a hole. With the metadata of each series' family, as far as it is known.
+//! This is done once per relabelled block and cached, so a request only has to assign symbol
+//! numbers to the strings ("texts"). Target labels remain holes. Each series also refers to its
+//! family's metadata, if known.
 
 use crate::edits::segments;
 use crate::wire::{Malformed, get_label};
@@ -9,17 +10,17 @@ use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, next_id};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Set in a reference to a label of the target, whose index is in the low bits.
+/// A flag marking a reference to a target label, whose index is in the low bits.
 const TARGET: u32 = 1 << 31;
-/// The family of a series that has none.
+/// The family index of a series without metadata.
 const NO_FAMILY: u32 = u32::MAX;
 
-/// A name or a value, or both of a label of the target.
+/// A reference to a label name, a label value or a whole target label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reference {
-    /// The text of this index.
+    /// The block's interned string with this index.
     Text(u32),
-    /// Name and value of the target's label of this index.
+    /// The name and value of the target label with this index.
     Target(u16),
 }
 
@@ -36,7 +37,7 @@ struct Entry {
     family: u32,
 }
 
-/// Metadata of a family in texts of the block.
+/// A family's metadata, with help and unit as indices of the block's interned strings.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FamilyTexts {
     pub(super) kind: FamilyKind,
@@ -44,28 +45,28 @@ pub(super) struct FamilyTexts {
     pub(super) unit: Option<u32>,
 }
 
-/// What the series of a block refer to.
+/// The interned strings of a block, and each series' labels and metadata as references to them.
 #[derive(Debug)]
 pub struct References {
-    /// Unique in this process.
+    /// An ID that is unique in this process.
     pub(super) id: Id,
-    /// The texts, one after the other.
+    /// The interned strings, concatenated.
     bytes: Box<str>,
     texts: Box<[Text]>,
     references: Box<[u32]>,
     entries: Box<[Entry]>,
     families: Box<[FamilyTexts]>,
-    /// Labels of the target that have holes.
+    /// The indices of the target labels that the block's holes refer to.
     pub(super) labels: Box<[u16]>,
     /// Where each series begins in the label bytes of the block, and where the last one ends.
     pub(super) label_offsets: Box<[u32]>,
 }
 
 impl References {
-    /// What the series of `block` refer to; `family` gives the family of a metric name.
+    /// Builds the references for `block`. `family` looks up the family of a metric name.
     ///
     /// # Errors
-    /// `Malformed` if its bytes are not labels.
+    /// `Malformed` if the block's bytes are not valid encoded labels.
     pub fn new<'f>(
         block: &Block,
         mut family: impl FnMut(&str) -> Option<&'f Family>,
@@ -76,7 +77,7 @@ impl References {
         let mut entries = Vec::with_capacity(block.entries.len());
         let mut families = Vec::new();
         let mut labels_of_target = Vec::new();
-        // By address of the family: they are asked for one after the other.
+        // A family's series are consecutive, so it is enough to remember the previous family.
         let mut family_before: Option<(&Family, u32)> = None;
         for index in 0..block.entries.len() as u32 {
             let (range, holes) = block.entry(index);
@@ -150,12 +151,12 @@ impl References {
         self.entries.len() as u32
     }
 
-    /// Number of texts.
+    /// The number of interned strings.
     pub(super) fn texts(&self) -> usize {
         self.texts.len()
     }
 
-    /// A text and its hash.
+    /// Returns the hash and contents of interned string `index`.
     pub(super) fn text(&self, index: u32) -> (u64, &str) {
         let index = index as usize;
         let start = match index {
@@ -166,7 +167,7 @@ impl References {
         (text.hash, &self.bytes[start as usize..text.end as usize])
     }
 
-    /// The labels of an entry, name and value in turn, and its family.
+    /// Returns an entry's label references (names and values alternating) and its family's index.
     pub(super) fn entry(&self, index: u32) -> (impl Iterator<Item = Reference>, Option<u32>) {
         let index = index as usize;
         let start = match index {
@@ -191,12 +192,12 @@ impl References {
     }
 }
 
-/// Interns the texts of a block.
+/// Interns the strings of a block.
 #[derive(Default)]
 struct Texts {
     bytes: String,
     texts: Vec<Text>,
-    /// Indexes by hash.
+    /// Indices into `texts`, by the hash of the string.
     indexes: AHashMap<u64, u32>,
 }
 

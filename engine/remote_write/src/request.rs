@@ -1,7 +1,8 @@
-//! Takes scrapes one by one and gives a compressed request body.
+//! Builds a compressed request body from scrapes, and chooses how to compress it.
 //!
-//! A body is either *constructed* from matches that are known, or *searched* by a general
-//! compressor. Construction costs less CPU; searching is used while its bodies are much smaller.
+//! A body is either *constructed* from matches known in advance, or *searched*: compressed by a
+//! library that searches for matches. Construction uses less CPU, so the library is used only while
+//! its output is much smaller.
 
 use super::comparison::Comparison;
 pub(super) use super::compress::uncompress;
@@ -19,34 +20,34 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Requests that are searched before one is constructed again.
+/// How many requests the library compresses before construction is tried again.
 const SEARCHED: u32 = 64;
-/// Searching is used if its size is at most this percentage of the constructed size.
+/// The library is used if its output is at most this percentage of the constructed size.
 const SNAPPY_PERCENT: usize = 90;
 const ZSTD_PERCENT: usize = 82;
-/// The percentage against packs, which cost even less CPU than construction.
+/// The same threshold when packs (precoded blocks) are in use, which cost even less CPU.
 const PACKED_PERCENT: usize = 75;
-/// The verdict on packs takes so many requests, because families compress differently.
+/// Packs are judged over this many requests, because metric families compress differently.
 const PACKED_COMPARED: u32 = 8;
-/// Searching ends when this percentage of the series has packs.
+/// Switch from the library to packs once this percentage of the series has a pack.
 const PACKED_PERCENT_USED: usize = 90;
-/// Searching begins again when less than this percentage of the series has packs.
+/// Switch back to the library if less than this percentage of the series has a pack.
 const PACKED_PERCENT_KEPT: usize = 50;
-/// The fewest series from which these percentages are computed.
+/// The minimum number of series needed to compute the percentage that has a pack.
 const SERIES_LOOKED_AT: usize = 500;
-/// After packing was of little use, requests are compared so many times before it is tried again.
+/// After packs have compressed poorly, wait this many comparisons before trying them again.
 const PACKS_REFUSED: u32 = 16;
 
 /// Which cached forms of a block the open request can use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Uses {
-    /// The edits between its series.
+    /// The edits between consecutive series.
     pub edits: bool,
-    /// Its precoded zstd blocks.
+    /// Packs, which are precoded zstd blocks.
     pub packs: bool,
-    /// The same for large blocks whose labels are compressed: a pack saves decompressing them.
+    /// Packs only for large blocks whose labels are stored compressed, to avoid decompressing them.
     pub large_packs: bool,
-    /// Its texts and references, for remote write 2.0.
+    /// Interned strings and references, for remote write 2.0.
     pub references: bool,
 }
 
@@ -73,12 +74,12 @@ impl Uses {
 
 #[derive(Debug)]
 enum Stream {
-    /// By construction: less work, and smaller where series differ in few places from the ones
-    /// before, or from those of another target.
+    /// Constructed directly in compressed form, as is `Zstd`. This uses less CPU, and compresses
+    /// better when series differ little from their predecessors or from another target's series.
     Snappy(SnappyStream),
     Zstd(Box<ZstdStream>),
-    /// Uncompressed, for a compressor that searches, while that makes much smaller requests: what
-    /// repeats is further away, as names of objects that many families have.
+    /// Buffered uncompressed for the library compressor. Used while that compresses much better, as
+    /// when the repeats are far apart (for example, object names shared by many families).
     Searched(Vec<u8>, Compression),
     /// Remote write 2.0.
     Symbols(Box<SymbolRequest>, Compression),
@@ -90,13 +91,13 @@ pub struct OpenRequest {
     constructor: Constructor,
     stream: Stream,
     comparison: Comparison,
-    /// Searched requests until one is constructed again, to compare.
+    /// How many more requests the library compresses before construction is compared with it again.
     searched_left: u32,
-    /// Packed blocks are written: a search was much better than construction alone.
+    /// Whether packs are used, because the library compressed much better than plain construction.
     uses_packs: bool,
-    /// Times that requests are compared until blocks are packed again: it was of little use.
+    /// How many more comparisons to wait before retrying packs, after they compressed poorly.
     packs_refused: u32,
-    /// Series that were written since the share was looked at: of blocks that are packed, and all.
+    /// Series written since the last `packed_percent` result: (those with a pack, all).
     packed: (usize, usize),
 }
 
@@ -150,17 +151,17 @@ impl OpenRequest {
         }
     }
 
-    /// Takes another form, if it is empty.
+    /// Switches to `form` if the request is still empty.
     pub fn set_form(&mut self, form: Form) {
         if self.raw_len() == 0 && self.form() != form {
             self.stream = stream(form);
-            // What was found of the other form says nothing of this one.
+            // Comparison results for the previous form do not apply to this one.
             self.comparison = Comparison::default();
             (self.uses_packs, self.packs_refused) = (false, 0);
         }
     }
 
-    /// What [`OpenRequest::encode`] makes use of.
+    /// Which cached forms of a block [`OpenRequest::encode`] can currently use.
     pub fn uses(&self) -> Uses {
         match &self.stream {
             Stream::Snappy(_) => Uses::EDITS,
@@ -169,7 +170,7 @@ impl OpenRequest {
                 large_packs: self.packs_refused == 0,
                 ..Uses::EDITS
             },
-            // Packs are made while searching, so that construction can take over.
+            // Build packs while the library is in use, so that they can take over later.
             Stream::Searched(_, compression) => Uses {
                 packs: *compression == Compression::Zstd && self.packs_refused == 0,
                 ..Uses::default()
@@ -219,7 +220,7 @@ impl OpenRequest {
         counts
     }
 
-    /// Forgets what was written.
+    /// Discards everything written to the request.
     pub fn clear(&mut self) {
         self.constructor.start();
         self.comparison.clear();
@@ -231,7 +232,7 @@ impl OpenRequest {
         }
     }
 
-    /// Gives the body and starts anew.
+    /// Returns the compressed body and resets the request for reuse.
     pub fn finish(&mut self, compressor: &mut Compressor) -> Bytes {
         self.constructor.start();
         let (raw_len, form) = (self.raw_len(), self.form());
@@ -275,7 +276,8 @@ impl OpenRequest {
         body
     }
 
-    /// How many percent of the latest series are in packed blocks; `None`: too few to tell.
+    /// The percentage of recently written series that have a pack, or `None` if too few were
+    /// written.
     fn packed_percent(&mut self) -> Option<usize> {
         let (packed, series) = self.packed;
         if series < SERIES_LOOKED_AT {
@@ -287,7 +289,7 @@ impl OpenRequest {
 }
 
 impl Compressor {
-    /// Compresses a whole request of either message.
+    /// Compresses a complete remote write 1.0 or 2.0 request.
     pub(super) fn compress_message(&mut self, raw: &[u8], form: Form) -> Bytes {
         match form.message {
             Message::V1 => self.compress(raw, form.compression),

@@ -1,10 +1,10 @@
-//! Takes a scrape and writes it as matches with an earlier scrape of the same layout.
+//! Writes a scrape as matches against an earlier scrape of the same layout.
 //!
 //! Two targets with the same layout and labels of equal lengths are of one *kind*: their encoded
 //! series differ only in a few bytes of target labels, values and timestamps. All matches then have
-//! one distance, which is almost free in zstd but too costly in snappy.
+//! the same offset, which is almost free in zstd but too costly in snappy.
 //!
-//! The offsets of the differing bytes are kept for later requests (`patch_offsets`, `pattern`).
+//! The positions of the differing bytes are kept for later requests (`patch_offsets`, `pattern`).
 
 use super::encode::{Counts, TargetLabels};
 use super::opening::Opening;
@@ -18,16 +18,16 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Kinds of scrapes that are remembered.
+/// How many kinds of scrape (same layout and label lengths) are remembered.
 const ROWS_MAX: usize = 4;
-/// A kind gets an `Opening` when it has begun so many requests.
+/// An `Opening` is built once a kind of scrape has come first in this many requests.
 const OPENINGS_MIN: u32 = 4;
 
-/// The latest scrape of a kind.
+/// The latest scrape of one kind (same layout and label lengths), for later ones to match against.
 #[derive(Debug)]
 struct Row {
     layout: Arc<Layout>,
-    /// What its series were written from, by run.
+    /// The relabelled block of each run in the layout.
     blocks: Vec<Arc<Block>>,
     target: TargetLabels,
     stamp: Stamp,
@@ -35,16 +35,16 @@ struct Row {
     patches: PatchOffsets,
     differences: Differences,
     patterns: Patterns,
-    /// Requests that it began.
+    /// The number of requests that began with a scrape of this kind.
     openings: u32,
-    /// `None`: nothing was found that would be better.
+    /// Precoded blocks for starting a request. `None` if not yet built or not worthwhile.
     opening: Option<Opening>,
-    /// Its uncompressed bytes; `None`: it is not in the open request.
+    /// The scrape's byte range in the uncompressed open request, if it is in that request.
     bytes: Option<Range<usize>>,
 }
 
 impl Row {
-    /// Whether the scrape's records are as long as those of this one, each of them.
+    /// Whether `scrape` is of this kind, so that each of its series has the same encoded length.
     fn is_like(
         &self,
         scrape: &Scrape,
@@ -61,7 +61,8 @@ impl Row {
             && self.blocks.iter().zip(blocks).all(same)
     }
 
-    /// Writes a scrape that is like it to an empty request, if it is known how.
+    /// Writes a scrape of this kind to an empty request. Returns `None` if there is no usable
+    /// opening.
     fn open(
         &mut self,
         sink: &mut ZstdStream,
@@ -85,7 +86,7 @@ impl Row {
         Some(all(scrape, counts))
     }
 
-    /// Makes this scrape the latest of the kind.
+    /// Stores `scrape` as the latest of this kind.
     fn set(&mut self, scrape: &Scrape, target: &TargetLabels, stamp: Stamp, bytes: Range<usize>) {
         self.stamp = stamp;
         self.values.copy_from_slice(&scrape.values[..]);
@@ -94,24 +95,24 @@ impl Row {
     }
 }
 
-/// The latest scrapes, one of each kind.
+/// The latest scrape of each recently seen kind (same layout and label lengths).
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     rows: Vec<Row>,
-    /// The next one to be forgotten.
+    /// The index of the next row to evict.
     oldest: usize,
     literals: Buffer,
 }
 
 impl Rows {
-    /// Forgets the open request.
+    /// Marks all rows as absent from the request, for when a new one starts.
     pub(super) fn clear(&mut self) {
         for row in &mut self.rows {
             row.bytes = None;
         }
     }
 
-    /// Keeps a scrape that was written whole and plainly as `bytes`.
+    /// Remembers a complete, float-only scrape that was written at `bytes`, to match against later.
     pub(super) fn keep(
         &mut self,
         scrape: &Scrape,
@@ -149,8 +150,8 @@ impl Rows {
         }
     }
 
-    /// Writes all of a scrape that has values only, if one like it is known and it takes fewer than
-    /// `len_max` bytes; `None`: nothing was written.
+    /// Writes a complete, float-only scrape using an earlier one of its kind. Returns `None` and
+    /// writes nothing if there is none, or if the scrape takes `len_max` bytes or more.
     pub(super) fn write(
         &mut self,
         sink: &mut ZstdStream,
@@ -202,7 +203,7 @@ impl Rows {
     }
 }
 
-/// What was done with a scrape that was written whole, given its series with and without labels.
+/// The `Counts` for a completely written scrape, given its numbers of kept and dropped series.
 fn all(scrape: &Scrape, (samples, relabel_dropped): (u32, u32)) -> Counts {
     Counts {
         samples,

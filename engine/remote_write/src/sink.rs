@@ -1,36 +1,36 @@
-//! Defines the output of construction, which takes literals and matches, and a buffer for it.
+//! The `Sink` trait, which accepts literals and matches, and a byte buffer for its implementations.
 
 use std::ops::Range;
 
-/// A request in a compressed form, written in order.
+/// A compressed stream that is written as a series of literals and matches.
 ///
-/// A match of fewer than `COPY_LEN_MIN` bytes must not be left: each `copy` is at least that long,
-/// or goes on where a match of the same distance has ended, or is gone on with.
+/// Every match must be at least `COPY_LEN_MIN` bytes long. Adjacent `copy` calls with the same
+/// `distance` merge into one match, so a single call may be shorter.
 pub(super) trait Sink {
-    /// Uncompressed bytes written.
+    /// The number of uncompressed bytes written so far.
     fn len(&self) -> usize;
 
-    /// Writes bytes.
+    /// Writes `bytes` as literals.
     fn literal(&mut self, bytes: &[u8]);
 
     /// Writes the low `len` (at most 8) bytes of `word`, the lowest first.
     fn literal_word(&mut self, word: u64, len: usize);
 
-    /// Repeats `len` bytes that begin `distance` before the end; they may overlap what they make.
+    /// Writes a match of `len` bytes starting `distance` bytes back. It may overlap its own output.
     fn copy(&mut self, len: usize, distance: usize);
 
-    /// Distance of the match that the end belongs to; 0 if bytes stand there.
+    /// The offset of the match at the end of the stream, or 0 if the stream ends with a literal.
     fn match_distance(&self) -> usize;
 }
 
-/// Bytes with room behind them, so that short pieces are copied with one store.
+/// A byte buffer with slack after its end, so that short appends need only one fixed-size store.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     bytes: Vec<u8>,
     len: usize,
 }
 
-/// Room that every call leaves behind the end.
+/// The number of slack bytes that `reserve` guarantees after the end of the buffer.
 const ROOM: usize = 64;
 
 impl Buffer {
@@ -43,7 +43,7 @@ impl Buffer {
         &self.bytes[..self.len]
     }
 
-    /// The bytes, followed by at least `ROOM` arbitrary ones.
+    /// The contents, followed by at least `ROOM` bytes of arbitrary slack.
     pub(super) fn with_room(&mut self) -> &[u8] {
         self.reserve(0);
         &self.bytes
@@ -86,8 +86,8 @@ impl Buffer {
         self.len += len;
     }
 
-    /// Appends `bytes[range]`, which is seldom longer than 8 and then copied with one store; there
-    /// must be room.
+    /// Appends `bytes[range]`, with a single store in the usual case of at most 8 bytes. The space
+    /// must already be reserved.
     #[inline]
     pub(super) fn put_short(&mut self, bytes: &[u8], range: Range<usize>) {
         match bytes.get(range.start..).and_then(|rest| rest.first_chunk()) {
@@ -96,7 +96,7 @@ impl Buffer {
         }
     }
 
-    /// Appends the first `len` of `bytes`: if more of them follow, a few with one store.
+    /// Appends `bytes[..len]`, with one fixed-size copy if `len <= 32` and `bytes` is long enough.
     #[inline]
     pub(super) fn put_part(&mut self, bytes: &[u8], len: usize) {
         match bytes.first_chunk::<32>() {
@@ -112,7 +112,7 @@ impl Buffer {
     #[inline]
     pub(super) fn put(&mut self, bytes: &[u8]) {
         self.reserve(bytes.len());
-        // Most are a few digits: a copy of fixed length, of which the rest is written over.
+        // Most inputs are a few digits, for which fixed-size stores are faster than `memcpy`.
         if let Some(wide) = bytes.first_chunk::<8>().filter(|_| bytes.len() <= 16) {
             let end = bytes.last_chunk::<8>().unwrap_or(wide);
             let to = self.len + bytes.len();

@@ -1,4 +1,4 @@
-//! Takes literals and matches and gives a body in snappy's block format.
+//! Encodes literals and matches in snappy's block format.
 //!
 //! Source: google/snappy, `format_description.txt`.
 
@@ -6,14 +6,14 @@ use super::sink::{Buffer, Sink};
 use super::wire::{put_varint, varint_len};
 use bytes::Bytes;
 
-/// Longest repetition of one element.
+/// The longest match that one snappy copy element can encode.
 const COPY_LEN_MAX: usize = 64;
 
-/// A request in snappy's block format, but for its length in front.
+/// A request in snappy's block format, without the length prefix that `finish` adds.
 #[derive(Debug, Default)]
 pub(super) struct SnappyStream {
     elements: Buffer,
-    /// Where the open literal's tag is, plus 1; 0: there is none.
+    /// The offset of the open literal's tag byte plus 1, or 0 if no literal is open.
     literal: usize,
     match_len: usize,
     match_distance: usize,
@@ -26,7 +26,7 @@ impl SnappyStream {
         (self.literal, self.match_len, self.match_distance, self.len) = (0, 0, 0, 0);
     }
 
-    /// Ends the request and gives it.
+    /// Returns the finished body and resets the stream.
     pub(super) fn finish(&mut self) -> Bytes {
         self.end_match();
         self.end_literal();
@@ -37,8 +37,8 @@ impl SnappyStream {
         body.into()
     }
 
-    /// Appends what a compressor has made of `len` bytes: its length in front, then elements that
-    /// repeat nothing but these bytes.
+    /// Appends the elements of `compressed`, a self-contained snappy block of `len` uncompressed
+    /// bytes, without its length prefix.
     pub(super) fn append(&mut self, compressed: &[u8], len: usize) {
         self.end_match();
         self.end_literal();
@@ -75,7 +75,7 @@ impl SnappyStream {
         }
     }
 
-    /// The length follows the tag, in as few bytes as it takes.
+    /// Ends a literal of more than 60 bytes, whose length goes in extra bytes after the tag.
     #[cold]
     fn end_long_literal(&mut self, tag: usize, len: usize) {
         let bytes = (len as u32 - 1).to_le_bytes();
@@ -95,7 +95,7 @@ impl SnappyStream {
         while len > 0 {
             self.elements.reserve(5);
             let mut part = len.min(COPY_LEN_MAX);
-            // The short form takes 4 and more: leave as many.
+            // Leave at least 4 bytes for the last element, the minimum for the two-byte form.
             if len > COPY_LEN_MAX && len < COPY_LEN_MAX + 4 {
                 part = COPY_LEN_MAX - 4;
             }

@@ -3,28 +3,28 @@
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 
-/// The reading side of one shard's log for one endpoint, from memory where the tail is there, else
-/// from disk.
+/// Reads one endpoint's records from one shard's log, from memory if possible and otherwise from
+/// disk.
 ///
 /// All calls return at once; a call that has to read a file reads a bounded window.
 pub trait LogSource {
-    /// What stands at `from`. Asking for the same position twice gives the same record.
+    /// Reads the log at `from`. Reading the same position twice returns the same record.
     fn next(&mut self, from: Position) -> Next;
 }
 
-/// What stands at a position of the log.
+/// The result of reading the log at a position.
 #[derive(Debug, Clone)]
 pub enum Next {
-    /// The first record at or after the position whose route has the endpoint.
+    /// The first record at or after the position whose route includes the endpoint.
     Record(Entry),
-    /// Nothing for this endpoint up to `next`: other routes, quarantined frames, or segments that
-    /// a cap deleted (the log counts those).
+    /// There is nothing for this endpoint before `next`, only other endpoints' records, quarantined
+    /// frames, or segments deleted by a retention limit (which the log counts).
     Skip {
-        /// Where to go on; above the position asked for.
+        /// The position to continue at, always after the one requested.
         next: Position,
     },
     /// The end of what has been appended.
     End,
-    /// What is there cannot be read yet: ask again in a while.
+    /// The data at this position cannot be read yet; try again later.
     Pending,
 }

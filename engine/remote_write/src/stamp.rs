@@ -1,8 +1,8 @@
-//! Takes a timestamp and gives the encoded sample into which each value of a scrape is put.
+//! A pre-encoded `Sample` message with a scrape's timestamp, into which each value is patched.
 
 use super::wire::{TAG_SAMPLES, put_varint};
 
-/// A `samples` field, ready but for the value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
+/// An encoded `samples` field with a replaceable value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stamp {
     /// Padded, so that eight bytes can be read from any offset.
@@ -39,7 +39,7 @@ impl Stamp {
         u32::from_le_bytes([self.bytes[0], self.bytes[1], self.bytes[2], 0])
     }
 
-    /// The eight bytes from `at` (before the end) on, the first in the lowest bits.
+    /// Reads eight bytes at offset `at`, which must be within the field, as a little-endian word.
     #[inline]
     pub(super) fn word(&self, at: usize) -> u64 {
         self.bytes[at..]
@@ -47,7 +47,7 @@ impl Stamp {
             .map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 
-    /// The field with the value that was set last.
+    /// The encoded field, holding the most recently set value.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }

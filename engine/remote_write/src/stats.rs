@@ -3,13 +3,13 @@
 use super::request::Form;
 use std::sync::Arc;
 
-/// Why samples were given up, or not sent on purpose.
+/// Why samples were dropped or deliberately not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(usize)]
 pub enum DropCause {
-    /// The receiver refuses this very series or sample; found by halving.
+    /// The receiver refused this particular series or sample, as found by bisecting the request.
     Refused = 0,
-    /// Refused together with others that the halving budget did not allow to tell apart.
+    /// Part of a refused request that could not be bisected further because the budget ran out.
     BudgetSpent = 1,
     /// A 429 while `retry_on_http_429` is off.
     RateLimited = 2,
@@ -21,13 +21,13 @@ pub enum DropCause {
     Relabelled = 5,
     /// The record in the log contradicts itself.
     Malformed = 6,
-    /// The receiver took the request and says that it has not written all of it.
+    /// The receiver accepted the request but reported that it did not write all samples.
     NotWritten = 7,
-    /// Deleted from the log: it held more for the endpoint than `max_disk_usage` allows.
+    /// Deleted from the log because the endpoint's backlog exceeded `max_disk_usage`.
     DiskUsage = 8,
-    /// Refused as older than what the receiver has of the series.
+    /// Refused as older than the series' latest sample at the receiver.
     OutOfOrder = 9,
-    /// The receiver takes no more series of this tenant (a 429 that lasts), and this is a new one.
+    /// A new series, refused because the tenant has reached its series limit (a persistent 429).
     SeriesLimit = 10,
     /// A native histogram with custom buckets, which remote write 1.0 does not have.
     CustomBuckets = 11,
@@ -50,7 +50,8 @@ impl DropCause {
         Self::CustomBuckets,
     ];
 
-    /// Whether the receiver's answers are the cause, and not our own settings.
+    /// Whether the samples were dropped because of the receiver's responses rather than our
+    /// settings.
     pub fn is_failure(self) -> bool {
         matches!(
             self,
@@ -83,16 +84,16 @@ impl DropCause {
     }
 }
 
-/// How an endpoint answers.
+/// An endpoint's latest response, for the status page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastAnswer {
-    /// HTTP status; 0: there was no answer.
+    /// The HTTP status, or 0 if there was no response.
     pub status: u16,
-    /// The first line of the text, or why there was no answer.
+    /// The first line of the response body, or why there was no response.
     pub text: Arc<str>,
-    /// Since when each answer had this status, Unix ms.
+    /// Since when every response has had this status, Unix ms.
     pub since_ms: i64,
-    /// The latest one, Unix ms.
+    /// The time of the latest response, Unix ms.
     pub at_ms: i64,
 }
 
@@ -101,7 +102,7 @@ pub const LATENCY_BUCKETS_S: [f64; 15] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0,
 ];
 
-/// Time from sending a request to its answer.
+/// A histogram of the time from sending a request to receiving its response.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Latency {
     /// Requests per bucket (not cumulative); the last is beyond `LATENCY_BUCKETS_S`.
@@ -125,17 +126,17 @@ impl Latency {
 pub struct QueueStats {
     /// Samples (staleness markers and histograms included) that the receiver acknowledged.
     pub samples_sent: u64,
-    /// Of `samples_sent`, native histograms; counted when encoded.
+    /// How many of `samples_sent` are native histograms. They are counted when encoded.
     pub histograms: u64,
     /// Exemplars encoded into requests.
     pub exemplars: u64,
     /// Samples in requests that were sent again.
     pub samples_retried: u64,
-    /// Samples given up or left out, by `DropCause`.
+    /// Samples dropped or omitted, indexed by `DropCause`.
     pub samples_dropped: [u64; DropCause::ALL.len()],
-    /// Samples sent again after a start that the receiver already had.
+    /// Resent samples that the receiver already had, as after a restart or a lost response.
     pub samples_resent: u64,
-    /// Requests of which the receiver stored all but some samples.
+    /// Requests that the receiver stored only in part.
     pub requests_partly_stored: u64,
     /// Metric families acknowledged.
     pub metadata_sent: u64,
@@ -145,9 +146,9 @@ pub struct QueueStats {
     pub bytes_sent: u64,
     /// Uncompressed bytes of new requests.
     pub bytes_raw: u64,
-    /// Requests ended, by class: 0 no answer, else the first digit of the status (1..=5).
+    /// Completed requests, indexed by the first digit of the status (1..=5), or 0 for no response.
     pub requests: [u64; 6],
-    /// Answers that say the configuration is wrong (401, 403, 404, ...).
+    /// Responses that indicate a wrong configuration (401, 403, 404, ...).
     pub config_faults: u64,
     /// Times the batch size was halved by a 413.
     pub batch_halvings: u64,
@@ -160,15 +161,15 @@ pub struct QueueStats {
     pub series_refused: u64,
     /// Gauge: samples read from the log and not acknowledged.
     pub samples_pending: u64,
-    /// Gauge: requests on their way.
+    /// Gauge: requests in flight.
     pub requests_in_flight: u32,
-    /// Gauge: batches read and not acknowledged, those that wait for a retry included.
+    /// Gauge: unacknowledged batches, including those waiting for a retry.
     pub batches_pending: u32,
     /// Gauge: scrape time of the oldest record that was read and not acknowledged, Unix ms.
     pub timestamp_ms_oldest_pending: Option<i64>,
     /// Gauge: samples in a full request, lowered by 413.
     pub samples_per_send: u32,
-    /// Gauge: what requests are, and how they are compressed.
+    /// Gauge: the protocol version and compression in use.
     pub form: Form,
 }
 
@@ -178,7 +179,8 @@ impl QueueStats {
         self.samples_dropped[cause as usize] += samples;
     }
 
-    /// Samples given up because of the receiver's answers: Prometheus' `samples_failed_total`.
+    /// Samples dropped because of the receiver's responses, like Prometheus'
+    /// `samples_failed_total`.
     pub fn samples_failed(&self) -> u64 {
         let failures = DropCause::ALL.iter().filter(|cause| cause.is_failure());
         failures

@@ -1,4 +1,4 @@
-//! Holds what the sender has derived from a block, for the encoders to write its series from.
+//! The cached forms of a block from which the encoders write its series.
 
 use super::edits::Edits;
 use super::pack::Pack;
@@ -6,15 +6,15 @@ use super::references::References;
 use ringscrape_wal::definition::Block;
 use std::sync::Arc;
 
-/// What to write in place of a block.
+/// A block's relabelled labels and its cached encodings.
 #[derive(Debug, Clone, Default)]
 pub struct Template {
-    /// The block to take labels from; `None`: the block itself.
+    /// The relabelled block to take labels from, or `None` to use the original block.
     pub block: Option<Arc<Block>>,
-    /// Its edits, if they are kept; else they are made for the moment.
+    /// The cached edits between its series. If `None`, they are computed on the fly.
     pub edits: Option<Arc<Edits>>,
-    /// Its series packed, used if the whole block is written.
+    /// Precoded zstd blocks for the series, used if the whole block is written.
     pub pack: Option<Arc<Pack>>,
-    /// What its series refer to, for a remote write 2.0 request.
+    /// The block's interned strings and references, for remote write 2.0.
     pub references: Option<Arc<References>>,
 }

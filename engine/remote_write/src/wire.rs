@@ -37,7 +37,7 @@ fn get_field(bytes: &[u8], tag: u8, at: &mut usize) -> Result<Range<usize>, Malf
 /// Reads the `labels` field at `at`: name and value. `at` moves past it.
 ///
 /// # Errors
-/// `Malformed` if no complete label with UTF-8 name and value stands there.
+/// `Malformed` if there is no complete label with a UTF-8 name and value at `at`.
 pub(super) fn get_label<'a>(
     bytes: &'a [u8],
     at: &mut usize,
@@ -54,8 +54,8 @@ pub(super) fn get_label<'a>(
     Ok((text(name)?, text(value)?))
 }
 
-/// Where the parts of a `labels` field are: `0x0a len` **name_field** `0x0a len` **name** `0x12`
-/// **value_len** `len` **value** … **end**.
+/// The offsets of the parts of a `labels` field. Each bold name marks an offset in its encoding:
+/// `0x0a len` **name_field** `0x0a len` **name** `0x12` **value_len** `len` **value** … **end**.
 pub(super) struct LabelParts {
     pub(super) name_field: usize,
     pub(super) name: Range<usize>,
@@ -64,7 +64,7 @@ pub(super) struct LabelParts {
     pub(super) end: usize,
 }
 
-/// The parts of the `labels` field at `at`; `None` if no complete one stands there.
+/// Locates the parts of the `labels` field at `at`. Returns `None` if it is malformed or truncated.
 pub(super) fn label_parts(bytes: &[u8], at: usize) -> Option<LabelParts> {
     let mut at = at;
     let content = get_field(bytes, TAG_FIELD_1, &mut at).ok()?;
@@ -112,7 +112,7 @@ impl Iterator for SeriesWalk<'_> {
     }
 }
 
-/// Label fields as text, `{a="b", c="d"}`, cut to about `len_max` bytes: for logs.
+/// Formats label fields for logs as `{a="b", c="d"}`, truncated to about `len_max` bytes.
 pub(super) fn labels_text(labels: &[u8], len_max: usize) -> String {
     let mut text = String::from("{");
     let mut at = 0;

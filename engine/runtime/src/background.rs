@@ -1,4 +1,4 @@
-//! Takes a name and gives a tokio runtime that runs on a thread of that name.
+//! Runs a tokio runtime on a dedicated, named thread.
 
 use std::io;
 use tokio::runtime::{Builder, EnterGuard, Handle};
@@ -15,7 +15,7 @@ impl Background {
     /// Starts the thread.
     ///
     /// # Errors
-    /// The system gave no thread or no file descriptors.
+    /// The operating system could not provide a thread or file descriptors.
     pub fn start(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();

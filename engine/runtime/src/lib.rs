@@ -1,4 +1,4 @@
-//! Gives the control plane its clocks, tasks and background runtimes.
+//! Clocks, tasks and background runtimes for the control plane.
 
 pub mod background;
 pub mod clock;

@@ -1,4 +1,4 @@
-//! Takes futures and blocking work, and runs them on tokio.
+//! Type-erasing wrappers that run futures and blocking work on tokio.
 //!
 //! tokio's task code is large and is compiled for each type of task in each crate that starts one.
 //! These functions erase the type, so that it is compiled once, here.
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 /// A task that stays on its thread.
 pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
-/// As `tokio::spawn`, for a task whose result nobody takes.
+/// Like `tokio::spawn`, for a task that returns no value.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     fn erased(task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
         tokio::spawn(task)
@@ -20,7 +20,7 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
     erased(Box::pin(task))
 }
 
-/// As `tokio::task::spawn_local`, for a task whose result nobody takes.
+/// Like `tokio::task::spawn_local`, for a task that returns no value.
 pub fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     fn erased(task: LocalTask) -> JoinHandle<()> {
         tokio::task::spawn_local(task)
@@ -28,7 +28,7 @@ pub fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     erased(Box::pin(task))
 }
 
-/// As `tokio::task::spawn_blocking`. The receiver fails if `work` panics.
+/// Like `tokio::task::spawn_blocking`. The receiver returns an error if `work` panics.
 pub fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> oneshot::Receiver<T> {
@@ -43,12 +43,12 @@ pub fn blocking<T: Send + 'static>(
     result
 }
 
-/// As `Runtime::block_on`.
+/// Like `Runtime::block_on`, but compiled only once for all types of future.
 pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     fn erased(runtime: &Runtime, future: Pin<&mut dyn Future<Output = ()>>) {
         runtime.block_on(future);
     }
-    // The block below would hold a large future twice on the stack.
+    // Box the future, or the `async` block below would keep two copies of it on the stack.
     let future = Box::pin(future);
     let mut output = None;
     erased(runtime, pin!(async { output = Some(future.await) }));

@@ -5,7 +5,7 @@
 pub(crate) struct Lanes([u8; 16]);
 
 impl Lanes {
-    /// The first byte is in the first lane.
+    /// Loads `bytes`, with the first byte in the first lane.
     #[inline(always)]
     pub(crate) fn new(bytes: &[u8; 16]) -> Self {
         Self(*bytes)
@@ -50,8 +50,8 @@ impl Lanes {
         self.0.iter().rev().fold(0, bit)
     }
 
-    /// Keeps the digit values of the last `to` lanes, except the last `from`, and zeroes the
-    /// others.
+    /// Converts the last `to` lanes, except the last `from`, from ASCII digits to their values, and
+    /// zeroes all other lanes.
     #[inline(always)]
     pub(crate) fn digits(mut self, from: usize, to: usize) -> Self {
         let kept = super::last(from).iter().zip(super::last(to));

@@ -12,7 +12,7 @@ use std::arch::x86_64::{
 pub(crate) struct Lanes(__m128i);
 
 impl Lanes {
-    /// The first byte is in the first lane.
+    /// Loads `bytes`, with the first byte in the first lane.
     #[inline(always)]
     pub(crate) fn new(bytes: &[u8; 16]) -> Self {
         let word = u128::from_le_bytes(*bytes);
@@ -60,8 +60,8 @@ impl Lanes {
         unsafe { _mm_movemask_epi8(self.0) as u32 }
     }
 
-    /// Keeps the digit values of the last `to` lanes, except the last `from`, and zeroes the
-    /// others.
+    /// Converts the last `to` lanes, except the last `from`, from ASCII digits to their values, and
+    /// zeroes all other lanes.
     #[inline(always)]
     pub(crate) fn digits(self, from: usize, to: usize) -> Self {
         let (from, to) = (Self::new(super::last(from)), Self::new(super::last(to)));

@@ -61,7 +61,7 @@ fn plain_forms() {
     }
 }
 
-/// Go's `strconv.FormatFloat(f, 'g', -1, 64)`, with `.0` where it shows an integer.
+/// Expects the output of Go's `strconv.FormatFloat(f, 'g', -1, 64)`, with `.0` added to integers.
 #[test]
 fn bounds() {
     let cases = [
@@ -90,7 +90,7 @@ fn bounds() {
     }
 }
 
-/// The fast path gives exactly what the standard library gives for the same text.
+/// Checks that the fast path parses `text` to exactly the same value as the standard library.
 fn same_as_std(text: &str) {
     let expected: f64 = text.parse().unwrap();
     let line = format!("{text}\n");

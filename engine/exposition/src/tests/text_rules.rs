@@ -4,7 +4,7 @@ use super::*;
 
 const NAN: u64 = 0x7ff8_0000_0000_0001;
 
-/// One sample line and the labels it must give.
+/// Each case is a sample line and its expected labels.
 #[test]
 fn series_forms() {
     let cases = [
@@ -82,7 +82,7 @@ fn nan_is_canonical() {
     }
 }
 
-/// What must fail the scrape, and what the error must say.
+/// Each case is an invalid body with the expected error offset and message.
 #[test]
 fn refusals() {
     let cases: &[(&[u8], usize, &str)] = &[
@@ -214,7 +214,7 @@ fn refused_labels() {
     }
 }
 
-/// Comment lines: what they are read as.
+/// Each case is some comment lines and the HELP and TYPE entries expected from them.
 #[test]
 fn comment_forms() {
     let help = |name: &str, text: &str| format!("help {name:?} {text:?}");
@@ -291,7 +291,7 @@ fn refused_comments() {
     assert_refused(Dialect::Text, cases);
 }
 
-/// A NUL where a line could start ends the body, and what follows is not even looked at.
+/// A NUL at the start of a line ends the body, and the rest is ignored.
 #[test]
 fn nul_ends_the_body() {
     for end in ["\0", " \0", "\0not ok", "#\0not", "#x\0\n", "# \0x\n"] {
@@ -314,7 +314,8 @@ fn nul_ends_the_body() {
     assert_eq!(rows.len(), 1);
 }
 
-/// `le` and `quantile` follow the last TYPE line, whatever family it names.
+/// The last TYPE line decides whether `le` and `quantile` are normalised, whichever family it
+/// names.
 #[test]
 fn bounds_follow_the_type_in_force() {
     let body = r#"h_bucket{le="1"} 0

@@ -1,11 +1,10 @@
-//! Takes how many requests a receiver bears and what shards have to send, and tells each shard how
-//! many it may have on their way.
+//! Tracks the shards' backlogs and tells each shard its share of the limit on requests in flight.
 
 use super::{PosterReply, tell};
 use crate::permits::deal;
 use tokio::sync::mpsc;
 
-/// Deals requests out to the shards.
+/// Divides the limit on requests in flight among the shards.
 pub(super) struct Dealer {
     backlogs: Vec<u64>,
     allowances: Vec<u32>,
@@ -21,19 +20,20 @@ impl Dealer {
         }
     }
 
-    /// Samples that a shard has to send.
+    /// Records the number of samples waiting in a shard's queue.
     pub(super) fn backlog(&mut self, shard: usize, samples: u64) {
         if let Some(backlog) = self.backlogs.get_mut(shard) {
             *backlog = samples;
         }
     }
 
-    /// What was dealt out last.
+    /// The limit that was most recently divided among the shards.
     pub(super) fn bound(&self) -> u32 {
         self.bound
     }
 
-    /// Tells each shard whose part changes how many requests it may have on their way.
+    /// Divides `bound` among the shards, and notifies a shard if its share or the limit has
+    /// changed.
     pub(super) fn deal(&mut self, bound: u32, shards: &[mpsc::UnboundedSender<PosterReply>]) {
         let changed = self.bound != bound;
         self.bound = bound;
@@ -45,7 +45,7 @@ impl Dealer {
         }
     }
 
-    /// A shard that sends nothing more has no backlog soon.
+    /// Halves the recorded backlogs, so that the backlog of an idle shard decays to zero.
     pub(super) fn forget_half(&mut self) {
         for backlog in &mut self.backlogs {
             *backlog /= 2;

@@ -1,16 +1,16 @@
-//! Takes a request that has failed, and logs its series for `failed_request_logging`.
+//! Logs the series of a failed request, for `failed_request_logging`.
 
 use crate::queue::Request;
 use crate::request::{Compression, Message};
 use crate::retry::SendResult;
 use crate::wire::{TAG_FIELD_1, get_content, get_varint, labels_text, put_bytes, put_label};
 
-/// Series of one request that are logged.
+/// The maximum number of series logged per request.
 const SERIES_MAX: usize = 100;
-/// Of the labels of each.
+/// The maximum number of label bytes logged per series.
 const SERIES_BYTES_MAX: usize = 500;
 
-/// At debug level; at any other it costs nothing.
+/// Logs the request at debug level. The body is decoded only if that level is enabled.
 pub(super) fn log(url: &str, request: &Request, result: &SendResult) {
     tracing::debug!(
         url,

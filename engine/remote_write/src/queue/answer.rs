@@ -1,11 +1,11 @@
-//! Takes the response to a request and acknowledges, retries, splits or drops its batch.
+//! Handles the response to a request by acknowledging, retrying, splitting or dropping its batch.
 //!
 //! `retry::decide` says what a response means, and `search` finds the series that were refused.
 //!
-//! A request that had arrived although its response was lost is refused as out of order when it is
-//! sent again. Prometheus stores it whole or not at all, so resending a few of its records shows
-//! which happened. The request boundaries of an earlier run are unknown, so its records are checked
-//! one by one.
+//! If a request was stored but its response was lost, the retry is refused as out of order.
+//! Prometheus stores a request completely or not at all, so resending a few of its records shows
+//! whether the first attempt was stored. After a restart the earlier request boundaries are
+//! unknown, so those records are checked one by one.
 
 use super::negotiation::Verdict;
 use super::window::{Kind, RequestId, State};
@@ -17,19 +17,20 @@ use crate::wire::labels_text;
 
 /// The longest pause before a receiver that was not reached is tried again.
 const UNREACHED_PAUSE_MS: u64 = 2_000;
-/// The time between two `Retrying` notices.
+/// The minimum time between two `Retrying` notices.
 const RETRYING_QUIET_MS: u64 = 60_000;
-/// The time between two `NotWritten` notices.
+/// The minimum time between two `NotWritten` notices.
 const UNWRITTEN_QUIET_MS: u64 = 10 * 60_000;
-/// The time between two `Dropped` notices of one cause.
+/// The minimum time between two `Dropped` notices with the same cause.
 const GIVEN_UP_QUIET_MS: u64 = 60_000;
-/// If so many test records of different targets are refused, the earlier attempt counts as stored.
+/// An earlier attempt counts as stored once this many resent records, each of a different target,
+/// have been refused (see `check_arrival`).
 const TEST_RECORDS: u32 = 2;
-/// Bytes of a series or an answer shown in a notice.
+/// How much of a series' labels or of a response a notice shows.
 const SHOWN_BYTES_MAX: usize = 300;
 
 impl ShardQueue {
-    /// Takes the answer to a request. An unknown id is ignored.
+    /// Handles the response to request `id`. Ignores an unknown `id`.
     pub fn on_result(&mut self, id: RequestId, result: &SendResult, elapsed_us: u64, now: Now) {
         let class = match result {
             SendResult::Status { code, .. } => usize::from(code / 100).min(5),
@@ -138,7 +139,7 @@ impl ShardQueue {
         }
     }
 
-    /// Gives up all that is left of a batch.
+    /// Drops all remaining payloads of a batch and counts their samples under `cause`.
     pub(super) fn drop_batch(&mut self, sequence: u64, cause: DropCause) {
         let batch = self.window.get_mut(sequence);
         let samples: u64 = batch
@@ -226,7 +227,8 @@ impl ShardQueue {
         self.end_payload(sequence);
     }
 
-    /// Whether samples of the payload are refused because they were sent before.
+    /// Whether the receiver refused samples only because it already has them from an earlier
+    /// attempt.
     fn has_arrived_before(&self, payload: &Payload, result: &SendResult) -> bool {
         let SendResult::Status { reason, .. } = result else {
             return false;
@@ -250,7 +252,7 @@ impl ShardQueue {
         }
     }
 
-    /// Puts the parts of the first payload in its place, in this order.
+    /// Puts the parts of a split payload at the front of the batch, in the given order.
     pub(super) fn put_parts(&mut self, sequence: u64, parts: [Option<Payload>; 2]) {
         let payloads = &mut self.window.get_mut(sequence).payloads;
         for part in parts.into_iter().rev().flatten() {
@@ -258,7 +260,7 @@ impl ShardQueue {
         }
     }
 
-    /// Counts the first payload as given up and now and then names one of its series.
+    /// Drops the batch's first payload. Emits a rate-limited notice that names one of its series.
     pub(super) fn give_up(
         &mut self,
         sequence: u64,
@@ -330,9 +332,9 @@ impl ShardQueue {
         }
     }
 
-    /// Finds out whether an earlier attempt at the first payload had arrived. It resends the oldest
-    /// record of a target that has several in the payload, which is refused only if the newer ones
-    /// are stored. `refused` counts the test records refused so far.
+    /// Tests whether an earlier attempt at the first payload was stored. Resends the oldest record
+    /// of a target that has several in the payload, which is refused only if the newer ones are
+    /// stored. `refused` counts the test records refused so far.
     fn check_arrival(&mut self, sequence: u64, refused: u32, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         batch.test_records_refused = None;
@@ -351,8 +353,9 @@ impl ShardQueue {
         }
     }
 
-    /// Handles a payload with one record per target. Records older than those in later parts of the
-    /// same request had arrived with them. The rest is really out of order.
+    /// Handles an out-of-order payload with one record per target. A record counts as already
+    /// stored if a later payload of the same original request has a newer record of its target. The
+    /// other records are really out of order.
     fn skip_stored_records(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         let later = batch.latest_sent_behind();
@@ -369,7 +372,7 @@ impl ShardQueue {
     }
 }
 
-/// How a request ended, for a log.
+/// Describes the outcome of a request for a log message.
 pub(super) fn answer_text(result: &SendResult) -> String {
     match result {
         SendResult::Status { code, reason, .. } => {
@@ -380,7 +383,7 @@ pub(super) fn answer_text(result: &SendResult) -> String {
     }
 }
 
-/// The beginning of a text, one line, for a log.
+/// Truncates a text and puts it on one line, for a log message.
 fn shown(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { ' ' } else { c })

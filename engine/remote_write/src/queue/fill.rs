@@ -1,4 +1,4 @@
-//! Takes log records, adds them to the open batch, and closes it when it is full or due.
+//! Adds log records to the open batch, and closes the batch when it is full or due.
 
 use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
@@ -18,15 +18,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Uncompressed bytes at which a batch is full.
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Uncompressed bytes that are worth a request of their own.
+/// A batch with this many uncompressed bytes is worth sending early.
 const BATCH_BYTES_WORTH: usize = 64 << 10;
 /// The deadline of a batch that has `BATCH_BYTES_WORTH` bytes, or the last slice of a scrape.
 const WORTH_DEADLINE_MS: u64 = 200;
 /// Bounds the work of one poll, so that scrapes are not delayed.
 const POLL_SAMPLES_MAX: u32 = 10_000;
-/// Reads of the log in one `poll`, those of other routes' records included.
+/// The maximum log reads in one `poll`, including reads of other endpoints' records.
 const POLL_READS_MAX: u32 = 1_024;
-/// Bounds memory in an outage; everything else waits in the log.
+/// The maximum batches in memory during an outage. Everything else waits in the log.
 const BATCHES_IN_OUTAGE_MAX: usize = 4;
 /// The pause before a log read that is pending is tried again.
 pub(super) const PENDING_MS: u64 = 100;
@@ -35,11 +35,11 @@ pub(super) const PENDING_MS: u64 = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filled {
     AtEnd,
-    /// There is no room: wait for an answer or a deadline.
+    /// The open batch is full and cannot be sent until a response arrives or a pause ends.
     NoRoom,
     /// The poll's budget is used up.
     More,
-    /// There is more, which cannot be read yet.
+    /// The log has more records, but they cannot be read yet.
     Pending,
 }
 
@@ -84,8 +84,8 @@ impl ShardQueue {
         Filled::More
     }
 
-    /// Adds the record, or the next slice of it, to the open batch, unless it does not fit.
-    /// Returns the positions looked at.
+    /// Adds the record, or its next slice, to the open batch if it fits. Returns the number of
+    /// samples processed.
     pub(super) fn add(
         &mut self,
         position: Position,
@@ -109,7 +109,7 @@ impl ShardQueue {
         let was_empty = self.open.is_empty();
         let target = self.deriver.target(&scrape.target);
         if !was_empty && !fits(self.open.samples + (to - from)) {
-            // Write relabelling may leave less.
+            // The slice may still fit once write relabelling has dropped some series.
             let kept = self.deriver.kept(scrape, &target, from..to);
             if kept > 0 && !fits(self.open.samples + kept) {
                 self.open.full = true;
@@ -129,7 +129,7 @@ impl ShardQueue {
         let key = scrape.target.key;
         let is_aside = self.window.is_aside(key) || self.unfiltered.contains(&key);
         let asked = match is_aside {
-            // `drop_refused_series` handles it before it is sent.
+            // No probe is needed: `drop_refused_series` filters this target before sending.
             true => 0,
             false => self.start_probe(position, scrape, &target, from..to, now),
         };
@@ -196,7 +196,8 @@ impl ShardQueue {
         to - from
     }
 
-    /// Makes a probe batch of the record's refused series that are due, and returns their number.
+    /// Queues a probe batch with the record's previously refused series that are due for another
+    /// try. Returns their number.
     fn start_probe(
         &mut self,
         position: Position,
@@ -214,7 +215,7 @@ impl ShardQueue {
             return 0;
         };
         if range.end >= positions(scrape) {
-            // Series that no slice held are gone, and must not cost a search in every scrape.
+            // Postpone all due series, so that vanished ones are not searched for in every scrape.
             refused.postpone(due.iter().copied(), now.monotonic_ms);
         }
         let options = Options {
@@ -297,12 +298,12 @@ impl ShardQueue {
         self.deriver.end_backlog();
     }
 
-    /// Frees what was derived from blocks that are gone. To be called every few seconds.
+    /// Frees the cache entries of blocks that no longer exist. Call this every few seconds.
     pub fn sweep_derived(&mut self) {
         self.deriver.sweep();
     }
 
-    /// Bytes of memory of what was derived from blocks and targets, and of the open request.
+    /// The memory used by the label caches and the open request, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.deriver.memory_bytes() + self.open.request.buffer_bytes()
     }
@@ -326,7 +327,7 @@ impl ShardQueue {
     }
 
     pub(super) fn close_is_due(&self, now: Now, filled: Filled) -> bool {
-        // Do not wait for a deadline before which no record will come.
+        // Close early if no further record is expected before the deadline.
         let until_ms = match filled {
             Filled::AtEnd => self.next_record_ms.max(now.monotonic_ms),
             _ => now.monotonic_ms,
@@ -335,7 +336,7 @@ impl ShardQueue {
             && (self.open.full || self.flushing || self.open_deadline_ms() <= until_ms)
     }
 
-    /// Makes the open batch a request and sends it, if it may go now.
+    /// Closes the open batch and sends it. Returns false if it has to wait.
     pub(super) fn close(&mut self, now: Now, free: &mut u32, out: &mut Vec<Request>) -> bool {
         let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
         if self.retrying_until_ms.is_some() {
@@ -369,7 +370,8 @@ impl ShardQueue {
             .window
             .push(&mut self.open, payloads, backoff, now.monotonic_ms);
         if !unfiltered.is_empty() {
-            // Their search has ended, but this batch still holds their refused series.
+            // The search for these targets' refused series has ended, but this batch was encoded
+            // earlier and still contains them.
             unfiltered.sort_unstable();
             unfiltered.dedup();
             let compressor = &mut self.compressor;

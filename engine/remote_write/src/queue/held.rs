@@ -1,4 +1,4 @@
-//! Takes handovers and holds back those targets' records until the previous owner has sent its own.
+//! Holds back the records of targets taken over from another node until that node has sent its own.
 //!
 //! Samples must arrive in order, and the receiver may have been down when a target moved. So the
 //! reader skips the target's records from the handover on. Once the previous owner is done, a
@@ -11,12 +11,12 @@ use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
 use std::collections::VecDeque;
 
-/// Log reads of the second pass in one poll.
+/// The maximum log reads of the second pass in one poll.
 const READS_MAX: u32 = 1_024;
-/// Samples of the second pass in one poll, roughly.
+/// The approximate maximum number of samples that the second pass encodes in one poll.
 const SAMPLES_MAX: u32 = 10_000;
 
-/// A target that waits.
+/// A target whose records are held back until its previous owner has finished sending.
 #[derive(Debug)]
 struct Held {
     /// Records before this position are in batches or acknowledged.
@@ -35,7 +35,7 @@ impl Held {
     }
 }
 
-/// Reads the records that were skipped.
+/// A second pass over the log that sends the records skipped while their targets were held.
 #[derive(Debug)]
 struct SecondPass {
     read: Position,
@@ -44,7 +44,7 @@ struct SecondPass {
     targets: AHashMap<u64, Position>,
 }
 
-/// All that wait, by key.
+/// All targets whose records are held back, by target key.
 #[derive(Debug, Default)]
 pub(super) struct HeldTargets {
     targets: AHashMap<u64, Held>,
@@ -54,7 +54,7 @@ pub(super) struct HeldTargets {
 }
 
 impl HeldTargets {
-    /// Whether a record is to be passed over.
+    /// Whether the main reader must skip this target's record at `position`.
     pub(super) fn has(&self, target: u64, position: Position) -> bool {
         if self.targets.is_empty() {
             return false;
@@ -63,7 +63,7 @@ impl HeldTargets {
         held.is_some_and(|held| position >= held.done)
     }
 
-    /// The first record that may still have to be sent.
+    /// The position of the oldest held record that may still have to be sent.
     pub(super) fn first(&self) -> Option<Position> {
         self.targets.values().map(|held| held.done).min()
     }
@@ -97,7 +97,7 @@ impl HeldTargets {
         self.has_changed = true;
     }
 
-    /// What came before `until` is gone from the log.
+    /// Moves all held targets past the records before `until`, which were deleted from the log.
     pub(super) fn lose(&mut self, until: Position) {
         for held in self.targets.values_mut() {
             held.done = held.done.max(until);
@@ -105,8 +105,8 @@ impl HeldTargets {
         self.has_changed = true;
     }
 
-    /// Whether a held record before `end` belongs to a target that has moved on since. Its next
-    /// owner waits for that record.
+    /// Whether a held record before `end` belongs to a target that has since moved to another node,
+    /// which is waiting for that record to be sent.
     fn lacks(&self, end: Position, is_here: &dyn Fn(u64) -> bool) -> bool {
         self.targets.iter().any(|(key, held)| {
             let is_before = held.done < end;
@@ -173,14 +173,14 @@ impl ShardQueue {
         }
     }
 
-    /// The former owner has sent everything, or is not waited for any more.
+    /// Releases a handover's records: the previous owner has sent everything, or the wait is over.
     pub fn let_go(&mut self, handover: u64) {
         self.held.let_go(handover);
     }
 
-    /// Whether the receiver has everything logged before `end`. Held records of targets that are
-    /// still here do not count, since no other node waits for them. `at_end` is that of the last
-    /// poll.
+    /// Whether the receiver has everything logged before `end`. Held records of targets that this
+    /// node still owns do not count, since no other node waits for them. `at_end` is
+    /// `Polled::at_end` from the last poll.
     pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
         let open = (!self.open.is_empty()).then_some(self.open.first);
         let under_way = self.window.oldest().into_iter().chain(open).min();
@@ -191,12 +191,12 @@ impl ShardQueue {
         has_plain && !self.held.lacks(end, is_here)
     }
 
-    /// Whether targets wait for other nodes.
+    /// Whether any target's records are held back for a handover.
     pub fn is_holding(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Runs the second pass.
+    /// Runs the second pass, which adds records that are no longer held back to the open batch.
     pub(super) fn fill_held<S: LogSource>(
         &mut self,
         source: &mut S,

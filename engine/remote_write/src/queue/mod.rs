@@ -1,4 +1,5 @@
-//! Takes one shard's log records and a receiver's responses, and gives requests and a cursor.
+//! The send queue of one endpoint in one shard: turns log records into requests, handles the
+//! responses and advances the cursor.
 //!
 //! The queue is a state machine without I/O or clock. The shard calls `poll`, sends the requests,
 //! and passes each response to `on_result`. Samples that are in no batch stay in the log. A
@@ -6,8 +7,8 @@
 //!
 //! A batch is full at `samples_per_send_max` samples or 8 MiB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
-//! of a scrape. It closes at once if no scrape is due before then. It keeps filling until a request
-//! is free and none of its targets is in flight.
+//! of a scrape. It closes at once if no scrape is due before then. It keeps filling until another
+//! request is allowed and none of its targets is in flight.
 //!
 //! A record with more than `samples_per_send_max` samples is cut into slices at fixed positions. A
 //! restart gives the same slices, so each has arrived either whole or not at all.
@@ -44,10 +45,10 @@ use size::SizeLimit;
 use std::sync::Arc;
 use window::{State, Window};
 
-/// The first metadata goes this long after the start, or after the interval if that is shorter.
+/// Metadata is first sent this long after the start, or after its interval if that is shorter.
 const METADATA_FIRST_MS: u64 = 10_000;
-/// A cursor is saved at most once a second, so after a crash more may have been sent than it says:
-/// up to the end of its segment, and this many bytes of the next.
+/// The cursor is saved at most once a second, so after a crash more may have been sent than it
+/// records. Assume the rest of its segment plus this many bytes of the next.
 const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
 /// The smallest burst of the token bucket that limits the search for refused series.
 const ISOLATION_BURST_MIN: f64 = 5.0;
@@ -56,43 +57,45 @@ const REFUSED_SHOWN_MAX: usize = 20;
 const HURRY_MS: u64 = 2_000;
 const NOTICES_MAX: usize = 32;
 
-/// The two clocks of a moment.
+/// The current time on the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Now {
-    /// Of a clock that never steps; deadlines and pauses are measured with it.
+    /// Monotonic milliseconds, used for deadlines and pauses.
     pub monotonic_ms: u64,
-    /// Milliseconds since the Unix epoch; ages of samples are measured with it.
+    /// Milliseconds since the Unix epoch, used for the age of samples.
     pub unix_ms: i64,
 }
 
-/// Where a queue begins, and what it sends to.
+/// A queue's endpoint and starting position in the log.
 #[derive(Debug, Clone)]
 pub struct QueueOptions {
     /// The endpoint's settings.
     pub endpoint: Arc<Endpoint>,
-    /// The cursor: everything before is acknowledged. For a new endpoint the end of the log.
+    /// Everything before this position is acknowledged. A new endpoint starts at the end of the
+    /// log.
     pub low_water: Position,
-    /// The cursor: end of the latest record ever put in a request.
+    /// The end of the latest record ever put in a request.
     pub highest_sent: Position,
-    /// Where the log of this run of the process begins: nothing after it was sent by a former run.
+    /// The log position at which this process started writing. No earlier run sent anything after
+    /// it.
     pub run_start: Position,
-    /// Requests a second that the search for refused series may use: those of an endpoint, divided
-    /// by the number of shards.
+    /// The rate limit for requests that search for refused series: the endpoint's limit divided by
+    /// the number of shards.
     pub isolation_requests_per_s: f64,
 }
 
 /// A request to send.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// To be given back with the answer.
+    /// Identifies the request when its result is passed to `ShardQueue::on_result`.
     pub id: RequestId,
-    /// The body: a message, compressed.
+    /// The compressed protobuf message.
     pub body: Bytes,
     /// The protocol version and compression of the body.
     pub form: Form,
-    /// Attempts at the same body before this one: the `Retry-Attempt` header if not 0.
+    /// The number of earlier attempts with this body. Sent as `Retry-Attempt` unless it is 0.
     pub attempt: u32,
-    /// Samples in it; 0 for metadata.
+    /// The number of samples in the request; 0 for a metadata request.
     pub samples: u32,
     /// Whether earlier responses showed that the receiver accepts this form.
     pub is_form_known: bool,
@@ -103,13 +106,13 @@ pub struct Request {
 pub struct Polled {
     /// There is more to read: poll again in this or the next tick.
     pub more: bool,
-    /// The log was read to its end. With `is_drained` that means: everything is acknowledged.
+    /// The log was read to its end. If `is_drained` also holds, everything is acknowledged.
     pub at_end: bool,
-    /// Monotonic time at which something is due without any answer or new record.
+    /// The monotonic time at which to poll again even if no response or record arrives.
     pub wake_at_ms: Option<u64>,
 }
 
-/// Something an operator should read, at most a few a minute.
+/// An event to log for the operator. Notices are limited to a few per minute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
     /// The URL or the credentials are wrong; the request is retried every 30 s.
@@ -119,37 +122,36 @@ pub enum Notice {
         /// The start of the response body.
         reason: String,
     },
-    /// The receiver does not answer, or says that it can't now; requests are repeated.
+    /// The receiver is unreachable or temporarily failing, and requests are being retried.
     Retrying {
-        /// The latest answer: status and reason, or what went wrong.
+        /// The status and reason of the latest response, or the network error.
         answer: String,
     },
-    /// After `Retrying`: the receiver takes requests again.
+    /// The receiver accepts requests again after `Retrying`.
     Recovered,
-    /// The receiver does not take 2.0 messages: the request is sent again as 1.0, and so are those
-    /// after it.
+    /// The receiver does not support remote write 2.0, so this and all later requests use 1.0.
     FellBack {
-        /// Status and reason.
+        /// The status and reason of the response.
         answer: String,
     },
-    /// The receiver says that it has not written all of a request.
+    /// The receiver reports that it wrote only part of a request.
     NotWritten {
-        /// How many samples it has not written, at least.
+        /// A lower bound on the number of samples not written.
         samples: u32,
         /// The number of samples in the request.
         of: u32,
-        /// Status and reason.
+        /// The status and reason of the response.
         answer: String,
     },
-    /// Samples were given up.
+    /// Samples were dropped.
     Dropped {
-        /// The cause under which they are counted.
+        /// The cause under which the dropped samples are counted.
         cause: DropCause,
         /// Samples dropped since the last notice of this cause.
         samples: u32,
-        /// One of their series.
+        /// The labels of one dropped series, as an example.
         series: String,
-        /// The answer: status and reason.
+        /// The status and reason of the response.
         answer: String,
     },
 }
@@ -162,12 +164,12 @@ pub struct ShardQueue {
     metadata: Metadata,
     compressor: Compressor,
     negotiation: ProtocolNegotiation,
-    /// Where reading goes on: a record's position, or the end of one.
+    /// The log position at which reading continues: the start or end of a record.
     read: Position,
-    /// Positions of the record at `read` that are in batches already.
+    /// How many samples of the record at `read` are already in batches.
     read_slice: u32,
     highest_sent: Position,
-    /// Records before it may have been sent by a former run.
+    /// Records before this position may have been sent before the last restart.
     resend_end: Position,
     open: OpenBatch,
     pub(crate) window: Window,
@@ -179,32 +181,32 @@ pub struct ShardQueue {
     metadata_ready: Vec<(Bytes, u32)>,
     metadata_in_flight: Option<(RequestId, u32)>,
     flushing: bool,
-    /// See `expect_none_before`.
+    /// The monotonic time at which the next record is expected, set by `expect_none_before`.
     next_record_ms: u64,
-    /// Until this monotonic time small batches do not wait for more.
+    /// Until this monotonic time, small batches close early instead of waiting for more samples.
     hurried_until_ms: u64,
     /// Whether the current poll is before `hurried_until_ms`.
     is_hurried: bool,
     isolation_tokens: f64,
     isolation_tokens_at_ms: u64,
     isolation_requests_per_s: f64,
-    /// How many more refused requests the search may cause.
+    /// How many more refused requests the search for refused series may cause.
     search_credit: u32,
-    /// Compressed bytes that wait for a search.
+    /// The compressed size of the batches set aside while refused series are searched for.
     bytes_apart: usize,
-    /// Whether the last request belonged to a search; a single free request goes to each side in
-    /// turn.
+    /// Whether the last request belonged to a search for refused series. If only one request may be
+    /// sent, searches and ordinary batches take turns.
     was_apart: bool,
     /// When the receiver last accepted a request.
     taken_at_ms: u64,
     refusals: Refusals,
-    /// Targets that wait for another node.
+    /// Targets whose records are held back until their previous owner has finished sending.
     held: HeldTargets,
     /// Whether the log being read is the current one. Only that is subject to handovers.
     is_live: bool,
     /// Targets whose refused series are still in the open batch.
     unfiltered: Vec<u64>,
-    /// The latest answer, and the latest that was an error.
+    /// The latest response. `last_error` is the latest one that was an error.
     last_answer: Option<LastAnswer>,
     last_error: Option<LastAnswer>,
     /// For each cause: dropped samples not yet reported, and when the next notice may come.
@@ -220,7 +222,7 @@ pub struct ShardQueue {
 }
 
 impl ShardQueue {
-    /// A queue that goes on at the cursor.
+    /// Creates a queue that resumes at the cursor in `options`.
     pub fn new(options: QueueOptions, now: Now) -> Self {
         let endpoint = options.endpoint;
         Self {
@@ -272,7 +274,7 @@ impl ShardQueue {
         self.negotiation.know(form);
     }
 
-    /// Reads, encodes and gives requests to send: at most `requests_free`, appended to `out`.
+    /// Reads and encodes records, and appends at most `requests_free` requests to `out`.
     ///
     /// Work is bounded: about 10,000 samples are encoded and a batch or two compressed.
     pub fn poll<S: LogSource>(
@@ -290,7 +292,7 @@ impl ShardQueue {
         }
         let later_due = self.send_due(now, &mut free, out);
         self.bytes_apart = self.window.bytes_apart();
-        // Searches get half of the free requests first, and afterwards whatever is left.
+        // Searches for refused series get half of the free requests now, and any left at the end.
         let mut reserved = match free {
             1 => u32::from(!self.was_apart),
             free => free.div_ceil(2),
@@ -325,7 +327,7 @@ impl ShardQueue {
         }
     }
 
-    /// Where the endpoint stands: `low_water` and `highest_sent` of its cursor.
+    /// Returns the endpoint's cursor as `(low_water, highest_sent)`.
     pub fn cursor(&self) -> (Position, Position) {
         let open = (!self.open.is_empty()).then_some(self.open.first);
         let held = self.held.first().filter(|_| self.is_live);
@@ -344,8 +346,8 @@ impl ShardQueue {
         self.resend_end = resend_end(highest_sent, run_start);
     }
 
-    /// From now on a batch goes as soon as there is nothing to read: call before a stop, and go on
-    /// polling until `is_drained` or the deadline. What is not acknowledged then stays in the log.
+    /// Makes batches close as soon as there is nothing more to read. Call this before stopping,
+    /// then poll until `is_drained` or a deadline. Unacknowledged samples stay in the log.
     pub fn flush(&mut self) {
         self.flushing = true;
     }
@@ -365,7 +367,8 @@ impl ShardQueue {
         self.open.is_empty() && self.window.active().is_empty() && !is_held
     }
 
-    /// Says whether the log is the current one, or left from a run with another number of shards.
+    /// Sets whether the log being read is the current one, rather than one left by a run with a
+    /// different number of shards.
     pub fn set_live(&mut self, is_live: bool) {
         self.is_live = is_live;
     }
@@ -426,7 +429,7 @@ impl ShardQueue {
         self.refusals.shown(REFUSED_SHOWN_MAX)
     }
 
-    /// The latest answer, and the latest that was an error.
+    /// Returns the latest response and the latest error response.
     pub fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
         (self.last_answer.as_ref(), self.last_error.as_ref())
     }
@@ -436,7 +439,7 @@ impl ShardQueue {
         self.window.apart() > 0
     }
 
-    /// What an operator should read since the last call.
+    /// Returns the notices for the operator that have accumulated since the last call.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
     }

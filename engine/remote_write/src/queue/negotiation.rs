@@ -1,9 +1,8 @@
-//! Takes an endpoint's settings and responses, and gives the protocol version and compression to
-//! use.
+//! Negotiates the protocol version and compression from an endpoint's settings and responses.
 //!
-//! 1.0 messages start with zstd. If a receiver that never accepted zstd answers with an error, the
-//! request is repeated with snappy, and a success settles on snappy. After a 500, which may be a
-//! passing fault, zstd gets a second try.
+//! 1.0 messages start with zstd. If a receiver that has never accepted zstd returns an error, the
+//! request is retried with snappy, and a success settles on snappy. After a 500, which may be
+//! transient, zstd gets a second try.
 //!
 //! 2.0 messages use snappy, as specified. A receiver that refuses them gets 1.0 with snappy. The
 //! result holds until the settings change, and the control loop saves it across restarts.
@@ -12,35 +11,35 @@ use crate::request::{Compression, Form, Message};
 use crate::retry::SendResult;
 use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
 
-/// Whether the receiver supports a form.
+/// Whether the receiver supports an optional form of request (zstd, or remote write 2.0).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Support {
     Unknown,
-    /// The form got an error and the fallback is being tried. With `is_clear`, a success of the
-    /// fallback settles it.
+    /// The form got an error and the fallback is being tried. If `is_clear`, a success of the
+    /// fallback proves that the form is unsupported.
     Doubted {
         is_clear: bool,
     },
-    /// The other form is taken; one more error decides.
+    /// The fallback succeeded and this form gets a second try. Another error rules it out.
     Again,
     Taken,
     Refused,
 }
 
 impl Support {
-    /// Whether the form is used.
+    /// Whether requests are currently sent in this form.
     fn is_used(self) -> bool {
         matches!(self, Self::Unknown | Self::Again | Self::Taken)
     }
 
-    /// Takes note of the answer to a request of the form. Whether the request is to be sent again
-    /// in the other one.
+    /// Updates the state from the response to a request in this form. Returns whether the request
+    /// should be retried in the fallback form.
     fn answered(&mut self, code: u16) -> bool {
         *self = match (code, *self) {
             (200..=299, _) => Self::Taken,
             // 415 Unsupported Media Type leaves no doubt.
             (415, _) | (400 | 406 | 500, Self::Again) => Self::Refused,
-            // Receivers that do not look at the encoding fail to read the body.
+            // Receivers that ignore `Content-Encoding` fail to decode the body.
             (400 | 406, Self::Unknown) => Self::Doubted { is_clear: true },
             (500, Self::Unknown) => Self::Doubted { is_clear: false },
             // This request was in flight together with the first one that failed.
@@ -50,7 +49,7 @@ impl Support {
         !self.is_used()
     }
 
-    /// Takes note of the answer to a request of the other form.
+    /// Updates the state from the response to a request in the fallback form.
     fn other_answered(&mut self, code: u16) {
         if let Self::Doubted { is_clear } = *self {
             *self = match (code, is_clear) {
@@ -62,14 +61,14 @@ impl Support {
     }
 }
 
-/// What an answer means for the request's form.
+/// What a response implies about the request's protocol version and compression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing: the answer is about the content.
+    /// The response concerns the request's content, not its form.
     Content,
-    /// It may be the form that is refused: the request is to be sent again in another one.
+    /// The form may be unsupported, so retry the request in the fallback form.
     TryOtherForm,
-    /// The receiver does not take 2.0 messages: the request is to be sent again.
+    /// The receiver does not support 2.0, so retry the request as 1.0.
     FallBackToV1,
 }
 
@@ -135,7 +134,7 @@ impl ProtocolNegotiation {
         })
     }
 
-    /// Takes note of the answer to a request of this form.
+    /// Updates the negotiation from the response to a request sent as `form`.
     pub(super) fn answered(&mut self, form: Form, result: &SendResult) -> Verdict {
         let SendResult::Status { code, written, .. } = result else {
             return Verdict::Content;
@@ -155,8 +154,8 @@ impl ProtocolNegotiation {
         }
     }
 
-    /// A 2.0 receiver says what it has written, whether it succeeds or not. One that says nothing
-    /// and succeeds has read the body as an empty 1.0 message.
+    /// Handles the response to a 2.0 request. A 2.0 receiver always sends `-Written` headers, so a
+    /// success without them means that the body was read as an empty 1.0 message.
     fn second_answered(&mut self, code: u16, says_written: bool) -> Verdict {
         let is_refused = match code {
             200..=299 => !says_written,
@@ -221,7 +220,7 @@ mod tests {
             (&[400, 400], TryOtherForm, Snappy),
             (&[500], TryOtherForm, Snappy),
             (&[204, 500], Content, Zstd),
-            // Two at once: the other one shows that it was not the compression.
+            // Two concurrent requests: the success shows that compression did not cause the 400.
             (&[400, 204], Content, Zstd),
         ] {
             let mut offer = offer(ProtobufMessage::Version1, CompressionChoice::Auto);
@@ -236,17 +235,18 @@ mod tests {
         }
     }
 
-    /// Answers to requests as they are offered; the compression of the requests, and of the next.
+    /// Each case lists status codes and the expected compression (`z` or `s`) of each request,
+    /// including the one after the last response.
     #[test]
     fn a_failure_leads_to_one_try_with_snappy_and_later_to_one_with_zstd() {
         for (codes, compressions) in [
-            // It never takes zstd.
+            // The receiver never accepts zstd.
             (&[500, 204, 500, 204, 204][..], "zszsss"),
             (&[400, 204, 204], "zsss"),
-            // It was away for a moment, or for long.
+            // The receiver had a short or a long outage.
             (&[500, 204, 204, 204], "zszzz"),
             (&[500, 500, 500, 204, 204], "zssszz"),
-            // It was the content.
+            // The errors were caused by the content, not the compression.
             (&[400, 400, 204, 204], "zsszz"),
         ] {
             let mut offer = offer(ProtobufMessage::Version1, CompressionChoice::Auto);
@@ -285,14 +285,14 @@ mod tests {
     #[test]
     fn a_passing_500_does_not_end_the_second_version() {
         use Message::{V1, V2};
-        // Codes, and whether they say what was written; the message that follows each.
+        // Responses as (status, has `-Written` headers), and the message version used after each.
         for (answers, messages) in [
             (
                 &[(500, false), (204, false), (204, true)][..],
                 &[V1, V2, V2][..],
             ),
             (&[(204, true), (500, false), (500, false)], &[V2, V2, V2]),
-            // It fails on each 2.0 message and takes 1.0.
+            // The receiver fails on every 2.0 message and accepts 1.0.
             (
                 &[(500, false), (204, false), (500, false), (204, false)],
                 &[V1, V2, V1, V1],
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn second_version_is_given_up_when_the_receiver_does_not_know_it() {
         use Verdict::{Content, FallBackToV1};
-        // Codes, and whether they say what was written; what the last one says.
+        // Responses as (status, has `-Written` headers), and the verdict on the last one.
         for (answers, verdict) in [
             (&[(204, true)][..], Content),
             (&[(204, false)], FallBackToV1),

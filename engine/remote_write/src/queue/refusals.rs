@@ -1,4 +1,5 @@
-//! Takes the series that a receiver refused and gives blocks without them, and their retry times.
+//! Tracks the series that a receiver refuses, filters them out of blocks and schedules their
+//! retries.
 //!
 //! A refused series is probed with the next scrape, in case only one sample was at fault, and then
 //! with growing pauses. Meanwhile its samples are dropped and counted.
@@ -16,13 +17,13 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The pause after a series was refused twice; doubled each time.
 const PAUSE_MS_MIN: u64 = 60_000;
 const PAUSE_MS_MAX: u64 = 15 * 60_000;
-/// How long an answer is waited for before a series is tried again.
+/// How long to wait for the response to a probe before the series is tried again.
 const PROBE_MS_MAX: u64 = 5 * 60_000;
 /// Refused series beyond this number are not remembered, and must be searched for again.
 const SERIES_MAX: usize = 100_000;
-/// Blocks kept for a target; at the bound all are made anew.
+/// The maximum filtered blocks cached per target. At the limit the cache is cleared.
 const BLOCKS_MAX: usize = 256;
-/// Bytes of labels that are kept to be shown.
+/// How many bytes of a refused series' labels are kept for the status page.
 const SHOWN_BYTES_MAX: usize = 300;
 
 /// A refused series, as the status page shows it.
@@ -30,16 +31,16 @@ const SHOWN_BYTES_MAX: usize = 300;
 pub struct RefusedSeries {
     /// The labels in exposition format, shortened.
     pub labels: Box<str>,
-    /// What the receiver said last.
+    /// The receiver's latest response for this series.
     pub answer: Arc<str>,
-    /// How often it was refused.
+    /// How often the series was refused.
     pub times: u32,
 }
 
 #[derive(Debug)]
 struct Refusal {
     shown: RefusedSeries,
-    /// Monotonic time at which it is tried again.
+    /// The monotonic time at which the series is next tried.
     next_ms: u64,
     pause_ms: u64,
 }
@@ -54,11 +55,11 @@ struct FilteredBlock {
 /// The refused series of one target.
 #[derive(Debug, Default)]
 pub(super) struct TargetRefusals {
-    /// By hash of the labels as they are sent.
+    /// Refusals by the hash of the series' labels as sent.
     series: AHashMap<u64, Refusal>,
-    /// By block; `None`: it has none of them.
+    /// Filtered blocks by block ID. `None` means that the block has no refused series.
     blocks: AHashMap<Id, Option<FilteredBlock>>,
-    /// None of them is due before.
+    /// No series is due for another try before this monotonic time.
     next_ms: u64,
 }
 
@@ -81,13 +82,13 @@ impl Refusals {
         self.targets.is_empty()
     }
 
-    /// Whether this series is refused, by hash of its labels.
+    /// Whether the target's series with this label hash is known to be refused.
     pub(super) fn has(&self, target: u64, series: u64) -> bool {
         let of = self.targets.get(&target);
         of.is_some_and(|of| of.series.contains_key(&series))
     }
 
-    /// A series was refused alone, or with others of its target that could not be told apart.
+    /// Records that a series was refused, alone or in a group that could not be split further.
     pub(super) fn refuse(&mut self, target: u64, labels: &[u8], answer: &Arc<str>, now_ms: u64) {
         let hash = xxh3_64(labels);
         let of = self.targets.entry(target).or_default();
@@ -118,7 +119,7 @@ impl Refusals {
         }
     }
 
-    /// The receiver has taken a series.
+    /// Forgets a series' refusal because the receiver has accepted it.
     pub(super) fn accept(&mut self, target: u64, labels: &[u8]) {
         let Some(of) = self.targets.get_mut(&target) else {
             return;
@@ -169,7 +170,7 @@ impl TargetRefusals {
         (!due.is_empty()).then_some(due)
     }
 
-    /// Puts off the next try of these series; the receiver's answer sets the real pause.
+    /// Postpones the next try of these series until the response to the probe sets the real pause.
     pub(super) fn postpone(&mut self, hashes: impl IntoIterator<Item = u64>, now_ms: u64) {
         for hash in hashes {
             if let Some(refusal) = self.series.get_mut(&hash) {

@@ -1,9 +1,9 @@
-//! Takes a refused request and finds the series that the receiver objects to.
+//! Bisects a refused request to find the series that the receiver rejects.
 //!
 //! The request is first halved by target, with both halves in flight at once, which frees healthy
 //! targets after a few round trips. The series of each remaining target are then bisected at a
-//! limited rate, while its newer samples wait. `refusals` leaves the series found out of later
-//! requests.
+//! limited rate, while its newer samples wait. `refusals` then omits the offending series from
+//! later requests.
 //!
 //! Each accepted request earns credit for refused ones. A receiver that refuses everything
 //! therefore costs `CREDIT` requests, and then one for each batch.
@@ -20,19 +20,22 @@ use ahash::AHashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The credit at the start, in refused requests.
+/// The initial credit: how many refused requests searches may cause before any request succeeds.
 pub(super) const CREDIT: u32 = 64;
 const CREDIT_PER_TAKEN: u32 = 4;
 const CREDIT_MAX: u32 = 1_024;
-/// Compressed bytes that may wait for searches; beyond that these end.
+/// Searches are abandoned if more than this many compressed bytes are waiting for them.
 const BYTES_APART_MAX: usize = 32 << 20;
-/// With more payloads waiting, as after an outage, only credit limits the rate of a search.
+/// If a batch has more payloads than this, as after an outage, its search skips the rate limit and
+/// is bounded only by credit.
 const PAYLOADS_BACKLOG: usize = 100;
-/// With more payloads waiting, a search is given up: each poll looks at all of them.
+/// A search is abandoned if its batch has more payloads than this, since every poll visits them
+/// all.
 const PAYLOADS_MAX: usize = 10_000;
 /// A 429 that lasts this long while other requests succeed is a series limit, not a rate limit.
 const SERIES_LIMIT_MS: u64 = 30_000;
-/// How long a 429 must last if no request succeeds: all of them may hold new series.
+/// How long a 429 must last to count as a series limit if no other request succeeds, which happens
+/// when every request contains new series.
 const SERIES_LIMIT_ALONE_MS: u64 = 90_000;
 /// Retries of a single series before it is dropped, since a rate limit may hit it by chance.
 const SERIES_LIMIT_ATTEMPTS: u32 = 3;
@@ -41,7 +44,7 @@ const SINGLE_MS_MAX: u64 = 30_000;
 const SINGLE_PAUSE_MS: u64 = 250;
 
 impl ShardQueue {
-    /// Takes a token for the batch's next request, or returns when to ask again.
+    /// Takes a rate-limit token for the batch's next request, or returns when to try again.
     pub(super) fn search_wait(&mut self, sequence: u64, now: Now) -> Option<u64> {
         let batch = self.window.get(sequence);
         // Only the first attempt at a bisection step needs a token.
@@ -64,8 +67,8 @@ impl ShardQueue {
             || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
     }
 
-    /// Whether the next request of a batch that is apart can go. Each payload that comes to the
-    /// front is checked, since dropping refused series may leave nothing of the one before it.
+    /// Prepares a set-aside or probe batch and returns whether its next request can be sent. Loops
+    /// because dropping refused series may empty a payload and bring the next one to the front.
     pub(super) fn prepare_apart(&mut self, sequence: u64, now: Now) -> bool {
         while !self.window.is_ahead(sequence) {
             let batch = self.window.get(sequence);
@@ -83,8 +86,8 @@ impl ShardQueue {
         false
     }
 
-    /// Takes the series that are known to be refused out of the first payload; those due for a
-    /// retry go after it. Returns whether anything is left of the batch.
+    /// Removes known refused series from the first payload. Those due for a retry become the next
+    /// payload, and the rest are dropped. Returns whether anything is left of the batch.
     fn drop_refused_series(&mut self, sequence: u64, now: Now) -> bool {
         let refusals = &mut self.refusals;
         let batch = self.window.get_mut(sequence);
@@ -190,7 +193,7 @@ impl ShardQueue {
             .slices
             .iter()
             .all(|slice| slice.target == payload.slices[0].target);
-        // A sample that is out of order says nothing of the next one.
+        // An out-of-order sample does not mean that the series' next sample will be refused.
         let was_out_of_order = match result {
             SendResult::Status { reason, .. } => is_out_of_order(reason),
             _ => false,
@@ -233,8 +236,8 @@ impl ShardQueue {
         lasts_ms >= needed_ms && credit > CREDIT / 2
     }
 
-    /// Handles a 413 for a single series. For a small body it is probably a passing fault, so the
-    /// series is retried for a while, delaying only its target.
+    /// Handles a 413 for a single series. If the body is small, the error is probably transient, so
+    /// the series is retried for a while, delaying only its target.
     pub(super) fn single_is_too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);

@@ -1,4 +1,4 @@
-//! Takes the batches and the metadata that are due and gives their requests.
+//! Creates the requests for batches and metadata that are due.
 
 use super::window::{Kind, RequestId, State};
 use super::{METADATA_FIRST_MS, Now, Request, ShardQueue};
@@ -7,7 +7,8 @@ use crate::stats::DropCause;
 use crate::v2::rewrite::fit_first_version;
 
 impl ShardQueue {
-    /// Sends the retries and further payloads of plain batches. Returns when the next is due.
+    /// Sends the due retries and remaining payloads of ordinary batches. Returns when the next is
+    /// due.
     pub(super) fn send_due(
         &mut self,
         now: Now,
@@ -166,10 +167,10 @@ impl ShardQueue {
                 false => self.endpoint.metadata_interval_ms.max(1),
             };
             self.metadata_due_ms = Some(now.monotonic_ms + interval_ms);
-            // What the last round left unsent is superseded.
+            // The new round replaces any metadata requests still unsent.
             self.metadata_ready.clear();
             self.metadata.end_round();
-            // In 2.0 it goes with the series.
+            // Remote write 2.0 sends metadata with each series instead.
             let requests = match self.negotiation.form().message {
                 Message::V1 => self.metadata.requests(),
                 Message::V2 => Vec::new(),

@@ -1,29 +1,29 @@
-//! Takes 413 responses and successes, and gives the size limit of requests in samples and bytes.
+//! Adapts the request size limit, in samples and bytes, to 413 responses.
 //!
-//! A proxy's limit may last a second or for ever. A refusal halves the limit. After a pause each
-//! success doubles it again, and the pause grows whenever that leads to another refusal.
+//! A proxy's size limit may be temporary or permanent. Each 413 halves our limit. After a pause
+//! each success doubles it again, and the pause grows whenever that leads to another 413.
 
-/// First pause before requests grow again.
+/// The initial pause after a 413 before the limit may grow again.
 const PAUSE_MS_MIN: u64 = 1_000;
-/// A permanent limit costs one refused request in this time.
+/// The longest pause before the limit grows. A permanent limit causes one 413 per pause.
 const PAUSE_MS_MAX: u64 = 10 * 60_000;
 
 /// No real receiver has a limit below this many compressed bytes.
 pub(super) const SMALL_BYTES: usize = 4 << 10;
 
-/// What fits into a request.
+/// The current size limit for requests.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SizeLimit {
-    /// Samples, as configured.
+    /// The configured maximum number of samples per request.
     configured: u32,
     samples: u32,
     /// Compressed bytes; `None`: no limit is known.
     bytes: Option<usize>,
     grows_at_ms: u64,
     pause_ms: u64,
-    /// It has grown since the last refusal.
+    /// Whether the limit has grown since the last 413.
     has_grown: bool,
-    /// Compressed bytes of a thousand uncompressed ones, in the latest requests.
+    /// The latest request's compression ratio, in compressed bytes per 1,000 uncompressed bytes.
     ratio: usize,
 }
 
@@ -41,12 +41,13 @@ impl SizeLimit {
         }
     }
 
-    /// Samples in a full request.
+    /// The current maximum number of samples per request.
     pub(super) fn samples(&self) -> u32 {
         self.samples
     }
 
-    /// Uncompressed bytes at which a request is full, going by the latest; `None`: no limit.
+    /// The uncompressed size limit, estimated from the latest compression ratio, if there is a
+    /// limit.
     pub(super) fn raw_bytes(&self) -> Option<usize> {
         let bytes = self.bytes?;
         Some(bytes.saturating_mul(1_000) / self.ratio)
@@ -81,7 +82,7 @@ impl SizeLimit {
         self.samples < before
     }
 
-    /// A request was taken.
+    /// Records an accepted request, and doubles the limit if the pause has passed.
     pub(super) fn taken(&mut self, now_ms: u64) {
         let Some(bytes) = self.bytes else {
             return;

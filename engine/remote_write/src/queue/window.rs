@@ -1,7 +1,8 @@
-//! Takes unacknowledged batches and says which may be in flight together and where the cursor is.
+//! Tracks unacknowledged batches, which of them may be in flight together, and the low-water mark.
 //!
-//! A batch is plain or *apart*. Targets with refused series are *set aside* in batches of their
-//! own. Their newer samples queue up there and delay no other target.
+//! Targets with refused series are *set aside* in batches of their own, where their newer samples
+//! queue up without delaying other targets. Such batches and probes are called *apart*; all others
+//! are *plain*.
 //!
 //! Two batches in flight never share a target, except for slices of one record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
@@ -20,34 +21,35 @@ pub struct RequestId(pub u64);
 /// What a batch waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// Its first payload goes at this monotonic time.
+    /// The first payload is due to be sent at this monotonic time.
     Due(u64),
-    /// The answer to this request.
+    /// The first payload is in flight as this request.
     InFlight(RequestId),
 }
 
 /// What a batch is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Samples as they are read.
+    /// An ordinary batch of samples read from the log.
     Plain,
     /// Holds targets with refused series; their newer samples are appended.
     Aside,
-    /// Series that were refused before, to see whether they still are. They are in no other batch.
+    /// Retries previously refused series to see whether they are accepted. No other batch has them.
     Probe,
 }
 
-/// A batch that is not done.
+/// A closed batch whose samples are not all acknowledged or dropped yet.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// What is left, in order; only the first is ever in flight.
+    /// The remaining payloads, in order. Only the first is ever in flight.
     pub(super) payloads: VecDeque<Payload>,
     pub(super) state: State,
-    /// Attempts at the first payload before this one.
+    /// The number of failed attempts to send the first payload.
     pub(super) attempt: u32,
     pub(super) backoff: Backoff,
     pub(super) kind: Kind,
-    /// While the first payload is a test record of `check_arrival`: how many were refused before.
+    /// Set while the first payload is a test record of `check_arrival`, to the number of test
+    /// records already refused.
     pub(super) test_records_refused: Option<u32>,
     /// Whether the search has narrowed to one target and bisects its series.
     pub(super) is_searched: bool,
@@ -82,7 +84,7 @@ impl Batch {
         }
     }
 
-    /// Its first record.
+    /// The log position of the batch's oldest record.
     pub(super) fn first(&self) -> Position {
         let firsts = self
             .payloads
@@ -99,7 +101,8 @@ impl Batch {
         self.test_records_refused = None;
     }
 
-    /// The latest record of each target in what comes after the first payload and may have arrived.
+    /// For each target, its newest record in the payloads after the first that the receiver may
+    /// already have.
     pub(super) fn latest_sent_behind(&self) -> AHashMap<u64, Position> {
         let behind = self.payloads.iter().skip(1);
         let sent = behind.filter(|payload| payload.may_have_arrived);
@@ -117,22 +120,22 @@ impl Batch {
     }
 }
 
-/// Batches in the order in which they were made.
+/// The unfinished batches of a queue, in order of creation.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    /// The front one is not done.
+    /// Batches by sequence number, `None` once finished. The front slot is always unfinished.
     slots: VecDeque<Option<Batch>>,
     /// Sequence number of the front slot.
     front: u64,
-    /// Sequence numbers of batches that are not done, rising.
+    /// The sequence numbers of unfinished batches, in ascending order.
     active: Vec<u64>,
-    /// Targets of active batches: how many batches, and which records.
+    /// For each target in an unfinished batch: the number of such batches and its span of records.
     targets: AHashMap<u64, (u32, Span)>,
     /// Targets that are set aside, each with the batch that has its latest samples.
     aside: AHashMap<u64, u64>,
-    /// Active batches that are not plain.
+    /// The number of unfinished batches that are set aside or probes.
     apart: usize,
-    /// The open batch was found to share a target, and nothing has ended since.
+    /// Caches a positive result of `conflicts` until a batch finishes or a target is set aside.
     blocked: bool,
 }
 
@@ -150,12 +153,12 @@ impl Window {
         payloads.any(|payload| payload.slices[0].target == target)
     }
 
-    /// Sequence numbers of batches that are not done, oldest first.
+    /// The sequence numbers of unfinished batches, oldest first.
     pub(super) fn active(&self) -> &[u64] {
         &self.active
     }
 
-    /// The number of active batches that are not plain.
+    /// The number of unfinished batches that are set aside or probes.
     pub(super) fn apart(&self) -> usize {
         self.apart
     }
@@ -170,19 +173,19 @@ impl Window {
         slot.as_mut().expect("BUG: an active batch is done")
     }
 
-    /// The batch that waits for this request's answer.
+    /// The sequence number of the batch that is waiting for the response to request `id`.
     pub(super) fn find(&self, id: RequestId) -> Option<u64> {
         let waits = |sequence: &u64| self.get(*sequence).state == State::InFlight(id);
         self.active.iter().copied().find(waits)
     }
 
-    /// The first record of all batches that are not done.
+    /// The log position of the oldest record in any unfinished batch.
     pub(super) fn oldest(&self) -> Option<Position> {
         let firsts = self.active.iter().map(|sequence| self.get(*sequence));
         firsts.map(Batch::first).min()
     }
 
-    /// Compressed bytes of batches that are apart.
+    /// The compressed size of all batches that are set aside or probes.
     pub(super) fn bytes_apart(&self) -> usize {
         if self.apart == 0 {
             return 0;
@@ -201,8 +204,8 @@ impl Window {
         payloads.map(|payload| payload.body.len()).sum()
     }
 
-    /// Whether `open` must wait because a target of it is in a batch that is not done. Those that
-    /// are set aside hold up nothing.
+    /// Whether `open` must wait because one of its targets is in an unfinished batch. Targets that
+    /// are set aside do not count.
     pub(super) fn conflicts(&mut self, open: &OpenBatch) -> bool {
         self.blocked = self.blocked
             || open.targets.iter().any(|(key, span)| {
@@ -213,8 +216,8 @@ impl Window {
         self.blocked
     }
 
-    /// Whether the first payload of a batch that is apart must wait for older samples of its
-    /// targets: other slices of their records or, for a probe, any older record.
+    /// Whether the first payload of a set-aside or probe batch must wait, because another batch has
+    /// older samples of its targets.
     pub(super) fn is_ahead(&self, sequence: u64) -> bool {
         // `targets` does not count probes.
         let own = u32::from(self.get(sequence).kind != Kind::Probe);
@@ -235,7 +238,7 @@ impl Window {
         })
     }
 
-    /// Adds the batch that `open` has become; its targets are taken from `open`.
+    /// Adds the just-closed batch `open`, draining its targets. Returns its sequence number.
     pub(super) fn push(
         &mut self,
         open: &mut OpenBatch,
@@ -254,7 +257,7 @@ impl Window {
         self.add(Batch { targets, ..batch })
     }
 
-    /// Adds a batch whose targets are known.
+    /// Adds a batch whose targets need no registering, and returns its sequence number.
     pub(super) fn add(&mut self, batch: Batch) -> u64 {
         let sequence = self.front + self.slots.len() as u64;
         self.apart += usize::from(batch.kind != Kind::Plain);
@@ -385,7 +388,7 @@ impl Window {
     }
 }
 
-/// Takes the samples of these targets out of payloads.
+/// Removes the samples of the `wanted` targets from `payloads` and returns them as new payloads.
 fn take_targets(
     payloads: &mut VecDeque<Payload>,
     wanted: &AHashSet<u64>,

@@ -13,7 +13,7 @@ const TARGETS: u64 = 20;
 const SERIES: usize = 25;
 const SCRAPED_S: u64 = 600;
 
-/// Requests by what became of them.
+/// Request counts by outcome.
 #[derive(Debug, Default)]
 struct Counts {
     taken: u32,
@@ -28,13 +28,14 @@ struct Receiver {
     stored: Stored,
     poisoned: BTreeSet<Vec<(String, String)>>,
     faults_percent: u64,
-    /// How many series a request may have, now and then.
+    /// The receiver returns 413 for requests with more series than this. It varies during the test.
     series_max: usize,
     counts: Counts,
 }
 
 impl Receiver {
-    /// Stores as Prometheus does: all of it, or nothing; or all but what is bad, as Thanos does.
+    /// Stores all series or none, like Prometheus. With `is_partial`, stores the valid ones, like
+    /// Thanos.
     fn store(&mut self, series: &[TimeSeries], is_partial: bool) -> Result<(), &'static str> {
         let is_older = |one: &&TimeSeries| {
             let last = self.stored.get(&one.labels).and_then(|known| known.last());
@@ -72,7 +73,7 @@ impl Receiver {
                 4 => retry_after(503, "not now", retry_after_ms),
                 5 => SendResult::Unreached("connection refused".to_owned()),
                 lost => {
-                    // It may have arrived.
+                    // The response is lost, but the request may have been stored.
                     if self.rng.chance(50) {
                         let _ = self.store(&series, false);
                     }
@@ -106,7 +107,8 @@ impl Receiver {
     }
 }
 
-/// Ten minutes of scrapes for such a receiver, and five more to catch up. Gives its answers.
+/// Simulates ten minutes of scrapes against a random receiver, then five minutes to catch up.
+/// Returns the request counts.
 fn simulate(seed: u64) -> Result<Counts, TestCaseError> {
     let mut rng = Rng(seed);
     let mut settings = endpoint();
@@ -130,14 +132,14 @@ fn simulate(seed: u64) -> Result<Counts, TestCaseError> {
         bench.now_ms += 50;
         let second = (bench.now_ms - start_ms) / 1_000;
         if second < SCRAPED_S {
-            // Each target has a second of its own.
+            // Scrape the targets in turn, one every 250 ms.
             let due = bench.now_ms.is_multiple_of(250);
             let key = (bench.now_ms / 250) % TARGETS;
             if due {
                 bench.scrape(&sources[key as usize]);
                 scraped[key as usize].push(bench.now_ms as i64);
             }
-            // A proxy with a limit, for some seconds of some minutes.
+            // Simulate a proxy with a size limit for the last few seconds of every 200.
             let is_small = receiver.faults_percent > 0 && second % 200 > 190;
             receiver.series_max = if is_small { 30 } else { usize::MAX };
         } else {

@@ -1,4 +1,4 @@
-//! Takes scrapes and scripted answers and gives what the queue sends, on a simulated clock.
+//! Test harness that drives a queue with scrapes and scripted responses on a simulated clock.
 
 use super::decode::{TimeSeries, decode_body};
 use super::log::Log;
@@ -10,7 +10,7 @@ use ringscrape_wal::definition::{Block, Family, FamilyKind, Target};
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
 
-/// Far from zero, as clocks are.
+/// The simulated clock's start, deliberately far from zero like a real clock's.
 pub(super) const START_MS: u64 = 1_000_000;
 
 /// SplitMix64: Steele, Lea, Flood, "Fast splittable pseudorandom number generators".
@@ -150,7 +150,7 @@ impl Bench {
         Self::with_search(endpoint, 5.0)
     }
 
-    /// The search for refused series may use so many requests a second.
+    /// Creates a harness whose search for refused series is limited to `requests_per_s`.
     pub(super) fn with_search(endpoint: Endpoint, requests_per_s: f64) -> Self {
         let log = Log::new();
         let mut options = queue_options(endpoint, (log.end(), log.end()), log.end());
@@ -219,7 +219,7 @@ impl Bench {
         self.queue.stats().samples_dropped[cause as usize]
     }
 
-    /// Answers by `receiver` until nothing more is sent; returns the number of requests.
+    /// Answers requests with `receiver` until the queue is drained. Returns the number of requests.
     pub(super) fn run(&mut self, receiver: impl Fn(&[TimeSeries]) -> SendResult) -> usize {
         let mut count = 0;
         for _ in 0..10_000 {

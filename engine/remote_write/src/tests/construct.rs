@@ -16,20 +16,21 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Both compressed forms of one request, and the plain one.
+/// The same request written uncompressed, as snappy, as zstd, and as zstd from packs.
 #[derive(Default)]
 struct Batch {
     raw: Vec<u8>,
     snappy: (Constructor, SnappyStream),
     zstd: (Constructor, ZstdStream),
-    /// From blocks that are packed.
+    /// The zstd stream written from packs (precoded blocks).
     packed: (Constructor, ZstdStream),
     builder: EditsBuilder,
     kept: AHashMap<Id, Arc<Edits>>,
 }
 
 impl Batch {
-    /// Writes the samples of `range` in all forms. `keep`: which blocks have edits kept.
+    /// Writes the samples of `range` in all forms. `keep` selects the blocks whose edits are
+    /// cached.
     fn add(
         &mut self,
         scrape: &Scrape,
@@ -76,7 +77,7 @@ impl Batch {
         self.add(scrape, all, Options::default(), |_| keeps_edits)
     }
 
-    /// Ends the request; gives its length, plain and in both forms.
+    /// Ends the request and checks that all forms agree. Returns the raw, snappy and zstd sizes.
     fn finish(&mut self) -> [usize; 3] {
         let snappy = self.snappy.1.finish();
         let decoded = snap::raw::Decoder::new().decompress_vec(&snappy).unwrap();
@@ -94,7 +95,7 @@ impl Batch {
     }
 }
 
-/// The scrape as another target of the same shape has it.
+/// A copy of the scrape for another target with the same label names but other values.
 fn of_another(plain: &Plain, value: &str, timestamp_ms: i64) -> Scrape {
     let old = &plain.scrape.target.labels;
     let labels: LabelMap = old
@@ -205,7 +206,7 @@ proptest! {
     }
 }
 
-/// The layout of one of two kinds of target, with `len` realistic series.
+/// A layout of `len` realistic series for one of two kinds of target.
 fn like_targets(kind: usize, len: usize) -> Arc<Layout> {
     let names = ["instance".to_owned(), "job".to_owned()];
     let series: Vec<LabelMap> = (0..len)
@@ -282,7 +283,7 @@ fn without(block: &Block, is_dropped: impl Fn(u32) -> bool) -> Arc<Block> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Slices begin and end both inside the parts of a pack and at their boundaries.
+    /// Slices begin and end both inside a pack's zstd blocks and at their boundaries.
     #[test]
     fn slices_of_packed_blocks(
         lens in prop::array::uniform2(1_usize..1_600),
@@ -328,7 +329,7 @@ proptest! {
     }
 }
 
-/// A label that is longer than a block of zstd, which has no code for such a length.
+/// A label longer than a zstd block must be split, because no length code can express it.
 #[test]
 fn labels_longer_than_a_block() {
     let random = |n: u32| char::from(b'0' + (n.wrapping_mul(0x9e37_79b1) >> 26) as u8);
@@ -354,7 +355,7 @@ fn labels_longer_than_a_block() {
     }
 }
 
-/// Targets of one program with many series, in a request of 8 MiB.
+/// An 8 MiB request from many targets that expose the same series.
 #[test]
 fn a_large_request_is_small_when_compressed() {
     let names = ["instance".to_owned(), "job".to_owned()];

@@ -1,15 +1,15 @@
-//! Takes the bytes of a remote write request, 1.0 or 2.0, and decodes them strictly.
+//! A strict decoder of remote write 1.0 and 2.0 requests, for tests.
 //!
-//! Shares nothing with the encoder. Anything the specification forbids is a panic: unsorted,
-//! repeated or empty labels, unknown fields, a wrong wire type, bytes left over.
+//! It shares no code with the encoder, and panics on anything the specification forbids: unsorted,
+//! repeated or empty labels, unknown fields, a wrong wire type or trailing bytes.
 
 /// A decoded request.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct WriteRequest {
     pub(super) series: Vec<TimeSeries>,
-    /// Of 1.0: by family. Of 2.0: of each series, in order, without a name.
+    /// In 1.0, one entry per family. In 2.0, one unnamed entry per series, in order.
     pub(super) metadata: Vec<Metadata>,
-    /// Of 2.0: start timestamps of samples and histograms that have one, and their series' index.
+    /// The 2.0 start timestamps of samples and histograms, as (series index, timestamp).
     pub(super) starts: Vec<(usize, i64)>,
 }
 
@@ -19,7 +19,7 @@ pub(super) struct TimeSeries {
     /// Value bits and timestamp.
     pub(super) samples: Vec<(u64, i64)>,
     pub(super) exemplars: Vec<Exemplar>,
-    /// The message without its timestamp, which must be its last field, and the timestamp.
+    /// Each histogram as (encoded message without its final timestamp field, timestamp).
     pub(super) histograms: Vec<(Vec<u8>, i64)>,
 }
 
@@ -105,7 +105,7 @@ fn label(bytes: &[u8]) -> (String, String) {
     label
 }
 
-/// Only 2.0 has start timestamps, which go to `starts`.
+/// Decodes a sample. A start timestamp, which only 2.0 has, is pushed to `starts`.
 fn sample(bytes: &[u8], mut starts: Option<&mut Vec<i64>>) -> (u64, i64) {
     let mut sample = (0, 0);
     for field in Fields(bytes) {
@@ -251,7 +251,7 @@ fn varint_len(value: u64) -> usize {
     value.max(1).ilog2() as usize / 7 + 1
 }
 
-/// Decodes an uncompressed 2.0 request; also its symbols.
+/// Decodes an uncompressed 2.0 request, and also returns its symbol table.
 pub(super) fn decode_v2(raw: &[u8]) -> (WriteRequest, Vec<String>) {
     let mut request = WriteRequest::default();
     let mut symbols = Vec::new();
@@ -276,7 +276,7 @@ pub(super) fn decode_v2(raw: &[u8]) -> (WriteRequest, Vec<String>) {
     (request, symbols)
 }
 
-/// Decodes an uncompressed request of either version: one of 2.0 begins with a symbol.
+/// Decodes an uncompressed request of either version, recognising 2.0 by its leading symbol.
 pub(super) fn decode_any(raw: &[u8]) -> WriteRequest {
     match raw.first() {
         Some(0x22) => decode_v2(raw).0,
@@ -284,7 +284,7 @@ pub(super) fn decode_any(raw: &[u8]) -> WriteRequest {
     }
 }
 
-/// Decodes the body of a request, in either form: a zstd frame begins with its magic number.
+/// Decodes a snappy or zstd request body, recognising zstd by its magic number.
 pub(super) fn decode_body(body: &[u8]) -> WriteRequest {
     if body.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]) {
         return decode_any(&zstd::stream::decode_all(body).unwrap());

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Requests seen, and the series of those that were taken.
+/// The number of requests received, and the series of the accepted ones.
 type Server = Arc<Mutex<(u64, Vec<TimeSeries>)>>;
 
 async fn receive(State(server): State<Server>, request: HttpRequest<Body>) -> StatusCode {
@@ -33,7 +33,7 @@ async fn receive(State(server): State<Server>, request: HttpRequest<Body>) -> St
     StatusCode::OK
 }
 
-/// One endpoint in one shard, as a shard holds it.
+/// A minimal shard with one endpoint's queue, reader and channels.
 struct Shard {
     queue: ShardQueue,
     reader: EndpointReader,
@@ -127,7 +127,7 @@ async fn what_is_logged_arrives_over_http() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(log.cursors().get("test").unwrap().low_water, log.end());
-    // Targets overtake each other; the samples of one series do not.
+    // Samples of different targets may be reordered, but those of one series may not.
     let mut got = server.lock().unwrap().1.clone();
     got.sort_by_key(|series| series.labels.clone());
     expected.sort_by_key(|series| series.labels.clone());

@@ -39,11 +39,11 @@ struct World {
     now_ms: i64,
     logged: Vec<TimeSeries>,
     sent: Vec<TimeSeries>,
-    /// Records of the other route are expected as well.
+    /// Whether records routed only to the other endpoint are expected to be sent too.
     wants_other: bool,
     read_files: bool,
     at_end: bool,
-    /// Record of which a slice was acknowledged when the process ended: target and timestamp.
+    /// The (target, timestamp) of each record that a restart may have interrupted between slices.
     cut: Vec<(String, i64)>,
 }
 
@@ -96,7 +96,7 @@ impl World {
         self.read_files |= self.reader.is_behind();
         for request in requests {
             for series in decode_body(&request.body).series {
-                // Of a record in slices, those acknowledged before a restart come again.
+                // After a restart, the acknowledged slices of a partly sent record are resent.
                 let record = (series.labels[1].1.clone(), series.samples[0].1);
                 if self.cut.contains(&record) && self.sent.contains(&series) {
                     continue;
@@ -196,7 +196,7 @@ proptest! {
     }
 }
 
-/// Twice appends records and calls `change`, then sends everything.
+/// Runs two rounds of appending records and calling `change`, then sends everything.
 fn run_with(seed: u64, wants_other: [bool; 2], change: impl Fn(&mut World)) -> World {
     let mut world = World::new(seed);
     for wanted in wants_other {

@@ -6,7 +6,7 @@ use crate::ShardQueue;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// Answers until nothing more is sent; gives targets and timestamps in the order of arrival.
+/// Acknowledges requests until no more are sent. Returns (target, timestamp) in order of arrival.
 fn arrivals(bench: &mut Bench) -> Vec<(String, i64)> {
     let mut arrived = Vec::new();
     for _ in 0..100 {
@@ -130,7 +130,7 @@ proptest! {
         let sources: Vec<Source> = (0..4).map(|key| source(key, 1 + 3 * key as usize)).collect();
         let mut scraped: BTreeMap<String, Vec<i64>> = BTreeMap::new();
         let mut arrived: BTreeMap<String, Vec<i64>> = BTreeMap::new();
-        // By handover: its target, and when it came.
+        // For each pending handover: its target and its start time.
         let mut waiting: BTreeMap<u64, (u64, i64)> = BTreeMap::new();
         for step in 0..400_u64 {
             bench.now_ms += 1 + rng.below(300);

@@ -13,7 +13,7 @@ const DEADLINE_MS: u64 = 1_000;
 /// Time from a request to its answer.
 const ANSWER_MS: u64 = 20;
 
-/// What is refused, by target and series; `round`: how often all were scraped.
+/// Whether the receiver refuses a target's series in a given round of scrapes.
 type Refused = fn(target: u64, series: u64, round: u64) -> bool;
 
 /// The longest time from a scrape to its arrival, by target, over ten rounds.

@@ -1,4 +1,4 @@
-//! Gives the queue's tests a simulated log, and writes a real log to files in memory.
+//! A simulated log for the queue's tests, and a helper that writes a real log to in-memory files.
 
 use crate::source::{LogSource, Next};
 use ringscrape_wal::log::{ShardLog, Write};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(super) struct Log {
     pub(super) entries: Vec<Entry>,
     pub(super) segment: u64,
-    /// Every read with a multiple of this number returns `Pending`. 0 turns that off.
+    /// Every nth read returns `Pending`, where n is this number. 0 disables that.
     pub(super) pending_every: u64,
     asked: u64,
 }

@@ -1,4 +1,4 @@
-//! Metadata requests hold each family once, in requests of bounded size.
+//! Checks that metadata requests contain each family once and are limited in size.
 
 use super::decode::{Metadata as Decoded, decode};
 use super::model::{block, layout, whole};

@@ -1,4 +1,5 @@
-//! Takes plain targets and series and gives records of the log and the samples to expect.
+//! Test model: builds log records from plain targets and series, with the samples expected for
+//! them.
 
 use super::decode::TimeSeries;
 use proptest::prelude::*;
@@ -91,8 +92,8 @@ fn field(tag: u8, content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A block of series with these labels of their own, for targets with these label names: a label
-/// of the target is a hole where the series has none of that name.
+/// Builds a block from the labels of `series`. Each of `target_names` becomes a hole, unless the
+/// series has its own label of that name.
 pub(super) fn block(
     target_names: &[String],
     series: &[LabelMap],
@@ -144,7 +145,7 @@ pub(super) fn whole(block: &Arc<Block>) -> Run {
     }
 }
 
-/// A scrape and the plain form it was made of.
+/// A scrape together with the plain label sets from which it was built.
 #[derive(Debug, Clone)]
 pub(super) struct Plain {
     pub(super) scrape: Scrape,
@@ -195,7 +196,8 @@ impl Plain {
     }
 }
 
-/// Labels from a small alphabet, so that series and targets meet; some values are long.
+/// Generates labels from a small alphabet, so that series and target labels often collide. Some
+/// values are long.
 pub(super) fn label_map(
     len: impl Into<prop::collection::SizeRange>,
 ) -> impl Strategy<Value = LabelMap> {
@@ -228,7 +230,7 @@ fn sides(values: u32) -> impl Strategy<Value = OptionalColumns> {
     (
         prop::collection::btree_map(0..values.max(1), timestamp(), 0..4),
         prop::collection::vec(exemplar, 0..4),
-        // Field 1, a varint: as good as any content.
+        // Any histogram content will do, so use a single varint in field 1.
         prop::collection::btree_map(0..values.max(1), 0_u8..128, 0..2),
         prop::collection::btree_set(0..values.max(1), 0..3),
     )
@@ -271,7 +273,7 @@ fn sides(values: u32) -> impl Strategy<Value = OptionalColumns> {
         })
 }
 
-/// A target, some blocks, and a scrape that takes runs of them, some as staleness markers.
+/// Generates a scrape of one target from runs of random blocks, some of them staleness markers.
 pub(super) fn plain() -> impl Strategy<Value = Plain> {
     let blocks = prop::collection::vec(prop::collection::vec(label_map(1..5), 1..8), 1..4);
     let cuts = prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 4);

@@ -12,12 +12,12 @@ struct Model {
     service_us: u64,
     /// Requests in flight beyond this number get a 429.
     limit: usize,
-    /// It fails at once until then.
+    /// Until this time, every request fails immediately.
     down_until_us: u64,
     now_us: u64,
     /// When each worker is free.
     free_at_us: Vec<u64>,
-    /// Ends of requests in flight: time, start, load.
+    /// The requests in flight, as (end time, start time, load).
     flights: BinaryHeap<Reverse<(u64, u64, u8)>>,
     random: u64,
     retry_after_us: Option<u64>,
@@ -134,7 +134,7 @@ proptest! {
         seed in any::<u64>(),
     ) {
         let mut model = Model::new(Pace::new(1, 50), workers, service_us, seed);
-        // Time enough to grow, whatever the speed.
+        // Give the limit enough time to grow, whatever the service time.
         model.run(200 * service_us);
         let time_us = 200 * service_us;
         let seen = model.run(time_us);

@@ -56,7 +56,7 @@ async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -
             std::future::pending::<()>().await;
             unreachable!()
         }
-        // Waits until the test lets it go.
+        // Block until the test releases the request.
         _ => {
             server.release.notified().await;
             response.status(200).body(Body::empty())
@@ -205,7 +205,7 @@ fn headers_of_remote_write_2_0_are_sent_and_read() {
                     exemplars: 3,
                 }),
             ),
-            // What a 1.0 receiver does not say.
+            // The `-Written` headers are ignored in the response to a 1.0 request.
             (Form::v1(Compression::Snappy), None),
         ] {
             let mut second = request(1, "noted", 0);
@@ -241,7 +241,7 @@ fn answers_are_read_within_bounds_and_without_secrets() {
             panic!("no status")
         };
         assert_eq!((code, reason.len()), (400, 8 << 10));
-        // A redirect in a circle is followed ten times.
+        // A redirect loop is followed ten times.
         let before = server.seen.lock().unwrap().len();
         let SendResult::Status { code: 307, .. } = poster.result("follow").await else {
             panic!("no redirect")
@@ -258,7 +258,7 @@ fn no_answer_is_a_timeout_and_no_server_a_failure_without_the_url() {
         let (_, mut hanging) = setup(short, 1).await;
         assert_eq!(hanging.result("hang").await, SendResult::TimedOut);
 
-        // A port that was just free: nobody listens.
+        // Bind a port and release it, so that nothing listens there.
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = free.local_addr().unwrap();
         drop(free);

@@ -20,7 +20,7 @@ fn a_small_batch_waits_for_the_deadline_and_a_full_one_does_not() {
 
     bench.scrape(&b);
     assert!(bench.poll().is_empty());
-    // `a` is in flight: full, but it must wait for the answer.
+    // The batch becomes full, but must wait because `a` is still in flight.
     bench.scrape(&a);
     assert!(bench.poll().is_empty());
     assert_eq!(bench.queue.stats().samples_pending, 14);
@@ -208,7 +208,7 @@ fn an_age_limit_drops_what_waited_too_long() {
     let requests = bench.poll();
     bench.answer(&requests[0], &status(500, ""));
     bench.answer(&requests[1], &status(200, ""));
-    // Not read yet when it is too old.
+    // This scrape exceeds the age limit before it is even read.
     bench.scrape(&source(3, 4));
     assert!(bench.after_ms(60_001).is_empty());
     assert_eq!(bench.dropped(DropCause::TooOld), 14);
@@ -227,7 +227,7 @@ fn a_cap_drops_batches_except_those_in_flight() {
     bench.scrape(&source(4, 5));
     let until = bench.log.end();
     bench.scrape(&source(5, 4));
-    // Never sent: those of the targets 3 and 4.
+    // The 8 samples of targets 3 and 4 were never sent.
     bench.queue.lose(until, DropCause::DiskUsage, 8);
     assert_eq!(bench.dropped(DropCause::DiskUsage), 18);
     bench.answer(&requests[1], &status(200, ""));
@@ -298,7 +298,7 @@ fn one_poll_does_a_bounded_amount_of_work() {
     let request = bench.one();
     assert!(bench.polled.more);
     assert_eq!(bench.queue.stats().samples_pending, 10_000);
-    // The next batch holds the same target: it is read, and then waits.
+    // The next batch has the same target, so it is filled and then waits for the response.
     assert!(bench.poll().is_empty());
     assert!(bench.poll().is_empty());
     assert!(!bench.polled.more);

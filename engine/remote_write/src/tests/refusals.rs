@@ -24,7 +24,7 @@ fn a_413_makes_requests_smaller_until_a_single_series_is_too_large() {
     let mut bench = Bench::new(small());
     bench.scrape(&source(1, 10));
     let count = bench.run(accepting(3));
-    // 10, 5, then 3, 2, 3, 2
+    // The requests have 10, 5, 3, 2, 3 and 2 series.
     assert_eq!(count, 6);
     let stats = bench.queue.stats();
     assert_eq!((stats.samples_sent, stats.samples_failed()), (10, 0));
@@ -43,12 +43,12 @@ fn requests_fit_after_one_was_too_large_and_grow_again() {
     let receiver = accepting(300);
     bench.queue.flush();
     bench.scrape(&source(1, 1_000));
-    // 1000, 500, then four of 250.
+    // The requests have 1000, 500, and then four times 250 series.
     assert_eq!(bench.run(receiver), 6);
     bench.scrape(&source(2, 1_000));
     let second = bench.run(receiver);
     assert!((4..8).contains(&second), "{second}");
-    // A passing fault refuses everything, down to single series.
+    // A transient fault refuses everything, down to single series.
     let mut refusals = 40;
     bench.scrape(&source(3, 1_000));
     for _ in 0..400 {
@@ -83,7 +83,7 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(series, "{__name__=\"m777\", target=\"t1\"}");
     assert_eq!(answer, "400: label value too long");
 
-    // From then on it is left out, and tried alone: with the next scrape, then after a minute.
+    // The series is now omitted and probed separately: with the next scrape, then after a minute.
     for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 1)] {
         bench.now_ms += pause_ms;
         bench.scrape(&big);
@@ -93,7 +93,7 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(bench.dropped(DropCause::Refused), 6);
     assert_eq!(bench.queue.refused_series()[0].times, 3);
 
-    // Once it is taken it goes with the others again.
+    // Once the series is accepted, it is sent with the others again.
     bench.now_ms += 15 * 60_000;
     for requests in [2, 1] {
         bench.scrape(&big);
@@ -103,7 +103,7 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(bench.queue.stats().series_refused, 0);
 }
 
-/// A queue whose receiver has refused `refused` once, of a target that takes three requests.
+/// A queue whose receiver has refused the series `refused` once. Its target fills three requests.
 fn after_a_refusal(refused: &str) -> (Bench, Source) {
     let (mut bench, large) = (Bench::new(small()), source(1, 25));
     bench.queue.flush();
@@ -175,7 +175,7 @@ fn the_search_is_limited_in_requests_a_second() {
             bench.answer(&request, &status(400, "no"));
         }
     }
-    // 5 saved up and 5 a second.
+    // The token bucket allows a burst of 5, and then 5 per second.
     assert!((10..=16).contains(&count), "{count}");
 }
 
@@ -196,7 +196,7 @@ fn mimir_is_believed_that_it_stored_the_rest() {
     let count = bench.run(|_| status(400, "too old (err-mimir-sample-timestamp-too-old)"));
     assert_eq!(count, 1);
     assert_eq!(bench.queue.stats().requests_partly_stored, 1);
-    // It does not say how many: one at least.
+    // Mimir does not say how many samples it refused, so one is counted.
     assert_eq!(bench.dropped(DropCause::Refused), 1);
     let notices = bench.queue.take_notices();
     assert!(

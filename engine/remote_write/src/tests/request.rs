@@ -8,14 +8,14 @@ use ringscrape_wal::definition::Prefer;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
 
-/// Requests that are searched before one is constructed to compare.
+/// How many requests the library compresses before construction is tried again.
 const SEARCHED: usize = 64;
 
-/// Packed requests that are compared until it is known whether that is of use.
+/// How many requests written from packs are compared before packs are judged.
 const COMPARED: usize = 8;
 
-/// A scrape of families of the same objects, whose names have nothing in common; a family is a
-/// block, as a construction finds what repeats within one.
+/// A scrape of several families that share the same random-looking object names. Each family is a
+/// separate block, so construction cannot match the names across families.
 fn scrape(families: usize, objects: usize) -> Scrape {
     let name = |object: usize| {
         let word = |n: usize| (object + n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 7;
@@ -34,7 +34,7 @@ fn scrape(families: usize, objects: usize) -> Scrape {
     scrape
 }
 
-/// How a request was made.
+/// How a request was compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     Constructed,
@@ -45,7 +45,8 @@ use Way::{Constructed, Packed, Searched};
 
 /// Makes this many requests of the scrape, with rising timestamps, and returns their methods.
 fn ways(request: &mut OpenRequest, scrape: &mut Scrape, requests: usize) -> Vec<Way> {
-    // One for all calls of a test, as a queue keeps its own when the form changes.
+    // Share one compressor across calls, just as a queue keeps its compressor when the form
+    // changes.
     thread_local!(static COMPRESSOR: RefCell<Compressor> = RefCell::default());
     let mut deriver = Deriver::new(&endpoint());
     let target = deriver.target(&scrape.target);
@@ -75,7 +76,7 @@ fn ways(request: &mut OpenRequest, scrape: &mut Scrape, requests: usize) -> Vec<
     ways
 }
 
-/// The others, then so many searched ones.
+/// Returns `others` followed by `searched` times `Searched`.
 fn and_searched(others: &[Way], searched: usize) -> Vec<Way> {
     [others, &vec![Searched; searched]].concat()
 }
@@ -98,10 +99,10 @@ fn what_repeats_far_away_is_searched_and_now_and_then_compared() {
     }
 }
 
-/// Pods that are called after their containers: a search finds that, and what it finds is kept.
+/// Pod names repeat their container names. The match search finds this, and the pack retains it.
 #[test]
 fn what_repeats_within_a_block_is_packed() {
-    // Neighbours have nothing in common: the finaliser of splitmix64 (Steele, Lea, Flood 2014).
+    // The splitmix64 finaliser (Steele, Lea, Flood 2014) makes consecutive names unrelated.
     let word = |n: usize| {
         let x = (n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -141,7 +142,7 @@ fn what_repeats_close_by_is_constructed() {
     }
 }
 
-/// As after a receiver has refused zstd: what was found for one form says nothing of the other.
+/// After a change of form, as when a receiver refuses zstd, earlier comparisons no longer apply.
 #[test]
 fn another_form_is_compared_at_once() {
     let mut far = scrape(10, 100);

@@ -16,7 +16,7 @@ fn version_2() -> Endpoint {
     }
 }
 
-/// Answers all requests alike for a minute; how many bodies came more than once.
+/// Gives every request the same response for a minute. Returns how many bodies were resent.
 fn repeated(endpoint: Endpoint, answer: &SendResult) -> usize {
     let mut bench = Bench::new(endpoint);
     bench.scrape(&source(1, 10));
@@ -66,7 +66,7 @@ fn a_receiver_that_is_not_reached_is_tried_every_two_seconds() {
     assert!((30..40).contains(&repeated), "{repeated}");
 }
 
-/// "MAY retry on HTTP 429 responses", as the settings say.
+/// "MAY retry on HTTP 429 responses": `retry_on_http_429` decides.
 #[test]
 fn a_429_is_waited_for_if_that_is_configured() {
     assert!(repeated(small(), &status(429, "")) > 0);
@@ -96,8 +96,8 @@ fn samples_of_a_series_are_in_flight_one_after_the_other() {
     assert!(next.series[0].samples[0].1 > decode_body(&again.body).series[0].samples[0].1);
 }
 
-/// "Senders … can assume that no samples were written" without the headers: a 2xx is that of a
-/// receiver that does not know 2.0, and the request goes again as 1.0.
+/// "Senders … can assume that no samples were written" without the headers. Such a 2xx comes from a
+/// receiver that does not support 2.0, so the request is resent as 1.0.
 #[test]
 fn in_2_0_a_missing_header_means_that_nothing_is_written() {
     let mut bench = Bench::new(version_2());
@@ -108,7 +108,7 @@ fn in_2_0_a_missing_header_means_that_nothing_is_written() {
     assert_eq!(bench.queue.stats().samples_sent, 10);
 }
 
-/// "… -Written headers … the number of successfully written": of an error, too.
+/// "… -Written headers … the number of successfully written": this applies to error responses too.
 #[test]
 fn in_2_0_the_headers_say_what_is_written() {
     for code in [200, 400] {
@@ -117,15 +117,15 @@ fn in_2_0_the_headers_say_what_is_written() {
         assert!(bench.queue.is_drained(), "{code}: not sent again");
         assert_eq!(bench.sent_and_failed(), (7, 3));
     }
-    // Some receivers count before they look at the samples.
+    // Some receivers count samples as written before validating them.
     let mut bench = Bench::new(version_2());
     bench.send(&source(1, 10), &written(400, "", 10));
     assert_eq!(bench.queue.stats().samples_failed(), 1);
     assert_eq!(bench.dropped(DropCause::Refused), 1);
 }
 
-/// "MUST NOT interpret the error message": nothing but its code decides what is sent next, for
-/// texts that no receiver is known for.
+/// "MUST NOT interpret the error message": unless the text is a known receiver's, only the status
+/// code decides what is sent next.
 #[test]
 fn texts_do_not_decide() {
     for reason in ["", "try again", "please retry later", "503"] {

@@ -1,7 +1,7 @@
 //! Runs a queue against a simulated log, network and receiver, and checks for loss and reordering.
 //!
-//! Everything is drawn from one seed. The receiver behaves as Prometheus does: it refuses a whole
-//! request if one sample is older than what it has, or if a series is one that it does not like.
+//! All randomness comes from one seed. The receiver behaves as Prometheus does: it refuses a whole
+//! request if one sample is out of order or one series is invalid ("poisoned").
 
 use super::bench::{Rng, Source, now_of, queue_options, series_of, source};
 use super::decode::{TimeSeries, decode_body};
@@ -17,7 +17,7 @@ use ringscrape_model::settings::{CompressionChoice, ProtobufMessage};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Series by labels: timestamps and value bits, rising.
+/// The (timestamp, value bits) of each series' samples in time order, keyed by labels.
 pub(super) type Stored = BTreeMap<Vec<(String, String)>, Vec<(i64, u64)>>;
 
 #[derive(Default)]
@@ -25,14 +25,14 @@ struct Receiver {
     stored: Stored,
     poisoned: BTreeSet<Vec<(String, String)>>,
     series_max: usize,
-    /// Answer to zstd, if it is not taken.
+    /// The status returned for zstd requests, if the receiver does not support them.
     refuses_zstd: Option<u16>,
-    /// Answer to 2.0 messages, if they are not taken.
+    /// The status returned for 2.0 requests, if the receiver does not support them.
     refuses_v2: Option<u16>,
 }
 
 impl Receiver {
-    /// What Prometheus would do: all or nothing.
+    /// Stores either all samples or none, as Prometheus does. Returns the status and reason.
     fn take(&mut self, form: Form, request: &[TimeSeries]) -> (u16, &'static str) {
         let zstd = form.compression == Compression::Zstd;
         if let Some(code) = self.refuses_zstd.filter(|_| zstd) {
@@ -72,7 +72,7 @@ impl Receiver {
         (204, "")
     }
 
-    /// What a 2.0 receiver says beside the status.
+    /// The `-Written` headers that a 2.0 receiver sends with this status.
     fn written(&self, code: u16, flight: &Flight) -> Option<Written> {
         let second = flight.request.form.message == Message::V2;
         let says = second && self.refuses_v2.is_none() && !matches!(code, 429 | 500..);
@@ -86,7 +86,7 @@ impl Receiver {
     }
 }
 
-/// A request in flight: when it arrives, when its answer does, whether either is lost.
+/// A request in flight, with the times at which it and its response arrive. Either may be lost.
 struct Flight {
     request: Request,
     series: Vec<TimeSeries>,
@@ -106,7 +106,7 @@ struct World {
     faults_percent: u64,
     saved: (Position, Position),
     saved_at_ms: u64,
-    /// The mark that was checked last.
+    /// The low-water mark at the last `check_mark`.
     checked: Position,
     targets: Vec<Source>,
     /// Samples that are in the log for this endpoint.
@@ -123,7 +123,7 @@ impl World {
         let mut targets = Vec::new();
         let mut poisoned = BTreeSet::new();
         for key in 0..2 + rng.below(8) as usize {
-            // Some have more than fits in a request.
+            // Some targets have more series than fit in one request.
             let len_max = if rng.chance(30) { 60 } else { 8 };
             let len = 1 + rng.below(len_max) as usize;
             if rng.chance(20) {
@@ -224,14 +224,14 @@ impl World {
         }
     }
 
-    /// Two requests hold one target only if they hold other series at the same time.
+    /// Checks that concurrent requests share a target only for different series of the same scrape.
     fn check_no_target_twice(&self, series: &[TimeSeries]) {
         let identity = |series: &TimeSeries| (series.labels[1].1.clone(), series.samples[0].1);
         for flight in &self.flights {
             for there in &flight.series {
                 for here in series {
                     let (a, b) = (identity(there), identity(here));
-                    // What is refused is tried apart, and is in no other request.
+                    // Refused series are probed separately, so they are exempt.
                     let is_apart = [here, there]
                         .iter()
                         .any(|series| self.receiver.poisoned.contains(&series.labels));
@@ -279,7 +279,7 @@ impl World {
         }
     }
 
-    /// Everything before the low-water mark is at the receiver, or was given up.
+    /// Checks that every sample before the low-water mark is stored at the receiver or was refused.
     fn check_mark(&mut self) {
         let (low_water, highest_sent) = self.queue.cursor();
         assert!(low_water <= self.log.end() && highest_sent <= self.log.end());
@@ -305,7 +305,7 @@ impl World {
 
     fn restart(&mut self) {
         self.restarts += 1;
-        // What is in flight arrives or does not; no answer is heard.
+        // Each request in flight may or may not arrive, and its response is never seen.
         for flight in std::mem::take(&mut self.flights) {
             if flight.arrives_ms.is_some() && self.rng.chance(50) {
                 self.receiver.take(flight.request.form, &flight.series);
@@ -370,10 +370,10 @@ fn new_queue(
     endpoint.queue.samples_per_send_max = 10;
     endpoint.queue.batch_send_deadline_ms = 500;
     endpoint.queue.requests_in_flight_max = REQUESTS_MAX;
-    // Short pauses: a search that many failures hold up must not come to the end of its time.
+    // Keep the backoff short, so that a search delayed by many failures does not time out.
     endpoint.queue.backoff_max_ms = 200;
     let mut options = queue_options(endpoint, cursor, run_start);
-    // Enough that the budget of a batch is never spent.
+    // High enough that searches never exhaust their budget.
     options.isolation_requests_per_s = 1_000.0;
     ShardQueue::new(options, now)
 }
@@ -392,7 +392,7 @@ fn simulate(seed: u64) -> Result<(), TestCaseError> {
     prop_assert_eq!(stats.samples_pending, 0);
     let second = world.message == ProtobufMessage::Version2;
     let refused = second && world.receiver.refuses_v2.is_some();
-    // Failures that only 2.0 messages meet, by chance, look like one that is not taken.
+    // If random faults happen to hit only 2.0 requests, it looks as if 2.0 is unsupported.
     let looks_refused = refused || (second && has_faults && world.fell_back > 0);
     if stats.samples_sent > 0 {
         let message = match second && !looks_refused {
@@ -404,11 +404,11 @@ fn simulate(seed: u64) -> Result<(), TestCaseError> {
             prop_assert_eq!(stats.form.compression, Compression::Snappy);
         }
     }
-    // Once in each run of the process, however many requests were refused.
+    // The fallback is reported at most once per run, however many requests were refused.
     let fell_back_max = u64::from(looks_refused) * (1 + world.restarts);
     prop_assert!(world.fell_back <= fell_back_max, "{}", world.fell_back);
     if world.restarts == 0 {
-        // Halving gave up exactly the samples of the poisoned series.
+        // Bisection dropped exactly the samples of the poisoned series.
         let samples = |stored: &Stored| stored.values().map(Vec::len).sum::<usize>() as u64;
         let lost = samples(&world.logged) - samples(&expected);
         prop_assert_eq!(stats.samples_dropped[DropCause::Refused as usize], lost);
@@ -429,13 +429,14 @@ proptest! {
     }
 }
 
-/// A request with records of a former run and of this one, stored, and answered with a failure.
+/// With this seed, a request with records from before and after a restart is stored but gets an
+/// error response.
 #[test]
 fn what_had_arrived_is_not_taken_for_lost() {
     simulate(13_932_482_310_204_845_792).expect("everything arrives");
 }
 
-/// A batch that was split after a restart still holds a sample of the series that it got refused.
+/// With this seed, a batch split after a restart still holds a sample of a series already refused.
 #[test]
 fn a_probe_waits_for_older_samples_of_its_series() {
     simulate(6_708_633_649_828_910_823).expect("everything arrives");

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Files of which these bytes cannot be read.
+/// Storage in which the byte range `bad` of every file is unreadable.
 #[derive(Debug)]
 struct BadPlace {
     files: MemoryStorage,
@@ -82,10 +82,11 @@ impl Storage for BadPlace {
     }
 }
 
-/// Number of the first record of another target: from there on every other one is.
+/// From this record on, every second record belongs to a second target.
 const OTHER_FROM: usize = 15_000;
 
-/// Some 3 MB of records in one closed segment, and where they are.
+/// Writes about 3 MB of records to one closed segment. Returns the files and the records'
+/// positions.
 fn logged() -> (MemoryStorage, Vec<Position>) {
     let files = MemoryStorage::new();
     let mut log = ShardLog::new(LogOptions::default(), 1);
@@ -148,7 +149,7 @@ fn read_without(
     (read, damage)
 }
 
-/// The records that are not in damaged places.
+/// The record positions that lie outside the damaged ranges.
 fn sound(places: &[Position], damage: &[Damage]) -> Vec<Position> {
     let is_lost = |at: &Position| {
         let mut lost = damage.iter();
@@ -164,7 +165,7 @@ fn records_around_an_unreadable_range_are_sent_after_giving_up() {
     let (read, damage) = read_without(files, bad.clone(), places[0]);
     let left = sound(&places, &damage);
     assert!(left.len() < places.len() && read == left);
-    // A reader takes 256 KiB at once, and passes over as much.
+    // The reader reads 256 KiB at a time and skips as much after a failure.
     let (first, last) = (damage[0].from, damage[damage.len() - 1].to);
     let reach = 512 << 10;
     assert!(u64::from(first) + reach > bad.start && u64::from(last) < bad.end + reach);

@@ -48,7 +48,7 @@ impl Both {
         let counts = self
             .second
             .encode(scrape, &known.labels, range.clone(), options, second);
-        // What stops an encoding is a matter of the version.
+        // Where `bytes_max` stops differs by version, so encode the same range without a limit.
         let plain = Options {
             bytes_max: 0,
             ..options
@@ -61,7 +61,7 @@ impl Both {
         counts
     }
 
-    /// Ends the request; gives both, the second one with its symbols.
+    /// Ends both requests. Returns the decoded 1.0 and 2.0 requests and the raw 2.0 bytes.
     fn finish(&mut self, compressor: &mut Compressor) -> (WriteRequest, WriteRequest, Vec<u8>) {
         let compression = self.second.form().compression;
         let raw = uncompress(&self.second.finish(compressor), compression);
@@ -96,7 +96,7 @@ proptest! {
         let mut both = Both::new(&endpoint, compression);
         let mut compressor = Compressor::new();
         let options = Options { exemplars, bytes_max, timestamp_ms_min: min, ..Options::default() };
-        // Some requests hold less than the one before, whose symbols are there.
+        // Some requests use only part of the symbols kept from the previous request.
         for pick in again {
             for (index, plain) in plains.iter().enumerate() {
                 if pick >> index & 1 == 0 {
@@ -121,7 +121,7 @@ proptest! {
         }
     }
 
-    /// Stopping depends on the content and not on the symbols that are there already.
+    /// Where `bytes_max` stops must depend on the content, not on the symbols already in the table.
     #[test]
     fn slices_are_the_same_whatever_came_before(
         plain in plain(),
@@ -246,7 +246,7 @@ fn start_timestamps_go_with_samples_and_histograms() {
     assert_eq!(decode(&as_first_version(&raw)).series, first.series);
 }
 
-/// Targets of one program: what they share is numbered once for all requests.
+/// Symbols shared by targets of the same exporter are kept from one request to the next.
 #[test]
 fn symbols_stay_while_they_are_used_and_go_when_they_are_not() {
     let job = ["instance".to_owned(), "job".to_owned()];
@@ -275,11 +275,11 @@ fn symbols_stay_while_they_are_used_and_go_when_they_are_not() {
     let (count, len) = request(&mut both, &one, 0);
     assert_eq!(count, 1 + 1 + 200 + 4);
     for number in 1..30 {
-        // Some instances of requests before are there.
+        // The table may still contain the `instance` values of earlier requests.
         let (symbols, _) = request(&mut both, &one, number);
         assert!(symbols <= count + 29, "{symbols}");
     }
-    // None of the first program's names.
+    // A request for the second block contains none of the first block's metric names.
     let (symbols, other_len) = request(&mut both, &other, 31);
     assert_eq!(symbols, count);
     assert!(other_len <= len + "1".len(), "{other_len}");

@@ -1,12 +1,13 @@
-//! Takes the series of a 2.0 request and gives literals and matches with similar earlier series.
+//! Compresses the series of a 2.0 request by diffing each against a similar earlier series.
 //!
-//! What follows each other in a 2.0 request mostly has the same form and length: some references, a
-//! value and perhaps the metadata differ. So a series is compared with the one before instead of
-//! searching for what it repeats. Where the lengths differ, their beginnings and their ends are
-//! compared. Or it is compared with the same series of a target before (a row), which differs in
-//! the target's own labels and the value: that is less where values are mostly equal. Which of the
-//! two is tried on some series now and then. Nothing depends on the bytes being series: others are
-//! only less alike.
+//! Consecutive series in a 2.0 request mostly have the same structure and length, and differ only
+//! in some references, the value and perhaps the metadata. So each series is compared with the
+//! previous one, without a match search. If their lengths differ, they are aligned at both ends.
+//!
+//! Alternatively, a series is compared with the same series in an earlier target's scrape (a
+//! *row*), which differs only in the target's labels and the value. That is smaller when most
+//! values are equal. A periodic sample of the series decides between the two. Input that is not
+//! made of series is still encoded correctly, but compresses worse.
 
 use super::TAG_SERIES;
 use crate::diff::COPY_LEN_MIN;
@@ -14,33 +15,34 @@ use crate::sink::{Buffer, Sink};
 
 /// Bytes compared at once.
 const WINDOW: usize = 64;
-/// How far from a series' beginning its length may end.
+/// The maximum size of the varint that holds a series' length.
 const HEAD_LEN_MAX: usize = 4;
 
 /// Series that are sampled to choose between the previous series and the previous row.
 const TRIED: usize = 16;
-/// The choice holds for so many series.
+/// The choice is made again after this many series.
 const TRIED_FOR: u32 = 256;
-/// What a series costs, about, whose length is not that of the one before.
+/// The estimated compressed size of a series whose length differs from the one it is compared with.
 const UNLIKE_COST: u32 = 24;
 
-/// Bytes that belong to one scrape.
+/// The location of one scrape's series in the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Row {
-    /// Where they begin.
+    /// The offset of the scrape's first series.
     pub(super) start: usize,
-    /// How much earlier those of a scrape like it begin; 0: there is none.
+    /// The distance back to a scrape with the same layout and size, or 0 if there is none.
     pub(super) distance: usize,
 }
 
-/// Writes what `series` holds to `sink`; `rows` are its scrapes in order.
+/// Compresses the encoded `series` into `sink`. `rows` lists the scrapes in it, in order.
 pub(super) fn write<S: Sink>(sink: &mut S, series: &mut Buffer, rows: &[Row]) {
     let end = series.len();
     // A window may reach beyond the end.
     let bytes = series.with_room();
     let (mut before, mut before_len) = (0, 0);
     let mut rows = rows.iter().peekable();
-    // To the row that is to be compared; for how many more series.
+    // The distance to the similar row, the chosen offset (0 for the previous series), and the
+    // number of series until the next choice.
     let (mut distance, mut chosen, mut left) = (0, 0, 0);
     let mut at = 0;
     while at < end {
@@ -69,7 +71,7 @@ pub(super) fn write<S: Sink>(sink: &mut S, series: &mut Buffer, rows: &[Row]) {
     }
 }
 
-/// Writes a series that is compared with the one before: where they begin and their lengths.
+/// Writes a series as a diff against the previous one. Each is given as (offset, length).
 #[inline]
 fn like_before<S: Sink>(
     sink: &mut S,
@@ -89,7 +91,7 @@ fn like_before<S: Sink>(
         } else {
             sink.literal(&bytes[at..at + equal]);
         }
-        // What is left, from the end: as much as both have.
+        // Compare the remainder with the two series aligned at their ends.
         let aligned = shorter - equal;
         let own = len - equal - aligned;
         sink.literal(&bytes[at + equal..at + equal + own]);
@@ -98,8 +100,8 @@ fn like_before<S: Sink>(
     }
 }
 
-/// Whether the next series take less to write as those of the row `distance` earlier than as those
-/// before them.
+/// Whether the next few series compress better against the row `distance` bytes earlier than
+/// against their predecessors.
 fn row_costs_less(bytes: &[u8], mut before: usize, mut at: usize, distance: usize) -> bool {
     let far = if distance < 1 << 16 { 3 } else { 5 };
     let (mut near_cost, mut row_cost) = (0, 0);
@@ -115,7 +117,8 @@ fn row_costs_less(bytes: &[u8], mut before: usize, mut at: usize, distance: usiz
     row_cost < near_cost
 }
 
-/// What `len` bytes take, about, if as many others are repeated with copies of this cost.
+/// Estimates the compressed size of the `len` bytes at `new` when diffed against those at `old`, if
+/// each match costs `copy` bytes.
 fn cost(bytes: &[u8], (old, new): (usize, usize), len: usize, copy: u32) -> u32 {
     if length(&bytes[old..]) != len {
         return UNLIKE_COST;
@@ -132,7 +135,7 @@ fn cost(bytes: &[u8], (old, new): (usize, usize), len: usize, copy: u32) -> u32 
     sum
 }
 
-/// The length of the series that begins here; of all that is left, if none does.
+/// The length of the series at the start of `bytes`, or `bytes.len()` if no series starts there.
 #[inline]
 fn length(bytes: &[u8]) -> usize {
     if bytes[0] != TAG_SERIES {
@@ -148,7 +151,7 @@ fn length(bytes: &[u8]) -> usize {
     bytes.len()
 }
 
-/// How many of at most `len` bytes at both places are equal.
+/// The length of the common prefix of the bytes at `old` and at `new`, at most `len`.
 fn equal(bytes: &[u8], (old, new): (usize, usize), len: usize) -> usize {
     let mut at = 0;
     while at < len {
@@ -161,7 +164,8 @@ fn equal(bytes: &[u8], (old, new): (usize, usize), len: usize) -> usize {
     at.min(len)
 }
 
-/// Writes `len` bytes that are compared with as many others, `distance` earlier.
+/// Writes the `len` bytes at `new` as literals and matches against those `distance` earlier, at
+/// `old`.
 #[inline]
 fn compare<S: Sink>(
     sink: &mut S,
@@ -177,7 +181,7 @@ fn compare<S: Sink>(
         if window < WINDOW {
             different |= u64::MAX << window;
         }
-        // Where four equal bytes begin.
+        // Mark the positions at which four equal bytes start, enough for a match.
         let equal = !different;
         let copies = equal & equal >> 1 & equal >> 2 & equal >> 3;
         let mut done = 0;
@@ -204,7 +208,8 @@ fn compare<S: Sink>(
     }
 }
 
-/// One bit for each of the next `WINDOW` bytes: whether they differ. What is beyond `bytes` does.
+/// A mask with a bit set for each of the `WINDOW` bytes that differ between `old` and `new`. All
+/// bits are set if a window extends beyond `bytes`.
 #[inline]
 fn differences(bytes: &[u8], old: usize, new: usize) -> u64 {
     let window = |at: usize| {
@@ -219,7 +224,7 @@ fn differences(bytes: &[u8], old: usize, new: usize) -> u64 {
     let words = old.as_chunks::<8>().0.iter().zip(new.as_chunks::<8>().0);
     for (index, (old, new)) in words.enumerate() {
         let different = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
-        // The high bit of each byte that is not zero; then these bits side by side.
+        // Set the high bit of each non-zero byte, then gather these bits into one byte.
         let high = (((different & LOW_BITS) + LOW_BITS) | different) & !LOW_BITS;
         let bits = (high >> 7).wrapping_mul(0x0102_0408_1020_4080) >> 56;
         mask |= bits << (8 * index);
@@ -227,7 +232,7 @@ fn differences(bytes: &[u8], old: usize, new: usize) -> u64 {
     mask
 }
 
-/// All bits of all bytes but the highest.
+/// A mask of the low seven bits of every byte.
 const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
 
 #[cfg(test)]
@@ -282,10 +287,10 @@ mod tests {
             put_bytes(&mut bytes, TAG_SERIES, &body);
         }
         let body = written(&bytes, &[]);
-        // Two literals of 2 and 5 bytes with their tags, two copies.
+        // Each series takes two literals (2 and 5 bytes including tags) and two 3-byte matches.
         assert!(body.len() < 100 * (2 + 5 + 3 + 3) + 70, "{}", body.len());
     }
-    /// Series that differ in all their labels, of targets that differ in one number.
+    /// Consecutive series differ in every byte, but the targets differ in only one byte per series.
     #[test]
     fn rows_are_repeated_where_they_cost_less() {
         let mut bytes = Vec::new();
@@ -302,7 +307,8 @@ mod tests {
             }
         }
         let body = written(&bytes, &rows);
-        // All of the first; of each other series a literal of one byte and a copy.
+        // The first target is all literals. Every later series takes a one-byte literal and a
+        // match.
         assert!(body.len() < 100 * 64 + 900 * 5, "{}", body.len());
         assert!(written(&bytes, &[]).len() > 1_000 * 50);
     }

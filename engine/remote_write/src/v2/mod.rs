@@ -1,9 +1,9 @@
-//! Takes scrapes and gives remote write 2.0 requests, whose labels refer to a table of symbols.
+//! Encodes scrapes as remote write 2.0 requests, whose labels refer to a symbol table.
 //!
-//! In reading order: the symbols of a request (`symbols`); what a block refers to, found once
-//! (`references`), its entries in the numbers of the open request (`resolved`), the series of a
-//! scrape (`series`), the request (`request`); its compressed form (`alike`); and how one that is
-//! ready is read, cut or becomes a 1.0 request (`rewrite`).
+//! In reading order: `symbols` is a request's symbol table. `references` interns a block's strings
+//! once, and `resolved` maps them to the open request's symbol numbers. `series` encodes a scrape,
+//! `request` assembles the body and `alike` compresses it. `rewrite` reads or splits a finished
+//! request, or converts it to 1.0.
 //!
 //! Source: Prometheus remote write specification 2.0,
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>, and
@@ -28,7 +28,7 @@ const TAG_HISTOGRAM: u8 = 0x1a;
 const TAG_EXEMPLAR: u8 = 0x22;
 /// `TimeSeries.metadata`: field 5.
 const TAG_METADATA: u8 = 0x2a;
-/// `Metadata.type`, `help_ref` and `unit_ref`: fields 1, 3 and 4, numbers.
+/// `Metadata.type`, `help_ref` and `unit_ref`: fields 1, 3 and 4, varints.
 const TAG_TYPE: u8 = 0x08;
 const TAG_HELP: u8 = 0x18;
 const TAG_UNIT: u8 = 0x20;

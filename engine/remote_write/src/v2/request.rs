@@ -1,7 +1,7 @@
-//! Takes scrapes one by one and gives the body of a remote write 2.0 request.
+//! Builds the body of a remote write 2.0 request from scrapes.
 //!
-//! Symbols stay for the next request as long as most of them are used by each: a shard's targets
-//! are much alike. A request that has used few of them is written anew without the others.
+//! A shard's targets are similar, so the symbol table is kept for the next request as long as most
+//! of it is used. A request that uses too few of the symbols is rewritten without the others.
 
 use super::alike::{self, Row};
 use super::rewrite::{sections, without_unused};
@@ -17,16 +17,16 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes of symbols that are kept for the next request.
+/// A symbol table larger than this is not kept for the next request.
 const SYMBOLS_BYTES_MAX: usize = 1 << 20;
-/// Memory of resolved references that are kept for the next request, about.
+/// Approximate limit on the memory of resolved references kept for the next request.
 const RESOLVED_BYTES_MAX: usize = 8 << 20;
-/// Symbols stay if fewer than one byte in so many was unused; what was compressed of them, if
-/// fewer are new.
+/// The symbol table is kept if at most one in this many of its bytes is unused. Its compressed form
+/// is reused if at most one in this many bytes is new.
 const UNUSED_KEPT: usize = 8;
-/// Scrapes among which one like the present one is looked for.
+/// How many recent scrapes are searched for one with the same layout and size as the current one.
 const KINDS_COMPARED: usize = 16;
-/// A request is sent as it is if fewer than one byte of symbols in so many is unused.
+/// Unused symbols are removed before sending if they exceed one in this many bytes of the table.
 const UNUSED_SENT: usize = 4;
 
 /// A request that is being written.
@@ -36,11 +36,11 @@ pub(crate) struct SymbolRequest {
     /// `timeseries` fields.
     out: Buffer,
     snappy: SnappyStream,
-    /// The first symbols compressed, and how many bytes they are: they stay with the symbols.
+    /// A cached, compressed prefix of the symbol table, and its uncompressed length.
     first_symbols: (Bytes, usize),
     /// The scrapes in `out`.
     rows: Vec<Row>,
-    /// Of each: its layout, its number of samples and of bytes.
+    /// For each scrape in `out`: its layout ID, number of samples and size in bytes.
     kinds: Vec<(Id, u32, usize)>,
 }
 
@@ -78,7 +78,7 @@ impl SymbolRequest {
         counts
     }
 
-    /// Forgets what was written.
+    /// Discards all series and symbols.
     pub(crate) fn clear(&mut self) {
         self.clear_symbols();
         self.clear_series();
@@ -95,7 +95,7 @@ impl SymbolRequest {
         self.kinds.clear();
     }
 
-    /// Begins the body with all symbols. Those of the requests before were compressed then.
+    /// Starts the body with the symbol table, reusing the part compressed for earlier requests.
     fn append_symbols(&mut self, compressor: &mut Compressor) {
         let fields = self.series.symbols.fields();
         let (compressed, len) = &mut self.first_symbols;
@@ -109,7 +109,7 @@ impl SymbolRequest {
         }
     }
 
-    /// Gives the body and starts anew.
+    /// Returns the compressed body and resets the request for reuse.
     pub(crate) fn finish(
         &mut self,
         compression: Compression,
@@ -159,7 +159,7 @@ fn append(snappy: &mut SnappyStream, fields: &[u8], compressor: &mut Compressor)
     snappy.append(&compressed, fields.len());
 }
 
-/// Compresses an uncompressed request.
+/// Compresses a complete, encoded 2.0 request.
 pub(crate) fn compress_symbols(
     raw: &[u8],
     compression: Compression,

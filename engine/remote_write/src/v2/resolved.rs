@@ -1,4 +1,4 @@
-//! Takes entries of a block and gives their references as symbol numbers of the open request.
+//! Encodes the label references of a block's entries with the open request's symbol numbers.
 
 use super::symbols::Symbols;
 use super::{TAG_HELP, TAG_METADATA, TAG_TYPE, TAG_UNIT};
@@ -7,40 +7,42 @@ use crate::wire::{put_bytes, put_varint};
 use ringscrape_wal::definition::Hole;
 use std::ops::Range;
 
-/// Zero bytes after the last ones, so that short pieces are copied with one store.
+/// Zero padding at the end of a buffer, so that short slices can be copied with one fixed-size
+/// store.
 pub(super) const ROOM: usize = 32;
-/// A text that has no number yet.
+/// Marks a string that has no symbol number yet.
 const UNKNOWN: u32 = u32::MAX;
-/// The metadata of a series that has none.
+/// The metadata index of a series without metadata.
 const NO_METADATA: u32 = u32::MAX;
 
-/// Where an entry ends.
+/// The end offsets of one series in `Resolved::bytes` and `Resolved::holes`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) bytes_end: u32,
     pub(super) holes_end: u32,
-    /// Index of its metadata.
+    /// The index of the series' field in `Resolved::metadata`, or `NO_METADATA`.
     metadata: u32,
 }
 
-/// Some entries of a block.
+/// A range of a block's entries, with labels and metadata encoded as symbol numbers.
 #[derive(Debug)]
 pub(super) struct Resolved {
-    /// Packed references, then `ROOM`; the target's are missing.
+    /// Packed symbol references, excluding the target's labels, followed by `ROOM` bytes of
+    /// padding.
     pub(super) bytes: Vec<u8>,
-    /// Where the target's belong, as in a block.
+    /// The offsets in `bytes` at which the references to the target's labels are inserted.
     pub(super) holes: Vec<Hole>,
     pub(super) entries: Vec<Entry>,
     /// `metadata` fields.
     metadata: Vec<Vec<u8>>,
-    /// Numbers of all its texts, once each.
+    /// The distinct symbol numbers that these entries use.
     numbers: Vec<u32>,
-    /// The request that has marked them last.
+    /// The last request for which these symbols were marked as used.
     request: u32,
 }
 
 impl Resolved {
-    /// Resolves `entries`; `scratch` is memory to use.
+    /// Assigns symbol numbers to the strings of `entries`. `scratch` is a reusable buffer.
     pub(super) fn new(
         references: &References,
         entries: Range<u32>,
@@ -62,7 +64,7 @@ impl Resolved {
         let mut bytes = Vec::new();
         let mut holes = Vec::new();
         let mut metadata = Vec::new();
-        // Where each family's is in `metadata`.
+        // The index in `metadata` of each family's encoded field.
         let mut places = vec![NO_METADATA; references.families().len()];
         let mut resolved = Vec::with_capacity(entries.len());
         for entry in entries {

@@ -1,6 +1,7 @@
-//! Takes a finished 2.0 request and gives its series, a part of it, or the same in version 1.0.
+//! Reads a finished 2.0 request in order to split it or convert it to remote write 1.0.
 //!
-//! This is needed only when a receiver refuses a request. Reading stops at malformed bytes.
+//! This is needed when a receiver refuses a request, and to remove unused symbols. Reading stops at
+//! malformed bytes.
 
 use super::symbols::Symbols;
 use super::{
@@ -18,10 +19,10 @@ use std::ops::Range;
 const TAG_HISTOGRAM_START: u64 = 0x88;
 const TAG_SAMPLE_START: u64 = 0x18;
 
-/// A number that no symbol has got yet.
+/// Marks a symbol that has not been given a new number yet.
 const UNKNOWN: u32 = u32::MAX;
 
-/// An uncompressed request's symbols and series, all fields of each.
+/// Splits an uncompressed request into its `symbols` fields and its `timeseries` fields.
 pub(super) fn sections(raw: &[u8]) -> (&[u8], &[u8]) {
     let mut at = 0;
     while raw.get(at).is_some_and(|tag| *tag == TAG_SYMBOL) {
@@ -34,7 +35,7 @@ pub(super) fn sections(raw: &[u8]) -> (&[u8], &[u8]) {
     raw.split_at(at)
 }
 
-/// The fields of a message: tag, content, and where all of it lies. What follows damage is left.
+/// Iterates over a message's fields as (tag, content, whole field), stopping at malformed bytes.
 struct Fields<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -83,7 +84,7 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// Numbers that are packed, or the single one of a field.
+/// Decodes a packed list of varints, or the single varint of a scalar field.
 fn numbers(mut bytes: &[u8]) -> impl Iterator<Item = u32> {
     std::iter::from_fn(move || {
         let mut at = 0;
@@ -93,7 +94,7 @@ fn numbers(mut bytes: &[u8]) -> impl Iterator<Item = u32> {
     })
 }
 
-/// Reads a request.
+/// Iterates over the series of an uncompressed 2.0 request and resolves their symbols.
 pub(crate) struct Reader<'a> {
     symbols: Vec<&'a str>,
     series: Fields<'a>,
@@ -120,7 +121,7 @@ impl<'a> Reader<'a> {
         (tag == u64::from(TAG_SERIES)).then_some(content)
     }
 
-    /// Appends labels, given as their numbers, in the form of 1.0.
+    /// Resolves packed symbol `references` and appends the labels in the 1.0 encoding.
     fn put_labels(&self, out: &mut Vec<u8>, references: &[u8]) {
         let mut texts = numbers(references).map_while(|number| self.symbols.get(number as usize));
         while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
@@ -128,7 +129,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Appends the labels of a series in the form of 1.0.
+    /// Appends the labels of a series in the 1.0 encoding.
     pub(crate) fn labels(&self, out: &mut Vec<u8>, series: &[u8]) {
         for (tag, content, _) in fields(series) {
             if tag == u64::from(TAG_REFERENCES) {
@@ -138,7 +139,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A request of some series of another one.
+/// Builds a request, with its own symbol table, from some series of another request.
 #[derive(Default)]
 pub(crate) struct Part {
     symbols: Option<Symbols>,
@@ -150,7 +151,7 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Adds a series of `reader`, the same one each time.
+    /// Adds a series from `reader`, renumbering its symbols. Every call must pass the same reader.
     pub(crate) fn put(&mut self, reader: &Reader<'_>, series: &[u8]) {
         let symbols = self.symbols.get_or_insert_with(Symbols::new);
         let known = &mut self.known;
@@ -209,7 +210,7 @@ impl Part {
         put_bytes(&mut self.series, TAG_SERIES, own);
     }
 
-    /// Gives the request; empty if nothing was added.
+    /// Returns the uncompressed request, which is empty if no series was added.
     pub(crate) fn finish(self) -> Vec<u8> {
         let Some(symbols) = &self.symbols else {
             return Vec::new();
@@ -218,7 +219,7 @@ impl Part {
     }
 }
 
-/// The request of these fields without symbols that no series refers to: symbols and series.
+/// Removes the symbols that no series refers to. Returns the new symbols and renumbered series.
 pub(super) fn without_unused(symbols: &[u8], series: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut reader = Reader::of(symbols, series);
     let mut part = Part::default();
@@ -229,7 +230,7 @@ pub(super) fn without_unused(symbols: &[u8], series: &[u8]) -> (Vec<u8>, Vec<u8>
     (fields.unwrap_or_default(), part.series)
 }
 
-/// For each series, whether 1.0 can hold it: it is no histogram with custom buckets.
+/// For each series, whether 1.0 can carry it. Only histograms with custom buckets do not fit.
 pub(crate) fn fit_first_version(raw: &[u8]) -> Vec<bool> {
     let is_custom =
         |(tag, content, _)| tag == u64::from(TAG_HISTOGRAM) && has_custom_buckets(content);
@@ -239,7 +240,7 @@ pub(crate) fn fit_first_version(raw: &[u8]) -> Vec<bool> {
         .collect()
 }
 
-/// The same series in the form of 1.0, which has no metadata and no start timestamps in them.
+/// Converts a 2.0 request to 1.0, dropping the per-series metadata and start timestamps.
 pub(crate) fn as_first_version(raw: &[u8]) -> Vec<u8> {
     let mut reader = Reader::new(raw);
     let mut out = Vec::new();

@@ -1,9 +1,9 @@
-//! Takes a scrape and gives its `timeseries` fields for remote write 2.0.
+//! Encodes a scrape as the `timeseries` fields of a remote write 2.0 request.
 //!
-//! As for 1.0, every sample becomes one `TimeSeries` message: references with those of the target's
-//! own labels inserted at the holes, one sample (or native histogram), exemplars, metadata. The
-//! series of a block are resolved when they come first in a request, and copied for every further
-//! target that has them.
+//! As in 1.0, every sample becomes one `TimeSeries` message: label references (with the target's
+//! inserted at the holes), one sample or native histogram, exemplars and metadata. A block's
+//! strings are resolved to symbol numbers on first use, and the result is copied for every further
+//! target that has the block.
 
 use super::resolved::{ROOM, Resolved};
 use super::symbols::Symbols;
@@ -20,13 +20,13 @@ use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes of a 1.0 message that are not labels, about.
+/// The approximate size of a 1.0 series excluding its labels, used to apply `bytes_max`.
 const SAMPLE_BYTES: usize = 40;
 
-/// Numbers of a target's labels, as far as they were asked for.
+/// The symbol references of a target's labels, resolved on demand.
 #[derive(Debug, Default)]
 struct TargetReferences {
-    /// Packed name and value of each, then `ROOM`.
+    /// The packed name and value references of each label, followed by `ROOM` bytes of padding.
     bytes: Vec<u8>,
     ranges: Vec<Range<u32>>,
 }
@@ -56,7 +56,8 @@ impl TargetReferences {
         }
     }
 
-    /// Where the references of a label are; empty if the target has no such label.
+    /// The range in `bytes` of a label's references, or an empty range if the target lacks the
+    /// label.
     #[inline]
     fn range(&self, label: u16) -> Range<usize> {
         let range = self.ranges.get(usize::from(label));
@@ -64,11 +65,11 @@ impl TargetReferences {
     }
 }
 
-/// Writes scrapes to one request after the other.
+/// Encodes scrapes as 2.0 series, keeping the symbol table from one request to the next.
 #[derive(Debug, Default)]
 pub(super) struct Series {
     pub(super) symbols: Symbols,
-    /// By references, first entry and number of entries.
+    /// Cached resolved entries, keyed by (`References` ID, first entry, number of entries).
     resolved: AHashMap<(Id, u32, u32), Resolved>,
     resolved_cost: usize,
     target: TargetReferences,
@@ -85,13 +86,14 @@ impl Series {
         self.resolved_cost = 0;
     }
 
-    /// Memory of what is resolved, about.
+    /// Approximate memory used by the cached resolved entries.
     pub(super) fn cost(&self) -> usize {
         self.resolved_cost
     }
 
-    /// Writes the samples at `range` (within `0..positions(scrape)`): see `encode::encode`. Where
-    /// `Options::bytes_max` stops it is a matter of the content, not of the symbols there are.
+    /// Writes the samples at `range` (within `0..positions(scrape)`): see `encode::encode`. The
+    /// point at which `Options::bytes_max` stops it depends on the content, not on the symbol
+    /// table.
     pub(super) fn encode(
         &mut self,
         out: &mut Buffer,
@@ -130,7 +132,8 @@ impl Series {
                 continue;
             };
             let key = (references.id, first, len);
-            // First the symbols that all series have: small numbers take fewer bytes.
+            // Number the target's labels first: every series has them, and small varints are
+            // shorter.
             for label in &references.labels {
                 let labels = &scrape.target.labels;
                 self.target.resolve(*label, labels, &mut self.symbols);
@@ -161,7 +164,7 @@ impl Series {
         counts
     }
 
-    /// Takes the entries of `key` out of the table, or resolves them.
+    /// Removes and returns the cached entries for `key`, or resolves them if they are not cached.
     fn resolve(&mut self, references: &References, key: (Id, u32, u32)) -> Resolved {
         if let Some(mut resolved) = self.resolved.remove(&key) {
             resolved.mark(&mut self.symbols);
@@ -173,7 +176,7 @@ impl Series {
         new
     }
 
-    /// Writes some entries.
+    /// Writes the series of `part`.
     fn part(
         &mut self,
         out: &mut Buffer,
@@ -208,7 +211,7 @@ impl Series {
         }
     }
 
-    /// Writes samples that all have the scrape's timestamp and nothing beside a value.
+    /// Writes plain float samples that all have the scrape's timestamp.
     fn plain(
         &self,
         out: &mut Buffer,
@@ -278,7 +281,7 @@ impl Series {
         out.put_part(&resolved.bytes[at..], bytes.end - at);
     }
 
-    /// Writes samples of a scrape with side columns.
+    /// Writes samples that may have their own timestamps, histograms or exemplars.
     fn mixed(
         &mut self,
         out: &mut Buffer,
@@ -320,7 +323,7 @@ impl Series {
                 counts.relabel_dropped += 1;
                 continue;
             }
-            // Zero says that there is none.
+            // Zero means that there is no start timestamp.
             let start_ms = start.map_or(0, |side| side.timestamp_ms);
             tail.clear();
             match histogram {
@@ -347,17 +350,17 @@ impl Series {
     }
 }
 
-/// Entries that come next.
+/// A range of entries to be written, with the scrape they belong to.
 struct Part<'a> {
     scrape: &'a Scrape,
     options: Options,
     /// Indices into the `Resolved`.
     entries: Range<u32>,
-    /// The position of the first in the scrape.
+    /// The position in the scrape of the first entry.
     position: u32,
 }
 
-/// The head of a series that is not short.
+/// Writes the tags and lengths that start a series of 128 bytes or more.
 #[cold]
 fn put_head(out: &mut Buffer, body_len: usize, labels_len: usize) {
     let mut head = vec![TAG_SERIES];
@@ -382,7 +385,7 @@ fn put_sample(out: &mut Vec<u8>, bits: u64, timestamp_ms: i64, start_ms: i64) {
     }
 }
 
-/// The message of 1.0, and the start timestamp: field 17.
+/// Appends a histogram encoded as in 1.0, plus its start timestamp (field 17) if it has one.
 fn put_histogram(out: &mut Vec<u8>, bytes: &[u8], timestamp_ms: i64, start_ms: i64) {
     let mut len = bytes.len() + 1 + varint_len(timestamp_ms as u64);
     if start_ms != 0 {

@@ -1,6 +1,6 @@
-//! Takes texts and gives their numbers in the symbol table of a remote write 2.0 request.
+//! The symbol table of a remote write 2.0 request: interns strings and numbers them.
 //!
-//! The table may be kept for the next request. It counts how much of it each request uses.
+//! The table can be kept for the next request, and tracks how much of it each request uses.
 
 use super::TAG_SYMBOL;
 use crate::wire::{put_bytes, varint_len};
@@ -9,26 +9,26 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Debug, Clone, Copy)]
 struct Symbol {
-    /// Where its text lies in `fields`.
+    /// The start of the symbol's string in `fields`.
     start: u32,
     end: u32,
-    /// The request that used it last.
+    /// The last request that used the symbol.
     request: u32,
 }
 
-/// Symbols by number; number 0 is the empty one.
+/// A symbol table. Symbol 0 is always the empty string.
 #[derive(Debug)]
 pub(super) struct Symbols {
     /// `symbols` fields in the order of their numbers.
     fields: Vec<u8>,
     symbols: Vec<Symbol>,
-    /// Numbers by hash of the text.
+    /// Symbol numbers by the hash of their string.
     numbers: AHashMap<u64, u32>,
-    /// Numbers of texts whose hash another one has.
+    /// Symbol numbers of strings whose hash collides with another symbol's.
     others: AHashMap<Box<str>, u32>,
-    /// The present request.
+    /// A counter that identifies the current request.
     request: u32,
-    /// Of `fields`, what the present request has used.
+    /// How many bytes of `fields` the current request uses.
     used_len: usize,
 }
 
@@ -70,7 +70,7 @@ impl Symbols {
         self.mark(0);
     }
 
-    /// The present request.
+    /// The counter that identifies the current request.
     pub(super) fn request(&self) -> u32 {
         self.request
     }
@@ -80,17 +80,17 @@ impl Symbols {
         &self.fields
     }
 
-    /// Of `fields`, what the present request needs.
+    /// How many bytes of `fields` the current request uses.
     pub(super) fn used_len(&self) -> usize {
         self.used_len
     }
 
-    /// The number of a text, which the present request uses.
+    /// Interns `text`, marks it as used by the current request and returns its symbol number.
     pub(super) fn number(&mut self, text: &str) -> u32 {
         self.hashed(xxh3_64(text.as_bytes()), text)
     }
 
-    /// `number` for a text whose hash is known.
+    /// Like `number`, with a precomputed hash.
     pub(super) fn hashed(&mut self, hash: u64, text: &str) -> u32 {
         if let Some(number) = self.numbers.get(&hash).copied() {
             let known = self.symbols[number as usize];
@@ -111,7 +111,7 @@ impl Symbols {
         number
     }
 
-    /// The present request uses this symbol.
+    /// Marks a symbol as used by the current request.
     #[inline]
     pub(super) fn mark(&mut self, number: u32) {
         let symbol = &mut self.symbols[number as usize];

@@ -1,8 +1,8 @@
-//! Takes numbers of a few bits and packs them into bytes, the first in the lowest bits.
+//! A bit writer that packs values into bytes, least significant bit first.
 //!
-//! zstd's entropy coders read such a stream backwards, from a last bit that is set.
+//! zstd's entropy decoders read such a stream backwards, starting from a final marker bit.
 
-/// A stream that is written into `out` from `at` on.
+/// A bit stream being written to `out` at offset `at`.
 pub(super) struct Bits<'a> {
     out: &'a mut [u8],
     at: usize,
@@ -11,7 +11,7 @@ pub(super) struct Bits<'a> {
     len: u32,
 }
 
-/// Bytes that may be written behind the end of a stream.
+/// How many bytes a flush may overwrite after the end of the stream.
 pub(super) const ROOM: usize = 8;
 
 impl<'a> Bits<'a> {
@@ -24,14 +24,14 @@ impl<'a> Bits<'a> {
         }
     }
 
-    /// Appends `value`, which has no bits beyond `len`. Between two flushes at most 56 bits.
+    /// Appends `value`, which must fit in `len` bits. At most 56 bits may be put between flushes.
     #[inline(always)]
     pub(super) fn put(&mut self, value: u64, len: u32) {
         self.word |= value << self.len;
         self.len += len;
     }
 
-    /// Writes the whole bytes.
+    /// Writes the complete bytes of the accumulator to `out`.
     #[inline(always)]
     pub(super) fn flush(&mut self) {
         self.out[self.at..self.at + 8].copy_from_slice(&self.word.to_le_bytes());
@@ -41,14 +41,15 @@ impl<'a> Bits<'a> {
         self.len %= 8;
     }
 
-    /// Ends a stream that is read forwards: fills its last byte with zeros. Gives where it ends.
+    /// Ends a stream that is read forwards by padding its last byte with zeros. Returns the end
+    /// offset.
     pub(super) fn end(mut self) -> usize {
         self.len = self.len.next_multiple_of(8);
         self.flush();
         self.at
     }
 
-    /// Ends a stream that is read backwards, with the bit that marks its end. Gives where it ends.
+    /// Ends a stream that is read backwards by appending the marker bit. Returns the end offset.
     pub(super) fn end_marked(mut self) -> usize {
         self.put(1, 1);
         self.end()

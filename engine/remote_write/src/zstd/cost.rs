@@ -1,14 +1,14 @@
-//! Takes symbol counts and gives the bits that an entropy code needs for them.
+//! Estimates the number of bits that entropy coding needs for given symbol counts.
 
-/// Costs are in bits, times two to this power.
+/// Costs are fixed-point numbers of bits with this many fractional bits.
 pub(super) const SHIFT: u32 = 8;
 
-/// Logarithms of 1 to 2 in steps of 1/256, to base 2 and times two to the power of `SHIFT`.
+/// A table of `log2(1 + i / 256)` in fixed point, with `SHIFT` fractional bits.
 static LOGS: [u32; 256] = {
     let mut logs = [0; 256];
     let mut step = 0;
     while step < 256 {
-        // A number's square has twice its logarithm: whether that passes 1 is the next bit.
+        // Squaring doubles the logarithm, so the next bit is set if the square reaches 2.
         let mut number: u64 = (256 + step as u64) << 24;
         let mut bit = 1 << SHIFT;
         while bit > 1 {
@@ -24,7 +24,7 @@ static LOGS: [u32; 256] = {
     logs
 };
 
-/// The logarithm of `number` to base 2, times two to the power of `SHIFT`; `None` for 0.
+/// `log2(number)` in fixed point with `SHIFT` fractional bits, or `None` for 0.
 #[inline]
 pub(super) fn log2(number: u32) -> Option<u32> {
     let whole = number.checked_ilog2()?;
@@ -32,7 +32,8 @@ pub(super) fn log2(number: u32) -> Option<u32> {
     Some((whole << SHIFT) + LOGS[rest])
 }
 
-/// The Shannon entropy of the counts, times their sum.
+/// The ideal coded size of the counted symbols in fixed-point bits: their entropy times their
+/// number.
 pub(super) fn entropy(counts: &[u32]) -> u64 {
     let total: u32 = counts.iter().sum();
     let log_total = log2(total).unwrap_or(0);
@@ -43,8 +44,8 @@ pub(super) fn entropy(counts: &[u32]) -> u64 {
     counts.iter().filter_map(cost).sum()
 }
 
-/// What symbols that occur as in `counts` take with the best code for those of `known`, which has
-/// all of them.
+/// The cost of coding the symbols in `counts` with the ideal code for the distribution `known`,
+/// which must include all of them.
 pub(super) fn of(counts: &[u32], known: &[u32]) -> u64 {
     let log_total = log2(known.iter().sum()).unwrap_or(0);
     let cost = |(count, known): (&u32, &u32)| {

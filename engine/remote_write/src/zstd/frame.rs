@@ -1,4 +1,4 @@
-//! Takes blocks of literals and sequences and gives one zstd frame.
+//! Assembles a zstd frame from blocks of literals and sequences.
 //!
 //! Source: RFC 8878, section 3.1.1.
 
@@ -6,43 +6,43 @@ use super::literals::{HEAD_LEN_MAX, Kind, KnownCode, LiteralsCoder};
 use super::search::decompress;
 use super::sequences::{Fixed, Sequence, SequencesCoder};
 
-/// Source bytes of one block, at most.
+/// The maximum uncompressed size of a zstd block.
 pub(crate) const BLOCK_LEN_MAX: usize = 128 << 10;
-/// The magic number, and a descriptor: a content size of four bytes, a window as large.
+/// The magic number and a frame header descriptor: single segment, four-byte content size.
 const START: [u8; 5] = [0x28, 0xb5, 0x2f, 0xfd, 2 << 6 | 1 << 5];
 const BLOCK_HEAD_LEN: usize = 3;
 const BLOCK_RAW: usize = 0;
 const BLOCK_CODED: usize = 2;
 
-/// What the literals of a block are coded with.
+/// Selects the Huffman table for a block's literals.
 #[derive(Clone, Copy)]
 enum Code<'a> {
-    /// The adaptive code of this kind of literals.
+    /// The adaptive table for this kind of literals.
     Kind(Kind),
     Known(&'a KnownCode),
 }
 
-/// Writes frames, one after the other, and keeps the codes of one for the next.
+/// Writes successive zstd frames, keeping the entropy tables from one frame to the next.
 #[derive(Debug, Default)]
 pub(super) struct FrameCoder {
     literals: LiteralsCoder,
     sequences: SequencesCoder,
     /// The frame, followed by spare room.
     out: Vec<u8>,
-    /// Where what is written ends; 0: nothing is.
+    /// The number of bytes written to `out`, or 0 if no frame is open.
     at: usize,
-    /// Where the last block begins.
+    /// The offset of the most recent block's header.
     last: usize,
 }
 
 impl FrameCoder {
-    /// Forgets the open frame.
+    /// Discards the open frame.
     pub(super) fn clear(&mut self) {
         self.at = 0;
     }
 
-    /// Writes a block that makes `len` source bytes, 1 to `BLOCK_LEN_MAX`: the sequences, each with
-    /// its share of the literals, then the rest of these. `before`: source bytes of the frame so
+    /// Writes a block of `len` uncompressed bytes (1 to `BLOCK_LEN_MAX`). Literals that the
+    /// sequences do not consume go at the block's end. `before` is the frame's uncompressed size so
     /// far.
     pub(super) fn block(
         &mut self,
@@ -62,8 +62,8 @@ impl FrameCoder {
             self.end(BLOCK_CODED, end);
             return;
         }
-        // A block must not become larger: then it is written as it is. It is short, so this is
-        // rare.
+        // Compression did not shrink the block, so store it raw. That needs the frame decoded, but
+        // happens only rarely, for short blocks.
         self.literals.start();
         self.sequences.undo(latest);
         let mut source = self.content(before);
@@ -72,10 +72,11 @@ impl FrameCoder {
         self.raw(&source[before..]);
     }
 
-    /// Writes literals, and sequences if they are not fixed, at `start`; gives their end.
+    /// Writes the literals section at `start`, then the sequences section unless it is precoded.
+    /// Returns the end offset.
     ///
-    /// That is mostly shifts by all kinds of numbers, for which newer processors have instructions:
-    /// a quarter less time.
+    /// The work is mostly variable shifts, so using BMI2 where available saves a quarter of the
+    /// time.
     fn sections(
         &mut self,
         code: Code<'_>,
@@ -122,8 +123,8 @@ impl FrameCoder {
         }
     }
 
-    /// Writes one of the blocks whose sequences are `fixed`; together with the literals they are
-    /// shorter than the source.
+    /// Writes block number `block` with precoded sequences from `fixed`. The caller guarantees that
+    /// the result is smaller than the uncompressed block.
     pub(super) fn fixed_block(&mut self, fixed: &Fixed, block: usize, literals: &[u8]) {
         let start = self.begin(2 * literals.len() + fixed.len(block) + HEAD_LEN_MAX);
         let code = match fixed.literals() {
@@ -135,12 +136,12 @@ impl FrameCoder {
         self.end(BLOCK_CODED, end);
     }
 
-    /// Whether a fixed block's matches may have this distance now.
+    /// Whether `distance` is the most recent match offset, so that a precoded block can repeat it.
     pub(super) fn is_at(&self, distance: usize) -> bool {
         self.at > 0 && self.sequences.is_at(distance)
     }
 
-    /// Ends the frame, which makes `len` source bytes, and gives it.
+    /// Ends the frame, whose uncompressed size is `len`, and returns it.
     pub(super) fn finish(&mut self, len: usize) -> &[u8] {
         if self.at == 0 {
             self.raw(&[]);
@@ -151,7 +152,7 @@ impl FrameCoder {
         &self.out[..end]
     }
 
-    /// The source bytes so far.
+    /// Decompresses the frame written so far, whose uncompressed size is `len`.
     fn content(&self, len: usize) -> Vec<u8> {
         if len == 0 {
             return Vec::new();
@@ -169,7 +170,7 @@ impl FrameCoder {
         self.end(BLOCK_RAW, end);
     }
 
-    /// Makes room for a block of at most `len` bytes; gives where they begin.
+    /// Reserves space for a block of at most `len` bytes. Returns the offset of its content.
     fn begin(&mut self, len: usize) -> usize {
         let room = self.at + START.len() + 4 + BLOCK_HEAD_LEN + len;
         if self.out.len() < room {
@@ -184,7 +185,7 @@ impl FrameCoder {
         self.at + BLOCK_HEAD_LEN
     }
 
-    /// Ends a block whose bytes end at `end`.
+    /// Writes the header of the block whose content ends at `end`.
     fn end(&mut self, kind: usize, end: usize) {
         let head = kind << 1 | (end - self.at - BLOCK_HEAD_LEN) << 3;
         let head = &head.to_le_bytes()[..BLOCK_HEAD_LEN];

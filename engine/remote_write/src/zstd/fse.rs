@@ -1,41 +1,41 @@
-//! Takes symbol counts and gives a finite state entropy code and its description.
+//! Builds finite state entropy (FSE) tables from symbol counts, and encodes symbols with them.
 //!
 //! Source: RFC 8878, section 4.1; J. Duda, "Asymmetric numeral systems".
 
 use super::bits::Bits;
 use super::cost;
 
-/// Symbols of the largest alphabet, the codes of match lengths, rounded up.
+/// The size of the largest alphabet (match length codes), rounded up to a power of two.
 pub(super) const SYMBOLS_MAX: usize = 64;
 /// How often each symbol occurs.
 pub(super) type Counts = [u32; SYMBOLS_MAX];
-/// The least accuracy that can be described.
+/// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
 
-/// What a symbol does to the state.
+/// The state transition for encoding one symbol.
 #[derive(Debug, Clone, Copy, Default)]
 struct Change {
-    /// Added to the state, it has in its upper half the number of bits to write.
+    /// Adding this to the state gives the number of bits to write, in the upper 16 bits.
     bits: u32,
-    /// Added to the rest of the state, it is the place of the next one.
+    /// Adding this to the state's unwritten bits gives the index of the next state in `states`.
     place: i32,
 }
 
-/// A code. A state is a number of `log + 1` bits, the highest of them set.
+/// An FSE encoding table. A state is a number of `log + 1` bits whose highest bit is set.
 #[derive(Debug, Clone)]
 pub(super) struct Fse {
     log: u32,
     changes: [Change; SYMBOLS_MAX],
-    /// By symbol, as many as its share.
+    /// The next states, grouped by symbol. Each symbol has as many as its entry in `shares`.
     states: Vec<u16>,
-    /// By symbol: in how many of the states it is read; 0: it has no code.
+    /// Each symbol's normalised count, which is its number of states. 0 means it cannot be encoded.
     shares: [u16; SYMBOLS_MAX],
     description: Vec<u8>,
 }
 
 impl Fse {
-    /// For symbols that occur so often, with at most `log_max` bits of state. A single symbol takes
-    /// no bits at all, and its description is itself.
+    /// Builds a table for `counts` with an accuracy log of at most `log_max`. If only one symbol
+    /// occurs, the table uses RLE mode: the symbol takes no bits and is its own description.
     pub(super) fn new(counts: &Counts, log_max: u32) -> Self {
         let present = counts.iter().filter(|count| **count > 0).count();
         let mut shares = [0; SYMBOLS_MAX];
@@ -45,7 +45,7 @@ impl Fse {
             return Self::of_shares(shares, 0, vec![symbol as u8]);
         }
         let total: u32 = counts.iter().sum();
-        // Twice as many states as symbols, or what is rare costs too much.
+        // Use at least twice as many states as symbols, or rare symbols would cost too much.
         let log = (total.ilog2() + 1).max(present.ilog2() + 2);
         let log = log.clamp(LOG_MIN, log_max);
         divide(counts, 1 << log, &mut shares);
@@ -64,7 +64,7 @@ impl Fse {
             .enumerate()
             .filter(|(_, share)| *share > 0)
         {
-            // Of the state so many bits remain that it is from `share` to below twice that.
+            // Encoding writes low bits of the state until the rest is in `share..2 * share`.
             let bits_max = log - u32::from(share).ilog2();
             changes[symbol] = Change {
                 bits: (bits_max << 16).wrapping_sub(u32::from(share) << bits_max),
@@ -96,18 +96,18 @@ impl Fse {
         &self.description
     }
 
-    /// How a block tells that `description` follows. Source: RFC 8878, section 3.1.1.3.2.1.
+    /// The table's compression mode: 1 (RLE) or 2 (FSE). Source: RFC 8878, section 3.1.1.3.2.1.
     pub(super) fn mode(&self) -> u8 {
         if self.is_single() { 1 } else { 2 }
     }
 
-    /// Whether all symbols are the same one.
+    /// Whether the table encodes only one symbol (RLE mode).
     pub(super) fn is_single(&self) -> bool {
         self.log == 0
     }
 
-    /// Bits, as a multiple of 2^-`cost::SHIFT`, that symbols take which occur so often; `None`: one
-    /// of them has no code.
+    /// The cost of encoding `counts` with this table, in bits with `cost::SHIFT` fractional bits.
+    /// Returns `None` if the table lacks one of the symbols.
     pub(super) fn cost(&self, counts: &Counts) -> Option<u64> {
         let mut cost = 0;
         for (count, share) in counts.iter().zip(&self.shares) {
@@ -119,7 +119,8 @@ impl Fse {
         Some(cost)
     }
 
-    /// A state in which `symbol` is read, the last one.
+    /// The encoder's initial state. Encoding runs backwards, so `symbol` is the stream's last
+    /// symbol.
     #[inline]
     pub(super) fn first(&self, symbol: u8) -> u32 {
         let symbol = usize::from(symbol) % SYMBOLS_MAX;
@@ -127,7 +128,7 @@ impl Fse {
         u32::from(self.states[place as usize])
     }
 
-    /// Writes what is read between the next symbol and `symbol`; gives the state for this.
+    /// Encodes `symbol`: writes the low bits of `state` and returns the new state.
     #[inline(always)]
     pub(super) fn next(&self, state: u32, symbol: u8, bits: &mut Bits<'_>) -> u32 {
         let change = self.changes[usize::from(symbol) % SYMBOLS_MAX];
@@ -137,13 +138,14 @@ impl Fse {
         u32::from(self.states[place as usize])
     }
 
-    /// Writes the state that is read first.
+    /// Writes the final state, which the decoder reads first.
     pub(super) fn end(&self, state: u32, bits: &mut Bits<'_>) {
         bits.put(u64::from(state) - (1 << self.log), self.log);
     }
 }
 
-/// Divides `size` states, at least one for each symbol that occurs.
+/// Normalises `counts` into `shares` that sum to `size`, with at least 1 for each symbol that
+/// occurs.
 fn divide(counts: &Counts, size: u32, shares: &mut [u16; SYMBOLS_MAX]) {
     let total: u64 = counts.iter().map(|count| u64::from(*count)).sum();
     let mut left = size as i32;
@@ -163,7 +165,7 @@ fn divide(counts: &Counts, size: u32, shares: &mut [u16; SYMBOLS_MAX]) {
     }
 }
 
-/// Source: RFC 8878, section 4.1.1.
+/// Encodes the FSE table description. Source: RFC 8878, section 4.1.1.
 fn describe(shares: &[u16; SYMBOLS_MAX], log: u32) -> Vec<u8> {
     let mut out = vec![0; 2 * SYMBOLS_MAX + super::bits::ROOM];
     let mut bits = Bits::new(&mut out, 0);
@@ -173,7 +175,7 @@ fn describe(shares: &[u16; SYMBOLS_MAX], log: u32) -> Vec<u8> {
     while left > 0 {
         let share = u32::from(shares[symbol]);
         symbol += 1;
-        // A number from 0 to `left + 1`; the lowest ones take a bit less.
+        // The value is in `0..=left + 1`, and the smallest values take one bit fewer.
         let number = share + 1;
         let len = (left + 1).ilog2() + 1;
         let short = (1 << len) - 1 - (left + 1);
@@ -187,7 +189,7 @@ fn describe(shares: &[u16; SYMBOLS_MAX], log: u32) -> Vec<u8> {
         bits.flush();
         left -= share;
         if share == 0 {
-            // How many more have none, in steps of at most three.
+            // Write how many further symbols have a zero share, as 2-bit repeat counts.
             let mut more = shares[symbol..]
                 .iter()
                 .take_while(|share| **share == 0)

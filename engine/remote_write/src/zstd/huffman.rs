@@ -1,4 +1,4 @@
-//! Takes byte counts and gives a Huffman code and its description.
+//! Builds Huffman tables from byte counts, and encodes literals with them.
 //!
 //! Source: RFC 8878, section 4.2; D. Huffman, "A Method for the Construction of Minimum-Redundancy
 //! Codes".
@@ -11,24 +11,24 @@ use super::fse::{self, Fse};
 pub(super) type Counts = [u32; 256];
 /// Longest code, in bits.
 const LEN_MAX: u32 = 11;
-/// Bits of state of the weights' code.
+/// The maximum accuracy log of the FSE table that compresses the Huffman weights.
 const WEIGHTS_LOG_MAX: u32 = 6;
-/// More weights than that cannot be written plainly.
+/// The maximum number of weights that can be stored directly, without FSE compression.
 const PLAIN_MAX: usize = 128;
-/// In an entry, the length is above the code.
+/// The bit position of the code length in a table entry. The code is in the bits below it.
 const LEN_SHIFT: u32 = 16;
 
 /// A Huffman code for bytes.
 #[derive(Debug, Clone)]
 pub(super) struct Huffman {
-    /// By byte: its code and its length; 0: it has none.
+    /// Each byte's code and code length (see `LEN_SHIFT`), or 0 if the byte has no code.
     entries: [u32; 256],
     description: Vec<u8>,
 }
 
 impl Huffman {
-    /// For bytes that occur so often; `None` if there are fewer than two, or if their code cannot
-    /// be described, which is so only where it would save nothing.
+    /// Builds a table for `counts`. Returns `None` if fewer than two distinct bytes occur, or if
+    /// the table cannot be serialised, which happens only when it would save nothing.
     pub(super) fn new(counts: &Counts) -> Option<Self> {
         let lens = lens(counts)?;
         let longest = *lens.iter().max()?;
@@ -36,7 +36,7 @@ impl Huffman {
         let weight = |len: &u8| if *len == 0 { 0 } else { longest + 1 - len };
         let weights: Vec<u8> = lens[..last].iter().map(weight).collect();
         let description = describe(&weights)?;
-        // Codes of one length follow each other, behind the halves of the longer ones.
+        // Assign canonical codes: compute the first code of each length, longest codes first.
         let mut next = [0_u32; LEN_MAX as usize + 2];
         for len in &lens {
             next[usize::from(*len)] += 1;
@@ -61,8 +61,8 @@ impl Huffman {
         &self.description
     }
 
-    /// Bits, times two to the power of `cost::SHIFT`, that bytes take which occur so often; `None`:
-    /// one of them has no code.
+    /// The cost of encoding `counts` with this table, in bits with `cost::SHIFT` fractional bits.
+    /// Returns `None` if one of the bytes has no code.
     pub(super) fn cost(&self, counts: &Counts) -> Option<u64> {
         let mut cost = 0;
         for (count, entry) in counts.iter().zip(&self.entries) {
@@ -74,8 +74,8 @@ impl Huffman {
         Some(cost << cost::SHIFT)
     }
 
-    /// Writes `bytes` as one stream at `at`; gives its end, or `None` if one has no code. There is
-    /// room for `bytes.len() * 11 / 8 + ROOM`.
+    /// Encodes `bytes` as one stream at `at`. Returns its end, or `None` if a byte has no code.
+    /// `out` must have room for `bytes.len() * 11 / 8 + ROOM` bytes.
     #[inline(always)]
     pub(super) fn stream(&self, bytes: &[u8], out: &mut [u8], at: usize) -> Option<usize> {
         let mut bits = Bits::new(out, at);
@@ -85,7 +85,7 @@ impl Huffman {
         for part in parts.iter().rev() {
             let [e, d, c, b, a] = part.map(|byte| self.entries[usize::from(byte)]);
             least = least.min(a).min(b).min(c).min(d).min(e);
-            // Joined in pairs, so that not each has to wait for the one before.
+            // Join the codes in pairs to shorten the dependency chain.
             let (pair, pair_len) = join(a, b);
             let (other, other_len) = join(c, d);
             bits.put(pair | other << pair_len, pair_len + other_len);
@@ -102,7 +102,7 @@ impl Huffman {
     }
 }
 
-/// Two codes as one, the first in the lowest bits, and its length.
+/// Concatenates the codes of two table entries, the first in the low bits. Returns bits and length.
 #[inline(always)]
 fn join(first: u32, second: u32) -> (u64, u32) {
     let first_len = first >> LEN_SHIFT;
@@ -110,9 +110,10 @@ fn join(first: u32, second: u32) -> (u64, u32) {
     (codes, first_len + (second >> LEN_SHIFT))
 }
 
-/// The length of each byte's code, 0 for those that do not occur; `None` for fewer than two.
+/// Each byte's code length, or 0 if it does not occur. `None` if fewer than two distinct bytes
+/// occur.
 fn lens(counts: &Counts) -> Option<[u8; 256]> {
-    // The byte below its count, in the order of the counts.
+    // Each leaf is `count << 8 | byte`, so that sorting orders the leaves by count.
     let mut leaves = [0_u32; 256];
     let mut len = 0;
     for (byte, count) in (0..).zip(counts) {
@@ -133,18 +134,18 @@ fn lens(counts: &Counts) -> Option<[u8; 256]> {
             }
             return Some(lens);
         }
-        // Rare bytes become less rare, in the same order, until the tree is flat enough.
+        // The tree is too deep. Halve the counts, which keeps their order, and try again.
         for leaf in &mut *leaves {
             *leaf = (*leaf >> 8).div_ceil(2) << 8 | (*leaf & 0xff);
         }
     }
 }
 
-/// The depths of leaves, two or more in the order of their counts, in the tree of least cost: the
-/// first one is the deepest.
+/// Computes each leaf's depth in the Huffman tree. There must be at least two leaves, sorted by
+/// count, so the first is the deepest.
 fn depths(leaves: &[u32]) -> [u8; 256] {
     let len = leaves.len();
-    // What joins two nodes, leaves or such: made in the order of their counts, too.
+    // The counts of the internal nodes, which are also created in ascending order.
     let mut joined = [u32::MAX; 257];
     let mut parents = [0_u8; 512];
     let (mut leaf, mut next) = (0, 0);
@@ -175,7 +176,7 @@ fn depths(leaves: &[u32]) -> [u8; 256] {
     own
 }
 
-/// The description of a code by the weights of all bytes but the last.
+/// Encodes the Huffman tree description, given the weights of all bytes but the last.
 fn describe(weights: &[u8]) -> Option<Vec<u8>> {
     let coded = describe_coded(weights).filter(|coded| coded.len() <= PLAIN_MAX);
     if weights.len() > PLAIN_MAX {
@@ -194,7 +195,7 @@ fn describe(weights: &[u8]) -> Option<Vec<u8>> {
     )
 }
 
-/// Weights in two finite state streams that take turns.
+/// Compresses the weights with FSE, using two interleaved states.
 fn describe_coded(weights: &[u8]) -> Option<Vec<u8>> {
     let mut counts: fse::Counts = [0; fse::SYMBOLS_MAX];
     for weight in weights {

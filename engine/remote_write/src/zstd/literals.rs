@@ -1,4 +1,4 @@
-//! Takes the literals of a zstd block and gives its literals section.
+//! Writes the literals section of a zstd block, choosing and reusing Huffman tables.
 //!
 //! Source: RFC 8878, section 3.1.1.3.1.
 
@@ -11,24 +11,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 const FORM_RAW: u64 = 0;
 const FORM_DESCRIBED: u64 = 2;
 const FORM_AS_BEFORE: u64 = 3;
-/// Fewer literals are written raw.
+/// Sections with fewer literals than this are stored raw.
 const LEN_MIN: usize = 32;
-/// From so many on they are coded as four streams, which are decoded side by side.
+/// Sections with at least this many literals use four streams, which can be decoded in parallel.
 const STREAMS_LEN_MIN: usize = 256;
-/// Length and number of the pieces that are sampled to check the current code.
+/// The length and number of the chunks sampled to check whether the Huffman table still fits.
 const LOOK_LEN: usize = 64;
 const LOOKS: usize = 32;
-/// The most blocks that skip sampling after the code has proved good.
+/// The maximum number of blocks that skip sampling after the table has proved good.
 const TRUST_MAX: usize = 15;
-/// The weight of a sample, and the share (one in so many) that it loses with each later one.
+/// The weight of a new sample in the byte counts. Older counts decay by `1 / SEEN_PARTS` per
+/// sample.
 const SEEN_UNIT: u32 = 8;
 const SEEN_PARTS: u32 = 8;
-/// A code must save so many bytes to be worth the time that making it takes.
+/// A new Huffman table must save at least this many bytes to be worth building.
 const MAKING_BYTES: u64 = 64;
-/// Room for a header, a description, a jump table, and what is written behind a stream.
+/// Space for a section header, a Huffman tree description, a jump table and the bit writer's slack.
 pub(super) const HEAD_LEN_MAX: usize = 256;
 
-/// What literals are. Each kind has a code of its own.
+/// The kind of data in a block's literals. Each kind has its own adaptive Huffman table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Mostly label text.
@@ -37,21 +38,21 @@ pub(super) enum Kind {
     Values,
 }
 
-/// A code of literals that are always much the same, made of the first that it is used for.
+/// A cached Huffman table for literals that hardly change between uses. Built on first use.
 #[derive(Debug, Default)]
 pub(super) struct KnownCode(Mutex<Option<Arc<CachedTable>>>);
 
 #[derive(Debug)]
 struct CachedTable {
-    /// Unique in this process.
+    /// An ID that is unique in this process.
     id: u64,
-    /// `None`: there is nothing to save.
+    /// `None` if Huffman coding would save nothing.
     huffman: Option<Huffman>,
-    /// Bytes of literals, and what they became.
+    /// The raw and compressed sizes of the literals from which the table was built.
     made_of: (usize, usize),
 }
 
-/// Another code is made when literals take this many percent of what they did at first.
+/// The table is rebuilt once the compression ratio exceeds this percentage of its initial value.
 const WORSE_PERCENT: usize = 106;
 
 impl KnownCode {
@@ -62,7 +63,8 @@ impl KnownCode {
             .clone()
     }
 
-    /// Forgets the code if `literals` bytes have become so many that another one is better.
+    /// Drops the cached table if compressing `literals` bytes to `coded` is much worse than at
+    /// first.
     fn check(&self, known: &CachedTable, literals: usize, coded: usize) {
         let (len, became) = known.made_of;
         if coded * len * 100 > became * literals * WORSE_PERCENT {
@@ -74,7 +76,7 @@ impl KnownCode {
 impl CachedTable {
     fn new(literals: &[u8]) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
-        // Any byte may occur later.
+        // Give every byte a code, because any byte may occur later.
         let counts = counts([literals]);
         let huffman = Huffman::new(&counts.map(|count| count.max(1)));
         let became = huffman.as_ref().map_or(0, |huffman| {
@@ -89,24 +91,24 @@ impl CachedTable {
     }
 }
 
-/// Whose code it is.
+/// Identifies a Huffman table: the adaptive one of a `Kind`, or a cached one by its ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Kind(Kind),
     Known(u64),
 }
 
-/// How the literals of a kind are written at the moment.
+/// The adaptive Huffman table for one kind of literals, and the statistics for replacing it.
 #[derive(Debug)]
 struct Current {
     huffman: Option<Huffman>,
-    /// The latest ones were written as they are: they did not pay for a description.
+    /// Whether the latest literals were stored raw because Huffman coding did not save space.
     is_raw: bool,
     /// Byte counts of the samples, weighted towards the recent ones.
     seen: Counts,
-    /// Looks, one after the other, that found nothing better.
+    /// The number of consecutive samples that found no better table.
     looks: usize,
-    /// Literals that are written without another look.
+    /// How many more literal bytes may be written before sampling again.
     trusted: usize,
 }
 
@@ -123,8 +125,8 @@ impl Default for Current {
 }
 
 impl Current {
-    /// Whether another code would hardly be better, as far as can be told from the counts of one
-    /// piece in `step`.
+    /// Whether the current table is nearly as good as a new one, judging by `counts`, a sample of
+    /// one chunk in `step`.
     fn is_good(&self, counts: &Counts, step: usize, is_described: bool) -> bool {
         let Some(huffman) = &self.huffman else {
             return false;
@@ -134,9 +136,8 @@ impl Current {
         known.is_some_and(|known| known <= self.enough(counts, step))
     }
 
-    /// Takes a code of their own for literals that were counted in one piece in `step`, where any
-    /// byte may occur elsewhere and later; or one that is good for those before, too, if it is
-    /// enough for these.
+    /// Builds a new table in which every byte has a code. Uses the long-term counts if they suit
+    /// the sample `counts` (one chunk in `step`) well enough, and otherwise the sample alone.
     fn renew(&mut self, counts: &Counts, step: usize) {
         let with_rare = |seen: &Counts| seen.map(|seen| seen.max(SEEN_UNIT / 2));
         let enough = self.enough(counts, step);
@@ -147,7 +148,7 @@ impl Current {
         self.huffman = Huffman::new(&seen);
     }
 
-    /// The cost up to which making a new code is not worth its time.
+    /// The highest cost of the current table at which building a new one is not worthwhile.
     fn enough(&self, counts: &Counts, step: usize) -> u64 {
         let own = cost::entropy(counts) * step as u64 + self.description();
         own + (own / 20).max((MAKING_BYTES * 8) << cost::SHIFT)
@@ -158,14 +159,15 @@ impl Current {
         (description.map_or(0, <[u8]>::len) as u64 * 8) << cost::SHIFT
     }
 
-    /// Takes note of what a look has seen.
+    /// Adds a sample to the decaying byte counts.
     fn see(&mut self, counts: &Counts) {
         for (seen, count) in self.seen.iter_mut().zip(counts) {
             *seen = *seen - *seen / SEEN_PARTS + count * SEEN_UNIT;
         }
     }
 
-    /// Takes note of how `len` literals were written after a look, and whether that is new.
+    /// Updates the sampling backoff after writing `len` literals. `is_new` means the coding
+    /// changed.
     fn written(&mut self, len: usize, is_raw: bool, is_new: bool) {
         self.looks = if is_new { 0 } else { self.looks + 1 };
         self.trusted = len * self.looks.min(TRUST_MAX);
@@ -173,23 +175,23 @@ impl Current {
     }
 }
 
-/// Writes literals sections, one after the other.
+/// Writes the literals sections of successive blocks.
 #[derive(Debug, Default)]
 pub(super) struct LiteralsCoder {
     /// Indexed by `Kind`.
     codes: [Current; 2],
-    /// Whose code the open frame has described last.
+    /// The Huffman table most recently written to the open frame, which later blocks can reuse.
     described: Option<Owner>,
 }
 
 impl LiteralsCoder {
-    /// Forgets what the frame has described.
+    /// Starts a new frame, in which no Huffman table has been written yet.
     pub(super) fn start(&mut self) {
         self.described = None;
     }
 
-    /// Writes the section at `at`; gives its end. There is room for two bytes for each literal, and
-    /// `HEAD_LEN_MAX`.
+    /// Writes a literals section at `at` and returns its end. `out` must have room for two bytes
+    /// per literal plus `HEAD_LEN_MAX`.
     #[inline(always)]
     pub(super) fn write(
         &mut self,
@@ -233,7 +235,7 @@ impl LiteralsCoder {
         end.unwrap_or_else(|| raw(literals, out, at))
     }
 
-    /// The same with a code that is kept.
+    /// Like `write`, but with the cached Huffman table `code`.
     #[inline(always)]
     pub(super) fn write_known(
         &mut self,
@@ -243,7 +245,7 @@ impl LiteralsCoder {
         at: usize,
     ) -> usize {
         let known = code.get(literals);
-        // No closure: it would be compiled for processors of all kinds, whatever the caller is for.
+        // Avoid a closure here: it would not be compiled with the caller's target features (BMI2).
         if let Some(huffman) = &known.huffman {
             let own = (Owner::Known(known.id), huffman);
             if let Some(end) = coded(&mut self.described, own, literals, out, at) {
@@ -254,7 +256,8 @@ impl LiteralsCoder {
         raw(literals, out, at)
     }
 
-    /// The section with the code of a kind.
+    /// Writes the section with the current Huffman table of `kind`, or returns `None` if it is
+    /// unsuitable.
     #[inline(always)]
     fn of_kind(&mut self, kind: Kind, literals: &[u8], out: &mut [u8], at: usize) -> Option<usize> {
         let huffman = self.codes[kind as usize].huffman.as_ref()?;
@@ -263,7 +266,7 @@ impl LiteralsCoder {
     }
 }
 
-/// Writes the section with the code of `own`; `None` if it does not fit, or saves nothing.
+/// Writes a Huffman-coded section. Returns `None` if a byte has no code or coding saves nothing.
 #[inline(always)]
 fn coded(
     described: &mut Option<Owner>,
@@ -274,7 +277,7 @@ fn coded(
 ) -> Option<usize> {
     let is_described = *described == Some(own);
     let len = literals.len();
-    // Both lengths are in the header, in as many bits each.
+    // The header holds the raw and the compressed size, in `bits` bits each.
     let (format, bits, head_len) = match len {
         ..STREAMS_LEN_MIN => (0, 10, 3),
         STREAMS_LEN_MIN..1024 => (1, 10, 3),
@@ -317,7 +320,7 @@ fn coded(
     Some(end)
 }
 
-/// Writes a section without any code.
+/// Writes an uncompressed literals section.
 fn raw(literals: &[u8], out: &mut [u8], at: usize) -> usize {
     let len = literals.len();
     let head_len = match len {
@@ -361,7 +364,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Sections as the blocks of a frame that has nothing else.
+    /// Builds a frame whose blocks contain only literals.
     fn frame(coder: &mut LiteralsCoder, blocks: &[Vec<u8>]) -> Vec<u8> {
         coder.start();
         // The magic number, no content size, a window of 1 MB.
@@ -379,7 +382,8 @@ mod tests {
         frame
     }
 
-    /// Digits of any value, and those of a number, as in labels of one target.
+    /// Literals that resemble one target's labels: mixed digits, the digits of `number` and some
+    /// noise.
     fn digits(number: u32, len: usize) -> Vec<u8> {
         let own = format!("{number:04}").into_bytes();
         let mixed = (0..len).map(|at| match at % 7 {

@@ -1,12 +1,13 @@
-//! Takes literals and matches that are already known and gives one zstd frame.
+//! A zstd encoder for literals and matches that are already known.
 //!
-//! libzstd's sequence interface gives the same size for four to seven times the CPU (see
-//! `bench/records/README.md`), because it codes each block anew. This coder keeps a code while it
-//! is good, and codes the sequences that all scrapes of a layout share only once.
+//! libzstd's sequence API produces the same size but takes four to seven times the CPU (see
+//! `bench/records/README.md`), because it codes each block from scratch. This encoder reuses
+//! entropy tables while they stay good, and codes the sequences shared by a layout's scrapes once.
 //!
-//! In reading order: what a request is written to (`stream`), its frame and blocks (`frame`), their
-//! two sections (`literals`, `sequences`), the codes of these (`huffman`, `fse`), what one costs
-//! (`cost`), `bits`; and libzstd, for what has to be searched (`search`).
+//! In reading order: `stream` accepts literals and matches, `frame` writes the frame and its
+//! blocks, and `literals` and `sequences` write a block's two sections. `huffman` and `fse` are the
+//! entropy coders, `cost` estimates their output and `bits` is the bit writer. `search` wraps
+//! libzstd, for data whose matches are not known.
 
 mod bits;
 mod cost;

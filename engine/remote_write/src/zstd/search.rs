@@ -1,4 +1,4 @@
-//! Takes whole requests and gives zstd frames, and the reverse, both with libzstd.
+//! Compresses and decompresses whole requests with libzstd.
 
 use bytes::Bytes;
 use std::fmt;
@@ -6,10 +6,11 @@ use std::fmt;
 /// A bound on the uncompressed size, far above that of any request.
 const CONTENT_LEN_MAX: usize = 1 << 30;
 const LEVEL: i32 = 1;
-/// A window that holds a whole request: smaller output and less work than the level's own.
+/// A window that holds a whole request. It gives smaller output in less time than the level's
+/// default.
 const WINDOW_LOG: u32 = 23;
 
-/// Compresses requests by searching, one after the other.
+/// A reusable libzstd compression context.
 pub(crate) struct ZstdSearch(zstd::bulk::Compressor<'static>);
 
 impl fmt::Debug for ZstdSearch {
@@ -28,14 +29,14 @@ impl ZstdSearch {
         Self(context)
     }
 
-    /// One frame of `raw`.
+    /// Compresses `raw` into one frame.
     pub(crate) fn compress(&mut self, raw: &[u8]) -> Bytes {
         let frame = self.0.compress(raw);
         frame.expect("BUG: zstd does not compress").into()
     }
 }
 
-/// The content of a frame of our own.
+/// Decompresses a frame that this crate produced.
 pub(crate) fn decompress(frame: &[u8]) -> Vec<u8> {
     let len = zstd::zstd_safe::get_frame_content_size(frame);
     let len = len.ok().flatten().unwrap_or_default() as usize;

@@ -1,4 +1,4 @@
-//! Takes the sequences of a zstd block and gives its sequences section.
+//! Writes the sequences section of a zstd block.
 //!
 //! Source: RFC 8878, sections 3.1.1.3.2 and 3.1.1.5.
 
@@ -12,15 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sequence {
     pub(crate) literal_len: u32,
-    /// 3 or more.
+    /// The length of the match, at least 3.
     pub(crate) match_len: u32,
-    /// From the match's first byte back to the one that it repeats.
+    /// The match offset: how many bytes back the match's source starts.
     pub(crate) distance: u32,
 }
 
 /// The shortest match that can be written.
 const MATCH_LEN_MIN: u32 = 3;
-/// One code in so many is looked at to find whether other tables were better.
+/// One in this many sequences is sampled to decide whether new FSE tables would be better.
 const LOOKS: usize = 4;
 
 /// A sequence as three codes and their extra bits.
@@ -33,7 +33,7 @@ struct Coded {
     open: u64,
 }
 
-/// The distances that have short codes. Source: RFC 8878, section 3.1.1.5.
+/// The three repeat offsets. Source: RFC 8878, section 3.1.1.5.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Latest([u32; 3]);
 
@@ -44,14 +44,14 @@ impl Default for Latest {
 }
 
 impl Latest {
-    /// The number for a distance.
+    /// Returns zstd's `Offset_Value` for a match at `distance`, and updates the repeat offsets.
     #[inline]
     fn offset(&mut self, distance: u32, literal_len: u32) -> u32 {
         let [first, second, third] = self.0;
         if literal_len > 0 && distance == first {
             return 1;
         }
-        // Without literals the numbers 1 and 2 are the second and the third.
+        // With no literals, the values 1 and 2 mean the second and third repeat offset.
         let shift = u32::from(literal_len == 0);
         if distance == second {
             self.0 = [second, first, third];
@@ -65,7 +65,7 @@ impl Latest {
     }
 }
 
-/// The code of a length, and how many bits it leaves open, for lengths below 64 and 128.
+/// Finds the code whose range contains `number`. Used to build the lookup tables for short lengths.
 const fn code_of(number: u32, codes: &[(u32, u32)]) -> u8 {
     let mut code = 0;
     while code + 1 < codes.len() && codes[code + 1].0 <= number {
@@ -74,14 +74,14 @@ const fn code_of(number: u32, codes: &[(u32, u32)]) -> u8 {
     code as u8
 }
 
-/// Least number and open bits by code. Source: RFC 8878, section 3.1.1.3.2.1.1.
+/// Baseline and extra bits of each literal length code. Source: RFC 8878, section 3.1.1.3.2.1.1.
 const LITERAL_CODES: [(u32, u32); 36] = codes(
     16,
     &[
         1, 1, 1, 1, 2, 2, 3, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16,
     ],
 );
-/// The same of match lengths, less the least.
+/// Baseline (minus `MATCH_LEN_MIN`) and extra bits of each match length code.
 const MATCH_CODES: [(u32, u32); 53] = codes(
     32,
     &[
@@ -89,7 +89,8 @@ const MATCH_CODES: [(u32, u32); 53] = codes(
     ],
 );
 
-/// `plain` codes of one number each, then some with open bits.
+/// Builds a (baseline, extra bits) table: `plain` codes without extra bits, then one per `open`
+/// entry.
 const fn codes<const N: usize>(plain: u32, open: &[u32]) -> [(u32, u32); N] {
     let mut all = [(0, 0); N];
     let mut code = 0;
@@ -136,11 +137,11 @@ fn match_code(len: u32) -> u8 {
     }
 }
 
-/// The code of one alphabet.
+/// The current FSE table for one alphabet: literal lengths, offsets or match lengths.
 #[derive(Debug, Default)]
 struct Slot {
     fse: Option<Fse>,
-    /// The last block of the open frame that has sequences had it, too.
+    /// Whether the frame's previous sequences section used this table, so that it can be repeated.
     is_described: bool,
 }
 
@@ -148,8 +149,9 @@ struct Slot {
 const MODE_AS_BEFORE: u8 = 3;
 
 impl Slot {
-    /// Takes the code that is best for the symbols; writes its description to `out`. `looked` are
-    /// the counts of some of them, and `present` has a bit for each that occurs.
+    /// Keeps or rebuilds the table, writes its description to `out` unless it is repeated, and
+    /// returns the mode. `looked` holds sampled counts, and `present` has a bit for each symbol
+    /// that occurs.
     fn choose(
         &mut self,
         looked: &mut fse::Counts,
@@ -169,7 +171,7 @@ impl Slot {
             };
             Some(fse.cost(looked)? * LOOKS as u64 + own)
         });
-        // A description takes about so much.
+        // Estimate a new table's description at 5 bits per symbol.
         let other = cost::entropy(looked) * LOOKS as u64
             + ((u64::from(present.count_ones()) * 5) << cost::SHIFT);
         let is_known = known.is_some_and(|known| known <= other + other / 64);
@@ -186,15 +188,15 @@ impl Slot {
     }
 }
 
-/// Bits of state of the codes of literal lengths, offsets and match lengths.
+/// The maximum accuracy logs of the FSE tables for literal lengths, offsets and match lengths.
 const LOGS_MAX: [u32; 3] = [9, 8, 9];
 
-/// Writes sequences sections, one after the other.
+/// Writes the sequences sections of successive blocks.
 #[derive(Debug, Default)]
 pub(super) struct SequencesCoder {
     slots: [Slot; 3],
     latest: Latest,
-    /// The codes of the last block with sequences, if they were fixed.
+    /// The ID of the `Fixed` whose tables the previous sequences section used, if any.
     fixed: Option<u64>,
     coded: Vec<Coded>,
     head: Vec<u8>,
@@ -211,7 +213,7 @@ impl SequencesCoder {
         self.latest
     }
 
-    /// The last block was not written: what it has described is not known.
+    /// Rolls back a discarded block: restores the repeat offsets and marks all tables as unwritten.
     pub(super) fn undo(&mut self, latest: Latest) {
         self.latest = latest;
         self.forget();
@@ -224,13 +226,13 @@ impl SequencesCoder {
         }
     }
 
-    /// Whether the distance of the last match was this.
+    /// Whether `distance` is the most recent match offset.
     pub(super) fn is_at(&self, distance: usize) -> bool {
         self.latest.0[0] as usize == distance
     }
 
-    /// Writes the section of one of the blocks at `at`; gives its end. There is room for
-    /// `Fixed::len`.
+    /// Writes the precoded section of `block` at `at` and returns its end. `out` must have room for
+    /// `Fixed::len` bytes.
     pub(super) fn write_fixed(
         &mut self,
         fixed: &Fixed,
@@ -259,8 +261,8 @@ impl SequencesCoder {
         end
     }
 
-    /// Writes the section of sequences, at least one, at `at`; gives its end. There are 16 bytes of
-    /// room for each, and 512.
+    /// Writes a section of at least one sequence at `at` and returns its end. `out` must have room
+    /// for 16 bytes per sequence plus 512.
     #[inline(always)]
     pub(super) fn write(&mut self, sequences: &[Sequence], out: &mut [u8], at: usize) -> usize {
         self.head.clear();
@@ -315,8 +317,8 @@ fn put_count(count: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes sequences, at least one, with the codes of literal lengths, offsets and match lengths;
-/// gives where they end.
+/// Encodes at least one sequence with the FSE tables for literal lengths, offsets and match
+/// lengths. Returns the end offset.
 #[inline(always)]
 fn stream(coded: &[Coded], [literals, offsets, matches]: [&Fse; 3], mut bits: Bits<'_>) -> usize {
     let (last, others) = coded.split_last().expect("BUG: no sequences");
@@ -325,7 +327,7 @@ fn stream(coded: &[Coded], [literals, offsets, matches]: [&Fse; 3], mut bits: Bi
     let mut matched = matches.first(last.matched);
     put_open(last, &mut bits);
     for one in others.iter().rev() {
-        // At most 26 bits, with 7 that are left.
+        // The three states write at most 26 bits, on top of up to 7 left by the last flush.
         offset = offsets.next(offset, one.offset, &mut bits);
         matched = matches.next(matched, one.matched, &mut bits);
         literal = literals.next(literal, one.literal, &mut bits);
@@ -346,27 +348,28 @@ fn stream(coded: &[Coded], [literals, offsets, matches]: [&Fse; 3], mut bits: Bi
 pub(crate) struct Fixed {
     /// Unique in this process.
     id: u64,
-    /// The codes' modes and descriptions.
+    /// The compression modes byte and the descriptions of the three FSE tables.
     codes: Vec<u8>,
     blocks: Vec<Section>,
-    /// `None`: the literals are mostly values, since all else is repeated.
+    /// A cached Huffman table for the literals, or `None` if they are mostly sample values, which
+    /// use the adaptive table.
     literals: Option<KnownCode>,
 }
 
-/// The section of a block without the `codes`.
+/// One block's precoded sequences section, without the table descriptions in `Fixed::codes`.
 #[derive(Debug)]
 struct Section {
-    /// The number of sequences.
+    /// The encoded number of sequences.
     count: Vec<u8>,
     /// The coded bit stream.
     stream: Vec<u8>,
-    /// The distances after it; `None`: as before.
+    /// The repeat offsets after this block, or `None` if it leaves them unchanged.
     latest: Option<Latest>,
 }
 
 impl Fixed {
-    /// Blocks, each for itself, whose matches all have the distance of the last one before. Each
-    /// has a sequence, and each sequence literals.
+    /// Precodes independent blocks in which every match repeats the most recent offset. Every block
+    /// must have a sequence, and every sequence must have literals.
     pub(crate) fn of_last_distance(blocks: &[&[Sequence]]) -> Self {
         Self {
             literals: None,
@@ -374,13 +377,13 @@ impl Fixed {
         }
     }
 
-    /// Blocks that follow one another anywhere in a frame. No match reaches back before the first
-    /// block, and each block has a sequence.
+    /// Precodes consecutive blocks that are valid anywhere in a frame. No match may reach back
+    /// before the first block, and every block must have a sequence.
     pub(crate) fn of_any_place(blocks: &[&[Sequence]]) -> Self {
         Self::new(blocks, Some(Latest([u32::MAX; 3])))
     }
 
-    /// `latest`: the distances before the first block.
+    /// `latest` holds the initial repeat offsets. With `None`, every match repeats the last offset.
     fn new(blocks: &[&[Sequence]], latest: Option<Latest>) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
         let mut counts = [[0; SYMBOLS_MAX]; 3];
@@ -426,13 +429,13 @@ impl Fixed {
         }
     }
 
-    /// Most bytes of the section of a block.
+    /// The maximum size in bytes of a block's sequences section.
     pub(crate) fn len(&self, block: usize) -> usize {
         let Section { count, stream, .. } = &self.blocks[block];
         count.len() + self.codes.len() + stream.len()
     }
 
-    /// The code of the literals, if they are always much the same.
+    /// The cached Huffman table for the literals, if they hardly change between uses.
     pub(super) fn literals(&self) -> Option<&KnownCode> {
         self.literals.as_ref()
     }

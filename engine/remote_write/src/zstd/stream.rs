@@ -1,6 +1,6 @@
-//! Takes literals and matches and cuts them into the blocks of one zstd frame.
+//! Collects literals and matches into the blocks of one zstd frame.
 //!
-//! Matches are given; the uncompressed request is never built.
+//! The caller supplies the matches, so the uncompressed request is never built.
 
 use super::frame::{BLOCK_LEN_MAX, FrameCoder};
 use super::sequences::{Fixed, Sequence};
@@ -8,23 +8,23 @@ use crate::diff::COPY_LEN_MIN;
 use crate::sink::{Buffer, Sink};
 use bytes::Bytes;
 
-/// A request as sequences (some literals, then a match) and their literals, block by block.
+/// A zstd stream that buffers one block's sequences and literals at a time.
 #[derive(Debug, Default)]
 pub(crate) struct ZstdStream {
     frame: FrameCoder,
     /// The sequences of the open block.
     sequences: Vec<Sequence>,
     literals: Buffer,
-    /// Literals before the match.
+    /// The number of literals before the pending match.
     literal_len: usize,
     match_len: usize,
     match_distance: usize,
-    /// Source bytes of the block that belong to sequences.
+    /// The uncompressed bytes covered by the open block's completed sequences.
     block_len: usize,
     len: usize,
 }
 
-/// A block whose repetitions are known beforehand.
+/// A zstd block with precoded sequences, and the literals to write it with.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Part<'a> {
     pub(crate) fixed: &'a Fixed,
@@ -44,7 +44,7 @@ impl ZstdStream {
         (self.block_len, self.len) = (0, 0);
     }
 
-    /// Ends the request and gives it.
+    /// Returns the finished frame and resets the stream.
     pub(crate) fn finish(&mut self) -> Bytes {
         self.end_block();
         let body = Bytes::copy_from_slice(self.frame.finish(self.len));
@@ -52,12 +52,13 @@ impl ZstdStream {
         body
     }
 
-    /// Whether a part may come next whose matches have this distance.
+    /// Whether no block is open and `distance` is the most recent match offset, so that a precoded
+    /// block can repeat it.
     pub(crate) fn is_at(&self, distance: usize) -> bool {
         self.literal_len + self.match_len + self.block_len == 0 && self.frame.is_at(distance)
     }
 
-    /// Writes a block whose matches have the distance of the last one; the open block has ended.
+    /// Writes a block with precoded sequences. The caller must have ended the open block.
     pub(crate) fn part(&mut self, part: Part<'_>) {
         self.frame
             .fixed_block(part.fixed, part.block, part.literals);
@@ -99,7 +100,7 @@ impl ZstdStream {
         });
     }
 
-    /// A sequence that goes beyond the end of the block.
+    /// Splits the pending sequence, which extends beyond the end of the block, across blocks.
     #[cold]
     fn cut_match(&mut self) {
         assert!(
@@ -125,7 +126,7 @@ impl ZstdStream {
         self.match_distance = 0;
     }
 
-    /// Ends blocks until what is left of the open literals fits in one.
+    /// Ends blocks until the remaining pending literals fit into one.
     fn cut_literals(&mut self) {
         while self.block_len + self.literal_len > BLOCK_LEN_MAX {
             self.end_block_but(self.block_len + self.literal_len - BLOCK_LEN_MAX);
@@ -193,7 +194,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Steps as a sink takes them, and the same bytes plainly.
+    /// Writes literals and matches to `stream` as `steps` says, and returns the uncompressed bytes.
     fn write(steps: &[(bool, usize, u32)], stream: &mut ZstdStream) -> Vec<u8> {
         let mut plain: Vec<u8> = Vec::new();
         for (is_copy, len, seed) in steps {
@@ -206,7 +207,7 @@ mod tests {
                     plain.push(plain[plain.len() - distance]);
                 }
             } else {
-                // Of one, some or all bytes: with each other code.
+                // Vary the number of distinct bytes, to exercise different Huffman tables.
                 let mask = [0, 0x15, 0x3f, 0xff][*seed as usize / 16 % 4];
                 let bytes: Vec<u8> = (0..len * long)
                     .map(|n| ((n as u32 ^ seed).wrapping_mul(0x9e37_79b1) >> 24) as u8 & mask)
