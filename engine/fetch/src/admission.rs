@@ -13,10 +13,10 @@ pub(crate) enum Permit {
     Granted,
 }
 
-/// The handshakes under way, and those that wait.
+/// The running handshakes and the queue of waiting ones.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    /// Ids and when they began, the oldest first.
+    /// Target id and start time of each running handshake, oldest first.
     running: VecDeque<(u32, u64)>,
     waiting: VecDeque<u32>,
 }
@@ -37,7 +37,8 @@ impl Admission {
         self.waiting.pop_front()
     }
 
-    /// The handshake of `id` has ended, or is not wanted any more.
+    /// Removes `id` from the running or waiting handshakes, once its handshake ends or is
+    /// cancelled.
     pub(super) fn release(&mut self, id: u32, permit: &mut Permit) {
         match std::mem::replace(permit, Permit::None) {
             Permit::None => {}

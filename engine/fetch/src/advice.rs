@@ -1,4 +1,4 @@
-//! Takes the error of a fetch and its request, and adds what to do about it where that is known.
+//! Appends troubleshooting advice to fetch errors that have a known remedy.
 
 use crate::error::{FetchError, Phase};
 use crate::request::FetchRequest;
@@ -14,20 +14,20 @@ pub(crate) fn explain(error: FetchError, request: &FetchRequest) -> FetchError {
     }
     let advice = match &error {
         FetchError::Unauthorized { .. } if request.withholds_credentials() => {
-            "credentials follow no redirect to another host or to http, scrape the final URL"
+            "credentials follow no redirect to another host or to http; scrape the final URL"
         }
         FetchError::Status { status: 407, .. } => return FetchError::ProxyStatus(407),
         FetchError::Unauthorized { .. }
         | FetchError::Status {
             status: 403 | 500..,
             ..
-        } if request.forwarding_proxy().is_some() => "this may be the answer of the proxy",
+        } if request.forwarding_proxy().is_some() => "the proxy may have sent this status",
         FetchError::Connect { .. }
         | FetchError::Network { .. }
         | FetchError::Timeout(Phase::Connect(_))
             if request.has_proxy() =>
         {
-            "this is the proxy, check proxy_url"
+            "this is the proxy's address, check proxy_url"
         }
         FetchError::Response {
             phase: Phase::Proxy,

@@ -1,5 +1,4 @@
-//! Takes body bytes as they arrive, decompresses them, and passes windows of whole lines to the
-//! sink.
+//! Decompresses a response body as it arrives and passes it to the sink in windows of whole lines.
 //!
 //! An incomplete last line is carried over and put in front of the next bytes. A small gzip body is
 //! collected and inflated in one call. A larger one is inflated in windows and never held whole.
@@ -25,7 +24,8 @@ enum Coding {
 /// The state of one body on its way to the sink.
 #[derive(Debug)]
 pub(super) struct Body {
-    /// With `Err`, the body is only measured, and fails the scrape at its end unless it is empty.
+    /// The body's format. If it is `Err`, the bytes are only counted, and a non-empty body fails
+    /// the scrape when it ends.
     dialect: Result<Dialect, String>,
     coding: Coding,
     /// Compressed bytes not inflated yet, from `collected_read` on.
@@ -33,7 +33,7 @@ pub(super) struct Body {
     collected_read: usize,
     /// This body's share of the pool's count of collected bytes.
     collected_counted: usize,
-    /// Bytes that the sink has not consumed. They precede the next bytes.
+    /// Bytes that the sink has not consumed yet. They are prepended to the next input.
     carry: Vec<u8>,
     /// This body's share of the pool's count of carried bytes.
     carry_counted: usize,
@@ -231,8 +231,8 @@ impl Body {
                 room = (filled * 2).min(pool.line_bytes_max() + 1);
                 pool.need_window(room);
             }
-            // Output left in the inflater comes with the next input, since at least the trailer
-            // follows.
+            // Output still buffered in the inflater is flushed by the next input. There always is
+            // more input, since at least the gzip trailer follows.
             if read == input.len() || pool.budget == 0 {
                 break;
             }
@@ -330,7 +330,7 @@ impl Body {
     }
 }
 
-/// Counts bytes of the uncompressed body.
+/// Adds `bytes` to the uncompressed size, and fails once that reaches `limit`.
 fn count(body_bytes: &mut u64, bytes: usize, limit: u64) -> Result<(), FetchError> {
     *body_bytes += bytes as u64;
     match *body_bytes >= limit {

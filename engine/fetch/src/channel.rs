@@ -1,5 +1,5 @@
-//! Takes requests and received bytes through the layers between a socket and HTTP: TLS to a proxy,
-//! a tunnel through it and TLS to the target, each if the route has it.
+//! The optional layers between a socket and HTTP: TLS to a proxy, a tunnel through the proxy, and
+//! TLS to the target.
 
 use crate::error::{FetchError, Phase};
 use crate::pool::BodyPool;
@@ -8,10 +8,10 @@ use crate::tls::{Input, Session, Tls};
 use crate::tunnel::Tunnel;
 use std::sync::Arc;
 
-/// The budget charged for a handshake step. Two steps use up one poll.
+/// The cost of one handshake step against the poll's byte budget. Two steps exhaust the budget.
 const HANDSHAKE_STEP_BYTES: usize = 128 << 10;
 
-/// The layers of one target's connection, and the sessions that its next one resumes.
+/// The layers of one target's connection, and the TLS sessions cached for resumption.
 #[derive(Default)]
 pub(crate) struct Channel {
     /// The current connection's route, set when its setup begins.
@@ -77,8 +77,8 @@ impl Channel {
         self.layers().all(Tls::is_reusable)
     }
 
-    /// Checks that the connection may end here. As in Go it may between two records, even without
-    /// `close_notify`, which many exporters do not send.
+    /// Fails if EOF here would truncate a TLS record. As in Go, EOF between two records is accepted
+    /// even without `close_notify`, which many exporters do not send.
     pub(crate) fn check_end(&self) -> Result<(), FetchError> {
         let has_ended = self.tls.as_ref().is_some_and(Tls::is_closed);
         match !has_ended && self.layers().any(Tls::is_inside_record) {
@@ -98,7 +98,7 @@ impl Channel {
         self.set_up(now_ns, pool)
     }
 
-    /// Begins the next layer if the present one is complete.
+    /// Starts setting up the next layer if the current one is complete.
     fn set_up(&mut self, now_ns: u64, pool: &mut BodyPool) -> Result<(), FetchError> {
         let Some(route) = self.route.clone() else {
             return Ok(());
@@ -132,7 +132,7 @@ impl Channel {
         self.queue(output)
     }
 
-    /// Replaces `input` by the bytes of the response that it holds.
+    /// Decrypts `input` in place, leaving only HTTP response bytes. Also advances any handshake.
     pub(crate) fn open(
         &mut self,
         input: &mut Input<'_>,
@@ -166,7 +166,7 @@ impl Channel {
         }
     }
 
-    /// Adds a request to the output.
+    /// Queues a request for sending, encrypted if the connection uses TLS.
     pub(crate) fn seal(&mut self, request: &[u8]) -> Result<(), FetchError> {
         let mut output = Vec::new();
         match &mut self.tls {
@@ -189,7 +189,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Forgets the connection, and returns the alerts to send before its socket is closed.
+    /// Resets the connection state, and returns the TLS alerts to send before closing the socket.
     pub(crate) fn close(&mut self) -> Vec<u8> {
         // These only fail during a handshake, which needs no orderly close.
         if let Some(mut tls) = self.tls.take() {

@@ -1,4 +1,4 @@
-//! Takes a `Content-Type` header and gives the body's format, or the reason why the scrape fails.
+//! Determines a body's exposition format from its `Content-Type` header.
 //!
 //! Source: Prometheus model/textparse/interface.go (`extractMediaType`) and Go's
 //! mime.ParseMediaType. Like them it accepts any case, a trailing semicolon and equal duplicate
@@ -7,13 +7,13 @@
 use ringscrape_exposition::Dialect;
 use ringscrape_model::settings::ScrapeProtocol;
 
-/// The dialect that `content_type` (the field's value, empty if missing) asks for. A blank,
-/// malformed or unknown type is read as `fallback`, if there is one.
+/// Returns the dialect for a `Content-Type` value (empty if the header is missing). A blank,
+/// malformed or unknown type is read as `fallback`, if that is set.
 ///
 /// # Errors
-/// Why there is no dialect, in Prometheus' words.
+/// No dialect applies. The message is Prometheus'.
 pub fn dialect(content_type: &str, fallback: Option<ScrapeProtocol>) -> Result<Dialect, String> {
-    // What nearly all client libraries send needs no parsing.
+    // Fast path for the values that nearly all client libraries send.
     let usual = ["; escaping=underscores", "; escaping=allow-utf-8", ""];
     match usual.iter().find_map(|end| content_type.strip_suffix(end)) {
         Some("text/plain; version=0.0.4" | "text/plain; version=0.0.4; charset=utf-8") => {
@@ -87,7 +87,7 @@ fn media_type(field: &str) -> Option<String> {
     }
 }
 
-/// `; name = value` at the start of `text`, and what follows.
+/// Parses `; name = value` at the start of `text`. Returns name, value and the remaining text.
 fn parameter(text: &str) -> Option<(&str, String, &str)> {
     let text = text.strip_prefix(';')?.trim_start();
     let after_name = token(text)?;
@@ -113,7 +113,7 @@ fn parameter(text: &str) -> Option<(&str, String, &str)> {
     None
 }
 
-/// Skips an RFC 2045 token at the start of `text`; `None`: there is none.
+/// Skips an RFC 2045 token at the start of `text`. Returns `None` if there is no token.
 fn token(text: &str) -> Option<&str> {
     let is_token = |c: char| c.is_ascii_graphic() && !is_special(c);
     let after = text.trim_start_matches(is_token);

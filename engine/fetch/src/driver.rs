@@ -24,7 +24,7 @@ pub trait Driver {
     /// Like [`Driver::connect`], for a Unix socket.
     ///
     /// # Errors
-    /// Also if the driver does not support Unix sockets.
+    /// As for `connect`, or if the driver does not support Unix sockets.
     fn connect_unix(&mut self, _token: u64, _path: &Path) -> Result<Self::Connection, OpenError> {
         Err(OpenError::Socket(libc::EAFNOSUPPORT))
     }
@@ -38,7 +38,7 @@ pub trait Driver {
     /// Borrows the bytes that have arrived.
     ///
     /// # Errors
-    /// `WouldBlock`; or the connection failed.
+    /// `WouldBlock`, or the connection failed.
     fn receive(&mut self, connection: &mut Self::Connection) -> io::Result<Received<'_>>;
 
     /// Whether an idle connection can be reused, because neither data nor EOF is pending.
@@ -50,7 +50,7 @@ pub trait Driver {
     /// Appends up to [`EVENTS_MAX`] new events without blocking.
     ///
     /// # Errors
-    /// The queue itself failed; the shard can't go on.
+    /// The event queue failed, which is fatal for the shard.
     fn events(&mut self, events: &mut Vec<Event>) -> io::Result<()>;
 
     /// Whether more events are pending although [`Driver::events`] returned fewer than its maximum.
@@ -61,7 +61,7 @@ pub trait Driver {
     /// Submits queued operations. [`Driver::events`] and [`Driver::wait`] also do this.
     ///
     /// # Errors
-    /// The queue itself failed; the shard can't go on.
+    /// The event queue failed, which is fatal for the shard.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -70,7 +70,7 @@ pub trait Driver {
     /// there are events. May return early.
     ///
     /// # Errors
-    /// The system can't wait: no memory.
+    /// The wait system call failed for lack of memory.
     fn wait(&mut self, timeout: Option<Duration>, wake_on_readable: bool) -> io::Result<()>;
 
     /// A handle with which any thread can end the current or next [`Driver::wait`].
@@ -80,13 +80,13 @@ pub trait Driver {
     fn memory_bytes(&self) -> usize;
 }
 
-/// Most events given by one call of [`Driver::events`].
+/// The maximum number of events that one call of [`Driver::events`] returns.
 pub const EVENTS_MAX: usize = 1024;
 
 /// A change of a connection's readiness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
-    /// As given to [`Driver::connect`].
+    /// The token passed to [`Driver::connect`].
     pub token: u64,
     /// The peer closed its side or the connection failed. A read will not block.
     pub closed: bool,
@@ -103,17 +103,17 @@ pub struct Received<'a> {
     pub start: usize,
     /// Where the bytes end. An empty range means EOF.
     pub end: usize,
-    /// When the last of them arrived, in ns since the Unix epoch, if the system said so.
+    /// When the last byte arrived, in ns since the Unix epoch, if the kernel reported it.
     pub arrival_unix_ns: Option<i64>,
-    /// Whether the socket is empty now, so that an event will announce more data.
+    /// Whether the socket has been read empty, so that further data will raise a new event.
     pub drained: bool,
 }
 
-/// Why there is no connection.
+/// Why a connection could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenError {
-    /// No socket: `errno` of socket(2) or of its registration.
+    /// socket(2) failed, or the socket could not be registered for events. Holds the `errno`.
     Socket(i32),
-    /// connect(2) failed at once: its `errno`.
+    /// connect(2) failed immediately with this `errno`.
     Connect(i32),
 }

@@ -6,7 +6,7 @@ use ringscrape_client::{explain, rustls};
 use std::fmt;
 use std::net::SocketAddr;
 
-/// What rustls found wrong with a connection.
+/// A rustls error, wrapped so that it can be compared.
 #[derive(Debug, Clone)]
 pub struct TlsError(pub Box<rustls::Error>);
 
@@ -18,7 +18,7 @@ impl PartialEq for TlsError {
 
 impl Eq for TlsError {}
 
-/// How far a fetch had come. Displayed as what it was doing.
+/// The step that a fetch has reached. Error messages show it as "while ...".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// A host name is being resolved.
@@ -29,22 +29,22 @@ pub enum Phase {
     HandshakeQueue,
     /// The proxy is being asked for a connection.
     Proxy,
-    /// Within the TLS handshake.
+    /// The TLS handshake is running.
     Handshake,
-    /// The job's files are being read, or its token is being fetched.
+    /// The job's credential files are being read, or its token is being fetched.
     Credentials,
     /// The request is being sent.
     Send,
-    /// The request is sent, nothing has come back.
+    /// The request has been sent, and no response byte has arrived.
     Wait,
     /// Waiting because the limit of concurrent responses is reached.
     Queue,
-    /// Within the response head.
+    /// The status line and headers are being read.
     Head,
-    /// Within the body.
+    /// The body is being read.
     Body {
-        /// Bytes of the body so far, uncompressed (but for a gzip body that is inflated at its
-        /// end).
+        /// Uncompressed body bytes so far. For a gzip body that is buffered and inflated in one
+        /// call, this counts compressed bytes.
         body_bytes: u64,
     },
 }
@@ -70,12 +70,12 @@ impl fmt::Display for Phase {
 /// Why a fetch failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
-    /// No address to connect to.
+    /// The host name could not be resolved.
     #[error("dial tcp: lookup {host}: {reason}")]
     Resolve {
-        /// The host asked for.
+        /// The host name that was looked up.
         host: String,
-        /// What the resolver said.
+        /// The resolver's error message.
         reason: String,
     },
     /// The job is not allowed to connect to any of the addresses.
@@ -101,13 +101,13 @@ pub enum FetchError {
     Socket {
         /// The address that the socket was for.
         address: SocketAddr,
-        /// `errno` of socket(2) and what follows it.
+        /// `errno` of socket(2) or of setting the socket up.
         errno: i32,
     },
-    /// All connections that the limit of open files leaves to a shard are busy.
+    /// The shard's share of the open file limit is used up by busy connections.
     #[error(
-        "{0} connections are in use, all that the limit of open files allows: raise it (ulimit -n, \
-         LimitNOFILE=)"
+        "all {0} connections that the limit of open files allows are in use: raise the limit \
+         (ulimit -n, LimitNOFILE=)"
     )]
     ConnectionsMax(usize),
     /// The connection broke.
@@ -117,7 +117,7 @@ pub enum FetchError {
         address: SocketAddr,
         /// `errno` of the failed read or write.
         errno: i32,
-        /// How far the fetch had come.
+        /// The phase in which the fetch failed.
         phase: Phase,
     },
     /// The job's credentials or TLS settings cannot be loaded.
@@ -132,10 +132,10 @@ pub enum FetchError {
     /// TLS with the proxy failed.
     #[error("connecting to the proxy: {}", explain::tls_error(&.0.0))]
     ProxyTls(TlsError),
-    /// The connection ended inside a record.
+    /// The connection ended in the middle of a TLS record.
     #[error("unexpected EOF: the server closed the connection inside a TLS record")]
     TlsTruncated,
-    /// A proxy refused, with this status.
+    /// The proxy refused the request with this HTTP status.
     #[error("{}", explain::proxy_refusal(*.0))]
     ProxyStatus(u16),
     /// The server answered with status 401.
@@ -146,24 +146,24 @@ pub enum FetchError {
         /// The server's `WWW-Authenticate` challenge.
         challenge: Option<String>,
     },
-    /// No certificate can be checked against the host.
+    /// The host is not a valid TLS server name, so its certificate cannot be verified.
     #[error("{0}: set `server_name` in `tls_config`")]
     ServerName(String),
-    /// A SOCKS5 proxy gave no connection.
+    /// A SOCKS5 proxy failed to connect to the target.
     #[error("SOCKS5 proxy: {0}")]
     Socks(&'static str),
-    /// Another error, and what to do about it.
+    /// Wraps another error with advice on how to fix it.
     #[error("{0}: {1}")]
     Advised(Box<FetchError>, &'static str),
-    /// The scrape's time was up.
+    /// The scrape timed out.
     #[error("context deadline exceeded (while {0})")]
     Timeout(Phase),
-    /// Not HTTP, or not complete.
+    /// The response is malformed or truncated.
     #[error("{error} (while {phase})")]
     Response {
         /// What was wrong.
         error: ResponseError,
-        /// How far the fetch had come.
+        /// The phase in which the fetch failed.
         phase: Phase,
     },
     /// The server answered with a status other than 200.
@@ -177,7 +177,7 @@ pub enum FetchError {
     /// A redirect that can't be followed.
     #[error("{0}")]
     Redirect(String),
-    /// A compression that was not asked for.
+    /// The response uses a `Content-Encoding` that was not requested.
     #[error("server sent Content-Encoding {0:?}, which was not asked for")]
     ContentEncoding(&'static str),
     /// The compressed body is damaged.
@@ -197,7 +197,7 @@ pub enum FetchError {
     /// A line, or the comments before a sample, exceeded the length limit.
     #[error("a line, or the comments before a sample, is longer than {0} bytes")]
     LineTooLong(usize),
-    /// All incomplete lines of a shard together hit their bound.
+    /// The incomplete lines buffered by all of a shard's scrapes exceeded the shard's byte limit.
     #[error("too many incomplete lines in flight: {0} bytes in this shard")]
     CarryLimit(usize),
     /// The sink refused the body.
@@ -320,7 +320,7 @@ impl FetchError {
     }
 }
 
-/// The system's words for an error, as Go writes them: "connection refused".
+/// The OS message for `errno`, formatted as in Go: "connection refused".
 fn errno_text(errno: i32) -> String {
     let mut text = std::io::Error::from_raw_os_error(errno).to_string();
     if let Some(end) = text.rfind(" (os error") {

@@ -1,4 +1,5 @@
-//! Takes the response bytes of one fetch, passes the body to the sink and says what to do next.
+//! The state of one fetch: consumes response bytes, passes the body to the sink and tells the
+//! caller what to do next.
 //!
 //! It does not touch sockets.
 
@@ -16,7 +17,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// An unwanted body is read up to this size, to keep its connection.
+/// A discarded body is read up to this size so that its connection can be reused.
 const DRAIN_BYTES_MAX: usize = 64 * 1024;
 
 /// What an exchange waits for.
@@ -34,7 +35,7 @@ pub(super) enum Stage {
 /// The result of processing received bytes.
 #[derive(Debug)]
 pub(super) enum Flow {
-    /// All bytes are used, more are to come.
+    /// All bytes were consumed and the response is not complete yet.
     NeedMore,
     /// The poll's budget ran out. Bytes from this offset on are unprocessed.
     Paused(usize),
@@ -44,20 +45,21 @@ pub(super) enum Flow {
     Ended { keep_alive: bool },
 }
 
-/// Where the body of the present response goes.
+/// Where the body of the current response goes.
 #[derive(Debug)]
 enum Destination {
-    /// The head is not there yet.
+    /// The response head has not arrived yet.
     Unknown,
     Sink(Body),
-    /// The body is discarded to keep the connection, and `then` follows.
+    /// The body is read and discarded so that the connection can be reused. `then` is the next
+    /// action.
     Drain {
         left: usize,
         then: AfterDrain,
     },
 }
 
-/// What follows a response whose body is discarded.
+/// The action to take once a discarded body has been read.
 #[derive(Debug)]
 pub(super) enum AfterDrain {
     Fail(FetchError),
@@ -77,11 +79,11 @@ pub(super) struct Exchange {
     pub(super) stage: Stage,
     /// The connection has served a request before.
     pub(super) reused: bool,
-    /// A lost connection was already replaced.
+    /// The request has already been retried once after a lost connection.
     pub(super) retried: bool,
     /// The peer was seen to close its side.
     pub(super) peer_closed: bool,
-    /// Whether it counts against `FetcherLimits::responses_max`.
+    /// Whether this exchange counts against `FetcherLimits::responses_max`.
     pub(super) has_slot: bool,
     pub(super) queued_for_slot: bool,
     /// Requests made, redirects included.
@@ -139,13 +141,13 @@ impl Exchange {
         }
     }
 
-    /// The address in use or to be tried next; `None`: all were tried.
+    /// The address in use or to be tried next, or `None` if all have been tried.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         let len = self.addresses.len();
         (self.tried < len).then(|| self.addresses[(self.first_address + self.tried) % len])
     }
 
-    /// Whether a byte of the present response has come.
+    /// Whether any byte of the current response has arrived.
     pub(super) fn has_response(&self) -> bool {
         self.reader.has_started()
     }
@@ -273,7 +275,7 @@ impl Exchange {
         self.last_arrival_unix_ns = arrival_unix_ns;
     }
 
-    /// What follows the finished response, or `None` if its body went to the sink.
+    /// Takes the action that follows a discarded body. Returns `None` if the body went to the sink.
     pub(super) fn take_after_drain(&mut self) -> Option<AfterDrain> {
         match std::mem::replace(&mut self.destination, Destination::Unknown) {
             Destination::Drain { then, .. } => Some(then),

@@ -1,4 +1,5 @@
-//! Takes start requests, timeouts and socket events, and drives each target's fetch to its end.
+//! The scrape client of one shard: drives each fetch to completion as socket events and timeouts
+//! occur.
 //!
 //! Each target keeps one connection between scrapes. It has an `Exchange` only during a fetch.
 
@@ -24,14 +25,14 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The budget charged for the system calls of one turn of an exchange.
+/// The cost of the system calls in one turn of an exchange, charged against the poll's byte budget.
 const TURN_BYTES: usize = 2 << 10;
 
 /// One target's connection and scrape.
 #[derive(Debug)]
 struct Entry<C> {
     connection: Option<C>,
-    /// For targets with TLS, a proxy or a Unix socket.
+    /// Only present for targets with TLS, a proxy or a Unix socket.
     channel: Option<Box<Channel>>,
     /// Counts this target's connections. Together with the id it forms the event token.
     generation: u32,
@@ -52,7 +53,7 @@ pub struct Fetcher<D: Driver = Epoll> {
     entries: Vec<Entry<D::Connection>>,
     /// Ids that can make progress, without duplicates.
     ready: VecDeque<u32>,
-    /// Ids that wait because of `responses_max`. May hold outdated entries.
+    /// Ids waiting because `responses_max` is reached. May hold stale entries.
     parked: VecDeque<u32>,
     slots_used: usize,
     admission: Admission,
@@ -64,28 +65,28 @@ pub struct Fetcher<D: Driver = Epoll> {
     connections: usize,
     pool: BodyPool,
     events: Vec<Event>,
-    /// Scratch: the head being read, the request being sent.
+    /// Scratch space for the response head being parsed and the request being sent.
     head: Head,
     request: Vec<u8>,
     /// Ids with an idle connection, the most recent last. May hold outdated entries.
     idle: Vec<u32>,
 }
 
-/// How far one turn of an exchange came.
+/// The outcome of advancing an exchange once.
 enum Turn {
-    /// It waits for an event.
+    /// The exchange is waiting for a socket event.
     Wait,
-    /// It has more to do.
+    /// The exchange has more work and must be queued again.
     Again,
     /// The response has ended.
     Ended { keep_alive: bool },
 }
 
 impl Fetcher<Epoll> {
-    /// A fetcher on an epoll fd of its own.
+    /// Creates a fetcher with its own epoll instance.
     ///
     /// # Errors
-    /// The system gave no epoll fd.
+    /// The epoll instance could not be created.
     pub fn new(limits: FetcherLimits) -> io::Result<Fetcher<Epoll>> {
         Ok(Fetcher::with_driver(Epoll::new()?, limits))
     }
@@ -97,7 +98,7 @@ impl Fetcher<Epoll> {
 }
 
 impl<D: Driver> Fetcher<D> {
-    /// A fetcher on a driver without connections.
+    /// Creates a fetcher on `driver`, which must have no open connections.
     pub fn with_driver(driver: D, limits: FetcherLimits) -> Fetcher<D> {
         Fetcher {
             driver,
@@ -119,12 +120,12 @@ impl<D: Driver> Fetcher<D> {
         }
     }
 
-    /// Starts fetching `request` from the first of `addresses` that accepts. `id` indexes a table,
-    /// so it should be small. The fetch may end within this call. The request is sent by the next
-    /// [`Fetcher::poll`] or [`Fetcher::wait`] at the latest.
+    /// Starts fetching `request` from the first of `addresses` that accepts a connection. `id`
+    /// indexes a table, so it should be small. The fetch may end within this call. The request is
+    /// sent by the next [`Fetcher::poll`] or [`Fetcher::wait`] at the latest.
     ///
     /// # Panics
-    /// BUG: a fetch of `id` is in flight.
+    /// If a fetch of `id` is already in flight.
     pub fn start<S: BodySink>(
         &mut self,
         id: u32,
@@ -177,7 +178,7 @@ impl<D: Driver> Fetcher<D> {
     /// Handles events and advances fetches within `poll_bytes_max`. Returns whether work is left.
     ///
     /// # Errors
-    /// The driver's event queue failed; the shard can't go on.
+    /// The driver's event queue failed, which is fatal for the shard.
     pub fn poll<S: BodySink>(&mut self, now: Now, sink: &mut S) -> io::Result<bool> {
         self.pool.budget = self.limits.poll_bytes_max;
         self.pool.trim(now.monotonic_ns);
@@ -210,7 +211,7 @@ impl<D: Driver> Fetcher<D> {
         }
     }
 
-    /// Ends the fetch of `id`, if one is in flight, because its time is up.
+    /// Fails the fetch of `id` with a timeout error, if one is in flight.
     pub fn timeout<S: BodySink>(&mut self, id: u32, sink: &mut S) {
         let Some(entry) = self.entries.get_mut(id as usize) else {
             return;
@@ -240,7 +241,8 @@ impl<D: Driver> Fetcher<D> {
         self.entries[id as usize].channel = None;
     }
 
-    /// Takes the answer to [`BodySink::need_address`]. It is ignored if the fetch no longer waits.
+    /// Delivers the addresses requested by [`BodySink::need_address`]. They are ignored if the
+    /// fetch is no longer waiting for them.
     pub fn resolved<S: BodySink>(
         &mut self,
         id: u32,
@@ -282,8 +284,8 @@ impl<D: Driver> Fetcher<D> {
         self.activity
     }
 
-    /// A counter of the bytes of partial responses. A fast rise means that a large response is
-    /// arriving and its sender waits for buffer space.
+    /// Counts the bytes received for responses that are still incomplete. A fast rise means that a
+    /// large response is arriving and its sender is waiting for buffer space.
     pub fn flow_bytes(&self) -> u64 {
         self.flow_bytes
     }
@@ -292,7 +294,7 @@ impl<D: Driver> Fetcher<D> {
     /// with `wake_on_readable`. May return early.
     ///
     /// # Errors
-    /// The system can't wait; the shard can't go on.
+    /// The driver's wait failed, which is fatal for the shard.
     pub fn wait(&mut self, timeout: Option<Duration>, wake_on_readable: bool) -> io::Result<()> {
         self.driver.wait(timeout, wake_on_readable)
     }
@@ -405,7 +407,8 @@ impl<D: Driver> Fetcher<D> {
                 }
                 Err(error) => error,
             };
-            // A server may close a kept connection just as the request is sent, so retry once.
+            // A server may close a keep-alive connection just as the request is sent, so retry
+            // once.
             if exchange.reused && !exchange.retried && !exchange.has_response() && is_lost(&error) {
                 self.close(id);
                 exchange.expect_response(&mut self.pool);

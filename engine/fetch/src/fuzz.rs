@@ -13,16 +13,16 @@ const CONTENT_BYTES_MAX: usize = 1 << 20;
 struct Outcome {
     head: Option<Head>,
     body: Vec<u8>,
-    /// Where it ended; `None`: it needs more.
+    /// The input offset at which the response ended, or `None` if it is incomplete.
     ended_at: Option<usize>,
-    /// What a close at the end of the input means.
+    /// The result of signalling EOF at the end of the input.
     closed: Result<(), ResponseError>,
     error: Option<ResponseError>,
 }
 
-/// Feeds `data` to the response reader, whole and in two ways split, and asserts that the outcome
-/// is the same. The first byte chooses where to split, the rest is the response; what the body
-/// holds is given to the gzip reader likewise.
+/// Feeds `data` to the response reader whole and with two different splits, and asserts that the
+/// outcomes are equal. The first byte chooses the split size and the rest is the response. The body
+/// is then fed to the gzip reader in the same way.
 pub fn http_response(data: &[u8]) {
     let Some((&seed, data)) = data.split_first() else {
         return;
@@ -47,7 +47,7 @@ pub fn http_response(data: &[u8]) {
     }
 }
 
-/// Inflates `data` in one call. `None` means that this inflater declines it.
+/// Inflates `data` in one call. Returns `None` if the one-shot inflater rejects it.
 pub(super) fn gunzip_whole(data: &[u8]) -> Option<Vec<u8>> {
     let bytes = claimed_bytes(data).filter(|bytes| *bytes <= 4 * CONTENT_BYTES_MAX)?;
     let mut content = vec![0; bytes];

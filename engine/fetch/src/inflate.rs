@@ -1,12 +1,12 @@
-//! Inflates a gzip stream incrementally, from input and into buffers of any size.
+//! Streaming gzip decompression with input and output buffers of any size.
 //!
-//! The gzip layer is read here and only raw deflate is left to `flate2`, because its state can be
-//! reset for raw deflate alone, and a fresh state per body costs more than the inflating.
-//! Source: RFC 1952; several members and what follows them are treated as Go's compress/gzip does.
+//! The gzip header and trailer are parsed here and `flate2` only handles raw deflate. Its state can
+//! only be reset in raw mode, and allocating a new state per body costs more than inflating.
+//! Source: RFC 1952. Multiple members and trailing bytes are handled as in Go's compress/gzip.
 
 use flate2::{Decompress, FlushDecompress, Status};
 
-/// A stream that is not gzip, or damaged. The content given so far must not be used.
+/// The stream is not gzip or is corrupt. Any output produced so far must be discarded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GzipError {
     /// The magic number, the method or the flags are wrong.
@@ -29,7 +29,7 @@ pub enum GzipError {
     Truncated,
 }
 
-/// What one call used and gave.
+/// The bytes consumed and produced by one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// Bytes of the input used.
@@ -38,19 +38,19 @@ pub struct Progress {
     pub written: usize,
 }
 
-/// Which part of a member the next byte belongs to.
+/// The part of a gzip member that the next byte belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// One of the ten fixed bytes.
+    /// In the ten-byte fixed header, at this offset.
     Fixed(u8),
-    /// Low and high byte of the extra field's length.
+    /// In the two-byte length of the extra field: the byte offset and the value so far.
     ExtraLength(u8, u16),
     Extra(u16),
     Name,
     Comment,
     HeaderCrc(u8, u8),
     Data,
-    /// One of the eight trailer bytes.
+    /// In the eight-byte trailer, at this offset.
     Trailer(u8),
 }
 
@@ -89,7 +89,7 @@ impl Default for Gunzip {
 }
 
 impl Gunzip {
-    /// Ready for a new stream.
+    /// Resets the state for a new stream.
     pub fn reset(&mut self) {
         self.members = 0;
         self.begin_member();
@@ -98,7 +98,7 @@ impl Gunzip {
     /// Inflates until `input` is used up or `output` is full.
     ///
     /// # Errors
-    /// The stream is not gzip or damaged; only [`Gunzip::reset`] helps.
+    /// The stream is not gzip or is corrupt. Call [`Gunzip::reset`] before any further use.
     pub fn inflate(&mut self, input: &[u8], output: &mut [u8]) -> Result<Progress, GzipError> {
         let mut read = 0;
         let mut written = 0;
@@ -119,10 +119,10 @@ impl Gunzip {
         }
     }
 
-    /// To be called when the stream's last byte has been given.
+    /// Checks that the stream is complete. Call it after the last input byte.
     ///
     /// # Errors
-    /// `Truncated`: a member is not complete, or there is none.
+    /// `Truncated` if the last gzip member is incomplete or the stream is empty.
     pub fn finish(&self) -> Result<(), GzipError> {
         if self.stage == Stage::Fixed(0) && self.members > 0 {
             Ok(())
@@ -176,7 +176,7 @@ impl Gunzip {
         }
     }
 
-    /// Takes one byte of a header or trailer.
+    /// Processes one byte of a header or trailer.
     fn byte(&mut self, byte: u8) -> Result<(), GzipError> {
         if !matches!(self.stage, Stage::HeaderCrc(..) | Stage::Trailer(_)) {
             self.header_crc.update(&[byte]);
@@ -225,7 +225,7 @@ impl Gunzip {
         Ok(())
     }
 
-    /// Goes to the next optional part of the header behind `part`, in the order of RFC 1952 2.3.
+    /// Moves to the next optional header field after `part`, in the order of RFC 1952 2.3.
     fn after(&mut self, part: u8) {
         let has = |flag| self.flags & flag != 0;
         if part < FLAG_EXTRA && has(FLAG_EXTRA) {

@@ -1,7 +1,7 @@
 //! Fetches the targets of one shard over HTTP and delivers their bodies as uncompressed windows.
 //!
-//! The shard's loop starts fetches and times them out, and a [`BodySink`] takes the bodies. Nothing
-//! here spawns a task or reads a clock, and only [`Fetcher::wait`] blocks.
+//! The shard's loop starts fetches and times them out, and a [`BodySink`] receives the bodies.
+//! Nothing here spawns a task or reads a clock, and only [`Fetcher::wait`] blocks.
 //!
 //! Invariants:
 //!
@@ -58,21 +58,21 @@ pub trait BodySink {
     /// A body in `dialect` begins.
     ///
     /// # Errors
-    /// The body is not wanted: the fetch ends with this error.
+    /// Returning an error rejects the body and fails the fetch with that error.
     fn head(&mut self, id: u32, dialect: Dialect) -> Result<(), FetchError>;
 
-    /// Takes the next uncompressed bytes and returns how many it consumed. The others are passed
-    /// again before the following bytes.
+    /// Receives the next uncompressed bytes and returns how many it consumed. Unconsumed bytes are
+    /// passed again at the start of the next window.
     ///
-    /// Each call has at least one new `\n`, except the final one with `last`. That one may be
-    /// empty, and its return value is ignored. To skip a body but still learn its size and
-    /// completeness, return `bytes.len()`.
+    /// Each window has at least one new `\n`, except the final one, where `last` is set. The final
+    /// window may be empty, and its return value is ignored. To skip a body but still learn its
+    /// size and completeness, return `bytes.len()`.
     ///
     /// # Errors
-    /// The rest is not wanted: the connection is closed and the fetch ends with this error.
+    /// Returning an error closes the connection and fails the fetch with that error.
     fn window(&mut self, id: u32, bytes: &[u8], last: bool) -> Result<usize, FetchError>;
 
-    /// The fetch has ended. `Ok`: status 200, and `window` was called with `last`.
+    /// Called when the fetch ends. `Ok` means status 200 and that the final window was delivered.
     fn done(&mut self, id: u32, result: Result<FetchStats, FetchError>);
 
     /// Asks for the addresses of a redirect's host. Pass them to [`Fetcher::resolved`].
@@ -82,7 +82,7 @@ pub trait BodySink {
 /// Statistics of one fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchStats {
-    /// Status of the last response: 200.
+    /// The HTTP status of the final response, which is always 200.
     pub status: u16,
     /// Bytes received, heads and redirects included.
     pub wire_bytes: u64,
@@ -90,7 +90,7 @@ pub struct FetchStats {
     pub body_bytes: u64,
     /// From the start of the fetch to the arrival of its last byte in this machine's kernel.
     pub duration_ns: u64,
-    /// Whether a kept connection served it.
+    /// Whether the request reused a keep-alive connection.
     pub connection_reused: bool,
 }
 

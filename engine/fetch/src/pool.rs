@@ -10,16 +10,16 @@ use super::{FetcherLimits, MemoryUse};
 pub(super) const WINDOW_BYTES: usize = 128 * 1024;
 /// Largest buffer kept in the pool, in bytes.
 const POOLED_BYTES_MAX: usize = 256 * 1024;
-/// Most buffers and inflate states of each sort kept in the pool.
+/// The pool keeps at most this many buffers, and as many inflate states.
 const POOLED_MAX: usize = 64;
-/// Buffers and inflate states of each sort that stay when nothing uses them.
+/// Trimming keeps this many unused buffers, and as many inflate states.
 const POOLED_MIN: usize = 2;
-/// What an inflate state takes, in bytes: the 32 KiB of history, its margin, the code tables.
+/// The size of an inflate state: 32 KiB of history, a margin and the code tables.
 const GUNZIP_BYTES: usize = 48 * 1024;
-/// Pooled memory that stays unused for a whole such period is freed.
+/// Pooled memory that stays unused for this long is freed.
 const TRIM_PERIOD_NS: u64 = 15_000_000_000;
-/// A body is collected up to `whole_body_bytes_max` divided by this. Metrics compress better than
-/// that.
+/// A gzip body is buffered for one-shot inflation up to a compressed size of `whole_body_bytes_max`
+/// divided by this. Metrics compress by a larger factor than this.
 const COLLECTED_SHARE: usize = 4;
 
 /// The buffers and limits that all bodies of a shard share.
@@ -35,7 +35,7 @@ pub(super) struct BodyPool {
     gunzips: Vec<Box<Gunzip>>,
     gunzips_lent: usize,
     buffers: Vec<Vec<u8>>,
-    /// Bytes of lines that all bodies in flight carry over.
+    /// The total size of the partial lines that bodies in flight carry over.
     carry_bytes: usize,
     /// Compressed bytes that all bodies in flight have collected.
     collected_bytes: usize,
@@ -88,7 +88,7 @@ impl BodyPool {
         self.limits.carry_bytes_max
     }
 
-    /// An empty buffer, to be given back.
+    /// Returns an empty buffer. Hand it back with `give_buffer`.
     pub(super) fn take_buffer(&mut self) -> Vec<u8> {
         let buffer = self.buffers.pop().unwrap_or_default();
         self.period.spare_buffers = self.period.spare_buffers.min(self.buffers.len());
@@ -103,7 +103,7 @@ impl BodyPool {
         }
     }
 
-    /// A reader at the start of a gzip stream, to be given back.
+    /// Returns a freshly reset gzip reader. Hand it back with `give_gunzip`.
     pub(super) fn take_gunzip(&mut self) -> Box<Gunzip> {
         let mut gunzip = self.gunzips.pop().unwrap_or_default();
         self.period.spare_gunzips = self.period.spare_gunzips.min(self.gunzips.len());
@@ -127,13 +127,13 @@ impl BodyPool {
         }
     }
 
-    /// Whether a body of this compressed size may be collected.
+    /// Whether a body of this compressed size may be buffered for one-shot inflation.
     pub(super) fn may_collect(&self, bytes: u64) -> bool {
         let bytes_max = self.limits.whole_body_bytes_max / COLLECTED_SHARE;
         self.whole.is_some() && bytes <= bytes_max as u64
     }
 
-    /// Whether the limit for all collected bodies allows `more_bytes`.
+    /// Whether `more_bytes` can be buffered without exceeding `collected_bytes_max`.
     pub(super) fn has_room_to_collect(&self, more_bytes: usize) -> bool {
         self.collected_bytes + more_bytes <= self.limits.collected_bytes_max
     }
@@ -181,7 +181,7 @@ impl BodyPool {
             self.window.truncate(window_bytes);
             self.window.shrink_to_fit();
         }
-        // The least used are at the front.
+        // The least recently used entries are at the front.
         let spare = self.period.spare_gunzips.saturating_sub(POOLED_MIN);
         self.gunzips.drain(..spare);
         let spare = self.period.spare_buffers.saturating_sub(POOLED_MIN);
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(pool.memory_use().bodies_bytes, 0);
         let burst = pool.memory_use().pooled_bytes;
         assert!(burst >= (1 << 20) + 20 * (GUNZIP_BYTES + 1000));
-        // The end of the period that saw the burst, then of one in which a few are used.
+        // The burst's trim period ends. In the next period only a few inflate states are used.
         pool.trim(116 * SECOND_NS);
         assert_eq!(pool.memory_use().pooled_bytes, burst);
         let few: Vec<_> = (0..5).map(|_| pool.take_gunzip()).collect();

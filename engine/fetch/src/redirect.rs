@@ -7,17 +7,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use url::Url;
 
-/// Most requests made for one scrape, as in Go's net/http: the tenth answer must not redirect.
+/// The maximum number of requests per scrape. As in Go's net/http, the tenth response must not be a
+/// redirect.
 const REQUESTS_MAX: u8 = 10;
 
-/// Where a redirect leads to.
+/// The destination of a redirect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Hop {
     pub(super) request: Arc<FetchRequest>,
     pub(super) authority: Authority,
 }
 
-/// The server of a hop.
+/// The server that a redirect points to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Authority {
     /// The same server as in the previous request.
@@ -28,7 +29,7 @@ pub(super) enum Authority {
     Name(String, u16),
 }
 
-/// Whether `status` asks to go elsewhere with a GET.
+/// Whether `status` is a redirect that is followed with a GET.
 pub(super) fn is_redirect(status: u16) -> bool {
     matches!(status, 301 | 302 | 303 | 307 | 308)
 }

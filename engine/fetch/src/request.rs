@@ -1,7 +1,7 @@
 //! Builds the bytes of a scrape request from a target's URL and its job's settings.
 //!
-//! What all targets of a job have in common is kept once ([`RequestSettings`]); a target keeps its
-//! path and host only.
+//! The parts common to all targets of a job are stored once, in [`RequestSettings`]. Each target
+//! stores only its host and path.
 //! Source: Prometheus scrape/scrape.go (`acceptHeader`, `targetScraper.scrape`).
 
 use crate::error::FetchError;
@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What all requests of a job with one timeout share.
+/// Request settings shared by all targets of a job that have the same scrape timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestSettings {
     /// The headers after `Host`, including the final blank line.
@@ -25,14 +25,14 @@ pub struct RequestSettings {
     pub body_size_limit_bytes: u64,
     /// Whether 301, 302, 303, 307 and 308 are followed.
     pub follow_redirects: bool,
-    /// For a missing or unknown Content-Type.
+    /// The format to assume if the `Content-Type` is missing or unknown.
     pub fallback_scrape_protocol: Option<ScrapeProtocol>,
     /// The networks that connections may reach. `None` allows all.
     pub networks: Option<Arc<Networks>>,
 }
 
 impl RequestSettings {
-    /// Settings for the targets of a job whose scrapes may take `scrape_timeout_ms`.
+    /// Builds the settings for a job's targets that have a timeout of `scrape_timeout_ms`.
     pub fn new(rules: &ScrapeRules, scrape_timeout_ms: u64) -> RequestSettings {
         let encoding = match rules.enable_compression {
             true => "gzip",
@@ -95,11 +95,9 @@ fn accept_escaped(protocols: &[ScrapeProtocol], escaping: Escaping) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The path is not absolute or holds a character that must be escaped.
-    #[error(
-        "invalid path {0:?}: it must begin with '/' and hold escaped, printable ASCII characters"
-    )]
+    #[error("invalid path {0:?}: it must begin with '/' and be URL-escaped, printable ASCII")]
     Path(String),
-    /// The host is empty or holds a character that no host has.
+    /// The host is empty or contains an invalid character.
     #[error("invalid host {0:?}: it must be HOST or HOST:PORT")]
     Host(String),
 }
@@ -110,7 +108,7 @@ pub struct FetchRequest {
     host: Box<str>,
     path: Box<str>,
     settings: Arc<RequestSettings>,
-    /// `None`: plain HTTP, straight to the host.
+    /// `None` for plain HTTP directly to the host.
     via: Option<Box<Via>>,
 }
 
@@ -118,7 +116,7 @@ pub struct FetchRequest {
 struct Via {
     transport: Transport,
     route: Option<Arc<Route>>,
-    /// Whether a redirect has left the host that the credentials are for.
+    /// Whether a redirect led away from the original host, so that credentials must be withheld.
     is_foreign: bool,
 }
 
@@ -129,11 +127,11 @@ impl FetchRequest {
         networks.is_none_or(|networks| networks.allows(address))
     }
 
-    /// `host` is `HOST` or `HOST:PORT`, with an IPv6 address in brackets. `path` is the escaped
-    /// path and query, starting with `/`.
+    /// Creates a plain HTTP request. `host` is `HOST` or `HOST:PORT`, with an IPv6 address in
+    /// brackets. `path` is the escaped path and query, starting with `/`.
     ///
     /// # Errors
-    /// One of them has a character that would corrupt the request.
+    /// `host` or `path` contains a character that would corrupt the request.
     pub fn new(
         host: &str,
         path: &str,
@@ -154,17 +152,17 @@ impl FetchRequest {
         })
     }
 
-    /// The same request by another transport.
+    /// Sets the request's transport: TLS, proxy, Unix socket and credentials.
     ///
     /// # Errors
-    /// It needs TLS settings that `transport` lacks, or a proxy would take it to an address that
-    /// the job may not reach.
+    /// The request needs TLS settings that `transport` lacks, or a proxy would forward it to an
+    /// address that the job may not reach.
     pub fn via(mut self, transport: Transport) -> Result<FetchRequest, FetchError> {
         let (host, port) = self.host_and_port(transport.is_https);
         let route = Route::new(&transport, host, port)?.map(Arc::new);
         let is_proxied = route.as_ref().is_some_and(|route| route.proxy.is_some());
         if is_proxied && self.settings.networks.is_some() {
-            // Only the proxy knows where a name leads.
+            // The proxy resolves host names, so only an IP address can be checked here.
             let ip = host.parse().map_err(|_| {
                 let reason = "behind a proxy the target of a stored configuration must be an IP \
                               address, so that `allow_networks` can be checked";
@@ -184,7 +182,7 @@ impl FetchRequest {
         Ok(self)
     }
 
-    /// `next` as the request that follows this one after a redirect.
+    /// Turns `next` into the follow-up request of a redirect, inheriting this request's transport.
     pub(crate) fn redirected(
         &self,
         next: FetchRequest,
@@ -285,7 +283,7 @@ impl FetchRequest {
         &self.path
     }
 
-    /// What the job's requests share.
+    /// The settings shared with the job's other requests.
     pub fn settings(&self) -> &Arc<RequestSettings> {
         &self.settings
     }

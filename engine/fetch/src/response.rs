@@ -1,7 +1,8 @@
 //! Reads an HTTP/1.1 response incrementally and returns its head and the ranges of its body.
 //!
-//! Nothing is copied but a head that arrives in parts. Interim responses (1xx) are skipped.
-//! Source: RFC 9112. Split anywhere, the same bytes give the same head, body and outcome.
+//! Nothing is copied, except a head that arrives in parts. Interim responses (1xx) are skipped. The
+//! result does not depend on how the input is split.
+//! Source: RFC 9112.
 
 mod chunked;
 mod head;
@@ -11,7 +12,7 @@ pub use head::{Encoding, Framing, HEAD_BYTES_MAX, Head};
 use chunked::Chunked;
 use std::ops::Range;
 
-/// Most interim responses (1xx) skipped before one response.
+/// The maximum number of interim (1xx) responses skipped before the final one.
 const INTERIM_MAX: u8 = 16;
 
 /// A response that is not HTTP/1.1, or ends too early. The connection can't be used again.
@@ -20,34 +21,34 @@ pub enum ResponseError {
     /// The bytes do not begin as an HTTP/1 response.
     #[error("malformed HTTP response: it begins with {0:?}")]
     NotHttp(String),
-    /// A fault in the status line or a header field.
+    /// The status line or a header is malformed.
     #[error("malformed HTTP response: {0}")]
     Head(&'static str),
     /// The head exceeds the size limit.
     #[error("HTTP response head longer than {HEAD_BYTES_MAX} bytes")]
     HeadTooLong,
-    /// More interim responses than any server sends.
+    /// There are more than `INTERIM_MAX` interim (1xx) responses.
     #[error("malformed HTTP response: more than {INTERIM_MAX} interim responses")]
     Interim,
-    /// The server wants to speak another protocol, unasked.
+    /// The server sent an unsolicited 101 Switching Protocols.
     #[error("malformed HTTP response: unexpected status 101 Switching Protocols")]
     Switching,
-    /// `Content-Length` is not a number, or two differ.
+    /// `Content-Length` is not a number, or is repeated with different values.
     #[error("malformed HTTP response: bad Content-Length {0:?}")]
     ContentLength(String),
     /// A transfer coding other than `chunked`.
     #[error("malformed HTTP response: unsupported Transfer-Encoding {0:?}")]
     TransferEncoding(String),
-    /// A fault in the chunked coding.
+    /// The chunked encoding is malformed.
     #[error("malformed chunked body: {0}")]
     Chunk(&'static str),
-    /// Closed before the first byte, as when the server had dropped a kept connection.
+    /// The connection closed before the first byte, for example a stale keep-alive connection.
     #[error("EOF: the server closed the connection before it answered")]
     NoResponse,
-    /// Closed inside the head.
+    /// The connection closed in the middle of the response head.
     #[error("unexpected EOF: the server closed the connection inside the response head")]
     HeadTruncated,
-    /// Closed before the body's end.
+    /// The connection closed before the end of the body.
     #[error("unexpected EOF: the server closed the connection before the end of the body")]
     BodyTruncated,
 }
@@ -65,13 +66,13 @@ impl ResponseError {
 /// What [`ResponseReader::step`] found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// The head is complete and in the `Head` given.
+    /// The head is complete and has been written to the `head` argument.
     Head,
-    /// Body bytes, never empty: this range of the input, still compressed if the head says so.
+    /// A non-empty range of the input holds body bytes. They are not decompressed.
     Body(Range<usize>),
-    /// All input is used and the response goes on.
+    /// All input was consumed and the response is not complete yet.
     NeedMore,
-    /// The response has ended; what is left of the input is not part of it.
+    /// The response has ended. Any remaining input is not part of it.
     End,
 }
 
@@ -120,7 +121,7 @@ impl ResponseReader {
     /// `End`. `head` is filled when it returns `Step::Head`.
     ///
     /// # Errors
-    /// The bytes are not an HTTP/1 response; the reader is of no further use.
+    /// The bytes are not a valid HTTP/1 response. The reader must not be used afterwards.
     pub fn step(
         &mut self,
         input: &[u8],
@@ -272,7 +273,7 @@ impl ResponseReader {
         ))
     }
 
-    /// Length of the head's part in `rest`, its final empty line included, if it ends there.
+    /// If the head ends within `rest`, returns the offset just past its final blank line.
     fn find_end(&mut self, rest: &[u8]) -> Option<usize> {
         let mut at = 0;
         loop {

@@ -28,7 +28,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Operations queued between two submissions; more are submitted early.
+/// The size of the submission queue. It is submitted early when it fills up.
 const QUEUED_MAX: u32 = 512;
 /// The size of the completion queue. The kernel handles overflow, but more slowly.
 const COMPLETIONS_MAX: u32 = 4096;
@@ -47,7 +47,7 @@ pub struct Uring {
     /// outlive them.
     message: Box<libc::msghdr>,
     slots: Slab<Slot>,
-    /// What each filled buffer holds, and which one follows it on the same connection.
+    /// For each filled buffer, its data range and the next buffer of the same connection.
     chunks: Box<[Chunk]>,
     /// The buffer that the caller currently borrows.
     lent: Option<u16>,
@@ -114,8 +114,8 @@ impl Uring {
     /// Queues an operation. Returns false if the queue stays full after a submission.
     fn push(&mut self, entry: &squeue::Entry) -> bool {
         for _ in 0..2 {
-            // SAFETY: what the operations point to (addresses and bytes in slots, the message)
-            // stays where it is until the kernel has answered them.
+            // SAFETY: the memory that operations point to (addresses and bytes in slots, and the
+            // message header) does not move until they complete.
             if unsafe { self.ring.submission().push(entry) }.is_ok() {
                 return true;
             }
@@ -126,14 +126,14 @@ impl Uring {
         false
     }
 
-    /// Hands what is queued to the kernel.
+    /// Submits the queued operations to the kernel.
     fn submit(&mut self) -> io::Result<()> {
         if self.ring.submission().is_empty() {
             return Ok(());
         }
         self.submissions += 1;
         match retry(|| self.ring.submit()) {
-            // Completions have to be taken first.
+            // The completion queue has to be drained first.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => Ok(()),
             result => result.map(drop),
         }
@@ -374,8 +374,9 @@ impl Driver for Uring {
         Ok(())
     }
 
-    /// Newer kernels complete only some twenty deferred operations in one system call. The flag
-    /// for more may stay set when there are none, so it counts only while completions come.
+    /// Newer kernels complete only about twenty deferred operations per system call. The `taskrun`
+    /// flag can stay set when no work is left, so it is only trusted if the last call returned
+    /// completions.
     fn has_more_events(&mut self) -> bool {
         let is_in_kernel = {
             let queue = self.ring.submission();

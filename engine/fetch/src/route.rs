@@ -1,4 +1,5 @@
-//! Works out from a URL and a job's access which layers a connection needs.
+//! Determines which layers (TLS, proxy, tunnel) a connection needs for a URL and a job's HTTP
+//! client settings.
 
 use crate::error::FetchError;
 use ringscrape_client::credentials::Field;
@@ -16,7 +17,7 @@ pub struct Access {
     pub fields: Arc<[Field]>,
     /// `None` if not loaded. A change closes the connections made with the old settings.
     pub tls: Option<Arc<Tls>>,
-    /// Which proxy serves which URL.
+    /// Selects the proxy for each URL.
     pub proxies: Proxies,
 }
 
@@ -29,7 +30,7 @@ impl PartialEq for Access {
 
 impl Eq for Access {}
 
-/// How a request travels, beside its host and path.
+/// How a request reaches its target: scheme, Unix socket and HTTP client settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Transport {
     /// Whether the scheme is `https`.
@@ -40,18 +41,18 @@ pub struct Transport {
     pub access: Option<Arc<Access>>,
 }
 
-/// The layers of a connection. It serves only requests with an equal route.
+/// The layers of a connection. A connection is only reused for requests with an equal route.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub(crate) struct Route {
     pub(crate) unix_socket: Option<Arc<Path>>,
     pub(crate) proxy: Option<Arc<Proxy>>,
     pub(crate) proxy_tls: Option<TlsPeer>,
-    /// Where the proxy is to connect to; without it the proxy forwards requests.
+    /// The host and port that the proxy tunnels to. With `None` the proxy forwards requests.
     pub(crate) tunnel: Option<(Box<str>, u16)>,
     pub(crate) tls: Option<TlsPeer>,
 }
 
-/// A TLS server, and how it is checked.
+/// A TLS server's name and the client configuration used to verify it.
 #[derive(Debug, Clone)]
 pub(crate) struct TlsPeer {
     pub(crate) config: Arc<ClientConfig>,
@@ -67,7 +68,7 @@ impl PartialEq for TlsPeer {
 impl Eq for TlsPeer {}
 
 impl Route {
-    /// `None`: plain TCP to the host.
+    /// Returns the route to `host`, or `None` for plain TCP.
     pub(crate) fn new(
         transport: &Transport,
         host: &str,

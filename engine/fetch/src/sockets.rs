@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Sockets by epoll or by io_uring.
+/// A socket driver that uses either epoll or io_uring.
 #[derive(Debug)]
 pub enum Sockets {
-    /// A system call for each send and receive.
+    /// epoll, which needs one system call for each send and receive.
     Epoll(Epoll),
-    /// Requests and connects go to the kernel together, and what arrives is in buffers already.
+    /// io_uring, which submits connects and requests in batches and receives into shared buffers.
     Uring(Box<Uring>),
 }
 

@@ -1,8 +1,8 @@
 //! Turns the bytes of a TLS connection into plaintext and back, without a socket.
 //!
 //! rustls does the handshake and then hands over its keys, because its own connections copy every
-//! record and keep buffers. From then on records are opened where they were received, with
-//! rustls' ciphers; only a record that arrives in parts is copied.
+//! record and keep buffers. After that, records are decrypted in the receive buffer with rustls'
+//! ciphers. Only a record that arrives in parts is copied.
 
 mod handshake;
 mod session;
@@ -18,11 +18,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use traffic::Traffic;
 
-/// Type, version and length of a record.
+/// The size of a TLS record header: type, version and length.
 const HEADER_BYTES: usize = 5;
-/// Most plaintext in a record (RFC 8446, 5.1).
+/// The maximum plaintext size of a record (RFC 8446, 5.1).
 const PLAINTEXT_BYTES_MAX: usize = 1 << 14;
-/// Most bytes behind a header (RFC 5246, 6.2.3).
+/// The maximum size of a record after its header (RFC 5246, 6.2.3).
 const PAYLOAD_BYTES_MAX: usize = PLAINTEXT_BYTES_MAX + 2048;
 
 /// Received bytes on their way through the layers of a connection.
@@ -82,7 +82,7 @@ impl Tls {
             .is_some_and(|traffic| traffic.is_closed())
     }
 
-    /// Whether another request may follow; it holds no buffer then.
+    /// Whether the connection can serve another request. If so, it holds no buffer.
     pub(crate) fn is_reusable(&self) -> bool {
         self.partial.is_empty()
             && self
@@ -95,8 +95,8 @@ impl Tls {
         !self.partial.is_empty()
     }
 
-    /// Replaces `input` by the plaintext of the records that it completes. What the handshake
-    /// answers, or the alert with which it fails, is appended to `output`.
+    /// Replaces `input` with the plaintext of the records that it completes. Handshake replies, or
+    /// the alert of a failed handshake, are appended to `output`.
     pub(crate) fn open(
         &mut self,
         input: &mut Input<'_>,
@@ -136,7 +136,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Returns where in `record` its application data is.
+    /// Processes one record and returns the range of its application data within `record`.
     fn open_record(
         &mut self,
         record: &mut [u8],
@@ -153,7 +153,7 @@ impl Tls {
         Ok(0..0)
     }
 
-    /// Appends the records for `plain` to `output`.
+    /// Encrypts `plain` and appends the records to `output`.
     pub(crate) fn seal(&mut self, plain: &[u8], output: &mut Vec<u8>) -> Result<(), Error> {
         self.traffic()?.seal(plain, output)
     }
@@ -171,7 +171,7 @@ impl Tls {
     }
 }
 
-/// The length of the record with which `bytes` begin, if all of it is there.
+/// The length of the first record in `bytes`, or `None` if it is incomplete.
 fn whole_record(bytes: &[u8]) -> Result<Option<usize>, Error> {
     match *bytes {
         [0..=19 | 24..=255, ..] => Err(InvalidMessage::InvalidContentType.into()),

@@ -16,7 +16,7 @@ const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
 
-/// A tunnel that is being asked for.
+/// The state of a tunnel negotiation with a proxy.
 pub(crate) enum Tunnel {
     Connect(ResponseReader),
     Socks(Socks),
@@ -61,8 +61,9 @@ impl Tunnel {
         Some(Tunnel::Connect(ResponseReader::default()))
     }
 
-    /// Takes bytes from the proxy and appends the next message to `output`. Returns whether the
-    /// tunnel is open. No bytes of the target can follow, as the client speaks first.
+    /// Processes bytes from the proxy and appends the next message to `output`. Returns whether the
+    /// tunnel is open. No bytes from the target can follow the reply, because the client sends
+    /// first.
     pub(crate) fn read(&mut self, bytes: &[u8], output: &mut Vec<u8>) -> Result<bool, FetchError> {
         let reader = match self {
             Tunnel::Socks(socks) => return socks.read(bytes, output).map_err(FetchError::Socks),
@@ -93,7 +94,7 @@ impl Socks {
             (Answer::Method, [SOCKS5, method]) => {
                 let login = self.proxy.user.as_ref().filter(|_| *method == PASSWORD);
                 let (user, password) = login.ok_or(
-                    "it wants another authentication; check user and password in proxy_url",
+                    "it requires another authentication method; check the credentials in proxy_url",
                 )?;
                 output.push(1);
                 write_counted(user.as_bytes(), output)?;
@@ -125,7 +126,8 @@ impl Socks {
         Ok(false)
     }
 
-    /// Names are left to the proxy, with `socks5` as with `socks5h`, as in Go.
+    /// Writes the connect request. As in Go, the proxy resolves names for both `socks5` and
+    /// `socks5h`.
     fn write_request(&self, output: &mut Vec<u8>) -> Result<(), &'static str> {
         let (host, port) = &self.destination;
         output.extend([SOCKS5, 1, 0]);
@@ -144,7 +146,7 @@ impl Socks {
 
 fn write_counted(bytes: &[u8], output: &mut Vec<u8>) -> Result<(), &'static str> {
     let len = u8::try_from(bytes.len());
-    output.push(len.map_err(|_| "host, user and password may have 255 bytes each at most")?);
+    output.push(len.map_err(|_| "host, user and password must each be at most 255 bytes")?);
     output.extend_from_slice(bytes);
     Ok(())
 }

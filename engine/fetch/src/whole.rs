@@ -1,8 +1,8 @@
 //! Inflates a complete gzip stream in one call, which is the fast path for most bodies.
 //!
 //! It only accepts a single member with a correct checksum and length and no header checksum. All
-//! other streams go to `inflate.rs`, which names their errors. Deflate codes that break RFC 1951
-//! but give the right checksum may be accepted here and rejected there.
+//! other streams go to `inflate.rs`, which reports precise errors. Deflate data that violates RFC
+//! 1951 but has the right checksum may be accepted here and rejected there.
 
 use libdeflate_sys::{
     libdeflate_alloc_decompressor, libdeflate_decompressor, libdeflate_free_decompressor,
@@ -10,15 +10,16 @@ use libdeflate_sys::{
 };
 use std::ptr::NonNull;
 
-/// Bytes of the shortest member: header, an empty block, trailer.
+/// The size of the smallest gzip member: header, an empty block and trailer.
 const MEMBER_BYTES_MIN: usize = 20;
-/// Flags of a header that has its own checksum, which is not verified here, or reserved ones.
+/// Header flags that rule out this fast path: the header checksum, which is not verified here, and
+/// the reserved bits.
 const FLAGS_REFUSED: u8 = 0xe2;
-/// RFC 1951 codes at most 258 bytes in two bits.
+/// The maximum compression ratio: deflate encodes at most 258 bytes in two bits (RFC 1951).
 const RATIO_MAX: usize = 1032;
 
-/// The size that a gzip stream says its content has (mod 2^32), if it looks like one that
-/// [`WholeGunzip`] takes.
+/// The uncompressed size (mod 2^32) from the gzip trailer, or `None` if the stream is unsuitable
+/// for [`WholeGunzip`].
 pub(super) fn claimed_bytes(stream: &[u8]) -> Option<usize> {
     let is_member = stream.len() >= MEMBER_BYTES_MIN
         && stream.starts_with(&[0x1f, 0x8b, 8])
@@ -35,19 +36,19 @@ pub(super) struct WholeGunzip {
 }
 
 impl WholeGunzip {
-    /// `None`: no memory.
+    /// Returns `None` if the allocation fails.
     pub(super) fn new() -> Option<WholeGunzip> {
-        // SAFETY: has no conditions.
+        // SAFETY: this function has no preconditions.
         let decompressor = NonNull::new(unsafe { libdeflate_alloc_decompressor() })?;
         Some(WholeGunzip { decompressor })
     }
 
-    /// Inflates `stream` into `content`, which is as long as `claimed_bytes` says. True: it is
-    /// filled, and all is well; false: what it holds is of no use.
+    /// Inflates `stream` into `content`, whose length must be `claimed_bytes`. Returns whether that
+    /// succeeded. On failure `content` holds garbage.
     pub(super) fn inflate(&mut self, stream: &[u8], content: &mut [u8]) -> bool {
         let (mut read, mut written) = (0, 0);
-        // SAFETY: the decompressor is alive and used by nobody else (`&mut self`); both buffers
-        // are as long as told, and the lengths are written to locals that outlive the call.
+        // SAFETY: the decompressor is alive and borrowed exclusively (`&mut self`). The lengths
+        // passed match both buffers, and the output counts go to locals that outlive the call.
         let result = unsafe {
             libdeflate_gzip_decompress_ex(
                 self.decompressor.as_ptr(),
@@ -71,5 +72,5 @@ impl Drop for WholeGunzip {
     }
 }
 
-// SAFETY: the decompressor is plain memory of its owner; libdeflate keeps nothing per thread.
+// SAFETY: the decompressor is exclusively owned memory, and libdeflate has no thread-local state.
 unsafe impl Send for WholeGunzip {}

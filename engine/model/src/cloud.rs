@@ -5,9 +5,9 @@ use crate::secret::{Secret, Source};
 /// The `sigv4` section, for signing requests to AWS.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SigV4 {
-    /// `region`; `None`: that of the environment or the profile.
+    /// `region`. If `None`, it is taken from the environment or the AWS profile.
     pub region: Option<String>,
-    /// `access_key` and `secret_key`; `None`: those of the machine.
+    /// `access_key` and `secret_key`. If `None`, the machine's default credentials are used.
     pub keys: Option<(Secret, Secret)>,
     /// The AWS profile to read credentials from.
     pub profile: Option<String>,
@@ -24,9 +24,9 @@ pub struct SigV4 {
 /// The `azuread` section, for tokens from Microsoft Entra ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AzureAd {
-    /// The login service of `cloud`.
+    /// The Entra ID login endpoint of the configured `cloud`.
     pub authority: &'static str,
-    /// `scope`, or that of `cloud`.
+    /// `scope`, or the default scope of the configured `cloud`.
     pub scope: String,
     /// The identity that tokens are requested for.
     pub identity: AzureIdentity,
@@ -46,7 +46,7 @@ pub enum AzureIdentity {
         /// The application's credential.
         proof: AzureProof,
     },
-    /// `sdk`, with its `tenant_id`: one of the others, as the environment says.
+    /// `sdk`, with its `tenant_id`. Environment variables select one of the other identities.
     Sdk(Option<String>),
 }
 
@@ -55,13 +55,13 @@ pub enum AzureIdentity {
 pub enum AzureProof {
     /// A shared `client_secret`.
     Secret(Secret),
-    /// A token of Kubernetes, in `token_file_path` or the usual place.
+    /// A Kubernetes service account token, read from `token_file_path` or the default location.
     Federated(Option<Source>),
     /// A client certificate with its private key.
     Certificate {
         /// The file at `certificate_path`.
         certificate: Source,
-        /// `certificate_key_path`, else the same file.
+        /// The file at `certificate_key_path`, which defaults to the certificate's file.
         key: Source,
         /// Whether to send the whole chain (`send_certificate_chain`).
         send_chain: bool,

@@ -7,21 +7,21 @@ pub use crate::secret::{HIDDEN, Secret, Source};
 /// All settings of one client.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HttpClientConfig {
-    /// How `Authorization` is made.
+    /// The authentication method that produces the `Authorization` header.
     pub auth: Option<Auth>,
-    /// `http_headers`, one for each value.
+    /// `http_headers`, with one entry per header value.
     pub headers: Vec<Header>,
     /// The `tls_config` section.
     pub tls: TlsConfig,
-    /// `proxy_url` and the keys that go with it.
+    /// `proxy_url` and the related keys.
     pub proxy: ProxyConfig,
     /// `follow_redirects`, default true.
     pub follow_redirects: bool,
-    /// `enable_http2`, default true; in `remote_write` false.
+    /// `enable_http2`. Defaults to true, except in `remote_write`.
     pub enable_http2: bool,
-    /// `round_robin_dns`, of `remote_write` only.
+    /// `round_robin_dns`, which only `remote_write` supports.
     pub round_robin_dns: bool,
-    /// A hash of these settings that is the same in all releases; `None` if none is given.
+    /// A hash of these settings that is stable across releases. `None` if no setting is configured.
     pub digest: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ impl Default for HttpClientConfig {
 }
 
 impl HttpClientConfig {
-    /// The URLs of its proxies and of its token service; they may hold passwords.
+    /// The URLs of the proxies and of the OAuth 2.0 token endpoint. They may contain passwords.
     pub fn urls(&self) -> Vec<&str> {
         let mut urls = vec![self.proxy.url.as_ref()];
         if let Some(Auth::OAuth2(oauth2)) = &self.auth {
@@ -70,11 +70,11 @@ pub enum Auth {
     },
     /// A token from an OAuth 2.0 server.
     OAuth2(Box<OAuth2>),
-    /// `sigv4`, of `remote_write` only.
+    /// AWS request signing (`sigv4`). Only for `remote_write`.
     SigV4(Box<SigV4>),
-    /// `azuread`, of `remote_write` only.
+    /// A Microsoft Entra ID token (`azuread`). Only for `remote_write`.
     AzureAd(Box<AzureAd>),
-    /// `google_iam`, of `remote_write` only, with its `credentials_file`.
+    /// A Google token (`google_iam`), with its `credentials_file`. Only for `remote_write`.
     GoogleIam(Option<Source>),
 }
 
@@ -124,9 +124,9 @@ pub struct OAuth2 {
     pub scopes: Vec<String>,
     /// Extra parameters of the token request.
     pub endpoint_params: Vec<(String, Secret)>,
-    /// For token requests only.
+    /// The TLS settings for token requests.
     pub tls: TlsConfig,
-    /// For token requests only.
+    /// The proxy settings for token requests.
     pub proxy: ProxyConfig,
 }
 
@@ -143,7 +143,8 @@ pub enum Grant {
         key_id: Option<String>,
         /// How the assertion is signed, from `signature_algorithm`.
         algorithm: JwtAlgorithm,
-        /// `iss`, `audience` and `claims`, each with its value as JSON; later ones win.
+        /// `iss`, `audience` and `claims`, each with a JSON value. Later entries override earlier
+        /// ones.
         claims: Vec<(String, Secret)>,
     },
 }
@@ -163,11 +164,11 @@ pub enum JwtAlgorithm {
 /// The `tls_config` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct TlsConfig {
-    /// The authorities that are trusted; `None`: the system's.
+    /// The trusted CA certificates. `None` uses the system's.
     pub ca: Option<Source>,
     /// The client's certificate and its key.
     pub identity: Option<(Source, Source)>,
-    /// `server_name`; `None`: the host of the URL.
+    /// `server_name`. Defaults to the host of the URL.
     pub server_name: Option<String>,
     /// Whether any server certificate is accepted.
     pub insecure_skip_verify: bool,
@@ -194,6 +195,6 @@ pub struct ProxyConfig {
     pub no_proxy: String,
     /// Whether proxies come from environment variables (`proxy_from_environment`).
     pub from_environment: bool,
-    /// `proxy_connect_header`, one for each value.
+    /// `proxy_connect_header`, with one entry per header value.
     pub connect_headers: Vec<(String, Secret)>,
 }

@@ -16,7 +16,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Whether this is a known empty text. A target's label is never empty.
+    /// Whether this is empty text. A placeholder for a target label is never empty.
     pub fn is_empty(&self) -> bool {
         matches!(self, Value::Text(text) if text.is_empty())
     }
@@ -108,7 +108,7 @@ impl LabelsBuilder {
         }
     }
 
-    /// Removes the labels whose name `keep` refuses.
+    /// Keeps only the labels for whose name `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&str) -> bool) {
         self.entries.retain(|(name, _)| keep(name));
     }

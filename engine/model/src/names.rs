@@ -1,4 +1,4 @@
-//! Takes a metric or label name and says whether a validation scheme allows it.
+//! Validation and escaping schemes for metric and label names.
 
 /// The names that `metric_name_validation_scheme` allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -6,7 +6,7 @@ pub enum Validation {
     /// Any text that is not empty.
     #[default]
     Utf8,
-    /// ASCII letters, digits and `_`, no digit first; in metric names also `:`.
+    /// ASCII letters, digits and `_`, not starting with a digit. Metric names may also contain `:`.
     Legacy,
 }
 
@@ -30,13 +30,14 @@ impl Validation {
     }
 }
 
-/// The message for a name that only [`Validation::Utf8`] allows.
+/// The error message for a name that only [`Validation::Utf8`] allows.
 pub fn not_legacy(name: &str) -> String {
     let name: String = name.chars().take(100).collect();
     format!("{name:?} is not a valid name with `metric_name_validation_scheme: legacy`")
 }
 
-/// `metric_name_escaping_scheme`: how targets are asked to write names that are not legacy ones.
+/// `metric_name_escaping_scheme`: how targets are asked to escape names that are not valid legacy
+/// names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[allow(missing_docs)]
 pub enum Escaping {

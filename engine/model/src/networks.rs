@@ -5,7 +5,8 @@ use core::net::IpAddr;
 /// Networks that may be reached.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub enum Networks {
-    /// All but link-local ones, where clouds answer with a machine's own credentials.
+    /// All networks except link-local ones, where cloud metadata services hand out the machine's
+    /// credentials.
     #[default]
     AllButLinkLocal,
     /// Only the listed networks.

@@ -1,4 +1,4 @@
-//! Wraps credentials so that they are never printed, and says where each is read from.
+//! A wrapper that keeps credentials out of logs, and the source (inline or file) of a credential.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,17 +6,17 @@ use std::path::PathBuf;
 /// What is shown in place of a secret.
 pub const HIDDEN: &str = "<secret>";
 
-/// A text that is never printed: it has no `Display`, and its `Debug` is [`HIDDEN`].
+/// A string that is never printed: it has no `Display`, and its `Debug` shows [`HIDDEN`].
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps a text.
+    /// Wraps a string as a secret.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The text, to be sent or signed with.
+    /// Returns the secret value, for sending or signing.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -31,18 +31,18 @@ impl fmt::Debug for Secret {
 /// Where a value comes from: `password` or `password_file`, `ca` or `ca_file`, and so on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// The configuration itself.
+    /// The value is written directly in the configuration.
     Inline(Secret),
     /// A file, which may change while the process runs.
     File {
-        /// The key that names it, for messages.
+        /// The configuration key that names the file, for error messages.
         key: &'static str,
         /// The path of the file.
         path: PathBuf,
     },
 }
 
-/// The empty text.
+/// The default is an empty inline value.
 impl Default for Source {
     fn default() -> Self {
         Self::Inline(Secret::default())

@@ -8,8 +8,8 @@ use crate::relabel::Rules;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// What a scrape does with the response: settings that decide the resulting series. Jobs with
-/// equal settings share one `Arc`.
+/// The job settings that determine which series a scrape produces. Jobs with equal settings share
+/// one `Arc`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ScrapeRules {
     /// `honor_labels`, default false.
@@ -38,12 +38,12 @@ pub struct ScrapeRules {
     pub follow_redirects: bool,
     /// Content types offered, in order of preference.
     pub scrape_protocols: Vec<ScrapeProtocol>,
-    /// `fallback_scrape_protocol`: for a missing or unknown Content-Type.
+    /// `fallback_scrape_protocol`: the format to assume if the Content-Type is missing or unknown.
     pub fallback_scrape_protocol: Option<ScrapeProtocol>,
-    /// `scrape_native_histograms`, default false: native buckets are read, where there are any.
+    /// `scrape_native_histograms`, default false: whether to ingest native histograms.
     pub scrape_native_histograms: bool,
-    /// `always_scrape_classic_histograms`, default false: classic buckets are read also where
-    /// there are native ones.
+    /// `always_scrape_classic_histograms`, default false: whether to also ingest the classic
+    /// buckets of a histogram that has native ones.
     pub always_scrape_classic_histograms: bool,
     /// `convert_classic_histograms_to_nhcb`, default false.
     pub convert_classic_histograms_to_nhcb: bool,
@@ -53,9 +53,9 @@ pub struct ScrapeRules {
     pub escaping: Escaping,
     /// `storage.tsdb.out_of_order_time_window`, default 0.
     pub out_of_order_window_ms: u64,
-    /// What is done with start timestamps, by default nothing.
+    /// How start timestamps are handled. By default they are ignored.
     pub start_timestamps: StartTimestamps,
-    /// `native_histogram_bucket_limit`; 0 = none. A histogram with more is made coarser.
+    /// `native_histogram_bucket_limit`; 0 = none. Larger histograms have their resolution reduced.
     pub native_histogram_bucket_limit: u64,
     /// The finest schema that `native_histogram_min_bucket_factor` allows, default 8.
     pub native_histogram_schema_max: i32,
@@ -71,17 +71,17 @@ impl ScrapeRules {
     }
 }
 
-/// What is done with the start ("created") timestamps of counters, summaries and histograms.
+/// How the start ("created") timestamps of counters, summaries and histograms are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct StartTimestamps {
     /// `created-timestamp-zero-ingestion`: a series gets a sample of 0 at its start.
     pub as_zero_samples: bool,
-    /// `st-storage`: they are logged with the samples, and sent with remote write 2.0.
+    /// `st-storage`: start timestamps are logged with the samples and sent with remote write 2.0.
     pub stored: bool,
 }
 
 impl StartTimestamps {
-    /// Whether scrapes have to read them.
+    /// Whether scrapes need to parse start timestamps.
     pub fn are_read(self) -> bool {
         self.as_zero_samples || self.stored
     }
@@ -94,7 +94,7 @@ pub const CUSTOM_BUCKETS_SCHEMA: i32 = -53;
 /// bucket are a factor of 2^(2^-n) apart.
 pub const NATIVE_SCHEMAS: RangeInclusive<i32> = -4..=8;
 
-/// The rules of a job that sets none.
+/// The rules of a job that configures none of these keys.
 impl Default for ScrapeRules {
     fn default() -> Self {
         Self {
@@ -131,7 +131,7 @@ impl Default for ScrapeRules {
     }
 }
 
-/// An exposition format that can be asked for.
+/// An exposition format that a scrape can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub enum ScrapeProtocol {
@@ -142,14 +142,14 @@ pub enum ScrapeProtocol {
     PrometheusText0_0_4,
 }
 
-/// One receiver: `remote_write[]`.
+/// The settings of one `remote_write` entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// The key of the endpoint's cursor: `name` if set, else the URL without credentials plus the
     /// tenant header (`X-Scope-OrgID`).
     pub identity: String,
-    /// Identities under which the endpoint may have a cursor and records: `former_names`, and for a
-    /// named endpoint its unnamed identity.
+    /// Other identities under which the endpoint may still have a cursor and log records:
+    /// `former_names`, and for a named endpoint the identity it would have without a name.
     pub former_identities: Vec<String>,
     /// `start_at`, default now.
     pub start_at: StartAt,
@@ -161,11 +161,12 @@ pub struct Endpoint {
     pub http_client: Arc<HttpClientConfig>,
     /// `failed_request_logging`, default false.
     pub failed_request_logging: bool,
-    /// `remote_timeout`, default 30s: of one request.
+    /// `remote_timeout`, default 30s: the timeout of one request.
     pub remote_timeout_ms: u64,
     /// The rules applied to each series before it is sent.
     pub write_relabel_configs: Rules,
-    /// `global.external_labels`: added where the series lacks the name, before write relabelling.
+    /// `global.external_labels`. Each is added to series that lack that label, before write
+    /// relabelling.
     pub external_labels: Labels,
     /// `protobuf_message`, default 1.0.
     pub protobuf_message: ProtobufMessage,
@@ -173,7 +174,7 @@ pub struct Endpoint {
     pub compression: CompressionChoice,
     /// `send_exemplars`, default false.
     pub send_exemplars: bool,
-    /// `send_native_histograms`, default false; in remote write 2.0 always.
+    /// `send_native_histograms`, default false. Remote write 2.0 always sends them.
     pub send_native_histograms: bool,
     /// `metadata_config.send`, default true.
     pub send_metadata: bool,
@@ -185,23 +186,24 @@ pub struct Endpoint {
     pub networks: Option<Arc<Networks>>,
 }
 
-/// `start_at`: where an endpoint without a cursor begins.
+/// `start_at`: where in the log an endpoint that has no cursor yet starts reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum StartAt {
-    /// What is scraped from now on.
+    /// Send only samples scraped from now on.
     #[default]
     Now,
-    /// Also what is in the log already, whichever endpoint that was for.
+    /// Also send the samples already in the log, even those recorded for other endpoints.
     Oldest,
 }
 
-/// `protobuf_message`: what requests hold.
+/// `protobuf_message`: the remote write protocol version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ProtobufMessage {
     /// `prometheus.WriteRequest`: remote write 1.0.
     #[default]
     Version1,
-    /// `io.prometheus.write.v2.Request`: remote write 2.0, or 1.0 where that is not taken.
+    /// `io.prometheus.write.v2.Request`: remote write 2.0, with a fallback to 1.0 if the receiver
+    /// rejects it.
     Version2,
 }
 
@@ -213,22 +215,24 @@ pub enum CompressionChoice {
     Auto,
     /// Always snappy, as in Prometheus.
     Snappy,
-    /// VictoriaMetrics' remote write protocol.
+    /// Always zstd, as in VictoriaMetrics' remote write protocol.
     Zstd,
 }
 
-/// `queue_config`, with the meaning its fields have for a queue that is a log on disk.
+/// `queue_config`, with its keys adapted to a queue that is a log on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueConfig {
-    /// `min_shards`, default 1: requests that may be in flight however slow the receiver is.
+    /// `min_shards`, default 1: the number of concurrent requests that is always allowed, however
+    /// slow the receiver is.
     pub requests_in_flight_min: u32,
-    /// `max_shards`, default 50: requests in flight at once for the endpoint, in the whole process.
+    /// `max_shards`, default 50: the maximum number of concurrent requests to the endpoint from the
+    /// whole process.
     pub requests_in_flight_max: u32,
     /// `max_samples_per_send`, default 10,000.
     pub samples_per_send_max: u32,
-    /// `batch_send_deadline`, default 5s: how long a small batch may wait for more.
+    /// `batch_send_deadline`, default 5s: how long a partial batch may wait for more samples.
     pub batch_send_deadline_ms: u64,
-    /// `min_backoff`, default 30ms: first pause after a failure that is retried.
+    /// `min_backoff`, default 30ms: the delay before the first retry.
     pub backoff_min_ms: u64,
     /// `max_backoff`, default 5s.
     pub backoff_max_ms: u64,
@@ -236,8 +240,8 @@ pub struct QueueConfig {
     pub retry_on_http_429: bool,
     /// `sample_age_limit`, default 0 = none: older samples are dropped and counted instead of sent.
     pub sample_age_limit_ms: u64,
-    /// `max_disk_usage`, default 0 = none. Beyond this backlog, over all shards, the oldest samples
-    /// are deleted and counted.
+    /// `max_disk_usage`, default 0 = none. If the backlog of all shards exceeds this, the oldest
+    /// samples are deleted and counted.
     pub disk_usage_bytes_max: u64,
 }
 

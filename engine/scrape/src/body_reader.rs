@@ -1,4 +1,4 @@
-//! Takes the body of a scrape in windows and gives the record for the log.
+//! Reads a scrape's body window by window and builds its log record.
 
 use super::change::{Change, Tracking, known_apart};
 use super::limits;
@@ -19,9 +19,9 @@ use ringscrape_wal::scrape::OptionalColumns;
 use std::rc::Rc;
 use std::slice;
 
-/// A layout is rebuilt when it has more runs than half its entries and this many.
+/// A layout is rebuilt when its number of runs exceeds half its entries plus this slack.
 const RUNS_SPARE: usize = 64;
-/// A layout is rebuilt when its blocks have more than twice its entries and this many.
+/// A layout is rebuilt when its blocks hold more than twice its entries plus this slack.
 const ENTRIES_SPARE: usize = 200;
 
 /// Reads the body of one scrape.
@@ -53,7 +53,8 @@ impl BodyReader {
         }
     }
 
-    /// As `begin`, but follows no layout: every line of text is parsed. For comparison.
+    /// Like `begin`, but parses every line instead of matching a layout. Used as a baseline for
+    /// comparison.
     pub fn begin_unmatched(tables: &mut Tables, dialect: Dialect) -> Self {
         let hasher = tables.hasher().clone();
         let scratch = tables.take_scratch();
@@ -65,12 +66,12 @@ impl BodyReader {
         }
     }
 
-    /// Reads samples from the start of `window` and returns how many bytes they take. The next
-    /// window must begin with what is left, and bring at least as many bytes again unless it is
-    /// the last. `last`: the body ends with `window`; an empty body is one empty last window.
+    /// Reads samples from the start of `window` and returns the number of bytes consumed. The next
+    /// window must start with the unconsumed bytes and, unless it is the last, add at least as many
+    /// new ones. `last` marks the end of the body. An empty body is one empty last window.
     ///
     /// # Errors
-    /// The body does not follow its grammar: the rest need not be fed. `finish` tells it again.
+    /// The body has a syntax error. The rest need not be fed, and `finish` reports the error too.
     pub fn feed(&mut self, window: &[u8], last: bool) -> Result<usize, ScrapeError> {
         if self.error.is_some() {
             return Ok(window.len());
@@ -96,7 +97,7 @@ impl BodyReader {
         })
     }
 
-    /// Makes the record, and remembers in `state` what the next scrape needs.
+    /// Builds the scrape's record and updates `state` for the next scrape.
     pub fn finish(
         mut self,
         tables: &mut Tables,
@@ -158,7 +159,7 @@ impl BodyReader {
         steady.then(|| layout.clone())
     }
 
-    /// The layout of a new target whose body matched that of another target and breaks no limit.
+    /// For a new target, returns a layout if its body matched another target's and breaks no limit.
     fn guessed(
         &self,
         tables: &mut Tables,
@@ -326,7 +327,8 @@ impl BodyReader {
     }
 }
 
-/// A scrape that succeeded with another layout than the one before, or after a failure.
+/// Finishes a successful scrape off the fast path: its layout changed, or the previous scrape
+/// failed.
 fn commit(
     tables: &Tables,
     state: &mut TargetState,
@@ -366,7 +368,8 @@ fn commit(
     stats.out_of_bounds = judged.out_of_bounds;
     let mut times = std::mem::take(&mut judged.times);
     if !layout.stamped.is_empty() || !times.is_empty() {
-        // A series that goes on with timestamps of its own got its marker at the scrape's time.
+        // A series that continues with explicit timestamps was marked stale at the scrape's time,
+        // so that becomes its last timestamp.
         let canonical = |&raw: &u32| change.old.map(|old| (old.canonical(raw), ()));
         for series in change
             .carry(&stale.raw.iter().filter_map(canonical).collect())
@@ -399,7 +402,7 @@ fn commit(
     outcome
 }
 
-/// The record of a successful scrape, without markers.
+/// Builds the record of a successful scrape, without staleness markers.
 fn success(
     tables: &Tables,
     state: &TargetState,
@@ -444,7 +447,7 @@ fn success(
     }
 }
 
-/// Leaves the segments of the first `len` entries.
+/// Truncates `segments` to the first `len` entries.
 fn truncate(segments: &mut Vec<Segment>, len: u32) {
     segments.retain(|segment| segment.at < len);
     if let Some(last) = segments.last_mut() {
@@ -452,8 +455,7 @@ fn truncate(segments: &mut Vec<Segment>, len: u32) {
     }
 }
 
-/// Whether a layout is cut into so many pieces, or holds on to so much unused text, that it is
-/// better made anew.
+/// Whether a layout has so many runs, or retains so much unused text, that it should be rebuilt.
 fn is_fragmented(runs: &[crate::matcher::TextRun], len: u32) -> bool {
     if runs.len() > RUNS_SPARE + len as usize / 2 {
         return true;

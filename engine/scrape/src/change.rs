@@ -1,4 +1,4 @@
-//! Takes the old and the new layout of a target and tells which series are the same in both.
+//! Compares a target's old and new layout to find the series that occur in both.
 
 use crate::matcher::template::write_identity;
 use crate::matcher::{Derivation, Layout, Segment, Source};
@@ -8,21 +8,21 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The step from one layout to the next.
+/// The difference between a target's previous and current layout.
 pub(super) struct Change<'a> {
     pub(super) old: Option<&'a Layout>,
     pub(super) new: &'a Layout,
-    /// Where the entries of `new` came from, all of them.
+    /// The origin, old or new, of every entry of `new`.
     pub(super) segments: &'a [Segment],
     pub(super) target: &'a Target,
     pub(super) hasher: &'a RandomState,
-    /// The rules changed: equal text need not be an equal series.
+    /// Whether the rules changed, in which case equal text may give different series.
     pub(super) relabelled: bool,
-    /// Series must be compared by their labels, as text alone does not tell.
+    /// Whether series must be compared by their labels, because their text is not conclusive.
     pub(super) by_labels: bool,
-    /// Segments of `Source::Old`, by their place in `old`.
+    /// The `Source::Old` segments, sorted by their position in `old`.
     by_old: Vec<Segment>,
-    /// Old entries that no new entry has the text of, by hash of their labels.
+    /// The old entries that were not matched by text, keyed by the hash of their labels.
     index: OnceCell<HashMap<u64, Vec<u32>, RandomState>>,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The old entry with the same text at `raw` of the new layout.
+    /// The index of the old entry that has the same text as new entry `raw`.
     pub(super) fn old_index_of(&self, raw: u32) -> Option<u32> {
         let next = self
             .segments
@@ -66,7 +66,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The new entry that has the text of `raw` of the old layout.
+    /// The index of the new entry that has the same text as old entry `raw`.
     pub(super) fn new_index_of(&self, raw: u32) -> Option<u32> {
         let next = self
             .by_old
@@ -76,7 +76,7 @@ impl<'a> Change<'a> {
         (from <= raw).then(|| segment.at + (raw - from))
     }
 
-    /// Ranges of old entries that no new entry has the text of, rising.
+    /// The ranges of old entries whose text is missing from the new layout, in ascending order.
     pub(super) fn removed(&self) -> Vec<(u32, u32)> {
         let len = self.old.map_or(0, Layout::len);
         let mut removed = Vec::new();
@@ -94,7 +94,7 @@ impl<'a> Change<'a> {
         removed
     }
 
-    /// Ranges of new entries whose text is new, rising.
+    /// The ranges of new entries whose text is missing from the old layout, in ascending order.
     pub(super) fn new_ranges(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
         self.segments.iter().filter_map(|segment| {
             let new = matches!(segment.source, Source::New(_));
@@ -102,7 +102,7 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Ranges of new entries for which text does not tell whether their series is old, rising.
+    /// The ranges of new entries that must be compared with old ones by labels, in ascending order.
     fn unclear(&self) -> Vec<(u32, u32)> {
         match self.by_labels {
             true => vec![(0, self.new.len())],
@@ -110,7 +110,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The canonical old entry of the series at `raw` of the new layout, if there was one.
+    /// The index of the first old entry that is the same series as new entry `raw`, if any.
     pub(super) fn old_series(&self, raw: u32) -> Option<u32> {
         let old = self.old?;
         if !self.by_labels
@@ -131,7 +131,8 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Moves per-series state from the old layout to the new one. Keys are canonical indices.
+    /// Re-keys per-series state from the old layout to the new one. Each key is the raw index of a
+    /// series' first line.
     pub(super) fn carry<T: Copy>(&self, known: &HashMap<u32, T>) -> HashMap<u32, T> {
         let mut carried = HashMap::new();
         if known.is_empty() {
@@ -155,7 +156,7 @@ impl<'a> Change<'a> {
         carried
     }
 
-    /// Hash of the series that entry `kept` of `block` is for the target.
+    /// Hashes the labels of entry `kept` of `block`, with the target's labels filled in.
     pub(super) fn series_hash(&self, block: &Block, kept: u32, bytes: &mut Vec<u8>) -> u64 {
         bytes.clear();
         write_identity(block, kept, Some(self.target), bytes);
@@ -178,7 +179,7 @@ impl<'a> Change<'a> {
                     if let Some((block, kept)) = old.kept(raw) {
                         let hash = self.series_hash(block, kept, &mut bytes);
                         let entries = index.entry(hash).or_default();
-                        // Only the first of equal ones is ever asked for.
+                        // Lookups only need the first entry of each series.
                         let first = old.canonical(raw) == raw;
                         if first {
                             entries.push(raw);
@@ -198,14 +199,15 @@ fn old_range(segment: &Segment) -> (u32, u32) {
     }
 }
 
-/// Which entries of a layout are tracked: they get a marker when they go.
+/// The entries of a layout that are tracked, meaning that they get a staleness marker when they
+/// disappear.
 pub(super) struct Tracking<'a> {
     pub(super) layout: &'a Layout,
-    /// Entries from here on are not tracked.
+    /// Entries at or after this raw index are not tracked.
     pub(super) to: u32,
-    /// Entries that are not tracked either, rising.
+    /// The raw indices of further untracked entries, in ascending order.
     pub(super) except: &'a [u32],
-    /// Entries with an explicit timestamp are tracked too.
+    /// Whether entries with an explicit timestamp are tracked too.
     pub(super) stamped: bool,
 }
 
@@ -219,7 +221,7 @@ impl Tracking<'_> {
             && self.layout.kept(raw).is_some()
     }
 
-    /// Whether all entries before `to` are tracked that relabelling kept.
+    /// Whether every entry before `to` that relabelling kept is tracked.
     pub(super) fn tracks_all_before(&self, to: u32) -> bool {
         to <= self.to
             && self.except.is_empty()
@@ -227,13 +229,14 @@ impl Tracking<'_> {
             && self.layout.collisions.same.is_empty()
     }
 
-    /// The block and entry for the log of a tracked entry.
+    /// The log block and entry of the series at `raw`, if it is tracked.
     pub(super) fn series(&self, raw: u32) -> Option<(&Arc<Block>, u32)> {
         self.contains(raw).then(|| self.layout.kept(raw)).flatten()
     }
 }
 
-/// The entries outside of which nothing can collide, if that is known from the layout before.
+/// Returns the ranges of new entries if only those need a collision check, because the old layout
+/// had no collisions under the same rules.
 pub(super) fn known_apart(
     old: Option<&Layout>,
     derivation: &Derivation,

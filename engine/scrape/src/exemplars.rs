@@ -1,8 +1,8 @@
-//! Takes the exemplars of a body and gives those that have not been logged yet.
+//! Validates a body's exemplars and filters out those that were already logged.
 //!
-//! Source: Prometheus tsdb/agent/db.go `AppendExemplar`, model/exemplar/exemplar.go `Equals`. It
-//! remembers one exemplar of a series. A native histogram shows several, again and again: of these
-//! the newest time is remembered here, so that each goes once.
+//! Source: Prometheus tsdb/agent/db.go `AppendExemplar`, model/exemplar/exemplar.go `Equals`.
+//! Prometheus remembers the last exemplar of each series. A native histogram exposes several in
+//! every scrape, so there the newest timestamp is remembered instead, and each is sent once.
 
 use crate::matcher::{Layout, Scratch};
 use ahash::RandomState;
@@ -10,23 +10,27 @@ use ringscrape_exposition as exposition;
 use ringscrape_wal::scrape::Exemplar;
 use std::collections::HashMap;
 
-/// Longest label set, in characters of names and values. Source: OpenMetrics 1.0.0, "Exemplars".
+/// The maximum length of a label set, in characters of names and values. Source: OpenMetrics 1.0.0,
+/// "Exemplars".
 const LABEL_SET_CHARS_MAX: usize = 128;
-/// Marks what is remembered of a series as a time; without it, it is a hash.
+/// This bit is set if the value remembered for a series is a timestamp rather than a hash.
 const IS_TIME: u64 = 1 << 63;
 
-/// What became of the exemplars of one scrape.
+/// The accepted and dropped exemplars of one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// With raw indices instead of positions, rising.
+    /// The accepted exemplars, sorted by `index`, which is still a raw index and not a position in
+    /// the record.
     pub(super) exemplars: Vec<Exemplar>,
-    /// How many were dropped.
+    /// The number of exemplars dropped because they are invalid or their sample was rejected.
     pub(super) dropped: u32,
 }
 
-/// Drops those that repeat the last one of their series, and those of native histograms that are
-/// not newer. `last`: hash of the last one, or time of the newest, by canonical index of `layout`;
-/// kept up to date. `timestamp_ms`: of a sample.
+/// Selects the exemplars to log. Skips one that repeats the last exemplar of its series or, for a
+/// native histogram, is not newer than those seen before.
+///
+/// `last` maps the first raw index of each series to its last exemplar's hash or newest timestamp,
+/// and is updated. `timestamp_ms` returns the timestamp of a sample.
 pub(super) fn take(
     layout: &Layout,
     scratch: &Scratch,
@@ -36,7 +40,7 @@ pub(super) fn take(
     timestamp_ms: impl Fn(u32) -> i64,
 ) -> Taken {
     let mut taken = Taken::default();
-    // Of the native histogram at hand: its line, and the newest time before this scrape.
+    // The current native histogram's raw index, and its newest exemplar time before this scrape.
     let mut native: Option<(u32, u64)> = None;
     for exemplar in &scratch.exemplars {
         if layout.kept(exemplar.raw).is_none() {
@@ -65,7 +69,7 @@ pub(super) fn take(
                 _ => last.get(&series).copied().unwrap_or(0),
             };
             native = Some((exemplar.raw, before));
-            // A hash is below every time.
+            // If `before` is a hash, it lacks `IS_TIME` and so is less than any time.
             if time <= before {
                 continue;
             }

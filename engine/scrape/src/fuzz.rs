@@ -1,4 +1,4 @@
-//! Takes arbitrary bytes as a protobuf body and panics if the reader breaks an invariant.
+//! Fuzz target for the protobuf reader: panics if arbitrary bytes break an invariant.
 
 use super::outcome::{Outcome, Report, ScrapeError};
 use super::target_state::TargetState;
@@ -9,12 +9,12 @@ use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{Target, next_id};
 use std::sync::Arc;
 
-/// Reads `data` as a protobuf body, whole, again, and in windows that `data` decides; its first
-/// byte chooses the rules.
+/// Scrapes `data` as a protobuf body twice in one piece and once in small windows. The first byte
+/// chooses the rules and the window size.
 ///
 /// # Panics
-/// If windows change the outcome, if a second scrape does not know the series of the first, or if
-/// the matcher refuses a line.
+/// If the window size changes the outcome, if the second scrape reports series of the first as new,
+/// or if the matcher rejects a generated line.
 #[inline]
 pub fn protobuf(data: &[u8]) {
     let Some((&choice, body)) = data.split_first() else {
@@ -58,7 +58,7 @@ pub fn protobuf(data: &[u8]) {
         Some(_) => {}
         None => {
             assert_eq!(again.error, None);
-            // A timestamp may be refused once and taken later.
+            // A sample's timestamp may be rejected in one scrape and accepted in the next.
             assert!(
                 honors || again.stats.series_added == 0,
                 "the series are known"

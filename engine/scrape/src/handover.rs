@@ -1,8 +1,9 @@
-//! Turns a target's known series into a scrape without values for its next owner, and back.
+//! Hands a target's known series to its next owner, encoded as a scrape without values.
 //!
-//! The next owner ends what vanishes across the move, and counts nothing as added that was known
-//! here. Its layout's last run is the automatic series, as in the log. The last explicit timestamps
-//! and exemplars of series stay here: as after a restart, one of each may be sent once more.
+//! This lets the next owner mark series stale that disappear during the move, and not count known
+//! series as added. As in the log, the layout's last run is the automatic series. The last explicit
+//! timestamp and exemplar of each series are not handed over, so one of each may be sent again, as
+//! after a restart.
 
 use super::change::Tracking;
 use super::target_state::TargetState;
@@ -11,12 +12,12 @@ use ringscrape_wal::definition::{self as wal, next_id};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape};
 use std::sync::Arc;
 
-/// Series in the order of a layout to be made.
+/// Collects series, in order, for the layout of a handover.
 #[derive(Default)]
 struct Series {
     runs: Vec<wal::Run>,
     len: u32,
-    /// Positions of those that are known but not tracked, rising.
+    /// The positions of series that are known but not tracked for staleness, in ascending order.
     untracked: Vec<u32>,
 }
 
@@ -31,7 +32,8 @@ impl Series {
 }
 
 impl TargetState {
-    /// What the next owner has to know. `None`: it was never scraped here, nor taken over.
+    /// Builds the handover for the next owner. Returns `None` if this node has neither scraped the
+    /// target nor inherited its series.
     pub fn hand_over(&mut self, tables: &mut Tables, timestamp_ms: i64) -> Option<Scrape> {
         if !self.reported && self.restored.is_empty() && self.taken_over.is_empty() {
             return None;
@@ -50,7 +52,7 @@ impl TargetState {
         };
         Some(Scrape {
             target: self.target.clone(),
-            // Each node has endpoints of its own.
+            // The route is empty, because each node has its own endpoints.
             route: Arc::new(wal::Route {
                 id: next_id(),
                 endpoints: Box::default(),
@@ -63,7 +65,7 @@ impl TargetState {
         })
     }
 
-    /// Takes the series that the previous owner knew. Returns `false` and does nothing after the
+    /// Adopts the series that the previous owner knew. Returns `false` and does nothing after the
     /// first scrape, or if the target's labels differ.
     pub fn take_over(&mut self, scrape: &Scrape) -> bool {
         if !self.restore(scrape) {
@@ -74,7 +76,7 @@ impl TargetState {
         true
     }
 
-    /// All series that are known, and the positions of those that are not tracked.
+    /// Builds a layout of all known series. Also returns the positions of the untracked ones.
     fn irregular(&self, automatic: &Arc<wal::Block>) -> (Arc<wal::Layout>, Vec<u32>) {
         let mut series = Series::default();
         if let Some(layout) = self.layout.as_deref() {
@@ -85,7 +87,7 @@ impl TargetState {
                 Arc::ptr_eq(&have.block, &run.block) && (have.from..have.to).contains(&kept)
             })
         };
-        // What was taken over holds all that was restored with it.
+        // After a takeover, `taken_over` is a superset of `restored`.
         let known = match self.taken_over.is_empty() {
             true => &self.restored,
             false => &self.taken_over,

@@ -1,22 +1,23 @@
-//! Takes a scrape's body or failure and the target's state, and gives one record for the log.
+//! Turns a scrape's body or failure into one log record, and keeps each target's state between
+//! scrapes.
 //!
-//! [`BodyReader`] takes a body in windows and gives an [`Outcome`]; [`fail`] gives one for a scrape
-//! without a body. Both decide as Prometheus does what is logged, which series are stale, and what
-//! the automatic series say. Source of the semantics: Prometheus scrape/scrape.go
+//! [`BodyReader`] reads a body in windows and returns an [`Outcome`]. [`fail`] returns one for a
+//! scrape without a body. Both follow Prometheus in what is logged, which series are stale, and the
+//! values of the automatic series. Source of the semantics: Prometheus scrape/scrape.go
 //! (`scrapeAndReport`, `append`, `scrapeCache`) and tsdb/agent/db.go.
 //!
-//! **Deviations**, each on purpose:
-//! 1. Series that collide after relabelling: the first is logged, the others are counted as
+//! **Deliberate deviations**:
+//! 1. Of series that collide after relabelling, the first is logged and the others are counted as
 //!    duplicates. Prometheus' agent sends them all, and its receiver keeps one.
-//! 2. A series keeps the spelling of `le` and `quantile` also when other rules come. Prometheus
-//!    reads it anew then, with the TYPE in force.
-//! 3. The last explicit timestamp of a series is forgotten when a successful scrape lacks it, or
-//!    when other rules come.
+//! 2. A series keeps its spelling of `le` and `quantile` when the rules change. Prometheus parses
+//!    it again at that point, with the current TYPE.
+//! 3. The last explicit timestamp of a series is forgotten when a successful scrape lacks the
+//!    series, or when the rules change.
 //! 4. An automatic series that the target exposes itself is not written a second time at the same
-//!    timestamp, and gets no marker as long as the target is scraped.
+//!    timestamp, and gets no staleness marker as long as the target is scraped.
 //! 5. A repeated line is a duplicate even if the first one was dropped for its timestamp.
 //!
-//! **Not here**: fetching, windows, slot times, the log.
+//! Fetching, splitting a body into windows, scheduling and writing the log happen in other crates.
 
 mod body_reader;
 mod change;

@@ -1,10 +1,10 @@
-//! Takes the series of a body and the job's limits, and gives the first sample that breaks one.
+//! Finds the first sample of a body that is invalid or exceeds one of the job's limits.
 
 use super::outcome::ScrapeError;
 use super::target_state::TargetState;
 use crate::matcher::{HistogramFault, Layout, RawHistogram, Reject, TextRun};
 
-/// The first sample line that fails the scrape because of its labels, and why.
+/// The raw index and error of the first sample line whose labels fail the scrape.
 pub(super) fn first_failing(runs: &[TextRun], state: &TargetState) -> Option<(u32, ScrapeError)> {
     let mut raw = 0;
     for run in runs {
@@ -29,12 +29,12 @@ pub(super) fn first_failing(runs: &[TextRun], state: &TargetState) -> Option<(u3
     None
 }
 
-/// Whether each native histogram can be logged.
+/// Whether all native histograms are valid and within the bucket limit.
 pub(super) fn has_no_fault(histograms: &[RawHistogram]) -> bool {
     histograms.iter().all(|histogram| histogram.form.is_ok())
 }
 
-/// The first kept line whose native histogram contradicts itself, and how.
+/// The raw index and error of the first kept line with an inconsistent native histogram.
 pub(super) fn first_invalid(
     runs: &[TextRun],
     histograms: &[RawHistogram],
@@ -59,14 +59,15 @@ pub(super) fn first_invalid(
     None
 }
 
-/// Whether a kept line has a native histogram of too many buckets.
+/// Whether a kept line has a native histogram with too many buckets.
 pub(super) fn has_too_many_buckets(layout: &Layout, histograms: &[RawHistogram]) -> bool {
     histograms.iter().any(|histogram| {
         histogram.form == Err(HistogramFault::Buckets) && layout.kept(histogram.raw).is_some()
     })
 }
 
-/// The first series that has one of the target's own labels whose value is too long.
+/// Finds the first series that includes a target label whose value exceeds
+/// `label_value_length_limit`.
 fn first_oversized(run: &TextRun, to: u32, state: &TargetState) -> Option<(u32, ScrapeError)> {
     for entry in run.from..to {
         let Some(kept) = run.derived.kept(entry) else {

@@ -1,16 +1,16 @@
-//! Takes the samples of a body that the matcher cannot read as it is, and gives it lines of text.
+//! Rewrites samples that the matcher cannot read directly (protobuf, converted text) as text lines.
 //!
-//! Every line ends in the value 0, so the lines of two scrapes are the same as long as the series
-//! are. Values and all else stand beside the text, by number of line.
+//! Every line ends in the value 0, so two scrapes give identical lines as long as their series are
+//! the same. The real values and all other data are stored separately, by line number.
 
 use crate::matcher::{RawExemplar, RawHistogram, Scratch};
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_model::names::Validation;
 
-/// What was read of a body; the fields are those of `Scratch`.
+/// The lines and sample data read from a body. The fields correspond to those of `Scratch`.
 #[derive(Debug, Default)]
 pub(crate) struct LineBuffer {
-    /// Lines that the matcher has not taken yet.
+    /// Lines that the matcher has not consumed yet.
     pub(crate) text: Vec<u8>,
     values: Vec<f64>,
     stamps: Vec<(u32, i64)>,
@@ -21,11 +21,11 @@ pub(crate) struct LineBuffer {
 }
 
 impl LineBuffer {
-    /// Ends the line whose series was written last; gives its number.
+    /// Ends the line whose series was just written, and returns its raw index.
     pub(crate) fn end_line(&mut self, value: f64, timestamp_ms: Option<i64>) -> u32 {
         self.text.extend_from_slice(b" 0\n");
         let raw = self.values.len() as u32;
-        // A target can't set staleness markers.
+        // Normalise NaN, so that a target cannot inject staleness markers.
         self.values
             .push(if value.is_nan() { NORMAL_NAN } else { value });
         self.stamps.extend(timestamp_ms.map(|ms| (raw, ms)));

@@ -1,8 +1,10 @@
-//! Takes a body and gives the record that Prometheus' append loop would make: the tests' oracle.
+//! The tests' reference model: builds the record that Prometheus' append loop would produce for a
+//! body.
 //!
-//! Every body is parsed whole, every line relabelled on its own. Slow and obvious; the walk along
-//! layouts must come to the same [`Record`]. Source: Prometheus scrape/scrape.go `append`,
-//! `checkAddError`, `scrapeCache`; tsdb/agent/db.go `Append`. The deviations are those of `scrape`.
+//! It parses every body in full and relabels every line separately, which is slow but simple. The
+//! layout matcher must produce the same [`Record`]. Source: Prometheus scrape/scrape.go `append`,
+//! `checkAddError`, `scrapeCache`; tsdb/agent/db.go `Append`. It shares the deviations listed in
+//! this crate's documentation.
 
 mod record;
 
@@ -26,9 +28,9 @@ type Shown = (Vec<(String, String)>, u64, Option<i64>);
 pub struct Model {
     target: Arc<Target>,
     rules: Arc<ScrapeRules>,
-    /// Series texts that do not count as added, with what they became.
+    /// The series texts that do not count as added, each with its final labels.
     cache: HashSet<(Vec<u8>, Labels)>,
-    /// The TYPE in force when each series text was first seen.
+    /// The TYPE under which each series text was first seen.
     kinds: HashMap<Vec<u8>, FamilyKind>,
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
@@ -46,7 +48,7 @@ struct Pass {
     over_limit: bool,
     error: Option<&'static str>,
     dropped: [u32; 3],
-    /// Texts with their series that occurred, whatever became of their samples.
+    /// Every series text in the body with its final labels, even if its sample was dropped.
     lines: HashSet<(Vec<u8>, Labels)>,
     series: BTreeSet<Labels>,
     plain: BTreeSet<Labels>,
@@ -59,7 +61,7 @@ struct Pass {
 }
 
 impl Model {
-    /// A target that was never scraped.
+    /// Creates the state of a target that has not been scraped yet.
     #[inline]
     pub fn new(target: Arc<Target>, rules: Arc<ScrapeRules>) -> Self {
         Self {
@@ -88,7 +90,7 @@ impl Model {
         self.rules = rules;
     }
 
-    /// A scrape without a body.
+    /// Models a scrape that failed without a body.
     #[inline]
     pub fn fail(&mut self, failure: &Failure, report: &Report) -> Record {
         let body_bytes = match failure {
@@ -98,7 +100,7 @@ impl Model {
         self.nothing_seen(report, Some("failed"), body_bytes)
     }
 
-    /// The target is gone.
+    /// Models the removal of the target, which marks all its series stale.
     #[inline]
     pub fn end_of_run(&mut self, timestamp_ms: i64) -> Option<Record> {
         if !std::mem::take(&mut self.reported) {
@@ -112,7 +114,7 @@ impl Model {
         })
     }
 
-    /// A scrape with a body.
+    /// Models a scrape that returned `body`.
     #[inline]
     pub fn scrape(&mut self, dialect: Dialect, body: &[u8], report: &Report) -> Record {
         if body.is_empty() {
@@ -182,7 +184,7 @@ impl Model {
             self.rules.sample_limit as f64,
             report.body_bytes as f64,
         ];
-        // Deviation 4: what the target exposes itself for this time is not written twice.
+        // Deviation 4: skip an automatic series that the target itself exposes at this timestamp.
         let exposed: BTreeSet<_> = record
             .samples
             .iter()
@@ -353,7 +355,7 @@ impl Model {
         }
     }
 
-    /// The series that were tracked and are not `now`.
+    /// Returns the series to mark stale: those that were tracked and are missing from `now`.
     #[inline]
     fn go_stale(&mut self, now: &BTreeSet<Labels>, timestamp_ms: i64) -> BTreeSet<Labels> {
         let automatic: BTreeSet<_> = self.automatic_labels().into_iter().collect();

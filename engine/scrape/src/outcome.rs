@@ -1,13 +1,13 @@
-//! Defines what a scrape takes from its caller and what it gives: a record, an error and counts.
+//! The input and output types of a scrape: its report, outcome, errors and statistics.
 
 use ringscrape_wal::definition::{Layout, Run};
 use ringscrape_wal::scrape::OptionalColumns;
 use std::sync::Arc;
 
-/// No sample of a series was written yet.
+/// A timestamp meaning that no sample of the series has been written yet.
 pub(super) const NEVER_MS: i64 = i64::MIN;
 
-/// What the caller knows of a scrape.
+/// The timing and size of a scrape, as measured by the caller.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Report {
     /// The scrape's timestamp, in milliseconds since the Unix epoch.
@@ -16,19 +16,19 @@ pub struct Report {
     pub now_ms: i64,
     /// How long the scrape took.
     pub duration_s: f64,
-    /// How long it was allowed to take.
+    /// The scrape timeout.
     pub timeout_s: f64,
     /// Bytes of the uncompressed body.
     pub body_bytes: u64,
 }
 
-/// Why there is no body.
+/// Why a scrape produced no body.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The body reached `body_size_limit`.
     #[error("body_size_limit of {limit_bytes} bytes reached")]
     BodySizeLimit {
-        /// The limit, of uncompressed bytes.
+        /// The limit in uncompressed bytes.
         limit_bytes: u64,
     },
     /// Anything else: connection, status, timeout, Content-Type, target_limit.
@@ -39,19 +39,19 @@ pub enum Failure {
 /// Why a scrape failed: `up` is 0.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScrapeError {
-    /// The body does not follow its grammar.
+    /// The body has a syntax error.
     #[error("line {line}, column {column}: {reason}, near {near:?}")]
     Parse {
         /// The line number, counted from 1.
         line: u64,
-        /// In bytes, from 1.
+        /// The column in bytes, counted from 1.
         column: u64,
         /// What was expected and what was found.
         reason: String,
         /// Up to 40 bytes of the body.
         near: String,
     },
-    /// The body is no list of metric families.
+    /// The body is not a valid sequence of protobuf metric families.
     #[error("protobuf, from byte {offset} on: {reason}")]
     Protobuf {
         /// The offset of the invalid family in the body.
@@ -59,7 +59,7 @@ pub enum ScrapeError {
         /// What is wrong.
         reason: String,
     },
-    /// A native histogram that contradicts itself.
+    /// A native histogram is inconsistent.
     #[error("native histogram: {0}")]
     Histogram(String),
     /// A histogram exceeds `native_histogram_bucket_limit`.
@@ -71,18 +71,18 @@ pub enum ScrapeError {
     /// Labels that are not valid, before or after relabelling.
     #[error("{0}")]
     Series(String),
-    /// `label_limit`, `label_name_length_limit` or `label_value_length_limit`.
+    /// A series exceeds `label_limit`, `label_name_length_limit` or `label_value_length_limit`.
     #[error("{0}")]
     LabelLimit(String),
     /// The body exceeds `sample_limit`.
     #[error("sample_limit exceeded: {samples} samples after relabelling, the limit is {limit}")]
     SampleLimit {
-        /// How many samples there were; those counted before the body went wrong, if it did.
+        /// The number of samples after relabelling.
         samples: u32,
         /// The configured number of samples.
         limit: u64,
     },
-    /// `BodyReader::finish` came before the body's last window.
+    /// `BodyReader::finish` was called before the body's last window.
     #[error("the body was not read to its end")]
     Incomplete,
     /// There was no body.
@@ -90,26 +90,26 @@ pub enum ScrapeError {
     Failed(#[from] Failure),
 }
 
-/// Counts of one scrape.
+/// Statistics of one scrape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
     /// Sample lines: `scrape_samples_scraped`.
     pub samples_scraped: u32,
-    /// Of them kept by relabelling: `scrape_samples_post_metric_relabeling`.
+    /// Sample lines kept by relabelling: `scrape_samples_post_metric_relabeling`.
     pub samples_post_relabel: u32,
-    /// Series that the scrape before did not have: `scrape_series_added`.
+    /// Series that the previous scrape did not have: `scrape_series_added`.
     pub series_added: u32,
-    /// Samples dropped because the series had one already.
+    /// Samples dropped because their series already had a sample in this scrape.
     pub duplicates: u32,
     /// Samples dropped because of an explicit timestamp not newer than the last one.
     pub out_of_order: u32,
     /// Samples dropped because of a timestamp more than ten minutes ahead.
     pub out_of_bounds: u32,
-    /// Exemplars dropped: too long, or of a sample that was dropped.
+    /// Exemplars dropped because they are invalid or too long, or their sample was dropped.
     pub exemplars_dropped: u32,
-    /// Classic histograms that were not converted because they contradict themselves.
+    /// Classic histograms that could not be converted because they are inconsistent.
     pub invalid_histograms: u32,
-    /// Sample lines found where they were expected.
+    /// Sample lines that matched the expected layout and needed no parsing.
     pub matched: u32,
     /// Sample lines that the parser had to read.
     pub parsed: u32,
@@ -117,20 +117,20 @@ pub struct Stats {
     pub stale_markers: u32,
 }
 
-/// One scrape, ready for the log: with target, route and these fields it is a
+/// The result of one scrape, ready for the log. Adding a target and a route makes it a
 /// `ringscrape_wal::scrape::Scrape`.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// The scrape's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// Series of the values. The automatic series are always the last run, except in the outcome
-    /// of `end_of_run`, whose layout is empty, and in that of `TargetState::zero_samples`.
+    /// The series that `values` belong to. The automatic series are always the last run, except in
+    /// the outcomes of `end_of_run`, whose layout is empty, and of `TargetState::zero_samples`.
     pub layout: Arc<Layout>,
-    /// `values.len() == layout.len`.
+    /// One value for each series of `layout`.
     pub values: Vec<f64>,
-    /// Series that end here.
+    /// The series that get a staleness marker.
     pub stale: Box<[Run]>,
-    /// Timestamps, exemplars, and what is not to be sent.
+    /// Optional columns: timestamps, exemplars, histograms and the positions of samples to skip.
     pub sides: Option<Box<OptionalColumns>>,
     /// Why the scrape failed, if it did.
     pub error: Option<ScrapeError>,

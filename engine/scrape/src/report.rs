@@ -1,4 +1,5 @@
-//! Takes the result of a scrape, or the end of a target, and gives its automatic series.
+//! Builds the automatic series (`up`, `scrape_*`), and the records for failed scrapes and removed
+//! targets.
 
 use super::change::Tracking;
 use super::outcome::{Failure, Outcome, Report, ScrapeError, Stats};
@@ -7,14 +8,14 @@ use super::target_state::TargetState;
 use crate::matcher::{Derivation, Tables, push_run};
 use std::rc::Rc;
 
-/// What the automatic series say of a body.
+/// The values of the automatic series that depend on the body.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct AutomaticValues {
     pub(super) up: bool,
     pub(super) scraped: u32,
     pub(super) post_relabel: u32,
     pub(super) added: u32,
-    /// -1: the body limit was reached; 0: there is no body.
+    /// The body's size, or -1 if it reached `body_size_limit`, or 0 if there was no body.
     pub(super) body_bytes: f64,
 }
 
@@ -41,7 +42,7 @@ pub(super) fn push_automatic(
     }
 }
 
-/// A record of the automatic series and markers only.
+/// Builds a record that holds only the automatic series and staleness markers.
 #[allow(clippy::too_many_arguments)]
 pub(super) fn without_samples(
     tables: &Tables,
@@ -72,9 +73,10 @@ pub(super) fn without_samples(
     }
 }
 
-/// A scrape that yielded no body: `up` is 0 and everything that is tracked ends, once.
+/// Builds the record of a scrape that yielded no body: `up` is 0, and all tracked series are marked
+/// stale, once.
 ///
-/// A walk that was begun for this scrape is to be dropped.
+/// Drop any `BodyReader` that was begun for this scrape.
 pub fn fail(
     tables: &mut Tables,
     state: &mut TargetState,
@@ -97,7 +99,8 @@ pub fn fail(
     )
 }
 
-/// Everything that is tracked ends; texts stay known.
+/// Builds the record of an empty or missing body. All tracked series go stale, but the layout is
+/// kept.
 pub(super) fn nothing_seen(
     tables: &mut Tables,
     state: &mut TargetState,
@@ -120,7 +123,7 @@ pub(super) fn nothing_seen(
     )
 }
 
-/// Gives markers for all tracked series and stops tracking them.
+/// Returns staleness markers for all tracked series and stops tracking them.
 fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) -> Stale {
     let layout = state.layout.clone();
     let before = layout.as_deref().map(|layout| Tracking {
@@ -160,10 +163,10 @@ fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) 
     stale
 }
 
-/// The target is gone: markers for everything that is tracked and for the automatic series, at
-/// the time when it would have been scraped next. `None`: it was never scraped.
+/// Builds the last record of a removed target: staleness markers for all tracked and automatic
+/// series, at the time of the next scrape. Returns `None` if the target was never scraped.
 ///
-/// The layout of the outcome is empty. The state is to be dropped.
+/// The outcome's layout is empty. Drop `state` afterwards.
 pub fn end_of_run(
     tables: &mut Tables,
     state: &mut TargetState,

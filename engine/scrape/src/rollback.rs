@@ -1,7 +1,8 @@
-//! Takes a body that fails its scrape and gives the record of the failure.
+//! Builds the record of a scrape whose body turned out to be invalid or over a limit.
 //!
-//! As in Prometheus: what was seen before the failure counts as seen and gets no marker; what was
-//! not reached, or lies beyond `sample_limit`, ends. Texts known before stay known.
+//! As in Prometheus, series read before the failure count as seen and get no staleness marker.
+//! Series that were not reached or lie beyond `sample_limit` go stale. Previously known lines stay
+//! cached.
 
 use super::change::{Change, Tracking, known_apart};
 use super::limits;
@@ -15,24 +16,24 @@ use crate::matcher::{Derivation, Layout, Parts, Scratch, Segment, Source, Tables
 use ringscrape_exposition::Dialect;
 use std::rc::Rc;
 
-/// More texts than twice those of the last success and this many are not kept over failures.
-/// Source: Prometheus scrape/scrape.go `iterDone`.
+/// After a failure, unreached lines are forgotten if the total would exceed twice the lines of the
+/// last success plus this slack. Source: Prometheus scrape/scrape.go `iterDone`.
 const KEPT_SPARE: u32 = 1000;
 
-/// What was read of a body that fails its scrape.
+/// The part of a body that was read before its scrape failed.
 pub(super) struct Partial {
-    /// Where the entries before the failure came from.
+    /// The origin, old or new, of the entries before the failure.
     pub(super) segments: Vec<Segment>,
     pub(super) dialect: Dialect,
     /// How many entries came before the failure.
     pub(super) seen: u32,
-    /// How many sample lines are reported.
+    /// The value to report as `scrape_samples_scraped`.
     pub(super) scraped: u32,
     pub(super) error: ScrapeError,
     pub(super) stats: Stats,
 }
 
-/// Makes the record of the failure.
+/// Builds the record of the failed scrape and updates `state`.
 pub(super) fn roll_back(
     tables: &mut Tables,
     state: &mut TargetState,
@@ -135,7 +136,8 @@ pub(super) fn roll_back(
     outcome
 }
 
-/// Adds the old entries that the body did not reach: they are expected and known still.
+/// Appends the old entries that the body did not reach, so that the next scrape can still match
+/// them.
 fn keep_rest(state: &TargetState, old: Option<&Layout>, partial: &mut Partial) {
     let Some(old) = old.filter(|old| old.dialect == partial.dialect) else {
         return;
@@ -168,7 +170,8 @@ fn keep_rest(state: &TargetState, old: Option<&Layout>, partial: &mut Partial) {
     }
 }
 
-/// When the series of each entry of the new layout was written last; right for canonical entries.
+/// The last write time of each entry's series in the new layout. Only valid for a series' first
+/// entry.
 fn written(
     state: &TargetState,
     change: &Change<'_>,

@@ -1,7 +1,8 @@
-//! Takes the change between two layouts and gives `scrape_series_added`.
+//! Computes `scrape_series_added` from the change between two layouts.
 //!
-//! Prometheus counts texts of series, not series: a text is known if its sample was appended in the
-//! last successful scrape or in a failed one since. A line whose HELP changed is not new.
+//! Prometheus counts by exposed series text, not by final labels. A text is known if its sample was
+//! appended in the last successful scrape or in a failed one since. A line whose HELP changed is
+//! not new.
 //!
 //! Source: Prometheus scrape/scrape.go `scrapeCache`.
 
@@ -12,17 +13,19 @@ use crate::matcher::{Layout, Source};
 use ringscrape_wal::definition::Block;
 use std::collections::HashSet;
 
-/// What is new in a scrape.
+/// The series added by a scrape.
 #[derive(Debug, Default)]
 pub(super) struct Added {
-    /// `scrape_series_added`.
+    /// The value of `scrape_series_added`.
     pub(super) count: u32,
-    /// Ranges of new raw indices that are still not known after it, rising.
+    /// The ascending ranges of raw indices in the new layout that remain unknown, because their
+    /// samples were not appended.
     pub(super) counts_as_added: Vec<(u32, u32)>,
 }
 
-/// Counts. Samples from raw index `to` on were not appended; nor were the `rejected`. Entries from
-/// `seen` on are not of this body: they are kept from the layout before.
+/// Counts the added series. Samples from raw index `to` on were not appended, nor were those in
+/// `rejected`. Entries from `seen` on are not from this body, but retained from the previous
+/// layout.
 pub(super) fn count(
     change: &Change<'_>,
     state: &TargetState,
@@ -49,7 +52,7 @@ pub(super) fn count(
         added.count = new.kept_before(end) - new.kept_before(from);
         return added;
     }
-    // Equal lines of one body are equal series.
+    // Identical lines within one body count only once.
     let mut first_seen = HashSet::new();
     for (from, end) in unknown_ranges {
         for raw in from..end {
@@ -82,8 +85,8 @@ pub(super) fn count(
     added
 }
 
-/// The series that the previous owner knew. It sends labels, not text, so a series with a new
-/// spelling counts as known too.
+/// The series that the target's previous owner knew. A handover carries labels rather than text, so
+/// a series counts as known even if its text has changed.
 fn taken_over(state: &TargetState) -> HashSet<Vec<u8>> {
     let mut series = HashSet::new();
     for run in &state.taken_over {
@@ -98,7 +101,7 @@ fn identity(state: &TargetState, block: &Block, kept: u32) -> Vec<u8> {
     bytes
 }
 
-/// Ranges of new raw indices whose text is not surely known, rising.
+/// The ascending ranges of raw indices in the new layout whose text may be unknown.
 fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
     let mut ranges = Vec::new();
     for segment in change.segments {
@@ -116,7 +119,7 @@ fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
     ranges
 }
 
-/// Text and series of a sample line, if relabelling kept it.
+/// A sample line's exposed series text and its encoded final labels.
 type Line = (Vec<u8>, Vec<u8>);
 
 fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {
@@ -132,15 +135,15 @@ fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {
 fn line_hash(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<u64> {
     let labels_hash = layout.labels_hash(raw)?;
     Some(match change.by_labels {
-        // Many lines may have the same labels then, and one line other labels than before.
+        // Hash the text, because lines may share labels, or a line's labels may have changed.
         true => change.hasher.hash_one(layout.series(raw, &mut Vec::new())),
-        // This spares writing a line whose text is not kept.
+        // The stored hash avoids rebuilding a line whose text was dropped.
         false => labels_hash.into(),
     })
 }
 
-/// Known lines that can occur among the candidates: those that left, and those of series that
-/// stand in the body more than once.
+/// The known lines that a candidate could equal: old lines that were not matched, and lines of
+/// series that occur more than once in the body.
 struct KnownLines {
     /// `line_hash` and raw index in the old layout, sorted.
     lines: Vec<(u64, u32)>,
@@ -192,7 +195,7 @@ impl KnownLines {
         self.lines.is_empty()
     }
 
-    /// Whether the line at `raw` of the new layout is one of these.
+    /// Whether the line at `raw` of the new layout equals one of the known lines.
     fn contains(&self, change: &Change<'_>, raw: u32) -> bool {
         if self.is_empty() {
             return false;

@@ -1,4 +1,4 @@
-//! Takes a body's timestamps, exemplars and histograms and gives the record's optional columns.
+//! Builds a record's optional columns from a body's timestamps, exemplars and histograms.
 
 use super::exemplars;
 use super::outcome::{Report, Stats};
@@ -7,7 +7,8 @@ use super::timestamps::Judged;
 use crate::matcher::{Layout, Scratch, Tables};
 use ringscrape_wal::scrape::{OptionalColumns, SideBytes, SideTimestamp};
 
-/// Timestamps, exemplars, native histograms and what is not to be sent, by position.
+/// Collects timestamps, exemplars, native histograms and skipped samples, indexed by position in
+/// the record. Returns `None` if there are none.
 pub(super) fn sides(
     layout: &Layout,
     scratch: &Scratch,
@@ -57,9 +58,9 @@ pub(super) fn sides(
     (!empty).then(|| Box::new(sides))
 }
 
-/// Moves all columns to the places that regrouped values have in the record.
+/// Re-indexes all columns to match the regrouped order of the record's values.
 fn reorder(sides: &mut OptionalColumns, order: &[u32]) {
-    // The automatic series stand behind all others and stay there.
+    // The automatic series come last and keep their positions.
     let place = |index: &mut u32| *index = *order.get(*index as usize).unwrap_or(index);
     for column in [&mut sides.timestamps, &mut sides.start_timestamps] {
         column.iter_mut().for_each(|side| place(&mut side.index));

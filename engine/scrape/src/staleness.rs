@@ -1,7 +1,8 @@
-//! Takes the series tracked before and after a scrape, and gives those that get a stale marker.
+//! Finds the series that need a staleness marker, by comparing those tracked before and after a
+//! scrape.
 //!
-//! Series are compared by their final labels, not by text: a changed HELP line, a moved line or a
-//! changed rule ends no series.
+//! Series are compared by their final labels, not by text. A changed HELP line, a moved line or a
+//! changed rule does not by itself make a series stale.
 
 use super::change::{Change, Tracking};
 use crate::matcher::template::write_identity;
@@ -10,25 +11,25 @@ use ringscrape_wal::definition::{Block, Run, Target};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// A tracked series that may end.
+/// A tracked series that may need a staleness marker.
 struct Candidate<'a> {
-    /// Its raw index in the old layout; none if it comes from the log.
+    /// The raw index in the old layout, or `None` if the series was restored from the log.
     raw: Option<u32>,
     block: &'a Arc<Block>,
     kept: u32,
 }
 
-/// Series that end with a scrape.
+/// The series that a scrape marks stale.
 #[derive(Debug, Default)]
 pub(super) struct Stale {
     pub(super) runs: Vec<Run>,
     pub(super) count: u32,
-    /// The old entries among them, rising.
+    /// The raw indices of those series that are in the old layout, in ascending order.
     pub(super) raw: Vec<u32>,
 }
 
 impl Stale {
-    /// Joins the runs of regrouped series, which the order of the body cuts into single entries.
+    /// Sorts and merges the runs of regrouped series, which body order splits into single entries.
     fn in_block_order(mut self, before: Option<&Tracking<'_>>) -> Self {
         if before.is_some_and(|before| before.layout.is_regrouped()) {
             self.runs
@@ -52,8 +53,9 @@ impl Stale {
     }
 }
 
-/// The series that were tracked before a scrape but not after it. `times` has the last timestamps
-/// of old series by canonical index, because a marker that is not newer would be refused.
+/// Returns the series that were tracked before a scrape but not after it. `times` holds the last
+/// explicit timestamp of each old series. A marker that is not newer is omitted, because it would
+/// be rejected.
 pub(super) fn ended_series(
     change: &Change<'_>,
     before: Option<&Tracking<'_>>,
@@ -113,8 +115,8 @@ fn successors(
     lines
 }
 
-/// Whether the stored hashes prove that no candidate continues, as is usual under churn. That
-/// spares reading the labels, which may be compressed. Valid only if the rules are unchanged, no
+/// Whether the stored hashes prove that no candidate continues, as is usual under churn. This
+/// avoids reading the labels, which may be compressed. Valid only if the rules are unchanged, no
 /// series collide and none was restored from the log.
 fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: &[u32]) -> bool {
     let is_comparable = |old: &&Layout| old.has_holes_of(change.new) && !old.exposes_automatic();
@@ -128,7 +130,8 @@ fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: 
         .all(|&raw| !hashes.contains(&change.new.labels_hash(raw)))
 }
 
-/// For each candidate, whether it ends: no successor and no automatic series has its labels.
+/// For each candidate, whether it goes stale because no successor and no automatic series has its
+/// labels.
 fn compare_labels(
     change: &Change<'_>,
     candidates: &[Candidate<'_>],
@@ -142,7 +145,8 @@ fn compare_labels(
     }
     by_hash.sort_unstable();
     let mut ends = vec![true; candidates.len()];
-    // A series can be tracked twice: from the log and from the layout, or with timestamps.
+    // Mark each series only once. It can be a candidate twice: from both the log and the layout, or
+    // through lines with different timestamps.
     for equal in by_hash.chunk_by(|a, b| a.0 == b.0) {
         for (place, &(_, number)) in equal.iter().enumerate().skip(1) {
             let candidate = &candidates[number];
@@ -178,8 +182,8 @@ fn compare_labels(
     ends
 }
 
-/// Marks all tracked series stale, except the automatic ones. Markers that
-/// `times` refuses are left out, as in `ended_series`.
+/// Marks all tracked series stale, except the automatic ones. As in `ended_series`, a marker that
+/// is not newer than the series' entry in `times` is omitted.
 pub(super) fn end_all_series(
     before: Option<&Tracking<'_>>,
     restored: &[Run],

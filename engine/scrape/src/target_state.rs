@@ -1,4 +1,4 @@
-//! Holds what one scrape of a target leaves for the next: its layout and its tracked series.
+//! The state that a target keeps between scrapes: its layout and its tracked series.
 
 use crate::matcher::{Derivation, Layout, SeriesRules, Tables, push_run};
 use crate::outcome::{NEVER_MS, Outcome};
@@ -10,53 +10,58 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// One target: the layout that its next body is expected to follow, and what of it is tracked.
+/// One target's state: the layout that its next body is expected to follow, and the series tracked
+/// for staleness.
 ///
-/// All indices are raw indices of `layout`. Usually everything in it is tracked and the lists are
-/// empty; after a rolled-back scrape the layout is what was seen of the body, then what is left of
-/// the layout before, and only a part of it is tracked.
+/// All indices are raw indices of `layout`. Usually all its entries are tracked and the lists are
+/// empty. After a rolled-back scrape, the layout is the part of the body that was read, followed by
+/// the rest of the previous layout, and it is only partly tracked.
 #[derive(Debug)]
 pub struct TargetState {
     pub(super) target: Arc<wal::Target>,
     pub(super) rules: Arc<ScrapeRules>,
-    /// Taken from the tables at first use; `None` again after a change of rules.
+    /// Fetched from the tables on first use, and reset to `None` when the rules change.
     pub(super) derivation: Option<Rc<Derivation>>,
     pub(super) layout: Option<Rc<Layout>>,
-    /// Entries from here on are not tracked.
+    /// Entries at or after this raw index are not tracked.
     pub(super) tracked_to: u32,
-    /// Entries with an explicit timestamp are tracked too.
+    /// Whether entries with an explicit timestamp are tracked too.
     pub(super) tracked_stamped: bool,
-    /// Entries before `tracked_to` that are not tracked either, rising.
+    /// The untracked entries before `tracked_to`, in ascending order.
     pub(super) untracked: Vec<u32>,
-    /// Ranges of entries that do not count as known for `scrape_series_added`, rising.
+    /// The ascending ranges of entries that `scrape_series_added` still treats as unknown.
     pub(super) counts_as_added: Vec<(u32, u32)>,
-    /// The layout is not the one of a successful scrape.
+    /// Whether the layout comes from a rolled-back scrape.
     pub(super) patched: bool,
-    /// Tracked series of the log's last record, from before a restart, or of the node before.
+    /// The tracked series restored from the log after a restart, or from the previous owner's
+    /// handover.
     pub(super) restored: Vec<wal::Run>,
-    /// Series that the node before knew: they do not count as added. The layout says the same once
-    /// a scrape has succeeded.
+    /// The series that the previous owner knew, which do not count as added. Cleared after the
+    /// first successful scrape, when the layout takes over.
     pub(super) taken_over: Vec<wal::Run>,
-    /// Last timestamp of series with explicit ones, by canonical index.
+    /// The last timestamp of each series that has explicit ones, keyed by the raw index of its
+    /// first line.
     pub(super) times: HashMap<u32, i64>,
-    /// Hash of the last exemplar of a series, by canonical index.
+    /// The hash or timestamp of each series' last exemplar, keyed by the raw index of its first
+    /// line.
     pub(super) exemplars: HashMap<u32, u64>,
-    /// When the entries without explicit timestamp were written last, markers included.
+    /// When a sample or staleness marker was last written for the entries without an explicit
+    /// timestamp.
     pub(super) written_ms: i64,
-    /// The same per canonical entry, where it differs between them.
+    /// Replaces `written_ms` with one time per entry, if the times differ between entries.
     pub(super) written_each_ms: Option<Box<[i64]>>,
-    /// Only if start timestamps become zero samples.
+    /// The last write time of each series. Only kept if start timestamps become zero samples.
     pub(super) last_written: Option<Box<LastWritten>>,
-    /// Labels of the target whose values are longer than `label_value_length_limit`.
+    /// The indices of target labels whose values exceed `label_value_length_limit`.
     pub(super) oversized: Vec<u16>,
-    /// Sample lines of the last successful scrape that had any.
+    /// The number of sample lines in the last successful scrape that had a body.
     pub(super) successful_len: u32,
-    /// A scrape was reported: there are automatic series.
+    /// Whether any scrape has been reported, so that the automatic series exist.
     pub(super) reported: bool,
 }
 
 impl TargetState {
-    /// A target that was never scraped.
+    /// Creates the state of a target that has not been scraped yet.
     pub fn new(target: Arc<wal::Target>, rules: Arc<ScrapeRules>) -> Self {
         let oversized = oversized(&target, &rules);
         Self {
@@ -98,7 +103,8 @@ impl TargetState {
             .collect()
     }
 
-    /// Takes new rules; the next walk applies them. Series that stay the same get no marker.
+    /// Sets the rules for the next scrape. Series whose labels stay the same get no staleness
+    /// marker.
     pub fn set_rules(&mut self, rules: Arc<ScrapeRules>) {
         if Arc::ptr_eq(&self.rules, &rules) {
             return;
@@ -120,9 +126,8 @@ impl TargetState {
         self.derivation = None;
     }
 
-    /// Takes the tracked series back from the target's last record in the log. To be called before
-    /// the first scrape; returns `false`, and does nothing, after it or if the record is of a
-    /// target with other labels.
+    /// Restores the tracked series from the target's last record in the log. Returns `false` and
+    /// does nothing after the first scrape, or if the record's target has different labels.
     pub fn restore(&mut self, scrape: &Scrape) -> bool {
         if self.reported || scrape.target.labels != self.target.labels {
             return false;
@@ -158,9 +163,9 @@ impl TargetState {
         true
     }
 
-    /// The record of zero samples that is to be logged before `outcome`, if the rules ask for them
-    /// and a series has started. To be called with the outcome of every scrape, which loses its
-    /// start timestamps unless they are to be stored.
+    /// Returns a record of zero samples to log before `outcome`, if the rules enable them and a
+    /// series has just started. Call it for every scrape. If zero samples are enabled, it also
+    /// strips the start timestamps from `outcome` unless they are to be stored.
     pub fn zero_samples(&mut self, outcome: &mut Outcome) -> Option<Outcome> {
         let wanted = self.rules.start_timestamps;
         if !wanted.as_zero_samples {
@@ -177,7 +182,7 @@ impl TargetState {
         zeros
     }
 
-    /// What the target's rules make of exposed text.
+    /// The derivation that relabels this target's text, looked up on first use.
     pub(super) fn derivation(&mut self, tables: &mut Tables) -> Rc<Derivation> {
         let made = self
             .derivation
@@ -185,7 +190,8 @@ impl TargetState {
         made.clone()
     }
 
-    /// Everything in the layout is tracked and known, and nothing else is remembered.
+    /// Whether all entries of the layout are tracked and known, with no special state left from
+    /// earlier scrapes.
     pub(super) fn is_plain(&self) -> bool {
         let len = self.layout.as_ref().map_or(0, |layout| layout.len());
         self.tracked_to == len
@@ -197,7 +203,8 @@ impl TargetState {
             && self.written_each_ms.is_none()
     }
 
-    /// Series with timestamps of their own remember their markers as well. `stale`: raw indices.
+    /// Records the marker's time as the last timestamp of stale series that have explicit
+    /// timestamps. `stale` holds raw indices.
     pub(super) fn note_markers(&mut self, layout: &Layout, stale: &[u32], timestamp_ms: i64) {
         if layout.stamped.is_empty() && self.times.is_empty() {
             return;
@@ -210,7 +217,7 @@ impl TargetState {
         }
     }
 
-    /// When an entry without explicit timestamp was written last.
+    /// When the series of an entry without an explicit timestamp was last written.
     pub(super) fn written_ms(&self, raw: u32) -> Option<i64> {
         let written = match &self.written_each_ms {
             Some(each) => each[raw as usize],

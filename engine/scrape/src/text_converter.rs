@@ -1,7 +1,7 @@
-//! Takes a text body and gives the matcher its lines, with classic histograms converted to native
-//! ones and `_created` series turned into start timestamps.
+//! Rewrites a text body before matching: converts classic histograms to native ones, and `_created`
+//! series to start timestamps.
 //!
-//! Only jobs that ask for one of the two come this way, on which every line is parsed.
+//! Only jobs that enable one of the two use this slower path, which parses every line.
 //! Source of the semantics: Prometheus model/textparse, nhcbparse.go and openmetricsparse.go.
 
 use crate::line_buffer::{LineBuffer, put_label, put_name};
@@ -22,18 +22,20 @@ pub(crate) struct TextConverter {
     buckets_max: u64,
     reads_starts: bool,
     out: LineBuffer,
-    /// Bytes of `out.text` that the matcher left the last time.
+    /// The bytes of `out.text` that the matcher left unconsumed last time.
     left_bytes: usize,
-    /// Lines of the body so far.
+    /// The number of lines read from the body so far.
     lines: u64,
     /// Name and type of the last TYPE line.
     family: (String, FamilyKind),
-    /// The labels that the line at hand shares with the others of its metric: `,a="b",c="d"`.
+    /// The current line's labels without name, `le` or `quantile`, which identify its metric:
+    /// `,a="b",c="d"`.
     metric: Vec<u8>,
     histogram: Option<OpenHistogram>,
     invalid_histograms: u32,
     hasher: RandomState,
-    /// The family's lines, each with the hash of its metric, and start timestamps by that hash.
+    /// The current family's lines as raw index and metric hash. `starts` maps that hash to a start
+    /// timestamp.
     members: Vec<(u32, u64)>,
     starts: AHashMap<u64, i64>,
 }
@@ -47,13 +49,13 @@ struct OpenHistogram {
     exemplars: Vec<RawExemplar>,
 }
 
-/// What a line is to the family of the last TYPE line.
+/// The role of a line in the family of the last TYPE line.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Role {
     Bucket(f64),
     Count,
     Sum,
-    /// `_created`, and whether it has the family's name.
+    /// A `_created` series, and whether it belongs to this family.
     Created(bool),
     /// Any other series of the family.
     Member,
@@ -61,7 +63,7 @@ enum Role {
 }
 
 impl TextConverter {
-    /// `None`: under these rules there is nothing to convert.
+    /// Returns `None` if these rules require no conversion for this dialect.
     pub(crate) fn new(rules: &ScrapeRules, dialect: Dialect) -> Option<Box<Self>> {
         let converts = rules.convert_classic_histograms_to_nhcb && dialect != Dialect::Protobuf;
         let reads_starts = rules.start_timestamps.are_read() && dialect == Dialect::OpenMetrics;
@@ -86,7 +88,7 @@ impl TextConverter {
         })
     }
 
-    /// As `Matcher::feed`.
+    /// Converts `window` and feeds the result to `matcher`. Same contract as `Matcher::feed`.
     pub(crate) fn feed(
         &mut self,
         matcher: &mut Matcher,
@@ -110,7 +112,8 @@ impl TextConverter {
         };
         self.lines += memchr::memchr_iter(b'\n', &window[..at]).count() as u64;
         if matches!(stop, Ok(Next::NeedMore)) {
-            // Twice what was left, so that the work stays linear.
+            // Wait until the text is twice as long as the unconsumed rest, so that the work stays
+            // linear.
             if self.out.text.len() > 2 * self.left_bytes {
                 let taken = matcher.feed(&self.out.text, false)?;
                 self.out.text.drain(..taken);
@@ -184,7 +187,7 @@ impl TextConverter {
         }
     }
 
-    /// Also sets `self.metric`, unless the line is unrelated.
+    /// Classifies a line. Also sets `self.metric`, unless the line is unrelated to the family.
     fn role<'a>(&mut self, series: &'a [u8], labels: &mut Vec<Exposed<'a>>) -> Role {
         let (family, kind) = &self.family;
         let bound_label = match kind {
@@ -193,7 +196,7 @@ impl TextConverter {
             FamilyKind::Counter if self.reads_starts => "",
             _ => return Role::Unrelated,
         };
-        // Labels that are not valid fail the scrape later.
+        // Invalid labels fail the scrape later.
         if exposition::sorted_labels(self.dialect, series, FamilyKind::Unknown, labels).is_err() {
             return Role::Unrelated;
         }
@@ -242,7 +245,7 @@ impl TextConverter {
             .extend(exemplar.filter(|one| one.timestamp_ms.is_some()));
     }
 
-    /// Writes the line of the open histogram, unless that contradicts itself.
+    /// Writes the open histogram as one line, or counts it as invalid if it is inconsistent.
     fn end_histogram(&mut self) {
         let Some(mut open) = self.histogram.take() else {
             return;
@@ -277,7 +280,7 @@ impl TextConverter {
     }
 }
 
-/// `labels`: each with a comma before it.
+/// Writes a series from its name and `labels`, in which each label is preceded by a comma.
 fn put_series(out: &mut Vec<u8>, name: &str, mut labels: &[u8]) {
     if Validation::Legacy.allows_metric(name) {
         out.extend_from_slice(name.as_bytes());

@@ -1,7 +1,7 @@
-//! Takes the explicit timestamps of a body and gives the samples that are accepted and rejected.
+//! Accepts or rejects samples by their explicit timestamps: out of order, or too far in the future.
 //!
-//! Only series that have or had explicit timestamps remember their last one; that of the others is
-//! the time when the target was written last.
+//! The last timestamp is only stored for series that have or had explicit ones. For all other
+//! series it is the time of the target's last write.
 //!
 //! Source: Prometheus tsdb/agent/db.go `Append` (a sample must be newer than the last one, less the
 //! out-of-order window), scrape/target.go `timeLimitAppender`.
@@ -11,25 +11,28 @@ use super::outcome::Report;
 use super::target_state::TargetState;
 use std::collections::{BTreeSet, HashMap};
 
-/// How far ahead of the clock a sample may be.
+/// How far ahead of the wall clock a sample's timestamp may be.
 const AHEAD_MAX_MS: i64 = 10 * 60 * 1000;
 
-/// What became of the samples of one scrape.
+/// The accepted and rejected samples of one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Judged {
-    /// Samples that are not to be sent, rising.
+    /// The raw indices of the rejected samples, in ascending order.
     pub(super) rejected: Vec<u32>,
-    /// Raw index and timestamp of the samples with an explicit one, rising.
+    /// The raw index and timestamp of each accepted sample with an explicit timestamp, sorted by
+    /// index.
     pub(super) accepted: Vec<(u32, i64)>,
-    /// How many of the rejected are not newer than the last one of their series.
+    /// The number of samples rejected for not being newer than the last one of their series.
     pub(super) out_of_order: u32,
-    /// How many of the rejected are too far ahead.
+    /// The number of samples rejected for being too far in the future.
     pub(super) out_of_bounds: u32,
-    /// The last timestamps, by canonical index of the new layout.
+    /// The last timestamp of each series, keyed by the raw index of its first line in the new
+    /// layout.
     pub(super) times: HashMap<u32, i64>,
 }
 
-/// Judges the samples before raw index `to`. `stamps`: raw index and explicit timestamp, rising.
+/// Checks the timestamps of the samples before raw index `to`. `stamps` holds pairs of raw index
+/// and explicit timestamp, sorted by index.
 pub(super) fn judge(
     change: &Change<'_>,
     state: &TargetState,
@@ -87,8 +90,8 @@ pub(super) fn judge(
     judged
 }
 
-/// The samples before `to` whose timestamp has to be looked at, rising: those with one of their
-/// own, and the others of series that have or had one.
+/// The samples before `to` whose timestamps need checking: those with an explicit timestamp, and
+/// other samples of series that have or had one.
 fn affected(
     change: &Change<'_>,
     stamps: &[(u32, i64)],
@@ -105,11 +108,11 @@ fn affected(
     affected
 }
 
-/// When a series without timestamps of its own was written last.
+/// When a series without explicit timestamps was last written.
 fn written_ms(change: &Change<'_>, state: &TargetState, series: u32) -> Option<i64> {
     let raw = change.old_series(series)?;
-    // A series with timestamps of its own has its last one in `times`, if any was accepted. After
-    // a failure the times are kept per entry.
+    // A series with explicit timestamps has its last accepted one in `times` instead. After a
+    // failed scrape, write times are kept per entry and are valid for such series too.
     let stamped = change.old.is_some_and(|old| old.is_stamped(raw));
     let unknown = stamped && state.written_each_ms.is_none();
     if unknown { None } else { state.written_ms(raw) }

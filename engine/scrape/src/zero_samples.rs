@@ -1,4 +1,4 @@
-//! Takes the record of a scrape and gives a sample of 0 for each series that has just started.
+//! Generates a sample of 0 at the start timestamp of each series that has just started.
 //!
 //! Source: Prometheus tsdb/agent, `bestEffortAppendSTZeroSample`: the start timestamp must lie
 //! after the last sample or marker of the series, and before the new sample.
@@ -12,27 +12,28 @@ use ringscrape_wal::definition::{Block, Layout, Run, Target, next_id};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes, SideTimestamp};
 use std::sync::Arc;
 
-/// A series that is gone is remembered for at least so long, and at most twice as long.
+/// A series that has disappeared is remembered for between one and two times this period.
 const REMEMBERED_MS: i64 = 30 * 60 * 1000;
 
-/// When each series of a target was written last.
+/// When each series of a target was last written.
 #[derive(Debug, Default)]
 pub(crate) struct LastWritten {
-    /// By hash of the labels: the newest timestamp, and whether it was seen since the last sweep.
+    /// Maps a hash of the labels to the newest timestamp, and whether the series was seen since the
+    /// last sweep.
     series: AHashMap<u64, (i64, bool)>,
     swept_ms: i64,
     labels: Vec<u8>,
 }
 
 impl LastWritten {
-    /// Notes a record from before a restart, or from the node that had the target before.
+    /// Remembers the series of a record from before a restart, or from the target's previous owner.
     pub(crate) fn restore(&mut self, scrape: &Scrape) {
         for (block, entry) in entries(&scrape.layout.runs).chain(entries(&scrape.stale)) {
             self.note(&scrape.target, block, entry, scrape.timestamp_ms);
         }
     }
 
-    /// Notes a sample, and gives the newest timestamp of its series before.
+    /// Records a sample's timestamp and returns the series' previous newest timestamp.
     fn note(&mut self, target: &Target, block: &Block, entry: u32, timestamp_ms: i64) -> i64 {
         self.labels.clear();
         write_identity(block, entry, Some(target), &mut self.labels);
@@ -81,7 +82,7 @@ impl LastWritten {
         for (block, entry) in entries(&outcome.stale) {
             self.note(target, block, entry, outcome.timestamp_ms);
         }
-        // However long a target is down, its series may come back as they were.
+        // Forget no series while the target is down, because they may come back unchanged.
         if outcome.error.is_none() {
             self.sweep(outcome.timestamp_ms);
         }

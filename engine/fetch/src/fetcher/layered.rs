@@ -11,7 +11,8 @@ use crate::tls::Input;
 use std::io;
 
 impl<D: Driver> Fetcher<D> {
-    /// Advances the handshakes or the sending of the request. `None` means to call again at once.
+    /// Advances the handshakes or sends the request. `None` means that the caller should call again
+    /// immediately.
     pub(super) fn send_layered(
         &mut self,
         id: u32,
@@ -77,7 +78,7 @@ impl<D: Driver> Fetcher<D> {
         };
         channel.open(&mut input, exchange.started.monotonic_ns, &mut self.pool)?;
         if channel.is_ready() {
-            // A server may answer before it is asked.
+            // A server may send response bytes before it has received the request.
             exchange.pending.extend_from_slice(input.bytes());
         } else if has_ended || channel.is_closed() {
             let error = ResponseError::NoResponse;
@@ -87,7 +88,7 @@ impl<D: Driver> Fetcher<D> {
         Ok(None)
     }
 
-    /// Lets waiting handshakes begin, as far as there is room.
+    /// Starts waiting handshakes, up to `handshakes_max`.
     pub(super) fn admit(&mut self, now_ns: u64) {
         while let Some(id) = self.admission.grant(self.limits.handshakes_max, now_ns) {
             if let Some(exchange) = &mut self.entries[id as usize].exchange {

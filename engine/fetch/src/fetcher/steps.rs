@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl<D: Driver> Fetcher<D> {
-    /// One step after another until the exchange has to wait or has ended.
+    /// Runs the exchange's steps until it has to wait or has ended.
     pub(super) fn advance<S: BodySink>(
         &mut self,
         id: u32,
@@ -42,7 +42,7 @@ impl<D: Driver> Fetcher<D> {
         }
     }
 
-    /// Begins to connect to the next address for which the system does not refuse at once.
+    /// Starts connecting to the next address, skipping addresses that fail immediately.
     fn connect(&mut self, id: u32, exchange: &mut Exchange) -> Result<(), FetchError> {
         while let Some(address) = exchange.address() {
             if !exchange.request.allows(address.ip()) {
@@ -249,7 +249,7 @@ impl<D: Driver> Fetcher<D> {
         }
         let channel = self.entries[id as usize].channel.as_deref();
         if !exchange.has_response() && channel.is_none_or(Channel::is_reusable) {
-            // An exchange without buffers need not count against the limit.
+            // An exchange that holds no buffers need not count against `responses_max`.
             self.release_slot(exchange);
         }
         Ok(Turn::Wait)
@@ -287,8 +287,8 @@ impl<D: Driver> Fetcher<D> {
         }
     }
 
-    /// Frees a descriptor by closing the most recently used idle connection. Targets are scraped in
-    /// turn, so that one is needed last.
+    /// Frees a descriptor by closing the most recently used idle connection. Targets are scraped
+    /// round-robin, so that connection is the last to be needed again.
     fn close_an_idle_connection(&mut self) -> bool {
         while let Some(id) = self.idle.pop() {
             let entry = &mut self.entries[id as usize];

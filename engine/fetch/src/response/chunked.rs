@@ -9,7 +9,7 @@ use std::ops::Range;
 const EXTENSION_BYTES_MAX: u32 = 4 * 1024;
 /// Longest trailer section accepted, in bytes.
 const TRAILER_BYTES_MAX: u32 = 64 * 1024;
-/// Most hexadecimal digits of a chunk size: those of a u64.
+/// The maximum number of hex digits in a chunk size, so that it fits a u64.
 const SIZE_DIGITS_MAX: u8 = 16;
 
 /// The state of the chunk decoder.
@@ -60,7 +60,7 @@ impl Chunked {
         Ok(None)
     }
 
-    /// The state after one byte that is not data.
+    /// Returns the state after one framing byte, that is a byte outside chunk data.
     fn after(self, byte: u8) -> Result<Chunked, ResponseError> {
         let fault = |reason| Err(ResponseError::Chunk(reason));
         match self {

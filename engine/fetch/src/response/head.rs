@@ -18,7 +18,7 @@ const REASON_BYTES_MAX: usize = 128;
 /// How the end of a body is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Framing {
-    /// No body by definition of the status (204, 304) or of a length of zero.
+    /// There is no body, because the status is 204 or 304 or `Content-Length` is zero.
     #[default]
     Empty,
     /// `Content-Length`, in bytes.
@@ -37,11 +37,11 @@ pub enum Encoding {
     Identity,
     /// `gzip` or its old name `x-gzip`.
     Gzip,
-    /// A known compression that was not asked for.
+    /// A known compression that scrapes never request.
     Unsupported(&'static str),
 }
 
-/// What a scraper needs of a response's head. Its strings are reused between responses.
+/// The fields of a response head that a scraper needs. The strings are reused between responses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Head {
     /// Status code, 200 to 999; interim ones (1xx) are never seen here.
@@ -64,7 +64,7 @@ pub struct Head {
     pub keep_alive: bool,
 }
 
-/// Reads a whole head (up to and with its blank line) from `bytes` into `head`.
+/// Parses a complete head, including its final blank line, from `bytes` into `head`.
 pub(super) fn read(bytes: &[u8], head: &mut Head) -> Result<(), ResponseError> {
     let mut fields = [const { MaybeUninit::uninit() }; HEADER_FIELDS_MAX];
     let mut response = httparse::Response::new(&mut []);
@@ -160,7 +160,8 @@ impl Connection {
     }
 }
 
-/// One `Content-Length` field; several, or a list, are accepted if all are equal (RFC 9110 8.6).
+/// Parses a `Content-Length` header. Repeated headers or a list are accepted if all values are
+/// equal (RFC 9110 8.6).
 fn content_length(mut known: Option<u64>, value: &[u8]) -> Result<u64, ResponseError> {
     for item in value.split(|&byte| byte == b',') {
         let item = item.trim_ascii();

@@ -9,8 +9,8 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The number of buffers, a power of two. They are filled in turn, so a small number stays in
-/// cache.
+/// The number of buffers, a power of two. They are filled round-robin, so a small number keeps them
+/// in the CPU cache.
 pub(super) const BUFFERS: u16 = 32;
 pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 /// The id of the buffer group.
@@ -25,14 +25,14 @@ const _: () = assert!(BUFFERS as usize * size_of::<BufRingEntry>() <= DATA_OFFSE
 #[derive(Debug)]
 pub(super) struct Buffers {
     mapping: NonNull<u8>,
-    /// Buffers given to the kernel so far, wrapping.
+    /// The ring's tail: a wrapping count of the buffers handed to the kernel.
     tail: u16,
-    /// Buffers that the kernel has.
+    /// The number of buffers available to the kernel.
     free: u16,
 }
 
 impl Buffers {
-    /// Buffers registered with `ring`, all of them free.
+    /// Allocates the buffers and registers them with `ring`.
     pub(super) fn register(ring: &IoUring) -> io::Result<Buffers> {
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
@@ -49,8 +49,8 @@ impl Buffers {
             free: 0,
         };
         let address = mapping.as_ptr() as u64;
-        // SAFETY: the entries lie at the start of the mapping, on a page, and the mapping is
-        // given up only when nothing of the ring is left that could use it (`Uring::drop`).
+        // SAFETY: the entries are at the page-aligned start of the mapping, which is only unmapped
+        // once no operation can use it (`Uring::drop`).
         unsafe {
             ring.submitter()
                 .register_buf_ring_with_flags(address, BUFFERS, GROUP, 0)?;
@@ -67,8 +67,8 @@ impl Buffers {
         let index = usize::from(self.tail & (BUFFERS - 1));
         let entries = self.mapping.as_ptr().cast::<BufRingEntry>();
         let data = self.data(buffer) as u64;
-        // SAFETY: `index` is within the ring; the kernel reads an entry only once the tail is
-        // behind it, and of entry 0 its last field, the tail, is not touched here.
+        // SAFETY: `index` is within the ring, and the kernel only reads an entry once the tail has
+        // moved past it. The tail itself, the last field of entry 0, is not written here.
         unsafe {
             let entry = &mut *entries.add(index);
             entry.set_addr(data);
@@ -81,8 +81,8 @@ impl Buffers {
 
     fn publish(&mut self) {
         let entries = self.mapping.as_ptr().cast::<BufRingEntry>();
-        // SAFETY: `entries` is the address of the first entry, in which the tail lies, aligned
-        // for a u16; both sides access it atomically.
+        // SAFETY: `entries` points to the first entry, which holds the tail, aligned for a u16.
+        // Both the kernel and this code access it atomically.
         unsafe {
             let tail = BufRingEntry::tail(entries).cast_mut();
             AtomicU16::from_ptr(tail).store(self.tail, Ordering::Release);
@@ -110,7 +110,7 @@ impl Buffers {
             buffer < BUFFERS,
             "BUG: the kernel gave a buffer it was not given"
         );
-        // SAFETY: within the mapping, as the number was checked.
+        // SAFETY: `buffer` was checked above, so the offset is within the mapping.
         unsafe {
             self.mapping
                 .as_ptr()
@@ -118,11 +118,11 @@ impl Buffers {
         }
     }
 
-    /// A buffer that the kernel has filled and that was not given back.
+    /// The contents of a buffer that the kernel has filled and that has not been returned yet.
     pub(super) fn slice(&mut self, buffer: u16) -> &mut [u8] {
-        // SAFETY: the kernel does not touch a buffer between its completion and the time it is
-        // given back; `&mut self` keeps both from happening meanwhile, and others from reading.
-        // Zeroed when mapped, so initialised.
+        // SAFETY: the kernel does not touch a buffer between its completion and its return. `&mut
+        // self` prevents returning or aliasing it while the slice lives. The memory is initialised,
+        // because mmap zeroes it.
         unsafe { std::slice::from_raw_parts_mut(self.data(buffer), BUFFER_BYTES) }
     }
 
@@ -131,12 +131,12 @@ impl Buffers {
         MAPPED_BYTES
     }
 
-    /// Gives the memory back to the system.
+    /// Unmaps the buffers.
     ///
     /// # Safety
-    /// No operation may be left that can use it.
+    /// No pending operation may still use the buffers.
     pub(super) unsafe fn unmap(&mut self) {
-        // SAFETY: the mapping was made with this length and is given up once, by the caller.
+        // SAFETY: the mapping was created with this length, and the caller unmaps it only once.
         unsafe { libc::munmap(self.mapping.as_ptr().cast(), MAPPED_BYTES) };
     }
 }

@@ -5,7 +5,7 @@ use super::slot::{Armed, Connecting, chunk_of};
 use crate::driver::{EVENTS_MAX, Event};
 use io_uring::cqueue;
 
-/// Most send buffers kept.
+/// The maximum number of send buffers kept for reuse.
 const SEND_BUFFERS_MAX: usize = 256;
 
 /// The kind of an operation. User data holds it in the upper half and the slot in the lower half.
@@ -38,7 +38,7 @@ impl Operation {
 }
 
 impl Uring {
-    /// Takes the completions, up to `EVENTS_MAX` of them.
+    /// Processes up to `EVENTS_MAX` completions and appends their events.
     pub(super) fn complete(&mut self, events: &mut Vec<Event>) {
         for _ in 0..EVENTS_MAX {
             let Some(entry) = self.ring.completion().next() else {

@@ -3,13 +3,13 @@
 use io_uring::types::RecvMsgOut;
 use socket2::{SockAddr, Socket};
 
-/// Room for control messages in each receive buffer: one with a timespec.
+/// Space for control messages in each receive buffer, enough for one timestamp.
 pub(super) const CONTROL_BYTES: usize = 64;
 
-/// No buffer follows.
+/// Marks the end of a list of buffers.
 const NONE: u16 = u16::MAX;
 
-/// What a filled buffer holds.
+/// The data range and arrival time of a filled buffer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Chunk {
     pub(super) start: u32,
@@ -35,7 +35,7 @@ pub(super) enum Connecting {
     Failed(i32),
 }
 
-/// One connection. It outlives its close until its operations have completed.
+/// The state of one connection. After a close it is kept until its operations have completed.
 #[derive(Debug)]
 pub(super) struct Slot {
     /// `None` once closed and no queued operation refers to the descriptor.
@@ -53,9 +53,9 @@ pub(super) struct Slot {
     pub(super) armed: Armed,
     /// Operations without a final completion.
     pub(super) operations: u32,
-    /// The submission count when the last one was queued.
+    /// The driver's submission count when this slot's latest operation was queued.
     queued_at: u64,
-    /// The connection failed; `errno`.
+    /// The `errno` with which the connection failed, if it did.
     pub(super) error: Option<i32>,
     /// The peer has closed its side.
     pub(super) ended: bool,
@@ -65,7 +65,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// A connection being made.
+    /// Creates the slot of a connection whose connect is pending.
     pub(super) fn new(socket: Socket, token: u64, address: Box<SockAddr>) -> Slot {
         Slot {
             socket: Some(socket),
@@ -91,7 +91,7 @@ impl Slot {
         self.queued_at = submissions;
     }
 
-    /// Whether an operation may be queued and not submitted.
+    /// Whether one of this slot's operations may still be in the submission queue.
     pub(super) fn queued_since(&self, submissions: u64) -> bool {
         self.operations > 0 && self.queued_at == submissions
     }
@@ -129,7 +129,7 @@ impl Slot {
     }
 }
 
-/// Reads what the kernel wrote into a receive buffer: a header, control messages, bytes.
+/// Parses the recvmsg header and control messages in a receive buffer, and locates the payload.
 pub(super) fn chunk_of(content: &[u8]) -> Option<Chunk> {
     // SAFETY: msghdr is plain data, for which all zeros is valid.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
@@ -144,7 +144,7 @@ pub(super) fn chunk_of(content: &[u8]) -> Option<Chunk> {
     })
 }
 
-/// The time in the first control message, if it is one (cmsg(3), socket(7)).
+/// Returns the arrival time, if the first control message is a timestamp (cmsg(3), socket(7)).
 fn arrival(control: &[u8]) -> Option<i64> {
     const HEADER_BYTES: usize = size_of::<libc::cmsghdr>();
     let number = |at: usize| {
@@ -157,7 +157,7 @@ fn arrival(control: &[u8]) -> Option<i64> {
         return None;
     }
     let time = control.get(HEADER_BYTES..HEADER_BYTES + size_of::<libc::timespec>())?;
-    // SAFETY: as many bytes as a timespec has, which is plain data.
+    // SAFETY: the slice is as long as a timespec, which is plain data.
     let time: libc::timespec = unsafe { time.as_ptr().cast::<libc::timespec>().read_unaligned() };
     time.tv_sec
         .checked_mul(1_000_000_000)?

@@ -5,7 +5,7 @@ use crate::inflate::{Gunzip, GzipError};
 use crate::tests::{exposition, gzip, parts};
 use proptest::prelude::*;
 
-/// Inflates `data`, given in parts, through windows of `room` bytes.
+/// Inflates `data`, split into parts by `cuts`, into an output buffer of `room` bytes.
 fn inflate(
     gunzip: &mut Gunzip,
     data: &[u8],
@@ -34,7 +34,7 @@ fn inflate(
     Ok(content)
 }
 
-/// A member with the optional header parts that `flags` names.
+/// Builds a gzip member with the optional header fields that `flags` selects.
 fn member(flags: u8, content: &[u8]) -> Vec<u8> {
     let plain = gzip(content);
     let mut data = vec![0x1f, 0x8b, 8, flags, 1, 2, 3, 4, 0, 255];
@@ -99,7 +99,7 @@ fn several_members_and_what_is_not_one() {
     ] {
         assert_eq!(inflate(&mut gunzip, &stream, &[cut], 50), Err(error));
     }
-    // Usable again after each of them.
+    // The reader is usable again after these errors.
     assert_eq!(inflate(&mut gunzip, &gzip(&a), &[3], 50), Ok(a));
 }
 
@@ -112,7 +112,7 @@ fn damage_in_each_byte_is_seen() {
         let mut damaged = data.clone();
         damaged[at] ^= 0x10;
         match inflate(&mut gunzip, &damaged, &[5], 100) {
-            // Time, extra flags and system of the header say nothing about the content.
+            // The header's time, extra flags and OS bytes do not affect the content.
             Ok(result) => assert!((4..10).contains(&at) && result == content, "byte {at}"),
             Err(error) => match at {
                 0..=2 => assert_eq!(error, GzipError::Header),

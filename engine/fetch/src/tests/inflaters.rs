@@ -5,7 +5,7 @@ use super::{Form, GZIP, exposition, framed, gzip};
 use crate::*;
 use proptest::prelude::*;
 
-/// What is done to a stream before it is sent.
+/// How a gzip stream is corrupted before it is sent.
 #[derive(Debug, Clone)]
 enum Damage {
     None,
@@ -89,7 +89,8 @@ proptest! {
             let connections = client.fetcher.connections();
             let (given, result) = client.sink.take(0);
             let body = result.is_ok().then_some(given.body);
-            // A fault that is seen early ends the fetch before the last bytes are received.
+            // Wire bytes are not compared, because an early error ends the fetch before all bytes
+            // are received.
             (body, result, connections)
         };
         let in_pieces = outcome(0, 0);
@@ -132,7 +133,8 @@ proptest! {
 
 #[test]
 fn a_bomb_is_worked_on_in_steps() {
-    // It is small enough to be collected, but inflates to more than it claims.
+    // The compressed body is small enough to be buffered whole, but inflates to more than its
+    // trailer claims.
     const BOMB_BYTES: usize = 20 << 20;
     let member = gzip(&b"a_bomb 17\n".repeat(BOMB_BYTES / 10));
     assert!(member.len() < 256 << 10);
@@ -172,7 +174,7 @@ fn a_body_that_arrives_at_once_is_one_window() {
         let (given, result) = client.sink.take(0);
         result.unwrap();
         assert_eq!((given.windows, given.body), (1, body.clone()));
-        // Nothing was allocated for it but the window, unless its end came later.
+        // Only the window was allocated, unless the body's end was signalled by a later close.
         let pooled_bytes = client.fetcher.memory_use().pooled_bytes;
         assert!(pooled_bytes == 128 << 10 || matches!(form, Form::Close));
     }

@@ -44,7 +44,7 @@ on_every_driver! {
     a_target_that_is_forgotten_says_nothing_more
 }
 
-/// The body and whether the connection was reused.
+/// Takes a successful fetch's body and whether its connection was reused.
 fn take_ok<D: Loopback>(client: &mut Client<D>, id: u32) -> (Vec<u8>, bool) {
     let (given, result) = client.sink.take(id);
     let stats = result.unwrap_or_else(|error| panic!("{error}"));
@@ -125,7 +125,7 @@ fn a_status_other_than_200_fails_and_keeps_the_connection<D: Loopback>() {
         let mut stream = accept_one(&listener);
         for response in [short, ok("", b"a 1\n"), long] {
             read_request(&mut stream);
-            // The long one is not read to its end.
+            // The client does not read the long response to its end, so this write may fail.
             let _ = stream.write_all(&response);
         }
     });
@@ -223,7 +223,7 @@ fn endless_bodies_and_bombs_stop_at_the_limit<D: Loopback>() {
             let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n";
             stream.write_all(head.as_bytes()).unwrap();
             if bomb {
-                // 256 MiB, at most, of one line each 10 bytes.
+                // Sends up to 256 MiB of uncompressed content, in lines of 10 bytes.
                 stream.write_all(b"Content-Encoding: gzip\r\n\r\n").unwrap();
                 let block = gzip(&b"a_bomb 17\n".repeat(1 << 20));
                 let sent = (0..25).all(|_| stream.write_all(&block).is_ok());
@@ -335,7 +335,7 @@ fn two_thousand_at_once<D: Loopback>() {
 }
 
 fn the_duration_ends_with_the_arrival_not_with_the_reading<D: Loopback>() {
-    /// A shard that is busy elsewhere, for this long.
+    /// How long the simulated shard is busy before it reads the response.
     const BUSY_NS: u64 = 50_000_000;
     /// The kernel starts timestamping some time after the first socket asks for it.
     const ROUNDS_MAX: usize = 40;
@@ -425,7 +425,7 @@ fn a_target_that_is_forgotten_says_nothing_more<D: Loopback>() {
         (0, 0)
     );
     assert_eq!(client.sink.ended, 0);
-    // Its number may be used again at once.
+    // The id can be reused immediately.
     client.fetch(0, server.address);
     assert_eq!(take_ok(&mut client, 0).0, b"a 1\n");
     server.join();

@@ -32,7 +32,7 @@ fn scraped_in_turn_most_connections_are_kept() {
     let mut reused = 0;
     for round in 0..10 {
         for id in 0..TARGETS {
-            // Enough for as many scrapes as the connection may live to see.
+            // Script enough responses for every scrape that this connection could serve.
             let response = || [Act::Bytes(ok("", b"a 1\n")), Act::Pause, Act::Pause];
             client.script((0..10).flat_map(|_| response()).collect());
             client.fetch(id);
@@ -42,7 +42,7 @@ fn scraped_in_turn_most_connections_are_kept() {
             assert!(client.fetcher.connections() <= CONNECTIONS as usize);
         }
     }
-    // At best all but one of the kept ones serve every round.
+    // At best, all kept connections except one are reused in every round.
     assert!(reused >= 9 * (CONNECTIONS - 1), "{reused}");
 }
 
@@ -62,7 +62,7 @@ fn what_bodies_hold_is_counted() {
         let [first, second] = acts;
         client.script(vec![first, Act::Pause, Act::Pause, second]);
         client.start(0, &["10.0.0.1:1"]);
-        // Connected, sent; then the first part.
+        // Poll until the first part of the body has been received.
         while !matches!(client.fetcher.phase(0), Some(Phase::Body { .. })) {
             client.poll();
         }

@@ -89,7 +89,7 @@ fn limits_of_lines_and_bodies() {
         let error = client.sink.error(0);
         assert_eq!(error, FetchError::LineTooLong(200_000), "gzip: {zipped}");
 
-        // Two bodies that stop inside a line of 150,000 bytes are too much together, one is not.
+        // The carry limit allows one body that stalls inside a 150,000-byte line, but not two.
         let mut data = respond(lines(&[4, 150_000], false));
         data.truncate(data.len() - if zipped { 12 } else { 1 });
         for id in [1, 2] {
@@ -173,7 +173,7 @@ fn addresses_are_tried_in_turn_and_the_one_that_works_is_kept() {
     client.start(0, &addresses);
     client.settle();
     assert!(!client.sink.take(0).1.unwrap().connection_reused);
-    // All fail: the error is the first one's, which is now the one that worked.
+    // If all addresses fail, the first one's error is reported.
     client.fetcher.forget(0);
     for errno in [libc::ECONNREFUSED, libc::EHOSTUNREACH, libc::ETIMEDOUT] {
         client.script(vec![Act::Fail(errno)]);
@@ -205,7 +205,7 @@ fn a_lost_connection_is_replaced_once() {
         client.script(again(lost.clone()));
         client.fetch(0);
         assert!(client.sink.take(0).1.is_ok());
-        // Lost again on the new connection: that is the target's failure.
+        // If the replacement connection is lost too, the scrape fails.
         client.script(vec![Act::Close]);
         client.fetch(0);
         let error = client.sink.error(0);

@@ -87,7 +87,7 @@ fn framed(fields: &str, content: &[u8], form: &Form) -> Vec<u8> {
     }
 }
 
-/// Cuts `data` into parts: lengths from `cuts`, in turn, at least 1.
+/// Splits `data` into parts, cycling through the lengths in `cuts`. No part is empty.
 pub(super) fn parts<'a>(data: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
     let mut parts = Vec::new();
     let mut rest = data;

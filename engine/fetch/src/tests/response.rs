@@ -10,7 +10,7 @@ use proptest::prelude::*;
 struct Read {
     head: Option<Head>,
     body: Vec<u8>,
-    /// Bytes after the end; `None`: it did not end before a close.
+    /// The bytes after the response, or `None` if it only ended with the connection.
     rest: Option<Vec<u8>>,
 }
 
@@ -247,7 +247,7 @@ proptest! {
         prop_assert_eq!(head.framing, framing);
         prop_assert_eq!(head.keep_alive, ends);
         prop_assert_eq!(read.body, body);
-        // A close-delimited body, or one that ended with the input, is told by the close.
+        // `rest` is `None` if the end of the response was only detected at EOF.
         prop_assert!(read.rest.is_none_or(|rest| rest == after));
     }
 

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-/// Answers each connection's first request when all of `count` have asked.
+/// Accepts `count` connections, reads one request from each, then sends `response` on all.
 fn answer_all(listener: &TcpListener, count: usize, response: &[u8]) -> Vec<TcpStream> {
     let mut streams: Vec<_> = (0..count).map(|_| accept_one(listener)).collect();
     for stream in &mut streams {
@@ -27,7 +27,7 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
         return;
     }
     const TARGETS: usize = 200;
-    // Each in several buffers, all together in many more than there are.
+    // Each body needs several receive buffers, and together they need far more than exist.
     let body = exposition(50_000);
     assert!(TARGETS * body.len() > 4 * usize::from(Uring::BUFFERS) * 16 * 1024);
     let response = ok("", &body);
@@ -49,10 +49,10 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
         let (given, result) = client.sink.take(id);
         assert!(result.is_ok() && given.body == body);
     }
-    // The last one may be with the fetcher still.
+    // The fetcher may still be borrowing one buffer.
     let (free, slots) = client.fetcher.driver_mut().free_buffers_and_slots();
     assert!(free >= Uring::BUFFERS - 1 && slots == TARGETS);
-    // Connections that were read without the ring are watched again.
+    // Connections that were read with recvmsg are re-armed, so their close is noticed.
     done.send(()).unwrap();
     client.run_until(|client| client.fetcher.connections() == 0);
     client.poll_until(|client| {
@@ -63,7 +63,7 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
 
 fn unacknowledged_bytes(stream: &TcpStream) -> libc::c_int {
     let mut bytes = 0;
-    // SAFETY: the request writes one c_int, and the descriptor is open.
+    // SAFETY: this ioctl writes one c_int, and the descriptor is open.
     unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     bytes
 }
@@ -91,7 +91,7 @@ fn polling_goes_on_until_all_responses_that_have_arrived_are_read() {
     for stream in &mut streams {
         stream.write_all(&ok("", b"a 1\n")).unwrap();
     }
-    // Bytes that are acknowledged have arrived.
+    // Once TCP has acknowledged all bytes, they have reached the client's socket.
     let deadline = Instant::now() + Duration::from_secs(20);
     while streams
         .iter()
@@ -114,7 +114,7 @@ fn connections_closed_in_every_phase_leave_nothing_behind() {
     const ROUNDS: u32 = 200;
     let server = Server::new(|listener| {
         let serve = |mut stream: TcpStream| {
-            // Parts, so that the client closes between them; its number is the first in the path.
+            // Send the response in parts, so that the client can close between them.
             let request = read_request(&mut stream);
             let body = exposition(30_000);
             let response = ok("", &[request.as_bytes(), &body].concat());
@@ -136,8 +136,8 @@ fn connections_closed_in_every_phase_leave_nothing_behind() {
     let mut client = Client::<Uring>::new();
     for round in 0..ROUNDS {
         client.start(round, &[server.address]);
-        // With no poll nothing is submitted, and the next connection reuses the descriptor's
-        // number.
+        // In rounds without a poll nothing is submitted, and the next connection reuses the
+        // descriptor number.
         for _ in 0..round % 7 {
             let short = Some(Duration::from_micros(200));
             client.fetcher.wait(short, true).unwrap();
@@ -180,7 +180,7 @@ fn the_driver_ends_with_operations_under_way() {
         client.start(id, &[server.address]);
     }
     client.run_until(|_| wait_accepted.try_recv().is_ok());
-    // And some that are queued only.
+    // These connects are queued but not yet submitted.
     for id in 20..30 {
         client.start(id, &[server.address]);
     }

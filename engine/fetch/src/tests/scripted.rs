@@ -176,7 +176,7 @@ impl Client {
         self.sink.take(id).1.unwrap();
     }
 
-    /// Takes back a script that no connection was made for.
+    /// Discards the scripts that no connection has used.
     pub(super) fn unscript(&mut self) {
         self.fetcher.driver_mut().scripts.clear();
     }

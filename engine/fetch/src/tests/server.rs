@@ -42,7 +42,7 @@ impl Server {
     }
 }
 
-/// The next connection; reading from it fails after a while.
+/// Accepts the next connection and sets read and write timeouts on it.
 pub(crate) fn accept_one(listener: &TcpListener) -> TcpStream {
     let (stream, _) = listener.accept().expect("a connection");
     stream.set_nodelay(true).unwrap();
@@ -51,7 +51,7 @@ pub(crate) fn accept_one(listener: &TcpListener) -> TcpStream {
     stream
 }
 
-/// Reads one request; empty: the client closed.
+/// Reads one request. Returns an empty string if the client closed the connection.
 pub(crate) fn read_request(stream: &mut TcpStream) -> String {
     let mut request = Vec::new();
     let mut byte = [0];
@@ -64,7 +64,8 @@ pub(crate) fn read_request(stream: &mut TcpStream) -> String {
     String::from_utf8(request).expect("a request in ASCII")
 }
 
-/// Accepts one connection and answers each of `responses` to a request on it, then closes.
+/// Accepts one connection, answers successive requests with `responses`, then closes it. Returns
+/// the requests.
 pub(crate) fn answer(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
     let mut stream = accept_one(listener);
     let answer = |response: &Vec<u8>| {
@@ -148,7 +149,7 @@ impl<D: Loopback> Client<D> {
         self.fetcher.resolved(id, host, reply, now, &mut self.sink);
     }
 
-    /// Drives until `happened`, asked once after each turn; waits for sockets meanwhile.
+    /// Polls until `happened` returns true, waiting for socket events between polls.
     pub(crate) fn run_until(&mut self, happened: impl Fn(&Client<D>) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -179,7 +180,7 @@ impl<D: Loopback> Client<D> {
         }
     }
 
-    /// One scrape to its end.
+    /// Runs one fetch to completion.
     pub(crate) fn fetch(&mut self, id: u32, address: SocketAddr) {
         self.start(id, &[address]);
         self.finish();

@@ -3,7 +3,7 @@
 use crate::*;
 use std::collections::BTreeMap;
 
-/// What one fetch gave.
+/// Everything that the sink received for one fetch.
 #[derive(Debug, Default)]
 pub(crate) struct Delivered {
     pub(crate) dialect: Option<Dialect>,
@@ -20,12 +20,12 @@ pub(crate) struct Lines {
     pub(crate) given: BTreeMap<u32, Delivered>,
     pub(crate) ended: usize,
     pub(crate) wanted: Vec<(u32, String, u16)>,
-    /// Leaves this many whole lines for the next window, where it can.
+    /// The sink leaves up to this many whole lines of each window unconsumed.
     pub(crate) lines_left: usize,
 }
 
 impl Lines {
-    /// Takes what a fetch gave; it must have ended.
+    /// Removes and returns the data and result of a fetch, which must have ended.
     pub(crate) fn take(&mut self, id: u32) -> (Delivered, Result<FetchStats, FetchError>) {
         let mut given = self.given.remove(&id).expect("a fetch that was started");
         let result = given.result.take().expect("a fetch that has ended");

@@ -1,4 +1,4 @@
-//! Fetches through TLS and proxies whose bytes come in any pieces, truncated and damaged.
+//! Tests fetching through TLS and proxies, with input that is split, truncated or corrupted.
 
 use super::sink::Lines;
 use super::tls_peers::{Damage, Layer, Line, Peers, client_config, server_config, suites};
@@ -132,7 +132,7 @@ impl Client {
         assert!((0..1_000_000).any(|_| !self.poll()), "it loops");
     }
 
-    /// The body, and whether a kept connection served it.
+    /// Runs one fetch. Returns the body and whether the connection was reused.
     fn fetch(&mut self) -> Result<(Vec<u8>, bool), FetchError> {
         self.start(0);
         self.settle();
@@ -226,7 +226,7 @@ fn sessions_are_resumed_for_an_hour_and_with_the_same_settings() {
 fn a_new_password_keeps_the_connection_and_new_tls_settings_do_not() {
     let mut client = Client::usual(None);
     client.fetch().unwrap();
-    // Longer than a record.
+    // This header is longer than one TLS record.
     client.access.fields = authorization(&"x".repeat(20_000));
     assert!(client.fetch().unwrap().1);
     assert!(client.peers().requests.len() > 20_000);
@@ -318,13 +318,13 @@ static ALLOCATOR: Counting = Counting;
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD_BYTES.set(HELD_BYTES.get() + layout.size() as isize);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         HELD_BYTES.set(HELD_BYTES.get() - layout.size() as isize);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// As long as an RSA certificate with its intermediate.
+/// The size of a typical RSA certificate plus its intermediate.
 const CHAIN_BYTES: usize = 2000;
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub(super) fn client_config() -> Arc<ClientConfig> {
     )
 }
 
-/// Each cipher in both versions.
+/// The TLS 1.2 and 1.3 cipher suites that work with an Ed25519 key.
 pub(super) fn suites() -> Vec<SupportedCipherSuite> {
     let all = ring::ALL_CIPHER_SUITES.iter().copied();
     all.filter(|suite| suite.usable_for_signature_algorithm(SignatureAlgorithm::ED25519))
@@ -97,13 +97,13 @@ pub(super) fn server_config(
     Arc::new(config)
 }
 
-/// A message that is expected, and its answer.
+/// A message that the proxy expects from the client, and its reply.
 pub(super) type Line = (&'static [u8], &'static [u8]);
 
 #[derive(Clone)]
 pub(super) enum Layer {
     Tls(Arc<ServerConfig>),
-    /// A proxy's part until its tunnel is open.
+    /// A proxy's scripted exchange of messages before its tunnel opens.
     Dialogue(&'static [Line]),
     Silence,
 }
@@ -114,7 +114,7 @@ enum Running {
     Silence,
 }
 
-/// What happens to the byte at an offset of all that a connection receives.
+/// Truncates or corrupts the stream that the client receives, at a byte offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Damage {
     End(usize),
@@ -125,11 +125,11 @@ pub(super) enum Damage {
 pub(super) struct Peers {
     pub(super) layers: Vec<Layer>,
     pub(super) response: Vec<u8>,
-    /// Lengths of the pieces that are received, in turn.
+    /// The sizes of successive reads by the client, used cyclically.
     pub(super) cuts: Vec<usize>,
     pub(super) damage: Option<Damage>,
     pub(super) updates_keys: bool,
-    /// Sends `close_notify` behind a response.
+    /// Whether the server sends `close_notify` after a response.
     pub(super) closes: bool,
     pub(super) requests: Vec<u8>,
     pub(super) handshakes: Vec<HandshakeKind>,

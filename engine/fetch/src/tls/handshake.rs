@@ -1,4 +1,5 @@
-//! Gives the records of a handshake to rustls one by one, and yields its answers and its keys.
+//! Runs a TLS handshake: feeds records to rustls one by one, and collects its replies and finally
+//! its keys.
 
 use super::traffic::Traffic;
 use ringscrape_client::rustls::client::UnbufferedClientConnection;
@@ -7,13 +8,14 @@ use ringscrape_client::rustls::unbuffered::{ConnectionState, EncodeError};
 use ringscrape_client::rustls::{AlertDescription, ClientConfig, Error, InvalidMessage};
 use std::sync::Arc;
 
-/// Most bytes that a server may send for a handshake; rustls takes 64 KiB of certificates.
+/// The maximum number of bytes that a server may send during a handshake. rustls accepts up to 64
+/// KiB of certificates.
 const RECEIVED_BYTES_MAX: usize = 128 << 10;
 
 /// A handshake under way.
 pub(super) struct Handshake {
     connection: UnbufferedClientConnection,
-    /// Records that rustls still refers to: those of a message that is not complete.
+    /// The records of an incomplete handshake message, which rustls still needs.
     records: Vec<u8>,
     received_bytes: usize,
 }
@@ -33,7 +35,7 @@ impl Handshake {
         Ok(handshake)
     }
 
-    /// Takes one whole record and appends what is to be sent to `output`.
+    /// Processes one complete record and appends any reply to `output`.
     pub(super) fn read(&mut self, record: &[u8], output: &mut Vec<u8>) -> Result<(), Error> {
         self.received_bytes += record.len();
         if self.received_bytes > RECEIVED_BYTES_MAX {
@@ -45,7 +47,7 @@ impl Handshake {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
                 Err(error) => {
-                    // The alert that tells the server why.
+                    // Emit the alert that tells the server why the handshake failed.
                     while self.connection.wants_write() && self.step(output) == Ok(true) {}
                     return Err(error);
                 }
@@ -53,7 +55,7 @@ impl Handshake {
         }
     }
 
-    /// Returns whether there is more to do without another record.
+    /// Advances rustls by one state. Returns whether it can continue without another record.
     fn step(&mut self, output: &mut Vec<u8>) -> Result<bool, Error> {
         let status = self.connection.process_tls_records(&mut self.records);
         let has_more = match status.state? {

@@ -1,7 +1,7 @@
-//! Keeps the last TLS session of one target, and gives the rustls settings that resume it.
+//! Caches one target's last TLS session and builds the rustls configuration that resumes it.
 //!
-//! rustls' own cache is shared between threads and goes by the server's name, which all targets on
-//! one host, or with one `server_name`, have in common.
+//! rustls' own cache is shared between threads and keyed by server name, which is the same for all
+//! targets on one host or with one `server_name`.
 
 use crate::route::TlsPeer;
 use ringscrape_client::rustls::client::{
@@ -40,7 +40,7 @@ impl Session {
     }
 }
 
-/// rustls demands a lock; only the target's shard ever takes it.
+/// The session store. rustls requires `Sync`, but only the target's shard ever takes the lock.
 #[derive(Default)]
 struct Store(Mutex<Stored>);
 

@@ -1,4 +1,4 @@
-//! Opens and seals the records of an established TLS connection with the keys from rustls.
+//! Decrypts and encrypts the records of an established TLS connection with the keys from rustls.
 //!
 //! Source: RFC 8446 sections 4.6, 5 and 6; RFC 5246 sections 6.2 and 7.2; `rustls::kernel`.
 
@@ -14,11 +14,11 @@ use ringscrape_client::rustls::{
 };
 use std::ops::Range;
 
-/// Records sent after which a connection is not used again: half of what AES-GCM allows a key.
+/// A connection is not reused after sending this many records, half of AES-GCM's limit per key.
 const SENT_RECORDS_MAX: u64 = 1 << 23;
-/// Most records and messages in a row that bring no application data.
+/// The maximum number of consecutive records and messages without application data.
 const IDLE_RECORDS_MAX: u8 = 64;
-/// Longest message after the handshake.
+/// The maximum size of a post-handshake message.
 const MESSAGE_BYTES_MAX: usize = 1 << 16;
 
 const NEW_SESSION_TICKET: u8 = 4;
@@ -34,7 +34,7 @@ pub(super) struct Traffic {
     encrypter: Box<dyn MessageEncrypter>,
     received: u64,
     sent: u64,
-    /// The beginning of a ticket or key update that goes on in the next record.
+    /// The start of a session ticket or key update that continues in the next record.
     message: Vec<u8>,
     idle_records: u8,
     owes_key_update: bool,
@@ -70,11 +70,12 @@ impl Traffic {
         !self.is_closed && self.message.is_empty() && self.sent < SENT_RECORDS_MAX
     }
 
-    /// Decrypts a whole record in place, and returns where in it the application data is.
+    /// Decrypts a complete record in place and returns the range of its application data.
     pub(super) fn open(&mut self, record: &mut [u8]) -> Result<Range<usize>, Error> {
         let base = record.as_ptr().addr();
         let (header, payload) = record.split_at_mut(HEADER_BYTES);
-        // The ciphers of TLS 1.3 authenticate the header as it should be, not as it is.
+        // The TLS 1.3 ciphers authenticate the expected header rather than the received bytes, so
+        // check those here.
         if header[1..3] != [3, 3] || (self.is_tls13 && header[0] != 23) {
             return Err(Error::DecryptError);
         }

@@ -1,7 +1,7 @@
-//! Takes pairs of name and value, and keeps them as a sorted set in one buffer.
+//! An immutable, sorted label set packed into one buffer.
 //!
-//! A million targets have two sets each; an allocation for each name and value would be most of
-//! their memory.
+//! Each of up to a million targets has two label sets. Allocating every name and value separately
+//! would dominate their memory use.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
-/// Follows each name and value. UTF-8 never has this byte.
+/// Terminates each name and value. This byte never occurs in UTF-8.
 const END: u8 = 0xff;
 
 type Pair = (Box<str>, Box<str>);
@@ -22,12 +22,13 @@ pub struct Labels(Arc<Packed>);
 #[derive(Default)]
 struct Packed {
     bytes: Box<[u8]>,
-    /// Made by the first call of `as_slice`.
+    /// An unpacked copy, created lazily by `as_slice`.
     pairs: OnceLock<Box<[Pair]>>,
 }
 
 impl Labels {
-    /// Sorts, drops empty values; of a repeated name the last value wins.
+    /// Builds a set from unsorted pairs and drops empty values. For a repeated name the last value
+    /// wins.
     pub fn from_pairs<N: Into<Box<str>>, V: Into<Box<str>>>(
         pairs: impl IntoIterator<Item = (N, V)>,
     ) -> Self {
@@ -80,7 +81,8 @@ impl Labels {
             .collect()
     }
 
-    /// The pairs, sorted by name. The set keeps that copy from then on: prefer [`Labels::iter`].
+    /// The pairs, sorted by name. This caches a copy for the life of the set, so prefer
+    /// [`Labels::iter`].
     pub fn as_slice(&self) -> &[Pair] {
         self.0.pairs.get_or_init(|| self.to_pairs())
     }

@@ -1,15 +1,15 @@
 //! Converts text to upper or lower case one character at a time, as Go does.
 //!
-//! Prometheus uses Go's `strings.ToUpper` and `ToLower`: the simple mappings of UnicodeData.txt.
-//! Rust's are the full ones of SpecialCasing.txt, where one character may become several; those
-//! are the exceptions below.
+//! Prometheus uses Go's `strings.ToUpper` and `ToLower`, which apply the simple mappings of
+//! UnicodeData.txt. Rust applies the full mappings of SpecialCasing.txt, where one character may
+//! become several. Those characters are special-cased below.
 
-/// Upper case by the simple mapping.
+/// Converts to upper case with Unicode's simple (one-to-one) mapping.
 pub(super) fn to_upper(text: &str) -> String {
     text.chars().map(upper).collect()
 }
 
-/// Lower case by the simple mapping.
+/// Converts to lower case with Unicode's simple (one-to-one) mapping.
 pub(super) fn to_lower(text: &str) -> String {
     text.chars().map(lower).collect()
 }

@@ -1,8 +1,8 @@
 //! Applies compiled relabelling rules to a label set, and keeps or drops it.
 //!
 //! Source of the semantics: Prometheus model/relabel/relabel.go. Deviation: if `labelmap` maps two
-//! names to one, the later name in byte order wins here; there it depends on the order in which
-//! labels were set, which for discovered labels is random.
+//! names to one, the later name in byte order wins. In Prometheus the result depends on the order
+//! in which labels were set, which is random for discovered labels.
 
 mod case;
 mod re2;
@@ -116,8 +116,8 @@ impl Rules {
     }
 
     /// Whether a rule may read or copy the value of label `name` (a source label, the target of
-    /// keepequal or dropequal, a name that a labelmap matches). Only labels for which this is
-    /// false may be given as holes.
+    /// keepequal or dropequal, a name that a labelmap matches). Only labels for which this is false
+    /// may be passed as placeholders (`Value::Target`).
     pub fn reads(&self, name: &str) -> bool {
         self.rules().iter().any(|rule| rule.reads(name))
     }
@@ -132,7 +132,8 @@ impl Rules {
         self.rules().iter().map(|rule| &rule.config)
     }
 
-    /// Which label names the rules may set; the default if there are no rules.
+    /// The validation scheme for label names that the rules set, or the default if there are no
+    /// rules.
     pub fn validation(&self) -> Validation {
         self.rules()
             .first()

@@ -1,21 +1,21 @@
 //! Translates a regular expression from RE2 syntax, which Prometheus uses, for the `regex` crate.
 //!
 //! Source: github.com/google/re2/wiki/Syntax and Go's `regexp/syntax` with its `Perl` flags, which
-//! is what Prometheus compiles relabelling expressions with. The two dialects look alike and
-//! differ in detail: in RE2 `\d \w \s \b` are ASCII and `\s` has no vertical tab; octal escapes
-//! and `\Q...\E` exist; `{`, `[` in a class, `&&` and `--` are plain characters; the flags `x`,
-//! `u` and `R` don't exist; stacked repetitions are errors. So the text is read by RE2's grammar
-//! and written again in a form that means the same in both.
+//! is what Prometheus compiles relabelling expressions with. The two dialects look alike and differ
+//! in detail: in RE2 `\d \w \s \b` are ASCII and `\s` has no vertical tab; octal escapes and
+//! `\Q...\E` exist; `{`, `[` in a class, `&&` and `--` are plain characters; the flags `x`, `u` and
+//! `R` don't exist; stacked repetitions are errors. So the text is parsed with RE2's grammar and
+//! rewritten in a form that means the same in both.
 //!
-//! Not here: RE2's limits on the size of nested repetitions (`regex` has its own limit), and its
-//! refusal of property names that `regex` knows beyond RE2's.
+//! Not implemented: RE2's size limits for nested repetitions (`regex` has its own limit), and
+//! rejecting Unicode property names that `regex` knows but RE2 does not.
 
 use std::fmt::Write as _;
 
 /// A translated expression.
 #[derive(Debug)]
 pub(super) struct Translated {
-    /// For the `regex` crate, in its default mode. All capture groups are unnamed.
+    /// The pattern for the `regex` crate, with default options. All capture groups are unnamed.
     pub(super) pattern: String,
     /// Names of the capture groups; `[0]` is the whole match and never named.
     pub(super) group_names: Vec<Option<String>>,
@@ -30,10 +30,10 @@ const POSIX_CLASSES: [&str; 14] = [
     "space", "upper", "word", "xdigit",
 ];
 
-/// Reads `source` by RE2's grammar.
+/// Parses `source` as an RE2 expression and translates it.
 ///
 /// # Errors
-/// What is wrong, with the offending part.
+/// A syntax error, with a message that quotes the offending part.
 pub(super) fn translate(source: &str) -> Result<Translated, String> {
     let mut translator = Translator {
         source,
@@ -50,7 +50,7 @@ pub(super) fn translate(source: &str) -> Result<Translated, String> {
     })
 }
 
-/// What a repetition operator at this place would apply to.
+/// The kind of the last token, which a following repetition operator would apply to.
 #[derive(Clone, Copy, PartialEq)]
 enum Last {
     Nothing,
@@ -172,14 +172,14 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// After `(?`: `flags)`, or `flags:` and a group.
+    /// Translates what follows `(?`: either `flags)`, or `flags:` which opens a group.
     fn flags(&mut self) -> Result<(), String> {
         let start = self.at;
         let unsupported = |end: usize| {
             let text = &self.source[start..end];
             Err(format!("invalid or unsupported Perl syntax: (?{text}"))
         };
-        // For i, m, s, U: set, cleared, or untouched.
+        // For each of the flags i, m, s and U: set, cleared or unchanged.
         let mut state: [Option<bool>; 4] = [None; 4];
         let (mut value, mut saw_flag) = (true, false);
         for (offset, next) in self.source[start..].char_indices() {
@@ -208,7 +208,8 @@ impl<'a> Translator<'a> {
         unsupported(self.source.len())
     }
 
-    /// After `{`: the text `{n,m}` if this is a repetition; else nothing is consumed.
+    /// Parses what follows `{`. Returns the text `{n,m}` if it is a repetition, and otherwise
+    /// consumes nothing.
     fn counts(&mut self) -> Result<Option<String>, String> {
         let Some((inside, _)) = self.rest().split_once('}') else {
             return Ok(None);
@@ -295,7 +296,7 @@ impl<'a> Translator<'a> {
         self.atom(text);
     }
 
-    /// At `p` or `P` after a `\`: `\pN`, `\p{Name}`, `\p{^Name}`.
+    /// Translates `\pN`, `\p{Name}` or `\p{^Name}`, starting at the `p` or `P`.
     fn unicode_class(&mut self) -> Result<String, String> {
         let mut negated = self.next() == Some('P');
         let name = if self.eat("{") {
@@ -325,7 +326,7 @@ impl<'a> Translator<'a> {
         Ok(format!(r"\{}{{{name}}}", if negated { 'P' } else { 'p' }))
     }
 
-    /// After a `\` that is no class: one character. Source: Go regexp/syntax `parser.escape`.
+    /// Parses a single-character escape after its `\`. Source: Go regexp/syntax `parser.escape`.
     fn character_escape(&mut self) -> Result<char, String> {
         let start = self.at - 1;
         let Some(next) = self.next() else {
@@ -360,7 +361,7 @@ impl<'a> Translator<'a> {
             .ok_or_else(|| format!("invalid escape sequence: {text}"))
     }
 
-    /// After `\x`: two digits or `{digits}`.
+    /// Parses the two hex digits or `{digits}` after `\x`.
     fn hex_escape(&mut self) -> Option<u32> {
         let digits = if self.eat("{") {
             let (digits, _) = self.rest().split_once('}')?;

@@ -49,7 +49,7 @@ const DEFAULT_SEPARATOR: &str = ";";
 const DEFAULT_REPLACEMENT: &str = "$1";
 const DEFAULT_REGEX: &str = "(.*)";
 
-/// Compiled size up to which an expression is accepted.
+/// The default limit on the compiled size of a regular expression.
 const REGEX_BYTES_MAX: usize = 64 << 20;
 
 thread_local! {
@@ -111,7 +111,7 @@ impl Action {
         found.map_or("", |(_, name)| name)
     }
 
-    /// Whether it puts its result into `target_label`, or compares with it.
+    /// Whether the action writes or compares `target_label`.
     fn needs_target_label(self) -> bool {
         use Action::*;
         matches!(
@@ -134,7 +134,7 @@ pub(super) struct Rule {
 /// What a rule's `regex` accepts.
 #[derive(Debug)]
 enum Matcher {
-    /// `(.*)`, the default: everything; group 1 is the whole text.
+    /// The default `(.*)`, which matches everything. Group 1 is the whole text.
     Everything,
     Regex(Regex),
 }
@@ -195,7 +195,7 @@ impl RuleConfig {
     }
 }
 
-/// Whether `template` is a legacy label name but for `$group` and `${group}` in it.
+/// Whether `template` is a valid legacy label name, apart from `$group` and `${group}` references.
 fn is_legacy_template(template: &str) -> bool {
     let is_word = |text: &str| {
         !text.is_empty()
@@ -216,14 +216,14 @@ fn is_legacy_template(template: &str) -> bool {
 
 impl Rule {
     /// # Errors
-    /// What Prometheus refuses too, or an expression that compiles to more than 64 MiB.
+    /// The rule is one that Prometheus also rejects, or its regex compiles to more than 64 MiB.
     pub(super) fn new(config: RuleConfig, validation: Validation) -> Result<Self, String> {
         let source = config.regex.as_deref().unwrap_or(DEFAULT_REGEX);
         let (matcher, group_names) = if source == DEFAULT_REGEX {
             (Matcher::Everything, vec![None, None])
         } else {
             let failed = |cause: String| format!("cannot parse `regex` {source:?}: {cause}");
-            // As in Prometheus the expression is put between these as text, so `a)(b` is valid.
+            // As in Prometheus, the anchors are added by string concatenation, so `a)(b` is valid.
             let translated = re2::translate(&format!("^(?s:{source})$")).map_err(failed)?;
             let regex = RegexBuilder::new(&translated.pattern)
                 .size_limit(REGEX_LIMIT.get())
@@ -336,8 +336,8 @@ impl Rule {
         }
     }
 
-    /// `name` with each match replaced; there is one, the whole name, unless the expression breaks
-    /// out of its anchors (`a)|(b`).
+    /// Replaces each match in `name`. Normally the only match is the whole name, but an expression
+    /// such as `a)|(b` can escape its anchors.
     fn replace_all(&self, name: &str) -> String {
         match &self.matcher {
             Matcher::Everything => self.replacement.expand(|_| name),
@@ -351,7 +351,7 @@ impl Rule {
         }
     }
 
-    /// Copies the values of matching names; reads all before it writes the first.
+    /// Applies `labelmap`. All matching labels are read before any is written.
     fn map_names(&self, labels: &mut LabelsBuilder) {
         let mut copies: Vec<(String, Value)> = Vec::new();
         for (name, value) in labels.iter() {
@@ -369,7 +369,8 @@ impl Rule {
     }
 }
 
-/// The last 8 bytes of the MD5 sum, big-endian: existing `hashmod` configurations keep their split.
+/// The last 8 bytes of the MD5 sum, big-endian, so that `hashmod` splits targets exactly as in
+/// Prometheus.
 fn hash(text: &str) -> u64 {
     let sum = Md5::digest(text.as_bytes());
     let mut last = [0; 8];

@@ -1,8 +1,8 @@
 //! Compiles and expands a replacement such as `${1}_$name`, as Go's `Regexp.Expand` does.
 //!
-//! Source: Go package `regexp`, documentation of `Expand`: `$name` takes the longest run of
-//! letters, digits and underscores, so `$1x` is `${1x}`; a name without a group is empty; `$$` is
-//! `$`; a `$` that begins neither is itself.
+//! Source: Go package `regexp`, documentation of `Expand`. `$name` takes the longest run of
+//! letters, digits and underscores, so `$1x` means `${1x}`. An unknown group expands to nothing.
+//! `$$` is a literal `$`, and so is a `$` that starts no reference.
 
 /// A compiled replacement.
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ enum Part {
 }
 
 impl Template {
-    /// `group_names[k]` is the name of capture group k, if it has one.
+    /// Compiles `source`. `group_names[k]` is the name of capture group k, if it has one.
     pub(super) fn new(source: &str, group_names: &[Option<String>]) -> Self {
         let mut parts = Vec::new();
         let mut text = String::new();
@@ -49,8 +49,8 @@ impl Template {
         Self { parts }
     }
 
-    /// The text with each reference replaced by what `group` gives for it (`""` if the group took
-    /// no part in the match).
+    /// Expands the template. `group` returns the text of a capture group, or `""` if the group did
+    /// not take part in the match.
     pub(super) fn expand<'h>(&self, group: impl Fn(usize) -> &'h str) -> String {
         let mut out = String::new();
         for part in &self.parts {
@@ -63,7 +63,7 @@ impl Template {
     }
 }
 
-/// After a `$`: the name and what follows it.
+/// Parses the group name after a `$`. Returns the name and the remaining text.
 fn reference(text: &str) -> Option<(&str, &str)> {
     let (text, brace) = match text.strip_prefix('{') {
         Some(text) => (text, true),
@@ -80,7 +80,7 @@ fn reference(text: &str) -> Option<(&str, &str)> {
     Some((name, rest))
 }
 
-/// The group that `name` means: a number without leading zeros is an index.
+/// Resolves `name` to a group index. A number without leading zeros is the index itself.
 fn resolve(name: &str, group_names: &[Option<String>]) -> Option<usize> {
     let is_number = name.bytes().all(|b| b.is_ascii_digit());
     if is_number && (name.len() == 1 || !name.starts_with('0')) {

@@ -83,7 +83,7 @@ fn replace_sets_deletes_and_skips() {
         "a=foo l_oo=f",
     );
     check(replace("a", "(x)?.*", "$1", "v"), "a=foo", "a=foo");
-    // No `regex`, no source labels: sets a constant.
+    // A rule without `regex` and source labels sets a constant.
     let constant = RuleConfig {
         target_label: "env".into(),
         replacement: "prod".into(),
@@ -190,7 +190,7 @@ fn names_are_mapped_dropped_and_kept() {
         "ab=1 ac=2",
         "ab=1 ac=2 b_x=1 c_x=2",
     );
-    // All values are read before the first is written; of two for one name the later wins.
+    // All values are read before any is written. If two labels map to one name, the later wins.
     check(map("(a|b)", "b"), "a=1 b=2", "a=1 b=2");
     check(map("a", "b"), "a=1 b=2", "a=1 b=1");
     let drop = config(LabelDrop, "a.*|__name__", "$1");

@@ -1,8 +1,9 @@
-//! Takes the series of a layout and gives those that have the same labels after relabelling.
+//! Finds the series of a layout that have the same labels after relabelling.
 //!
-//! Of plain samples of one series the first is kept. Samples with explicit timestamps are all
-//! kept: their times decide. If all series have the same labels of the target as holes, the answer
-//! is the same for every target of the shape; otherwise the target's values are filled in.
+//! Of one series' samples without a timestamp, only the first is kept. Samples with explicit
+//! timestamps are all kept here and judged by their times later. If all series have holes for the
+//! same target labels, the result is valid for every target of the `Shape`. Otherwise it is
+//! computed with this target's label values filled in.
 
 use super::derive::Derivation;
 use super::derived_block::Pattern;
@@ -12,33 +13,34 @@ use ahash::RandomState;
 use ringscrape_wal::definition as wal;
 use std::collections::HashSet;
 
-/// A sample line whose final labels stood in the body before.
+/// A sample line whose final labels equal those of an earlier line in the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Same {
     /// Raw index of this line.
     pub(crate) raw: u32,
     /// Raw index of the first line with these labels.
     pub(crate) first: u32,
-    /// It is not logged: it has no timestamp, and a line before has none or has the same text.
+    /// Whether the line is dropped as a duplicate: it has no timestamp, and an earlier line of the
+    /// series has none either or has the same text.
     pub(crate) duplicate: bool,
-    /// It has no timestamp and the same series text as a line before.
+    /// Whether the line has no timestamp and repeats the series text of an earlier line.
     pub(crate) again: bool,
 }
 
-/// What collides in a layout.
+/// The label collisions in a layout.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Collisions {
-    /// Sorted by raw index.
+    /// The lines that repeat an earlier series, sorted by raw index.
     pub(crate) same: Box<[Same]>,
-    /// Sample lines that yield an automatic series: raw index and the place of the automatic
-    /// series. Rising, without duplicates.
+    /// Sample lines that collide with an automatic series, as pairs of raw index and the automatic
+    /// series' index. Sorted, without duplicates.
     pub(crate) automatic: Box<[(u32, u32)]>,
-    /// Valid for all targets of the shape.
+    /// Whether this result is valid for all targets of the same `Shape`.
     pub(crate) shared: bool,
 }
 
 impl Collisions {
-    /// The entry for `raw`, if it is not the first of its series.
+    /// The collision entry of line `raw`, or `None` if it is the first line of its series.
     pub(crate) fn get(&self, raw: u32) -> Option<&Same> {
         let found = self.same.binary_search_by_key(&raw, |same| same.raw);
         found.ok().map(|index| &self.same[index])
@@ -49,7 +51,7 @@ impl Collisions {
 pub(super) struct Subject<'a> {
     pub(super) derivation: &'a Derivation,
     pub(super) runs: &'a [TextRun],
-    /// Raw indices with an explicit timestamp, rising.
+    /// The raw indices of lines with an explicit timestamp, in ascending order.
     pub(super) stamped: &'a [u32],
     pub(super) target: &'a wal::Target,
     pub(super) hasher: &'a RandomState,
@@ -65,7 +67,8 @@ struct Member<'a> {
     kept: u32,
 }
 
-/// Whether the answer holds for all targets of the shape.
+/// Whether collisions are independent of the target's label values, and so equal for all targets of
+/// the `Shape`.
 pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
     let mut pattern: Option<&[u16]> = None;
     for run in runs {
@@ -84,8 +87,9 @@ pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
     !like || pattern.is_none_or(|holes| holes.iter().copied().eq(derivation.shape.holes()))
 }
 
-/// Finds what collides. `fresh`: ranges of raw indices outside of which nothing collides with one
-/// another, rising; `None`: everything is in question. Used only if the answer is shared.
+/// Finds the collisions in a layout. `fresh` lists the ascending ranges of new lines, if the other
+/// lines are known not to collide with each other. It is only used if the result is valid for all
+/// targets of the `Shape`. Otherwise, or with `None`, all lines are checked.
 pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Collisions {
     let shared = is_shared(subject.derivation, subject.runs);
     let mut members = match fresh {
@@ -126,7 +130,7 @@ fn all_members<'a>(subject: &Subject<'a>, shared: bool) -> Vec<Member<'a>> {
     members
 }
 
-/// The fresh entries, and those of the others that have the hash of a fresh one.
+/// Returns the entries in `fresh`, plus any other entries that share a hash with one of them.
 fn among_fresh<'a>(subject: &Subject<'a>, fresh: &[(u32, u32)]) -> Vec<Member<'a>> {
     let mut members = Vec::new();
     let is_fresh = |raw: u32| {
@@ -188,7 +192,7 @@ fn among_fresh<'a>(subject: &Subject<'a>, fresh: &[(u32, u32)]) -> Vec<Member<'a
     members
 }
 
-/// Leaves the members whose hash another one has, and a few more.
+/// Keeps the members whose hash occurs more than once, plus a few false positives.
 fn retain_repeated(members: &mut Vec<Member<'_>>) {
     let slots = (members.len() * 8).next_power_of_two().max(64);
     let place = |member: &Member<'_>| (member.hash >> 3) as usize & (slots - 1);
@@ -236,7 +240,7 @@ fn group(subject: &Subject<'_>, shared: bool, mut members: Vec<Member<'_>>) -> V
     same
 }
 
-/// Decides on the lines of one series, in the order of the body.
+/// Decides which lines of one series are duplicates. `group` is in body order.
 fn judge(subject: &Subject<'_>, group: &[&Member<'_>], same: &mut Vec<Same>) {
     let mut texts = HashSet::new();
     let mut plain_before = false;
@@ -257,7 +261,7 @@ fn judge(subject: &Subject<'_>, group: &[&Member<'_>], same: &mut Vec<Same>) {
     }
 }
 
-/// The automatic series that the body yields as well.
+/// Finds the lines that have the same labels as an automatic series.
 fn automatic(subject: &Subject<'_>) -> Vec<(u32, u32)> {
     let mut found = Vec::new();
     let mut want: Vec<Vec<u8>> = Vec::new();

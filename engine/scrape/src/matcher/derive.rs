@@ -1,4 +1,4 @@
-//! Takes a text block, scrape rules and a target's shape, and gives the relabelled series.
+//! Relabels a text block into series, for one set of scrape rules and one `Shape` of target labels.
 //!
 //! Source of the semantics: Prometheus scrape/scrape.go `mutateSampleLabels`,
 //! `resolveConflictingExposedLabels`, `verifyLabelLimits`.
@@ -34,7 +34,7 @@ pub(crate) const AUTOMATIC_NAMES: [&str; 8] = [
     "scrape_body_size_bytes",
 ];
 
-/// The scrape rules that decide what a sample line becomes.
+/// The subset of the scrape rules that determines the series of a sample line.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct SeriesRules {
     pub(crate) honor_labels: bool,
@@ -59,7 +59,7 @@ impl SeriesRules {
         }
     }
 
-    /// Nothing is relabelled and nothing limited.
+    /// Whether there are no relabelling rules, label limits or legacy name checks.
     fn is_plain(&self) -> bool {
         self.metric_relabel_configs.is_empty()
             && self.validation == Validation::Utf8
@@ -69,20 +69,21 @@ impl SeriesRules {
     }
 }
 
-/// Scrape rules applied to one shape of targets, with all that was derived so far.
+/// Scrape rules bound to one `Shape` of target labels, with a cache of the blocks relabelled under
+/// them.
 #[derive(Debug)]
 pub(crate) struct Derivation {
     /// Unique in this process; never reused.
     pub(crate) id: Id,
     pub(crate) rules: SeriesRules,
     pub(crate) shape: Shape,
-    /// The automatic series, target labels only.
+    /// The automatic series, which have only a name and the target's labels.
     pub(crate) automatic: Arc<wal::Block>,
     /// The layout of a scrape that yields the automatic series only.
     pub(crate) automatic_layout: Arc<wal::Layout>,
     /// The layout of a record that holds nothing but staleness markers.
     pub(crate) empty_layout: Arc<wal::Layout>,
-    /// By the text block's id.
+    /// The relabelled blocks, keyed by the text block's id.
     pub(super) blocks: RefCell<HashMap<Id, Rc<DerivedBlock>, RandomState>>,
 }
 
@@ -123,7 +124,7 @@ impl Derivation {
         }
     }
 
-    /// What becomes of `block`; derived at first use.
+    /// Returns the relabelled form of `block`, computing and caching it on first use.
     pub(crate) fn derived(&self, block: &TextBlock, hasher: &RandomState) -> Rc<DerivedBlock> {
         if let Some(derived) = self.blocks.borrow().get(&block.id) {
             return derived.clone();
@@ -188,8 +189,8 @@ impl Derivation {
         }
     }
 
-    /// The fast path without rules: adds an entry and returns its metric name. `None` if its labels
-    /// are invalid or conflict with the target's.
+    /// The fast path without rules: adds an entry and returns its metric name. Returns `None` if
+    /// its labels are invalid or conflict with the target's.
     fn push_plain<'a, 'b>(
         &self,
         block: &TextBlock,
@@ -207,7 +208,8 @@ impl Derivation {
         name.map(|label| &*label.value)
     }
 
-    /// Reads, merges and relabels one entry. `Ok(false)`: a rule dropped it.
+    /// Parses one entry's labels, merges in the target's and relabels them. Returns `Ok(false)` if
+    /// a rule dropped the entry.
     fn series(
         &self,
         block: &TextBlock,
@@ -219,7 +221,8 @@ impl Derivation {
         exposition::series_labels(block.dialect, series, kind, labels)
             .map_err(|error| Reject::Series(error.to_string()))?;
         if self.rules.honor_labels {
-            // An exposed empty label hides the target's one: the idiom of the pushgateway.
+            // An exposed label with an empty value suppresses the target's label. The Pushgateway
+            // relies on this.
             let empty = exposition::empty_labels(block.dialect, series);
             for (name, value) in &self.shape.labels {
                 if labels.get(name).is_none() && !empty.iter().any(|have| **have == **name) {
@@ -245,7 +248,8 @@ impl Derivation {
         Ok(true)
     }
 
-    /// The target's labels win; exposed ones of the same name are renamed, shorter names first.
+    /// Adds the target's labels. Conflicting exposed labels get the prefix `exported_`, shortest
+    /// name first.
     fn merge(&self, labels: &mut LabelsBuilder) {
         let mut conflicts = Vec::new();
         for (name, value) in &self.shape.labels {
@@ -264,7 +268,8 @@ impl Derivation {
         }
     }
 
-    /// All limits but the length of the target's own values.
+    /// Checks the label limits, except for the length of target label values, which is checked per
+    /// target.
     fn check_limits(&self, labels: &LabelsBuilder) -> Result<(), Reject> {
         let rules = &self.rules;
         let metric = || labels.text("__name__").chars().take(50).collect::<String>();
@@ -323,7 +328,7 @@ fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), Reject> {
     }
 }
 
-/// Which labels of the target are holes, in the order of their names.
+/// The indices of the target labels that `labels` holds as holes, in name order.
 fn holes(labels: &LabelsBuilder) -> impl Iterator<Item = u16> + '_ {
     labels.iter().filter_map(|(_, value)| match value {
         Value::Target(index) => Some(*index),

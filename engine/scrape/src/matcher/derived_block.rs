@@ -1,16 +1,16 @@
-//! Holds what relabelling made of a text block, and gives the series in the log for each line.
+//! The result of relabelling a text block: maps each line to its series in the log.
 
 use super::RC_BYTES;
 use super::usage::Usage;
 use ringscrape_wal::definition as wal;
 use std::sync::Arc;
 
-/// Which of the target's labels the series of a block have as holes.
+/// The target labels for which the series of a block have holes (placeholders).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pattern {
     /// The block has no series.
     Nothing,
-    /// All series have these, rising.
+    /// All series have holes for these target labels, in ascending order.
     Same(Box<[u16]>),
     /// The series have different holes.
     Mixed,
@@ -19,33 +19,35 @@ pub(crate) enum Pattern {
 /// Why a series fails the whole scrape.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reject {
-    /// Its labels are not valid.
+    /// The series' labels are invalid.
     Series(String),
     /// A label limit is exceeded.
     LabelLimit(String),
 }
 
-/// What relabelling makes of a text block.
+/// The series that relabelling produced from a text block.
 #[derive(Debug)]
 pub(crate) struct DerivedBlock {
-    /// The blocks of the log that hold the series that were kept: one, unless they are regrouped.
+    /// The log blocks that hold the kept series. There is one, unless the series were regrouped.
     pub(crate) blocks: Box<[Arc<wal::Block>]>,
-    /// Of regrouped series, by kept index: the index in `blocks` and the entry there. Else empty.
+    /// If the series were regrouped, maps each kept index to an index into `blocks` and an entry of
+    /// that block. Otherwise empty.
     pub(super) places: Box<[(u16, u16)]>,
     pub(super) usage: Usage,
-    /// Number of kept entries before each text entry, and after the last; `None`: all are kept.
+    /// The number of kept entries before each text entry, followed by the total. `None` if all are
+    /// kept.
     pub(super) kept_before: Option<Box<[u32]>>,
     /// Keyed hash of each kept entry's template without its holes.
     pub(crate) ids: Box<[u32]>,
     pub(crate) pattern: Pattern,
-    /// Kept entries named like an automatic series.
+    /// The kept indices of entries that have the name of an automatic series.
     pub(crate) automatic_like: Box<[u32]>,
-    /// Text entries that fail the scrape, rising.
+    /// The text entries that fail the scrape and why, in ascending order.
     pub(crate) rejects: Box<[(u32, Reject)]>,
 }
 
 impl DerivedBlock {
-    /// The block of the log and the entry in it of a kept series.
+    /// The log block and the entry in it that hold the series with index `kept`.
     #[inline]
     pub(crate) fn series(&self, kept: u32) -> (&Arc<wal::Block>, u32) {
         match self.places.get(kept as usize) {
@@ -54,8 +56,8 @@ impl DerivedBlock {
         }
     }
 
-    /// The kept entries among the text entries before `index`; the kept index of `index` itself
-    /// if it is kept.
+    /// The number of kept entries before text entry `index`. If that entry is kept, this is its
+    /// kept index.
     #[inline]
     pub(crate) fn kept_before(&self, index: u32) -> u32 {
         match &self.kept_before {
@@ -76,7 +78,8 @@ impl DerivedBlock {
         }
     }
 
-    /// How its labels are compressed. Regrouped blocks are large enough for precoded requests.
+    /// Whether to compress the labels for speed or for size. Regrouped blocks are large enough to
+    /// be pre-encoded for requests, so they favour size.
     pub(super) fn prefer(&self) -> wal::Prefer {
         match self.places.is_empty() {
             true => wal::Prefer::Speed,
@@ -90,7 +93,7 @@ impl DerivedBlock {
         self.kept_before.is_none()
     }
 
-    /// Bytes of memory that this holds, without the blocks of the log.
+    /// The memory held by this block in bytes, excluding the log blocks.
     pub(crate) fn memory_bytes(&self) -> usize {
         RC_BYTES
             + size_of::<Self>()

@@ -1,4 +1,4 @@
-//! Takes the start of a new target's body and picks a layout of another target to match it with.
+//! Guesses a new target's layout by matching the start of its body against other targets' layouts.
 //!
 //! Replicas of one program expose the same text, so only the first has to be parsed. A body that
 //! matches only in part is cut into blocks as if it had been parsed whole, so that its own replicas
@@ -9,12 +9,12 @@ use super::tables::Recent;
 use super::walk::Matcher;
 
 impl Matcher {
-    /// The body may follow a layout of another target, one of `guesses`.
+    /// Supplies layouts of other targets that the body may match.
     pub(crate) fn guess(&mut self, guesses: Recent) {
         self.guesses = Some(guesses);
     }
 
-    /// Expects the latest layout that begins as the body does.
+    /// Selects the most recent layout whose first line matches the start of the body.
     pub(super) fn choose(&mut self, guesses: &Recent, window: &[u8]) {
         let guesses = guesses.borrow();
         let mut like = guesses.iter().rev().filter(|layout| {
@@ -32,7 +32,8 @@ impl Matcher {
         }
     }
 
-    /// Makes all entries new ones, as if there had been nothing to expect.
+    /// Discards a guessed layout and marks all entries as new, as if the whole body had been
+    /// parsed.
     pub(crate) fn forget_guess(&mut self) {
         let Some(layout) = self.expect.take_if(|_| self.guessed) else {
             return;

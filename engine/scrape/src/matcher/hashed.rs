@@ -1,8 +1,8 @@
-//! Takes the lines of a block and their labels, and gives a form that needs almost no text.
+//! A compact form of a text block that keeps hashes instead of most of its text.
 //!
-//! Unshared text would be in memory twice, as exposed and as labels. Lines are matched by a keyed
-//! hash instead, and written again from their labels when the text is needed. Comments, and lines
-//! that cannot be written again, are kept.
+//! A block that targets do not share would hold each series twice, as exposed text and as labels.
+//! So its lines are matched by a keyed hash instead, and rebuilt from their labels when the text is
+//! needed. Comments and lines that cannot be rebuilt keep their text.
 
 use super::derived_block::DerivedBlock;
 use super::interner::Interner;
@@ -11,14 +11,15 @@ use super::template::constant_labels;
 use ringscrape_exposition::{self as exposition, Dialect};
 use std::rc::Rc;
 
-/// The most label orders in one block.
+/// The maximum number of distinct label orders in one block.
 const ORDERS_MAX: usize = 250;
-/// In place of an order: the entry's text is kept.
+/// A value in `Syntax::orders` meaning that the entry's text is stored verbatim.
 const KEPT: u8 = u8::MAX;
-/// In an order: the value is exposed without the `.0` that normalising added.
+/// A flag in `Order::labels` meaning that the value was exposed without the `.0` added by
+/// normalisation.
 const SHORT: u8 = 0x80;
 
-/// Lines without their text.
+/// The lines of a block, in a form from which their text can be rebuilt.
 #[derive(Debug)]
 pub(crate) struct Hashed {
     /// Length of each prefix.
@@ -27,28 +28,29 @@ pub(crate) struct Hashed {
     derived: Rc<DerivedBlock>,
 }
 
-/// What lines consist of besides their labels. Instances of one exporter mostly share it.
+/// Everything besides labels that is needed to rebuild the lines. Instances of one exporter usually
+/// share it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Syntax {
-    /// How each entry's labels are written.
+    /// For each entry, an index into `order_table`, or `KEPT`.
     orders: Box<[u8]>,
     order_table: Box<[Order]>,
-    /// Comments before entries, and whole prefixes, by entry.
+    /// Text stored verbatim, sorted by entry: leading comments, or a whole prefix.
     stored: Box<[Stored]>,
     bytes: Box<[u8]>,
 }
 
-/// Exposed bytes that are kept.
+/// The verbatim text of one entry.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Stored {
     entry: u32,
-    /// End (exclusive) in the bytes.
+    /// The exclusive end offset in `Syntax::bytes`.
     end: u32,
     /// Start and end of the series in the prefix, if the whole prefix is kept.
     series: Option<(u32, u32)>,
 }
 
-/// The places of an entry's labels in their sorted list, as exposed.
+/// The order in which an entry's labels were exposed, as indices into their sorted list.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Order {
     labels: Vec<u8>,
@@ -56,8 +58,8 @@ struct Order {
 }
 
 impl Hashed {
-    /// `lines` without their text, if not more than `kept_max` bytes of it have to be kept. Every
-    /// prefix ends in a blank then.
+    /// Builds the hashed form of `lines`. Returns `None` if more than `kept_max` bytes of text
+    /// would have to be stored, or if a prefix is too long or does not end in a space.
     pub(super) fn new(
         dialect: Dialect,
         lines: &Lines,
@@ -83,7 +85,7 @@ impl Hashed {
                 write_series(order, derived, entry, &mut again)
                     .is_some_and(|()| again == prefix[start as usize..])
             };
-            // Most lines have the order of the previous line.
+            // Most lines have the same label order as the previous line.
             let before = orders.last().map(|&order| order as usize);
             let before = before.filter(|&order| table.get(order).is_some_and(&mut writes));
             let order = match before {
@@ -130,7 +132,7 @@ impl Hashed {
         })
     }
 
-    /// Appends everything before the value of an entry; gives where its series stands in it.
+    /// Appends the text before an entry's value. Returns the range of the series within that text.
     pub(super) fn push_prefix(&self, entry: u32, out: &mut Vec<u8>) -> (u32, u32) {
         let (base, syntax) = (out.len(), &*self.syntax);
         if let Ok(place) = syntax.stored.binary_search_by_key(&entry, |own| own.entry) {
@@ -147,7 +149,7 @@ impl Hashed {
             let written = write_series(order, &self.derived, entry, out);
             debug_assert!(written.is_some(), "BUG: it was written before");
         }
-        // The series ends before the blank.
+        // The series ends before the trailing space.
         (start, (out.len() - base) as u32 - 1)
     }
 
@@ -167,7 +169,7 @@ impl Hashed {
         lines
     }
 
-    /// Bytes of memory that this holds, without labels and syntax.
+    /// The memory held in bytes, excluding the shared labels and syntax.
     pub(super) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.lens)
     }
@@ -187,7 +189,7 @@ impl Syntax {
     }
 }
 
-/// How a series writes its labels.
+/// Determines the order in which the text `series` lists its labels.
 fn order_of(dialect: Dialect, series: &[u8], derived: &DerivedBlock, entry: u32) -> Option<Order> {
     let (block, index) = derived.series(derived.kept(entry)?);
     let block = block.labels.get();
@@ -211,7 +213,7 @@ fn order_of(dialect: Dialect, series: &[u8], derived: &DerivedBlock, entry: u32)
     Some(order)
 }
 
-/// Writes a series and the blank after it.
+/// Rebuilds a series' text from its labels, followed by a space.
 fn write_series(
     order: &Order,
     derived: &DerivedBlock,

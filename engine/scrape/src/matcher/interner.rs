@@ -1,10 +1,10 @@
-//! Takes values and gives one shared copy of those that are equal.
+//! An interner that shares one copy of equal values through `Rc`.
 
 use ahash::AHashSet;
 use std::hash::Hash;
 use std::rc::Rc;
 
-/// The values that are in use.
+/// The set of interned values.
 #[derive(Debug)]
 pub(super) struct Interner<T>(AHashSet<Rc<T>>);
 
@@ -15,7 +15,7 @@ impl<T> Default for Interner<T> {
 }
 
 impl<T: Hash + Eq> Interner<T> {
-    /// An equal value that is in use already, or else `value`.
+    /// Returns the shared copy of `value`, inserting it if it is new.
     pub(super) fn intern(&mut self, value: T) -> Rc<T> {
         if let Some(known) = self.0.get(&value) {
             return known.clone();

@@ -1,8 +1,8 @@
-//! Takes the new lines of a body and gives each the metric type that its labels are read with.
+//! Determines the metric type under which the labels of each new line are parsed.
 //!
 //! `le="1"` becomes `le="1.0"` under the TYPE histogram, and `quantile` likewise under summary. As
-//! in Prometheus, the type in force when a series is first seen counts for as long as the target
-//! exposes it: a TYPE line that comes, goes or moves renames nothing.
+//! in Prometheus, a series keeps the type under which it was first seen for as long as the target
+//! exposes it. So adding, removing or moving a TYPE line renames no series.
 
 use super::layout::Layout;
 use super::scratch::{Segment, Source};
@@ -10,7 +10,7 @@ use super::text_block::{Fresh, bound_labels};
 use ahash::AHashSet;
 use ringscrape_wal::definition::FamilyKind;
 
-/// Sets the type of all entries of `fresh`. `old`: the target's layout before this body.
+/// Sets the type of all entries of `fresh`. `old` is the target's previous layout.
 pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fresh) {
     let mut groups = [
         FamilyKind::Unknown,
@@ -44,8 +44,8 @@ pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fr
     }
 }
 
-/// The group that has the series of entry `index` already, else that of the type in force. With
-/// all TYPE lines in place only the first group is searched, and that is empty.
+/// Returns the group that already contains the series of entry `index`, or else the group of the
+/// current TYPE. If no TYPE line is missing, only the first group is searched, and it is empty.
 fn group_of(groups: &mut [Group<'_>; 3], fresh: &Fresh, index: u32, in_force: FamilyKind) -> usize {
     let series = fresh.series(index);
     let (has_le, has_quantile) = bound_labels(series);
@@ -58,7 +58,7 @@ fn group_of(groups: &mut [Group<'_>; 3], fresh: &Fresh, index: u32, in_force: Fa
         .unwrap_or(own)
 }
 
-/// The series that are read with one type. They are indexed only when one is looked for.
+/// The series parsed under one metric type. The set is built lazily, on the first lookup.
 struct Group<'a> {
     kind: FamilyKind,
     old: Option<&'a Layout>,

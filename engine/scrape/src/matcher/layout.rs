@@ -1,4 +1,4 @@
-//! Takes runs of text blocks and gives the series of a scrape and the layout of its record.
+//! A body's layout: its runs of text blocks, and how its lines map to the series of a log record.
 
 use super::collide::{Collisions, Same};
 use super::derive::Derivation;
@@ -10,20 +10,20 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A body without its values. Immutable and shared by all targets that expose the same.
+/// A body without its values. Immutable and shared by all targets that expose the same text.
 #[derive(Debug)]
 pub(crate) struct Layout {
     pub(crate) derivation: Rc<Derivation>,
     pub(crate) dialect: Dialect,
     pub(crate) runs: Box<[TextRun]>,
-    /// Raw index at which each run begins; rising.
+    /// The raw index at which each run begins, in ascending order.
     starts: Box<[u32]>,
     len: u32,
-    /// Raw indices of the samples with an explicit timestamp that counts, rising.
+    /// The raw indices of the samples with an honoured explicit timestamp, in ascending order.
     pub(crate) stamped: Box<[u32]>,
-    /// What collides after relabelling.
+    /// The lines whose labels collide after relabelling.
     pub(crate) collisions: Collisions,
-    /// What followed the last sample line of a body that was accepted.
+    /// The text after the last sample line, or `None` if the scrape failed.
     pub(crate) tail: Option<Box<[u8]>>,
     /// How many entries relabelling kept, colliding ones included.
     pub(crate) kept: u32,
@@ -34,24 +34,24 @@ pub(crate) struct Layout {
 /// The part of a layout that is logged.
 #[derive(Debug)]
 pub(crate) struct Logged {
-    /// Ranges of raw indices whose values are logged, rising.
+    /// The ranges of raw indices whose values are logged, in ascending order.
     pub(crate) ranges: Box<[(u32, u32)]>,
-    /// Where each of these values stands in the record; empty if they keep their order.
+    /// The position of each logged value in the record. Empty if the values keep the body's order.
     pub(crate) order: Box<[u32]>,
     /// Sum of the ranges' lengths.
     pub(crate) len: u32,
-    /// The series of these values, and the automatic ones after them as the last run.
+    /// The series of the logged values, followed by the automatic series as the last run.
     pub(crate) layout: Arc<wal::Layout>,
 }
 
-/// Maps rising raw indices to positions, before `Logged::order` is applied.
+/// Maps ascending raw indices to positions in the record, before `Logged::order` is applied.
 pub(crate) struct Positions<'a> {
     ranges: &'a [(u32, u32)],
     before: u32,
 }
 
 impl Positions<'_> {
-    /// The position of a sample, if it is logged. `raw` must not be less than before.
+    /// The position of a sample, if it is logged. `raw` must not decrease between calls.
     pub(crate) fn of(&mut self, raw: u32) -> Option<u32> {
         while let Some(&(from, to)) = self.ranges.first() {
             if raw < to {
@@ -107,8 +107,8 @@ impl Layout {
         self.len
     }
 
-    /// The run that holds raw index `raw`, and the entry of its block. For `raw == len`: the
-    /// number of runs, and 0.
+    /// Returns the run that holds raw index `raw`, and the entry within its block. For `raw == len`
+    /// it returns the number of runs and 0.
     pub(crate) fn locate(&self, raw: u32) -> (usize, u32) {
         if raw >= self.len {
             return (self.runs.len(), 0);
@@ -158,8 +158,8 @@ impl Layout {
         derived.kept(entry).map(|index| derived.ids[index as usize])
     }
 
-    /// Whether all series of both layouts take the same labels from the target. Only then do equal
-    /// series have the same `labels_hash`.
+    /// Whether all series of both layouts use the same target labels. Only then do equal series
+    /// have the same `labels_hash`.
     pub(crate) fn has_holes_of(&self, other: &Self) -> bool {
         let [own, others] = [self, other].map(|layout| {
             layout
@@ -180,7 +180,7 @@ impl Layout {
             .any(|run| !run.derived.automatic_like.is_empty())
     }
 
-    /// Whether a sample line has an explicit timestamp that counts.
+    /// Whether a sample line has an honoured explicit timestamp.
     pub(crate) fn is_stamped(&self, raw: u32) -> bool {
         self.stamped.binary_search(&raw).is_ok()
     }
@@ -190,12 +190,13 @@ impl Layout {
         self.collisions.get(raw).map_or(raw, |same| same.first)
     }
 
-    /// Whether a sample line is not logged because another one of the same series is.
+    /// Whether a sample line is dropped as a duplicate of an earlier line of the same series.
     pub(crate) fn is_duplicate(&self, raw: u32) -> bool {
         self.collisions.get(raw).is_some_and(|same| same.duplicate)
     }
 
-    /// The samples that `sample_limit` counts: kept ones, without those whose line occurred before.
+    /// The number of samples that count towards `sample_limit`: the kept lines, minus exact
+    /// repeats.
     pub(crate) fn counted(&self) -> u32 {
         let again = self.collisions.same.iter().filter(|same| same.again);
         self.kept - again.count() as u32
@@ -214,12 +215,13 @@ impl Layout {
         kept
     }
 
-    /// What goes to the log. Only for layouts without entries that fail a scrape.
+    /// The logged part of the layout, built on first use. No entry may be one that fails the
+    /// scrape.
     pub(crate) fn logged(&self) -> &Logged {
         self.logged.get_or_init(|| self.build_logged())
     }
 
-    /// Positions of samples in the logged values, to be asked for in rising order.
+    /// Returns a mapper from raw indices to record positions. Query it in ascending order.
     pub(crate) fn positions(&self) -> Positions<'_> {
         Positions {
             ranges: &self.logged().ranges,
@@ -240,7 +242,8 @@ impl Layout {
         for (run, &start) in self.runs.iter().zip(&self.starts) {
             let mut from = run.from;
             while from < run.to {
-                // The longest range without a duplicate or, in blocks with drops, one entry.
+                // Take the longest range without a duplicate, or a single entry if relabelling
+                // drops entries of this block.
                 let raw = start + (from - run.from);
                 while duplicates.next_if(|same| same.raw < raw).is_some() {}
                 let mut to = match duplicates.peek() {
@@ -291,13 +294,13 @@ impl Layout {
         }
     }
 
-    /// Whether the blocks of the log have series in another order than the body.
+    /// Whether the log blocks hold the series in a different order from the body.
     pub(crate) fn is_regrouped(&self) -> bool {
         self.runs.iter().any(|run| !run.derived.places.is_empty())
     }
 
-    /// Appends the `len` series of `ranges` to `runs` in the order of their blocks, and returns the
-    /// place of each. Several samples of one series come last, in the order of the body.
+    /// Appends the `len` series of `ranges` to `runs`, sorted by block, and returns the new
+    /// position of each. Series with several samples come last, in body order.
     fn sort_by_block(
         &self,
         ranges: &[(u32, u32)],
@@ -325,7 +328,7 @@ impl Layout {
         order.into()
     }
 
-    /// Whether `self` is these runs with these timestamps.
+    /// Whether this layout has the given derivation, runs and timestamped lines.
     pub(super) fn equals(&self, derivation: Id, runs: &[TextRun], stamped: &[u32]) -> bool {
         self.derivation.id == derivation
             && *self.stamped == *stamped
@@ -351,7 +354,8 @@ impl Layout {
     }
 }
 
-/// Adds the entries `from..to` of `block`, to the last run if they follow it.
+/// Appends the entries `from..to` of `block`, extending the last run if they are contiguous with
+/// it.
 pub(crate) fn push_run(runs: &mut Vec<wal::Run>, block: &Arc<wal::Block>, from: u32, to: u32) {
     match runs.last_mut() {
         Some(last) if Arc::ptr_eq(&last.block, block) && last.to == from => last.to = to,

@@ -1,13 +1,13 @@
-//! Holds the exposed text of a block and gives the prefix and the series of each sample line.
+//! The exposed text of a block, indexed by sample line.
 
 /// The text of a block.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
-    /// The prefixes, one after the other.
+    /// The concatenated prefixes (the text before each value).
     pub(crate) text: Box<[u8]>,
-    /// End (exclusive) of each prefix in `text`; rising.
+    /// The exclusive end offset of each prefix in `text`.
     pub(crate) ends: Box<[u32]>,
-    /// Where each entry's series (name and labels) stands in `text`: start and end.
+    /// The start and end offsets in `text` of each entry's series (name and labels).
     pub(crate) series: Box<[(u32, u32)]>,
 }
 
@@ -33,7 +33,7 @@ impl Lines {
         &self.text[start as usize..end as usize]
     }
 
-    /// Where the series stands in the prefix: start and end.
+    /// The start and end offsets of the series within the entry's prefix.
     pub(super) fn series_in_prefix(&self, index: u32) -> (u32, u32) {
         let base = self.start(index) as u32;
         let (start, end) = self.series[index as usize];

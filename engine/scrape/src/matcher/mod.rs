@@ -1,10 +1,11 @@
-//! Takes a body and the layout of the previous one, and gives the values and the new layout.
+//! Matches a body against the layout of the previous scrape, to read its values without parsing
+//! labels.
 //!
-//! Two scrapes of one target differ in the numbers, hardly ever in the text around them. So the
-//! text is kept once (`TextBlock`, shared by all targets of a shard), what relabelling makes of it
-//! is kept once per kind of target (`DerivedBlock`), and a target holds a list of runs through
-//! such blocks (`Layout`). A scrape compares the body with the expected text, reads the number
-//! behind it and goes on.
+//! Two scrapes of one target differ in their values, but hardly ever in the text around them. So
+//! the text is stored once (`TextBlock`, shared by all targets of a shard), its relabelled form is
+//! stored once per kind of target (`DerivedBlock`), and a target holds a list of runs through such
+//! blocks (`Layout`). A scrape compares the body with the expected text and parses only the number
+//! after it.
 //!
 //! **Indices.** A *raw index* numbers the sample lines of a layout, in the order of the body,
 //! dropped ones included. A *kept index* numbers the entries of one block that relabelling kept. A
@@ -14,7 +15,7 @@
 //! their text (`hashed`) and their labels are compressed. The series of a large body are sorted by
 //! object first (`regroup`).
 //!
-//! **Not here**: see `body_reader` for failures, and `staleness`, `limits` and `timestamps`.
+//! Failures are handled in `body_reader`. See also `staleness`, `limits` and `timestamps`.
 
 mod collide;
 mod derive;
@@ -46,5 +47,5 @@ pub use tables::Tables;
 pub(crate) use text_block::TextRun;
 pub(crate) use walk::{BodyError, Matcher};
 
-/// The counters of an `Rc` or `Arc`.
+/// The size of the reference counts in an `Rc` or `Arc` allocation.
 const RC_BYTES: usize = 16;

@@ -1,8 +1,8 @@
-//! Takes the many new series of one body and gives blocks of the log that are sorted by object.
+//! Reorders the new series of a large body into log blocks grouped by object, such as a pod.
 //!
-//! An exporter lists family after family, so the name and the id of one pod come back every few
-//! thousand lines: too far for a block or a request to see the repetition. With the series of each
-//! object side by side, memory, the log and the requests hold such labels once.
+//! An exporter lists one family after another, so the name and id of a pod recur only every few
+//! thousand lines. That is too far apart for the compression of a block or a request to exploit.
+//! With each object's series adjacent, such labels are stored once in memory, the log and requests.
 
 use super::derived_block::DerivedBlock;
 use super::template::{BlockBuilder, Label, constant_labels};
@@ -12,19 +12,21 @@ use ringscrape_wal::definition::Block;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A block with this many bytes of labels takes no further series.
+/// A block is closed once it holds this many bytes of labels.
 const BLOCK_BYTES_SOFT: usize = 1 << 20;
 
 /// When and how series are regrouped.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Regrouping {
-    /// Fewer new series stay in the order of the body.
+    /// Series are only regrouped if at least this many are new.
     pub(crate) series_min: u32,
-    /// A label is far from its previous occurrence if more series lie between them.
+    /// A label counts as far from its previous occurrence if more than this many series lie between
+    /// them.
     pub(crate) near: u32,
-    /// Bytes of far labels that the new order must save for each series.
+    /// The minimum saving per series, in bytes of far-apart label values, for regrouping to be
+    /// applied.
     pub(crate) gain_min: i64,
-    /// Series in a block.
+    /// The maximum number of series in a regrouped block.
     pub(crate) block_len: u16,
 }
 
@@ -40,7 +42,8 @@ impl Default for Regrouping {
 }
 
 impl Regrouping {
-    /// Moves the series of `derived`, just made of `texts`, to new blocks if that is worth it.
+    /// Moves the series of `derived`, which were just derived from `texts`, into regrouped blocks
+    /// if that saves enough.
     pub(super) fn apply(self, texts: &[&Rc<TextBlock>], derived: &mut [DerivedBlock]) {
         let sources: Vec<_> = derived
             .iter()
@@ -91,14 +94,14 @@ impl Regrouping {
         }
     }
 
-    /// The numbers of the series in their new order. A series belongs to the object that its label
-    /// with the most costly name stands for.
+    /// Returns the series indices in their new order, or `None` if that saves too little. Series
+    /// are grouped by the value of their costliest label, as measured by `far_bytes`.
     fn order(self, series: &[&[u8]]) -> Option<Vec<u32>> {
         let table = LabelTable::new(series);
         let mut order: Vec<u32> = (0..series.len() as u32).collect();
         let costs = table.far_bytes(&order, self.near);
         let cost = |label: &u32| costs[table.labels[*label as usize].0];
-        // An object is known by its first series. Series without an object come last.
+        // Each object is represented by its first series. Series without an object come last.
         let (mut objects, mut by_label) = (Vec::<Vec<u32>>::new(), AHashMap::new());
         let mut others = Vec::new();
         for number in order.drain(..) {
@@ -145,12 +148,12 @@ fn copy_families(
     }
 }
 
-/// Series as lists of numbered labels.
+/// Series as lists of interned label ids.
 struct LabelTable {
-    /// By label: the number of its name and the length of its value.
+    /// For each label id, the id of its name and the length of its value.
     labels: Vec<(usize, i64)>,
     names: usize,
-    /// The labels of all series, and where those of each begin.
+    /// The label ids of all series, concatenated. `starts` holds the offset of each series.
     lists: Vec<u32>,
     starts: Vec<usize>,
 }
@@ -181,7 +184,8 @@ impl LabelTable {
         &self.lists[self.starts[series as usize]..self.starts[series as usize + 1]]
     }
 
-    /// By label name: the bytes of values that repeat, but far from their previous occurrence.
+    /// For each label name, sums the bytes of values that repeat more than `near` series after
+    /// their previous occurrence.
     fn far_bytes(&self, order: &[u32], near: u32) -> Vec<i64> {
         let mut bytes = vec![0; self.names];
         let mut previous = vec![None; self.labels.len()];

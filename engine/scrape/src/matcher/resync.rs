@@ -1,18 +1,19 @@
-//! Takes a line that is not where it was expected and finds its unused entry in the layout.
+//! Data structures for finding a line that has moved: the set of matched entries and a hash index
+//! of the layout.
 
 use super::layout::Layout;
 
-/// How many slots of the index are tried; a line that collides more often counts as new.
+/// The maximum number of hash table probes. A line that is not found within them counts as new.
 const PROBES_MAX: usize = 64;
 
-/// A set of raw indices. Empty as long as a body follows its layout.
+/// A bit set of the raw indices already matched. It stays empty while a body follows its layout.
 #[derive(Debug, Default)]
 pub(crate) struct Used {
     words: Vec<u64>,
 }
 
 impl Used {
-    /// Removes all and keeps the memory.
+    /// Empties the set and keeps its allocation.
     pub(crate) fn clear(&mut self) {
         self.words.clear();
     }
@@ -48,13 +49,14 @@ impl Used {
         word >> (index % 64) & 1 == 1
     }
 
-    /// How many indices from `index` on are surely not in the set: at most 64.
+    /// A lower bound, at most 64, on the number of consecutive indices from `index` that are not in
+    /// the set.
     pub(crate) fn free_from(&self, index: u32) -> u32 {
         let word = self.words.get(index as usize / 64).copied().unwrap_or(0);
         (word >> (index % 64)).trailing_zeros().min(64 - index % 64)
     }
 
-    /// The first index from `index` on that is not in the set; looks at 64 words at most.
+    /// The first index at or after `index` that is not in the set. Gives up after 64 words.
     pub(crate) fn next_free(&self, index: u32) -> Option<u32> {
         let first = index as usize / 64;
         for at in first..first + 64 {
@@ -74,12 +76,13 @@ impl Used {
 /// near it.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Hash and raw index plus one; zero is free. The length is a power of two.
+    /// Pairs of hash and raw index plus one, where zero marks a free slot. The length is a power of
+    /// two.
     slots: Vec<(u32, u32)>,
 }
 
 impl Index {
-    /// Removes all and keeps the memory.
+    /// Empties the index and keeps its allocation.
     pub(crate) fn clear(&mut self) {
         self.slots.clear();
     }
@@ -112,7 +115,7 @@ impl Index {
         }
     }
 
-    /// The first entry for which `accept` holds among those with this hash.
+    /// The first raw index with this hash for which `accept` returns true.
     pub(crate) fn find(&self, hash: u32, mut accept: impl FnMut(u32) -> bool) -> Option<u32> {
         for slot in self.probe(hash) {
             let (have, raw) = self.slots[slot];

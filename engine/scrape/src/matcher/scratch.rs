@@ -7,23 +7,24 @@ use ringscrape_exposition::Exemplar;
 /// Where consecutive entries of a body came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// The expected layout, from this raw index on.
+    /// The entries match the expected layout, starting at this raw index.
     Old(u32),
-    /// The new entries, from this one on.
+    /// The entries are new, starting at this index of `Scratch::fresh`.
     New(u32),
 }
 
-/// Consecutive entries of a body. Segments follow one another without gaps from raw index 0.
+/// Consecutive entries of a body with one origin. Segments cover the body without gaps, from raw
+/// index 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Segment {
     /// Raw index of the first entry, in the body.
     pub(crate) at: u32,
-    /// How many entries; not 0.
+    /// The number of entries, never 0.
     pub(crate) len: u32,
     pub(crate) source: Source,
 }
 
-/// An exemplar as exposed; its labels stand in `Scratch::arena`.
+/// An exemplar as exposed. Its labels are stored in `Scratch::arena`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawExemplar {
     pub(crate) raw: u32,
@@ -58,33 +59,33 @@ pub(crate) struct RawHistogram {
 /// Why a native histogram fails its scrape.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HistogramFault {
-    /// It contradicts itself.
+    /// The histogram is inconsistent, for this reason.
     Invalid(String),
-    /// It has more than `native_histogram_bucket_limit` buckets, however coarse.
+    /// The histogram exceeds `native_histogram_bucket_limit` even at the lowest resolution.
     Buckets,
 }
 
-/// A larger buffer for new lines is freed after the scrape.
+/// A buffer for new lines that is larger than this is freed after the scrape.
 const FRESH_BYTES_MAX: usize = 1 << 20;
 
 /// What the matcher has read from one body.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
-    /// One per sample line.
+    /// The value of each sample line.
     pub(crate) values: Vec<f64>,
-    /// Raw index and explicit timestamp, rising by index.
+    /// Pairs of raw index and explicit timestamp, sorted by index.
     pub(crate) stamps: Vec<(u32, i64)>,
-    /// Raw index and start timestamp, rising by index.
+    /// Pairs of raw index and start timestamp, sorted by index.
     pub(crate) starts: Vec<(u32, i64)>,
     pub(crate) exemplars: Vec<RawExemplar>,
     pub(crate) arena: Vec<u8>,
-    /// Rising by index; the values of these lines are unused.
+    /// The native histograms, sorted by raw index. Their lines' entries in `values` are unused.
     pub(crate) histograms: Vec<RawHistogram>,
-    /// Classic histograms that could not be converted, and have no line.
+    /// The number of classic histograms that could not be converted and were dropped.
     pub(crate) invalid_histograms: u32,
     pub(crate) segments: Vec<Segment>,
     pub(crate) fresh: Fresh,
-    /// Empty, to be swapped with `fresh`.
+    /// An empty spare buffer that is swapped with `fresh`.
     pub(super) fresh_spare: Fresh,
     pub(crate) tail: Vec<u8>,
     pub(super) used: Used,
@@ -92,7 +93,7 @@ pub(crate) struct Scratch {
 }
 
 impl Scratch {
-    /// Removes everything and keeps the memory.
+    /// Empties all buffers and keeps their allocations.
     pub(super) fn clear(&mut self) {
         self.values.clear();
         self.stamps.clear();
@@ -108,7 +109,7 @@ impl Scratch {
         self.index.clear();
     }
 
-    /// Frees large buffers for new lines, which only first scrapes need. Returns their bytes.
+    /// Frees large buffers for new lines, which only first scrapes need. Returns the bytes freed.
     pub(super) fn free_large(&mut self) -> usize {
         let mut freed = 0;
         for fresh in [&mut self.fresh, &mut self.fresh_spare] {

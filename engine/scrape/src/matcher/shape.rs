@@ -1,4 +1,4 @@
-//! Takes a target's labels and its rules, and gives the key under which targets share series.
+//! The shape of a target's labels, which is the key under which targets share relabelled series.
 
 use ringscrape_model::labels::Value;
 use ringscrape_model::settings::ScrapeRules;
@@ -8,7 +8,8 @@ use ringscrape_wal::definition::Target;
 /// of one shape share blocks, templates and layouts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Shape {
-    /// Sorted by name: text where a metric relabel rule can read or copy the label, else a hole.
+    /// The labels, sorted by name. A value is text if a metric relabelling rule can read or copy
+    /// it, and a hole otherwise.
     pub(crate) labels: Box<[(Box<str>, Value)]>,
 }
 
@@ -31,7 +32,7 @@ impl Shape {
         }
     }
 
-    /// The indices of the labels that are holes, rising.
+    /// The indices of the labels that are holes, in ascending order.
     pub(crate) fn holes(&self) -> impl Iterator<Item = u16> + '_ {
         self.labels.iter().filter_map(|(_, value)| match value {
             Value::Target(index) => Some(*index),

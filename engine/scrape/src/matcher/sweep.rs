@@ -1,4 +1,5 @@
-//! Takes a shard's tables, frees unused blocks, compacts unshared ones and reports the memory.
+//! Memory management of a shard's tables: frees unused blocks, compacts unshared ones and reports
+//! usage.
 
 use super::RC_BYTES;
 use super::hashed::Syntax;
@@ -7,27 +8,28 @@ use super::{Layout, Scratch, TextRun};
 use ringscrape_wal::definition::{Block, Family, Id, StoredLabels};
 use std::rc::Rc;
 
-/// After each scrape at least so many lines are compacted.
+/// The minimum number of queued lines that are compacted after each scrape.
 const LINES_PER_STEP: usize = 256;
-/// A new target with so many series is compacted at once, without waiting for replicas.
+/// A new target with at least this many series is compacted immediately, without waiting for
+/// replicas.
 const LARGE_SERIES_MIN: u32 = 20_000;
 
-/// Bytes of memory by purpose, without what the allocator adds.
+/// Memory use in bytes by purpose, excluding allocator overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemoryUse {
     /// Exposed text, with hashes of its lines.
     pub text_bytes: usize,
-    /// Hashes of lines whose text is not kept, and what it takes to write them again.
+    /// Hashes of lines whose text was dropped, and the data needed to rebuild that text.
     pub hashed_bytes: usize,
     /// Labels after relabelling, which the log shares.
     pub derived_bytes: usize,
     /// The lists of runs that make up layouts.
     pub layout_bytes: usize,
-    /// Buffers for later walks.
+    /// Scratch buffers kept for reuse by later scrapes.
     pub scratch_bytes: usize,
     /// How many text blocks there are.
     pub text_blocks: usize,
-    /// How many of them are known by hashes only.
+    /// How many text blocks keep hashes instead of their text.
     pub hashed_blocks: usize,
     /// How many derived blocks there are.
     pub derived_blocks: usize,
@@ -36,10 +38,10 @@ pub struct MemoryUse {
 }
 
 impl Tables {
-    /// Drops what no target uses any more. What the log still reads stays with the log.
+    /// Drops the blocks and layouts that no target uses any more. The log keeps its own references.
     ///
-    /// Blocks that hardly any targets have shared since the last call are compacted after the next
-    /// scrapes: their lines are known by hashes then, and their labels are compressed.
+    /// Blocks that few or no targets have shared since the last call are queued for compaction
+    /// during the next scrapes: hashes replace their text, and their labels are compressed.
     pub fn sweep(&mut self) {
         self.recent.borrow_mut().clear();
         self.layouts.retain(|_, layouts| {
@@ -61,7 +63,7 @@ impl Tables {
         self.texts_to_drop.clear();
         self.labels_to_compress.clear();
         for layout in self.layouts.values().flatten() {
-            // The tables have one reference. A body on its way counts as one more target.
+            // The tables hold one reference. A scrape in progress counts as one more target.
             let targets = (Rc::strong_count(layout) - 1) as u32;
             for run in &layout.runs {
                 run.block.usage.count(layout.id(), targets);
@@ -81,10 +83,10 @@ impl Tables {
         }
     }
 
-    /// Takes a layout that a target has left, and frees it if that was its last user. Under churn,
-    /// waiting for a sweep would keep a layout for each scrape.
+    /// Releases a layout that a target no longer uses, and frees it if no other target does. Under
+    /// churn, waiting for a sweep would retain one layout per scrape.
     pub(crate) fn release(&mut self, layout: Rc<Layout>) {
-        // The tables and the argument have references.
+        // The tables and the argument hold one reference each.
         if Rc::strong_count(&layout) > 2 {
             return;
         }
@@ -94,38 +96,39 @@ impl Tables {
         }
     }
 
-    /// Takes the first layout of a target. A large one is compacted at the end of this scrape, a
-    /// small one if none of the next new targets is like it. Waiting for a sweep would leave the
-    /// text of all targets in memory at once, and a fragmented heap afterwards.
+    /// Schedules compaction after a target's first scrape. A large layout is compacted at the end
+    /// of this scrape, a small one if none of the next new targets shares it. Waiting for a sweep
+    /// would keep the text of all targets in memory at once, and leave a fragmented heap.
     pub(crate) fn compact_early(&mut self, layout: &Layout) {
         let is_large = layout.len() >= LARGE_SERIES_MIN;
         let recent = self.recent();
         let recent = recent.borrow();
         let runs = match recent.first() {
             _ if is_large => &layout.runs,
-            // The tables, this list and one target have references.
+            // Three references (the tables, this list and one target) mean that it is unshared.
             Some(oldest) if recent.len() == RECENT_MAX && Rc::strong_count(oldest) == 3 => {
                 &oldest.runs
             }
             _ => return,
         };
         for run in runs {
-            // The tables and this run have references.
+            // Two references (the tables and this run) mean that the block is unshared.
             if is_large || Rc::strong_count(&run.block) == 2 {
                 self.compact_soon(run);
             }
         }
     }
 
-    /// Takes a changed layout. If most of the old one was compacted, so are the new blocks, at the
-    /// end of this scrape. Targets with churn would else have their text back for two sweeps.
-    /// Blocks with ids up to `before` existed already, so other targets may share them.
+    /// If most of the `old` layout was compacted, schedules the blocks added in `new` for
+    /// compaction at the end of this scrape. Otherwise targets with churn would hold their text for
+    /// two sweeps. Blocks with ids up to `before` already existed and may be shared, so they are
+    /// skipped.
     pub(crate) fn compact_changes(&mut self, old: &Layout, new: &Layout, before: Id) {
         let hashed = old.runs.iter().filter(|run| run.block.is_hashed());
         if hashed.map(|run| run.to - run.from).sum::<u32>() <= old.len() / 2 {
             return;
         }
-        // Ids rise with time, and new blocks are made in the order of the body.
+        // Ids increase over time, and new blocks are created in body order.
         let mut newest = before;
         for run in &new.runs {
             if run.block.id > newest {
@@ -141,7 +144,7 @@ impl Tables {
         self.labels_to_compress.push(Rc::downgrade(derived));
     }
 
-    /// Frees what is kept for later walks.
+    /// Frees the spare buffers and excess table capacity.
     pub fn trim(&mut self) {
         self.scratch = Vec::new();
         self.texts_to_drop = Vec::new();
@@ -153,8 +156,8 @@ impl Tables {
         }
     }
 
-    /// Compacts about as many lines as a scrape had, so that the work is spread over an interval.
-    /// Texts go first, because dropping them reads the labels.
+    /// Compacts queued blocks in proportion to the `scraped` lines, which spreads the work over an
+    /// interval. Texts go first, because dropping them reads the labels.
     pub(super) fn compact_some(&mut self, scraped: usize) {
         let mut left = 2 * scraped + LINES_PER_STEP;
         while left > 0
@@ -182,7 +185,7 @@ impl Tables {
         }
     }
 
-    /// Bytes that were freed in large parts since the last call, about.
+    /// Returns the approximate bytes freed in large allocations since the last call.
     pub fn take_bytes_freed(&mut self) -> usize {
         std::mem::take(&mut self.bytes_freed)
     }
@@ -203,7 +206,7 @@ impl Tables {
         }
     }
 
-    /// What these tables hold.
+    /// The memory use of these tables.
     pub fn memory_use(&self) -> MemoryUse {
         let mut regrouped = ahash::AHashSet::new();
         let mut memory = MemoryUse::default();

@@ -1,4 +1,4 @@
-//! Takes new text and gives the blocks and layouts that the targets of one shard share.
+//! The tables in which one shard's targets share text blocks, relabelled blocks and layouts.
 
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
@@ -21,9 +21,9 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::rc::{Rc, Weak};
 
-/// How many scratch buffers are kept for later walks.
+/// How many scratch buffers are kept for reuse.
 const SCRATCH_KEPT: usize = 8;
-/// A scratch buffer of more samples than this is not kept.
+/// A scratch buffer with room for more samples than this is not kept.
 const SCRATCH_SAMPLES_MAX: usize = 1 << 18;
 
 /// One shard's interned text blocks, derivations and layouts. Not shared between threads.
@@ -38,40 +38,42 @@ pub struct Tables {
     pool: Rc<ScrapePool>,
     pub(super) recent: Recent,
     pub(crate) regrouping: Regrouping,
-    /// Unshared blocks whose text is to be dropped, and those whose labels are to be compressed.
+    /// Unshared blocks whose text is to be dropped. The next field lists blocks whose labels are to
+    /// be compressed.
     pub(super) texts_to_drop: Vec<(Weak<TextBlock>, Weak<DerivedBlock>)>,
     pub(super) labels_to_compress: Vec<Weak<DerivedBlock>>,
     /// Bytes of text, labels and large buffers that were freed since `take_bytes_freed`.
     pub(super) bytes_freed: usize,
 }
 
-/// Layouts of targets that were scraped for the first time, the latest one last: the next new
-/// target may be like them.
+/// The layouts of the most recent new targets, newest last. The next new target may match one of
+/// them.
 pub(crate) type Recent = Rc<RefCell<Vec<Rc<Layout>>>>;
 
-/// The most layouts in `Recent`.
+/// The maximum number of layouts in `Recent`.
 pub(super) const RECENT_MAX: usize = 8;
 
-/// What a layout is made of.
+/// The inputs for building a layout.
 pub(crate) struct Parts<'a> {
     pub(crate) dialect: Dialect,
     pub(crate) runs: Vec<TextRun>,
-    /// Raw indices with an explicit timestamp that counts, rising.
+    /// The raw indices of lines with an honoured explicit timestamp, in ascending order.
     pub(crate) stamped: Vec<u32>,
-    /// What followed the last sample line; none if the body was not accepted.
+    /// The text after the last sample line, or `None` if the scrape failed.
     pub(crate) tail: Option<&'a [u8]>,
     pub(crate) target: &'a wal::Target,
-    /// Ranges of raw indices outside of which nothing is known to collide, rising.
+    /// If set, the ascending ranges of new lines. All other lines are known not to collide with
+    /// each other.
     pub(crate) fresh: Option<Vec<(u32, u32)>>,
 }
 
 impl Tables {
-    /// Empty tables with a hash key of their own.
+    /// Creates empty tables with their own random hash key.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Empty tables; what is made with them takes memory from `pool`.
+    /// Creates empty tables whose records allocate their values from `pool`.
     pub fn with_pool(pool: Rc<ScrapePool>) -> Self {
         Self {
             pool,
@@ -84,12 +86,12 @@ impl Tables {
         self.pool.values(len as usize)
     }
 
-    /// The key of all hashes in these tables.
+    /// The keyed hasher for all hashes in these tables.
     pub(crate) fn hasher(&self) -> &RandomState {
         &self.hasher
     }
 
-    /// A buffer for a walk.
+    /// Returns a scratch buffer for reading one body.
     pub(crate) fn take_scratch(&mut self) -> Scratch {
         self.scratch.pop().unwrap_or_default()
     }
@@ -109,7 +111,7 @@ impl Tables {
         recent.push(layout.clone());
     }
 
-    /// Keeps a buffer for later.
+    /// Returns a scratch buffer for reuse, and runs one step of compaction.
     pub(crate) fn give_scratch(&mut self, mut scratch: Scratch) {
         self.compact_some(scratch.values.len());
         self.bytes_freed += scratch.free_large();
@@ -134,7 +136,8 @@ impl Tables {
         made.clone()
     }
 
-    /// The runs of `segments`: those of `old` cut, and new blocks of `fresh`.
+    /// Converts `segments` to runs: slices of the `old` layout's blocks, and blocks interned from
+    /// `fresh`.
     pub(crate) fn runs(
         &mut self,
         derivation: &Derivation,
@@ -199,7 +202,8 @@ impl Tables {
         runs
     }
 
-    /// Derives and regroups those of `texts` that are new to `derivation`, if they have many lines.
+    /// Relabels and regroups the blocks in `texts` that are new to `derivation`, if they have
+    /// enough lines in total.
     fn derive_together(&self, derivation: &Derivation, mut texts: Vec<&Rc<TextBlock>>) {
         let mut known = derivation.blocks.borrow_mut();
         let mut seen = ahash::AHashSet::new();
@@ -217,8 +221,9 @@ impl Tables {
         }
     }
 
-    /// Blocks of new text, each with the number of its first entry. A block that is in use already
-    /// is copied: no entry of a block may occur twice in a layout.
+    /// Interns the new text as blocks, each returned with the index of its first entry. A block
+    /// that this layout already uses is copied, because no entry of a block may occur twice in a
+    /// layout.
     fn intern_fresh(
         &mut self,
         dialect: Dialect,
@@ -243,7 +248,8 @@ impl Tables {
             let block = match found {
                 Some(block) => {
                     if old.is_none() && fresh.len() < SERIES_PER_TARGET_MIN {
-                        // It is shared after all, and text is faster to compare than hashes.
+                        // The block is shared after all, so restore its text, which is faster to
+                        // compare than hashes.
                         block.lines();
                     }
                     block.clone()
@@ -274,7 +280,7 @@ impl Tables {
         hasher.finish()
     }
 
-    /// The layout of these runs under `derivation`, an equal one if there is one.
+    /// Returns the layout of `parts` under `derivation`, reusing an equal one if it exists.
     pub(crate) fn layout(&mut self, derivation: &Rc<Derivation>, parts: Parts<'_>) -> Rc<Layout> {
         let hash = self.layout_hash(derivation, &parts.runs, &parts.stamped);
         let known = self.layouts.entry(hash).or_default();
@@ -310,7 +316,7 @@ impl Tables {
         layout
     }
 
-    /// The entries of `runs` in fresh blocks, cut as if the text were new.
+    /// Defragments `runs` by cutting their entries into blocks again, as if the text were new.
     pub(crate) fn rebuilt(
         &mut self,
         derivation: &Derivation,

@@ -1,4 +1,4 @@
-//! Turns labels into the bytes of a series, with holes for the target's labels, and back.
+//! Encodes and decodes series labels as templates with holes for the target's labels.
 //!
 //! The form is `wal::definition::Block`: per label `0x0a len { 0x0a len name 0x12 len value }`,
 //! protobuf `Label`s as field 1 of a `TimeSeries` of remote write 1.0, sorted by name.
@@ -17,7 +17,7 @@ pub(crate) struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// A builder with room for the series of `lines`, each with so many holes.
+    /// Creates a builder with capacity for the series of `lines`, each with `holes` holes.
     pub(super) fn with_capacity(lines: &Lines, holes: usize) -> Self {
         let count = lines.ends.len();
         Self {
@@ -115,9 +115,9 @@ impl BlockBuilder {
     }
 }
 
-/// Writes what entry `index` of `block` is, so that equal bytes mean equal series. With a target
-/// its labels are filled in; without one a hole stays a hole (two bytes of its number after a
-/// zero, where a label would begin with `0x0a`).
+/// Writes a canonical encoding of entry `index` of `block`, so that equal bytes mean equal series.
+/// With a target, its labels are filled in. Without one, each hole is written as a zero byte and
+/// its two-byte index, which cannot be confused with a label's leading `0x0a`.
 pub(crate) fn write_identity(
     block: &Block,
     index: u32,
@@ -152,7 +152,7 @@ pub(crate) fn write_identity(
     out.extend_from_slice(&block.bytes[from..range.end]);
 }
 
-/// The labels of entry `index` of `block` for one target. `None`: the bytes are damaged.
+/// The labels of entry `index` of `block` for one target, or `None` if the encoding is corrupt.
 pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<Labels> {
     let mut bytes = Vec::new();
     write_identity(block, index, Some(target), &mut bytes);
@@ -167,7 +167,7 @@ pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<La
 /// The name and the value of a label.
 pub(super) type Label<'a> = (&'a [u8], &'a [u8]);
 
-/// The labels in the bytes of one series, which has no holes filled in.
+/// Decodes the labels of one series' template, which exclude the holes.
 pub(super) fn constant_labels(mut bytes: &[u8]) -> impl Iterator<Item = Label<'_>> {
     std::iter::from_fn(move || read_label(&mut bytes))
 }

@@ -1,4 +1,4 @@
-//! Takes parsed sample lines and gives immutable blocks of their text, cut at metric families.
+//! Immutable blocks of exposed text, built from parsed sample lines and cut at metric families.
 
 use super::RC_BYTES;
 use super::derived_block::DerivedBlock;
@@ -17,17 +17,17 @@ use std::rc::Rc;
 const ENTRIES_SOFT: usize = 32;
 /// A block has at most this many entries.
 const ENTRIES_HARD: usize = 1000;
-/// A block that has this much text takes no further entry, in bytes.
+/// A block is closed once it holds this many bytes of text.
 const TEXT_BYTES_SOFT: usize = 1 << 20;
 /// Longest prefix (comments and series of one sample) that is accepted, in bytes.
 pub(crate) const PREFIX_BYTES_MAX: usize = 64 << 20;
 
-/// What an entry has to do with metric types.
+/// The metric types associated with an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct EntryKind {
-    /// The TYPE that the entry's comments declare; it stays in force after the entry.
+    /// The TYPE that the entry's comments declare. It also applies to the following entries.
     pub(crate) declared: Option<FamilyKind>,
-    /// The TYPE that its labels are read with, if they depend on it.
+    /// The TYPE under which the entry's labels are parsed, if they depend on it (`le`, `quantile`).
     pub(crate) used: Option<FamilyKind>,
 }
 
@@ -40,11 +40,11 @@ pub(crate) struct TextBlock {
     pub(crate) dialect: Dialect,
     /// Keyed hash of each prefix.
     pub(crate) hashes: Box<[u64]>,
-    /// `kinds.len() == hashes.len()`.
+    /// The metric types of each entry, parallel to `hashes`.
     pub(crate) kinds: Box<[EntryKind]>,
     pub(super) usage: Usage,
     form: RefCell<Form>,
-    /// Dropping the text was tried and would save too little.
+    /// Set once dropping the text turned out to save too little.
     keeps_text: Cell<bool>,
     /// Marks the block as used by the layout that is being built.
     pub(super) taken: Cell<Option<Id>>,
@@ -93,7 +93,7 @@ impl TextBlock {
         lines
     }
 
-    /// Whether `drop_text` has anything to try.
+    /// Whether the block still has its text and no attempt to drop it has failed.
     pub(super) fn may_drop_text(&self) -> bool {
         !self.keeps_text.get() && !self.is_hashed()
     }
@@ -102,7 +102,7 @@ impl TextBlock {
         matches!(*self.form.borrow(), Form::Hashed(_))
     }
 
-    /// Drops the text if most of it can be written again from `derived`. Returns the bytes freed.
+    /// Drops the text if most of it can be rebuilt from `derived`. Returns the bytes freed.
     pub(super) fn drop_text(
         &self,
         derived: &Rc<DerivedBlock>,
@@ -121,7 +121,7 @@ impl TextBlock {
         lines.text.len()
     }
 
-    /// As `drop_text`, however much of the text has to be kept.
+    /// Like `drop_text`, but with no limit on how much text has to be kept.
     #[cfg(test)]
     pub(super) fn drop_any_text(
         &self,
@@ -139,7 +139,7 @@ impl TextBlock {
         given.is_some()
     }
 
-    /// Appends everything before the value of entry `index`; gives where its series stands in it.
+    /// Appends the text before the value of entry `index`. Returns the series' range within it.
     pub(crate) fn push_prefix(&self, index: u32, out: &mut Vec<u8>) -> (u32, u32) {
         match &*self.form.borrow() {
             Form::Text(lines) => {
@@ -166,12 +166,12 @@ impl TextBlock {
             }
     }
 
-    /// Whether `rest` begins with entry `index`, and goes on.
+    /// Whether `rest` starts with the prefix of entry `index` and has more bytes after it.
     pub(crate) fn begins(&self, index: u32, rest: &[u8], hasher: &RandomState) -> bool {
         match &*self.form.borrow() {
             Form::Text(lines) => {
                 let want = lines.prefix(index);
-                // Neighbours differ at their ends.
+                // Check the last byte first, because adjacent lines tend to differ at the end.
                 want.len() < rest.len()
                     && want[want.len() - 1] == rest[want.len() - 1]
                     && rest.starts_with(want)
@@ -185,7 +185,7 @@ impl TextBlock {
         }
     }
 
-    /// Bytes of memory in the text form and in the hashed form; one of them is 0.
+    /// The block's memory in bytes as (text form, hashed form). One of the two is 0.
     pub(crate) fn memory_bytes(&self) -> (usize, usize) {
         let own = RC_BYTES + size_of::<Self>() + self.hashes.len() * 10;
         match &*self.form.borrow() {
@@ -199,7 +199,7 @@ impl TextBlock {
     }
 }
 
-/// One entry on its way into a block.
+/// A parsed entry that is not part of a block yet.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     /// End (exclusive) in `Fresh::text`.
@@ -209,21 +209,21 @@ struct Entry {
     /// Length of the series.
     series_len: u32,
     hash: u64,
-    /// The labels depend on the TYPE in force.
+    /// Whether the entry's labels depend on the current TYPE.
     kind_matters: bool,
     kind: EntryKind,
 }
 
-/// New entries in the order of the body, with the places where blocks are to be cut.
+/// The new entries of a body in order, with the boundaries of their future blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Fresh {
     text: Vec<u8>,
     entries: Vec<Entry>,
-    /// First entry of each block; rising, the first is 0.
+    /// The index of each block's first entry, ascending from 0.
     cuts: Vec<u32>,
     /// Where the text of the last block begins.
     block_start: usize,
-    /// One entry's prefix.
+    /// Scratch space for one entry's prefix.
     prefix: Vec<u8>,
 }
 
@@ -249,7 +249,7 @@ impl Fresh {
             + self.prefix.capacity()
     }
 
-    /// Adds a piece that the parser has read. `hash`: of its prefix.
+    /// Adds a parsed piece. `hash` is the hash of its prefix.
     pub(crate) fn push(&mut self, dialect: Dialect, piece: &Piece<'_>, hash: u64) {
         let start = piece.series.as_ptr() as usize - piece.prefix.as_ptr() as usize;
         let declared = || {
@@ -307,7 +307,7 @@ impl Fresh {
         self.entries[index as usize].kind_matters
     }
 
-    /// Sets the TYPE that the labels of entry `index` are read with.
+    /// Sets the TYPE under which the labels of entry `index` are parsed.
     pub(super) fn set_kind(&mut self, index: u32, kind: FamilyKind) {
         self.entries[index as usize].kind.used = Some(kind);
     }
@@ -361,7 +361,7 @@ impl Fresh {
         self.text(index, index + 1)
     }
 
-    /// Whether the entries `from..to` are those of `block`.
+    /// Whether the entries `from..to` equal the entries of `block`.
     pub(crate) fn equals(&self, from: u32, to: u32, block: &TextBlock) -> bool {
         let entries = &self.entries[from as usize..to as usize];
         let alike = entries.len() == block.hashes.len()
@@ -416,12 +416,12 @@ impl Fresh {
     }
 }
 
-/// Whether the labels of a series depend on the TYPE in force.
+/// Whether the labels of a series depend on the current TYPE.
 fn has_bound_label(dialect: Dialect, series: &[u8]) -> bool {
     may_have_bound_label(series) && exposition::kind_matters(dialect, series)
 }
 
-/// A cheap test that saves parsing most series.
+/// A cheap pre-check that avoids parsing most series.
 fn may_have_bound_label(series: &[u8]) -> bool {
     bound_labels(series) != (false, false)
 }

@@ -1,29 +1,31 @@
-//! Takes the layouts that use a block and tells whether too few targets share it to keep it plain.
+//! Counts the targets that use a block, to decide whether it is unshared and should be compacted.
 
 use ringscrape_wal::definition::Id;
 use std::cell::Cell;
 
-/// A block of several targets counts as unshared if its layout has so many series for each of them.
+/// A block with several targets still counts as unshared if its layout has at least this many
+/// series per target.
 pub(super) const SERIES_PER_TARGET_MIN: u32 = 5_000;
 
-/// The users of one block, counted anew in each sweep.
+/// The number of targets that use one block, recounted in each sweep.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
-    /// The layout that was counted last: it may have several runs in the block.
+    /// The layout counted last, so that one with several runs in this block is counted once.
     counted: Cell<Option<Id>>,
     targets: Cell<u32>,
     was_unshared: Cell<bool>,
 }
 
 impl Usage {
-    /// Counts the targets of a layout.
+    /// Adds the `targets` that use `layout`, unless that layout was just counted.
     pub(super) fn count(&self, layout: Id, targets: u32) {
         if self.counted.replace(Some(layout)) != Some(layout) {
             self.targets.set(self.targets.get() + targets);
         }
     }
 
-    /// Ends the count. True, once in a sweep, if the block is unshared and was so in the last one.
+    /// Ends this sweep's count. Returns whether the block was unshared in both this sweep and the
+    /// previous one. Further calls in the same sweep return false.
     pub(super) fn take_unshared(&self, layout_len: u32) -> bool {
         if self.counted.take().is_none() {
             return false;

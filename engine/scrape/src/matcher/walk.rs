@@ -1,9 +1,9 @@
-//! Takes a body in chunks and gives its values and its differences from the expected layout.
+//! The matcher: reads a body's values and finds where it differs from the expected layout.
 //!
-//! The expected layout is followed entry by entry: compare the text, read the number. Where the
-//! body differs, a bounded number of expected entries is compared ahead (something was removed),
-//! then the line is parsed and looked up in the whole layout (something was moved), else it is
-//! new. No entry is used twice: the second of two equal lines is a new one.
+//! It follows the layout entry by entry, comparing the text and parsing the number. On a mismatch
+//! it first compares a few entries ahead (lines were removed), then parses the line and looks it up
+//! in the whole layout (the line moved), and otherwise treats it as new. No entry is matched twice,
+//! so the second of two equal lines is new.
 
 use super::layout::Layout;
 use super::scratch::{Scratch, Segment, Source};
@@ -13,20 +13,20 @@ use ahash::RandomState;
 use ringscrape_exposition::{self as exposition, Dialect, Next, ParseError, Piece};
 use std::rc::Rc;
 
-/// How many expected entries are compared ahead where a body differs.
+/// How many of the following entries are compared after a mismatch.
 const LOOK_AHEAD: u32 = 32;
 /// A shorter look-ahead for when the layout has been indexed.
 const LOOK_AHEAD_INDEXED: u32 = 4;
 
-/// A body that does not follow its grammar, and where.
+/// A syntax error in a body, with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BodyError {
     /// The line number, counted from 1.
     pub(crate) line: u64,
-    /// In bytes, from 1.
+    /// The column in bytes, counted from 1.
     pub(crate) column: u64,
     pub(crate) reason: String,
-    /// The bytes at fault.
+    /// The offending text.
     pub(crate) near: String,
 }
 
@@ -56,14 +56,14 @@ pub(crate) struct Matcher {
     pub(crate) expect: Option<Rc<Layout>>,
     /// Layouts of other targets, one of which the body may follow.
     pub(super) guesses: Option<Recent>,
-    /// `expect` is one of these.
+    /// Whether `expect` was guessed from another target's layout.
     pub(crate) guessed: bool,
     /// The expected entry: a run and an entry of its block.
     pub(super) run: usize,
     pub(super) entry: u32,
-    /// Raw index in `expect` at which the open segment begins.
+    /// The raw index in `expect` at which the current segment of matched entries begins.
     open: u32,
-    /// The walk went backwards once: entries ahead may be used already.
+    /// Whether matching has jumped backwards, so that entries ahead may already be used.
     has_jumped_back: bool,
     ended: bool,
     pub(super) hasher: RandomState,
@@ -76,9 +76,9 @@ pub(crate) struct Matcher {
     pub(crate) scratch: Scratch,
 }
 
-/// What stands where an entry is expected.
+/// The result of comparing the input with the expected entry.
 enum Found {
-    /// Its prefix, of this length.
+    /// The input starts with the entry's prefix, which has this length.
     Prefix(usize),
     NeedMore,
     Differs,
@@ -91,7 +91,7 @@ enum Stop {
 }
 
 impl Matcher {
-    /// `expect` is followed only if it has the same dialect.
+    /// Creates a matcher. `expect` is ignored unless it has the same dialect.
     pub(crate) fn new(
         mut scratch: Scratch,
         hasher: RandomState,
@@ -132,12 +132,12 @@ impl Matcher {
         self.ended
     }
 
-    /// Reads whole pieces from the start of `window` and returns how many bytes they take. What is
-    /// left belongs to a piece that is not complete: the next window must begin with it.
-    /// `last`: no bytes follow `window`; everything is consumed then.
+    /// Reads whole pieces from the start of `window` and returns the bytes consumed. The rest is an
+    /// incomplete piece, with which the next window must begin. If `last` is set, the body ends
+    /// with `window` and everything is consumed.
     ///
     /// # Errors
-    /// The body does not follow its grammar. What was read before stays.
+    /// The body has a syntax error. The samples read before it are kept.
     pub(crate) fn feed(&mut self, window: &[u8], last: bool) -> Result<usize, BodyError> {
         if self.consumed == 0 && window.is_empty() && last {
             // An empty body is a success without samples, whatever its grammar says.
@@ -207,7 +207,7 @@ impl Matcher {
         }
     }
 
-    /// Compares and reads as long as the body follows the layout.
+    /// Matches lines and reads their values for as long as the body follows the layout.
     fn follow(&mut self, layout: &Layout, window: &[u8], pos: &mut usize, last: bool) -> Stop {
         loop {
             let Some(run) = layout.runs.get(self.run) else {
@@ -273,8 +273,8 @@ impl Matcher {
         }
     }
 
-    /// Follows one block from an entry to a limit, from an offset of the window on; gives entry and
-    /// offset where it stopped, and why if not at the limit.
+    /// Matches one block's entries from `entry` up to `limit`, starting at offset `at` of the
+    /// window. Returns the entry and offset reached, and the reason if it stopped early.
     #[inline(always)]
     fn follow_block(
         &mut self,
@@ -301,7 +301,7 @@ impl Matcher {
                         at += len + line.len;
                     }
                     Ok(None) => return (entry, at, Some(Stop::NeedMore)),
-                    // The parser says what is wrong here, if anything is.
+                    // Fall back to the full parser, which reports the error if there is one.
                     Err(_) => return (entry, at, Some(Stop::Differs)),
                 }
             }
@@ -310,7 +310,7 @@ impl Matcher {
         (entry, at, None)
     }
 
-    /// Goes to the next expected entry with which `rest` begins, if it is near.
+    /// Searches the next few entries for one that `rest` starts with, and jumps to it if found.
     fn look_ahead(&mut self, layout: &Layout, rest: &[u8]) -> bool {
         let (mut run, mut entry) = (self.run, self.entry);
         // Once the index is built, a look-up is cheaper than many comparisons.
@@ -343,7 +343,7 @@ impl Matcher {
         false
     }
 
-    /// Takes a parsed piece: a known entry in another place, or a new one.
+    /// Records a parsed piece, as either a known entry that has moved or a new entry.
     fn take(&mut self, expect: Option<&Layout>, piece: &Piece<'_>) -> Result<(), ParseError> {
         if piece.prefix.len() > PREFIX_BYTES_MAX {
             return Err(ParseError {
@@ -404,14 +404,14 @@ impl Matcher {
         })
     }
 
-    /// Expects `raw` next. The open segment must be closed.
+    /// Makes `raw` the next expected entry. The current segment must have been closed.
     fn jump(&mut self, layout: &Layout, raw: u32) {
         self.has_jumped_back |= raw < self.open;
         (self.run, self.entry) = layout.locate(raw);
         self.open = raw;
     }
 
-    /// Expects the entry after the expected one.
+    /// Advances to the next expected entry.
     fn step(&mut self, layout: &Layout) {
         self.entry += 1;
         if self.entry == layout.runs[self.run].to {
@@ -420,7 +420,7 @@ impl Matcher {
         }
     }
 
-    /// Ends the open segment before raw index `raw` of the layout.
+    /// Ends the current segment before raw index `raw` of the layout.
     fn close_at(&mut self, raw: u32) {
         if raw > self.open {
             let len = raw - self.open;
@@ -444,7 +444,7 @@ impl Matcher {
         self.open = raw;
     }
 
-    /// Ends the open segment. Afterwards `scratch.segments` covers all values.
+    /// Ends the current segment. Afterwards `scratch.segments` covers all values.
     pub(crate) fn close(&mut self) {
         if let Some(layout) = self.expect.take() {
             self.close_at(layout.raw(self.run, self.entry));
@@ -452,7 +452,7 @@ impl Matcher {
         }
     }
 
-    /// Counts the lines before `rest`, which are known from the text of the samples read.
+    /// Adds the line number to `error`, by counting the newlines of the samples read before `rest`.
     fn error_with_line(&mut self, rest: &[u8], error: ParseError) -> BodyError {
         self.close();
         let mut line = 1;

@@ -1,4 +1,4 @@
-//! Takes the outcome of a scrape and gives its samples with plain labels, to be compared.
+//! Expands a scrape's outcome into samples with plain labels, so that tests can compare them.
 
 use crate::matcher::template::labels_of;
 use crate::outcome::{Outcome, ScrapeError};
@@ -13,23 +13,24 @@ pub type Sample = (Labels, u64, i64);
 /// An exemplar: series, label set, bits of the value, timestamp in milliseconds.
 pub type ExemplarOf = (Labels, Vec<(String, String)>, u64, i64);
 
-/// What a scrape says, free of how it is stored.
+/// The content of a scrape, independent of how it is stored.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Record {
     /// Exposed and automatic samples, in order.
     pub samples: Vec<Sample>,
-    /// Series that get a marker.
+    /// The series that get a staleness marker.
     pub stale: BTreeSet<Labels>,
     /// The exemplars, sorted.
     pub exemplars: Vec<ExemplarOf>,
-    /// What kind of error there was.
+    /// The kind of error, if the scrape failed.
     pub error: Option<&'static str>,
-    /// Samples dropped: duplicate, out of order, too far ahead.
+    /// The numbers of samples dropped as duplicate, out of order, and too far in the future.
     pub dropped: [u32; 3],
 }
 
 impl Record {
-    /// What `outcome` says of `target`. `None`: its blocks are damaged, or its parts don't fit.
+    /// Expands `outcome` for `target`. Returns `None` if its blocks are corrupt or its parts are
+    /// inconsistent.
     #[inline]
     pub fn of(outcome: &Outcome, target: &Target) -> Option<Self> {
         let series = each(&outcome.layout.runs, target)?;
@@ -79,7 +80,8 @@ impl Record {
         (record.stale.len() == count).then_some(record)
     }
 
-    /// The same record as a receiver sees it: series and time to value, markers included.
+    /// The record as a receiver sees it: a map from series and time to value, including staleness
+    /// markers.
     #[inline]
     pub fn points(&self, timestamp_ms: i64) -> BTreeMap<(Labels, i64), u64> {
         let samples = self.samples.iter().map(|(l, v, t)| ((l.clone(), *t), *v));

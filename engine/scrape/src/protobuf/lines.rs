@@ -1,4 +1,4 @@
-//! Takes metric families and gives one line of text for each series, with its values beside it.
+//! Converts protobuf metric families to one text line per series, and stores the values separately.
 
 use super::message::{Bucket, Exemplar, Family, Histogram, Metric, Type};
 use super::native::{self, Limits};
@@ -8,30 +8,32 @@ use crate::matcher::{HistogramFault, RawExemplar, RawHistogram};
 use ringscrape_exposition::bound;
 use ringscrape_model::names::Validation;
 
-/// Text that the lines of a body may have in any case, in bytes.
+/// The bytes of generated text that any body is allowed, however small it is.
 const TEXT_BYTES_FREE: usize = 16 << 20;
-/// Further text allowed for each byte of the body: every bucket repeats its histogram's labels.
+/// The additional text allowed per byte of the body. Every bucket line repeats its histogram's
+/// labels.
 const TEXT_PER_BYTE: usize = 64;
 
-/// What is read besides values.
+/// The job's settings for histograms and start timestamps.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Options {
-    /// Native buckets, where there are any.
+    /// Whether to read native buckets if a histogram has them.
     pub(super) native: bool,
-    /// Classic buckets also where there are native ones.
+    /// Whether to also read the classic buckets of a histogram that has native ones.
     pub(super) always_classic: bool,
-    /// Classic buckets become custom ones, where there are no native ones.
+    /// Whether to convert histograms that have only classic buckets to native ones with custom
+    /// buckets.
     pub(super) convert: bool,
     pub(super) start_timestamps: bool,
     pub(super) limits: Limits,
 }
 
-/// What was read of a body.
+/// The lines generated from a body so far.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     pub(super) out: LineBuffer,
     family: FamilyText,
-    /// Bytes of text so far, and their limit.
+    /// The bytes of text generated so far, which must not exceed `text_bytes_max`.
     text_bytes: usize,
     text_bytes_max: usize,
 }
@@ -40,15 +42,15 @@ pub(super) struct Lines {
 #[derive(Debug, Default)]
 struct FamilyText {
     name: String,
-    /// The name needs no quotes.
+    /// Whether the name can be written without quotes.
     is_plain: bool,
-    /// Comments that wait for the family's first line.
+    /// The HELP, TYPE and UNIT comments to write before the family's first line.
     comments: Vec<u8>,
     /// Labels of the metric: `a="b",c="d"`.
     labels: Vec<u8>,
     /// The metric's timestamp; 0 = none.
     timestamp_ms: i64,
-    /// Its start timestamp; 0 = none.
+    /// The metric's start timestamp; 0 = none.
     start_ms: i64,
 }
 
@@ -63,7 +65,7 @@ impl Lines {
             .saturating_add(more);
     }
 
-    /// Begins a family: its type.
+    /// Starts a new family and returns its type.
     ///
     /// # Errors
     /// Name, help, unit or type are not valid.
@@ -106,7 +108,7 @@ impl Lines {
     /// Adds a metric of the family.
     ///
     /// # Errors
-    /// It is malformed or has labels that are not valid.
+    /// The metric is malformed or has invalid labels.
     pub(super) fn metric(
         &mut self,
         kind: Type,
@@ -238,10 +240,10 @@ impl Lines {
         Ok(())
     }
 
-    /// Adds a line; gives its number.
+    /// Appends a line and returns its raw index.
     ///
     /// # Errors
-    /// It would be more text than there may be.
+    /// The generated text would exceed its limit.
     fn line(
         &mut self,
         suffix: &str,
@@ -252,7 +254,7 @@ impl Lines {
         self.text_bytes += family.comments.len() + family.name.len() + family.labels.len();
         if self.text_bytes > self.text_bytes_max {
             return Err(format!(
-                "names and labels come to more than {} bytes, {TEXT_PER_BYTE} times what was \
+                "names and labels expand to more than {} bytes, {TEXT_PER_BYTE} times what was \
                  received",
                 self.text_bytes_max
             ));
@@ -323,8 +325,7 @@ fn either(float: f64, whole: u64) -> f64 {
     if float == 0.0 { whole as f64 } else { float }
 }
 
-/// As Prometheus: a unit must be the last part of its family's name; in that of a counter the last
-/// but `_total`.
+/// As in Prometheus, a unit must be a suffix of its family's name, ignoring a counter's `_total`.
 fn check_unit(name: &str, kind: Type, unit: &str) -> Result<(), String> {
     let front = match kind {
         Type::Counter => name.strip_suffix("_total").unwrap_or(name),

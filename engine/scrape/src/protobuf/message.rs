@@ -1,12 +1,12 @@
-//! Takes the bytes of a `MetricFamily` and gives its metrics without copying them.
+//! Decodes a protobuf `MetricFamily` and its metrics without copying strings.
 //!
 //! Source of the field numbers: `io/prometheus/client/metrics.proto` of
-//! <https://github.com/prometheus/client_model>. Repeated numbers are read packed and unpacked;
-//! fields that are not known are passed over.
+//! <https://github.com/prometheus/client_model>. Repeated numeric fields may be packed or unpacked.
+//! Unknown fields are skipped.
 
 use ringscrape_exposition::protobuf::{Fields, Malformed, Value, get_varint, unzigzag};
 
-/// `MetricType`.
+/// The protobuf enum `MetricType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Type {
     Counter,
@@ -17,18 +17,18 @@ pub(super) enum Type {
     GaugeHistogram,
 }
 
-/// `MetricFamily`.
+/// A decoded `MetricFamily` message.
 #[derive(Debug, Default)]
 pub(super) struct Family<'a> {
     pub(super) name: &'a [u8],
     pub(super) help: &'a [u8],
     pub(super) unit: &'a [u8],
-    /// The number of its type.
+    /// The `MetricType` as its enum number.
     pub(super) kind: u64,
     pub(super) metrics: Vec<&'a [u8]>,
 }
 
-/// `Metric`.
+/// A decoded `Metric` message.
 #[derive(Debug, Default)]
 pub(super) struct Metric<'a> {
     pub(super) labels: Vec<(&'a [u8], &'a [u8])>,
@@ -42,17 +42,17 @@ pub(super) struct Metric<'a> {
     pub(super) histogram: Histogram<'a>,
 }
 
-/// `Summary`.
+/// A decoded `Summary` message.
 #[derive(Debug, Default)]
 pub(super) struct Summary<'a> {
     start: Option<Value<'a>>,
     pub(super) count: u64,
     pub(super) sum: f64,
-    /// Quantile and value.
+    /// Pairs of quantile and value.
     pub(super) quantiles: Vec<(f64, f64)>,
 }
 
-/// `Histogram`.
+/// A decoded `Histogram` message.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Histogram<'a> {
     pub(super) start: Option<Value<'a>>,
@@ -69,7 +69,7 @@ pub(super) struct Histogram<'a> {
     pub(super) exemplars: Vec<&'a [u8]>,
 }
 
-/// `Bucket`, of a classic histogram.
+/// A decoded `Bucket` message of a classic histogram.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Bucket<'a> {
     pub(super) count: u64,
@@ -81,15 +81,15 @@ pub(super) struct Bucket<'a> {
 /// The buckets of a native histogram for values of one sign.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Side {
-    /// Offset from the end of the span before, and length.
+    /// Each span's offset from the end of the previous span, and its length.
     pub(super) spans: Vec<(i32, u32)>,
-    /// Count of each bucket as a difference to the bucket before.
+    /// For integer histograms, each bucket's count as a delta from the previous bucket.
     pub(super) deltas: Vec<i64>,
-    /// Count of each bucket.
+    /// For float histograms, each bucket's absolute count.
     pub(super) counts: Vec<f64>,
 }
 
-/// `Exemplar`.
+/// A decoded `Exemplar` message.
 #[derive(Debug, Default)]
 pub(super) struct Exemplar<'a> {
     pub(super) labels: Vec<(&'a [u8], &'a [u8])>,
@@ -110,7 +110,7 @@ impl Type {
         })
     }
 
-    /// As a TYPE line has it.
+    /// The type's name in a TYPE line.
     pub(super) fn word(self) -> &'static str {
         match self {
             Type::Counter => "counter",
@@ -158,7 +158,7 @@ impl<'a> Metric<'a> {
         Ok(metric)
     }
 
-    /// Its start timestamp in a family of this type; 0 = none.
+    /// The metric's start timestamp, given the type of its family; 0 = none.
     pub(super) fn start_ms(&self, kind: Type) -> Result<i64, Malformed> {
         let start = match kind {
             Type::Counter => self.counter_start,
@@ -215,7 +215,7 @@ impl<'a> Histogram<'a> {
                 (2, sum) => self.sum = sum.double()?,
                 (3, one) => self.buckets.push(bucket(one.bytes()?)?),
                 (4, count) => self.count_float = count.double()?,
-                // The upper half of a `sint32` is not part of it.
+                // A `sint32` uses only the low 32 bits of the varint.
                 (5, schema) => self.schema = unzigzag(schema.varint()? & 0xffff_ffff) as i32,
                 (6, threshold) => self.zero_threshold = threshold.double()?,
                 (7, count) => self.zero_count = count.varint()?,
@@ -234,7 +234,7 @@ impl<'a> Histogram<'a> {
         Ok(())
     }
 
-    /// Whether it has native buckets, or says that it may: with a span of length 0.
+    /// Whether this is a native histogram. An empty one signals that with a span of length 0.
     pub(super) fn is_native(&self) -> bool {
         !self.positive.spans.is_empty()
             || !self.negative.spans.is_empty()
@@ -258,7 +258,7 @@ impl<'a> Exemplar<'a> {
     }
 }
 
-/// `google.protobuf.Timestamp`, in milliseconds.
+/// Decodes a `google.protobuf.Timestamp` to milliseconds.
 fn unix_ms(bytes: &[u8]) -> Result<i64, Malformed> {
     let (mut seconds, mut nanos) = (0, 0);
     for field in Fields::new(bytes) {
@@ -272,7 +272,7 @@ fn unix_ms(bytes: &[u8]) -> Result<i64, Malformed> {
     Ok(seconds.saturating_mul(1000).saturating_add(ms))
 }
 
-/// A message whose field 1 is its value.
+/// Decodes a message whose field 1 is a double, such as `Gauge` or `Untyped`.
 fn double(bytes: &[u8], into: &mut f64) -> Result<(), Malformed> {
     for field in Fields::new(bytes) {
         if let (1, value) = field? {

@@ -1,13 +1,13 @@
-//! Takes a protobuf body in windows and gives the matcher one line of text for each series.
+//! Reads a protobuf body in windows and feeds the matcher one text line per series.
 //!
-//! A protobuf body has no text that stays between two scrapes, so each series is written as a line
-//! first; from there on all is as with text: the lines are the key under which series are known.
+//! The matcher needs text that stays the same between scrapes, so each series is first written as a
+//! line. From there on the body is handled like a text body, and the lines identify the series.
 //!
 //! Source of the semantics: Prometheus model/textparse/protobufparse.go. **Deviations**:
-//! 1. A name that holds NUL is refused.
-//! 2. Whether a histogram is native is decided for each metric; Prometheus decides by the first one
-//!    of a family for all of it.
-//! 3. NaNs are made one NaN, as in text, so that no target sets staleness markers.
+//! 1. A name that contains NUL is rejected.
+//! 2. Whether a histogram is native is decided for each metric. Prometheus decides for a whole
+//!    family by its first metric.
+//! 3. All NaNs are normalised, as in text, so that a target cannot inject staleness markers.
 
 mod lines;
 mod message;
@@ -24,17 +24,17 @@ use message::{Family, Metric};
 use ringscrape_exposition::protobuf::get_varint;
 use ringscrape_model::settings::ScrapeRules;
 
-/// The longest message that is read, in bytes.
+/// The maximum size of one message, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 64 << 20;
-/// Lines are handed on when there is so much text of them, in bytes.
+/// Generated lines are passed to the matcher once they reach this many bytes.
 const TEXT_BYTES: usize = 128 << 10;
-/// Bytes that the length of a message may take.
+/// The maximum size of a message's varint length prefix.
 const LENGTH_BYTES_MAX: usize = 5;
 
-/// A body that is no list of families, or holds one that is not valid.
+/// An error in a protobuf body: bad framing or an invalid family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Fault {
-    /// Where the family begins that is at fault, in bytes of the body.
+    /// The byte offset in the body at which the offending family begins.
     offset: u64,
     reason: String,
 }
@@ -50,7 +50,8 @@ pub(super) struct Reader {
     offset: u64,
 }
 
-/// Consumes lines and returns the number of bytes taken; the last line may have to wait for more.
+/// A callback that consumes lines and returns the bytes it used. It may leave the last line for
+/// later.
 type Take<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize, String>;
 
 impl Reader {
@@ -72,10 +73,10 @@ impl Reader {
         }
     }
 
-    /// Reads all of `window` and feeds `matcher` the lines. `last`: the body ends with it.
+    /// Decodes all of `window` and feeds the lines to `matcher`. `last` marks the end of the body.
     ///
     /// # Errors
-    /// The body is not valid. Lines before the fault have been fed.
+    /// The body is invalid. The lines before the error have been fed.
     pub(super) fn walk(
         &mut self,
         matcher: &mut Matcher,
@@ -91,7 +92,7 @@ impl Reader {
             if !last {
                 return Ok(());
             }
-            // A body without a byte has no end either.
+            // An empty body gets no `# EOF`, so that the matcher also sees it as empty.
             let offset = self.offset;
             let text = &mut self.lines.out.text;
             text.extend_from_slice(if offset == 0 { b"" } else { b"# EOF\n" });
@@ -102,11 +103,11 @@ impl Reader {
         ended.map_err(|Fault { offset, reason }| ScrapeError::Protobuf { offset, reason })
     }
 
-    /// Reads all of `window`; what it holds of a message that is not whole is kept. `last`: the
-    /// body ends with it.
+    /// Decodes the complete messages in `window` and buffers an incomplete one. `last` marks the
+    /// end of the body.
     ///
     /// # Errors
-    /// What is at fault. Lines before it have been taken.
+    /// The body is invalid. The lines before the error have been passed to `take`.
     fn feed(&mut self, window: &[u8], last: bool, take: Take<'_>) -> Result<(), Fault> {
         let mut pending = std::mem::take(&mut self.pending);
         let bytes = match pending.is_empty() {
@@ -179,19 +180,19 @@ impl Reader {
     }
 }
 
-/// Where the message at the start of `bytes` begins and ends; nothing if it is not there whole.
+/// The start and end offsets of the first message in `bytes`, or `None` if it is incomplete.
 fn next_message(bytes: &[u8]) -> Result<Option<(usize, usize)>, String> {
     let mut from = 0;
     let head = &bytes[..bytes.len().min(LENGTH_BYTES_MAX)];
     let Ok(len) = get_varint(head, &mut from) else {
         return match head.len() < LENGTH_BYTES_MAX {
             true => Ok(None),
-            false => Err("the length of a message is no length".to_owned()),
+            false => Err("a message has an invalid length prefix".to_owned()),
         };
     };
     if len > MESSAGE_BYTES_MAX {
         return Err(format!(
-            "a message of {len} bytes; at most {MESSAGE_BYTES_MAX} are read"
+            "a message of {len} bytes exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
         ));
     }
     let to = from + len as usize;

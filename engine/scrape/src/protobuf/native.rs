@@ -1,8 +1,8 @@
-//! Takes an exposed native histogram and gives it validated, compacted and encoded for the log.
+//! Validates and compacts an exposed native histogram, and encodes it for the log.
 //!
 //! Source of the rules: Prometheus model/histogram (`Validate`, `Compact`, `ReduceResolution`),
-//! scrape/target.go (`maxSchemaAppender`, `bucketLimitAppender`); of the form: `types.proto` of
-//! <https://prometheus.io/docs/specs/prw/remote_write_spec/>.
+//! scrape/target.go (`maxSchemaAppender`, `bucketLimitAppender`). Source of the encoding:
+//! `types.proto` of <https://prometheus.io/docs/specs/prw/remote_write_spec/>.
 
 use super::message::{Histogram, Side};
 use crate::matcher::HistogramFault;
@@ -11,19 +11,19 @@ use ringscrape_exposition::protobuf::{Fields, Value, put_bytes, put_varint, zigz
 use ringscrape_model::settings::NATIVE_SCHEMAS;
 use std::ops::AddAssign;
 
-/// Finest schema that is read, and made coarser.
+/// The highest schema accepted on input. Its resolution is then reduced to the job's limit.
 const SCHEMA_READ_MAX: i32 = 52;
 
-/// How fine a histogram may be.
+/// Limits on a histogram's resolution and size.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// The finest schema.
+    /// The highest allowed schema.
     pub(super) schema_max: i32,
-    /// Most buckets; 0 = any number.
+    /// The maximum number of buckets; 0 = no limit.
     pub(super) buckets_max: u64,
 }
 
-/// Buckets that are not empty: index and count, rising.
+/// The non-empty buckets as pairs of index and count, sorted by index.
 type Buckets<T> = Vec<(i32, T)>;
 
 /// What integer and float histograms have in common.
@@ -33,7 +33,7 @@ struct Both<T> {
     positive: Buckets<T>,
 }
 
-/// `Histogram` of remote write 1.0 without its timestamp.
+/// Validates `exposed` and encodes it as a remote write 1.0 `Histogram` without a timestamp.
 pub(super) fn log_form(
     exposed: &Histogram<'_>,
     is_gauge: bool,
@@ -93,7 +93,7 @@ fn invalid(reason: String) -> HistogramFault {
     HistogramFault::Invalid(reason)
 }
 
-/// The buckets of one side, of integer counts.
+/// Decodes the delta-encoded integer buckets of the positive or negative side.
 fn whole_buckets(side: &Side) -> Result<Buckets<u64>, HistogramFault> {
     let mut last = 0_i64;
     let counts = side.deltas.iter().map(|&delta| {
@@ -192,7 +192,7 @@ impl<T: Copy + AddAssign> Both<T> {
         for side in [&mut self.negative, &mut self.positive] {
             let mut merged: Buckets<T> = Vec::with_capacity(side.len());
             for &(index, count) in &*side {
-                // Each bucket ends where one of the coarser schema ends, or within it.
+                // Map the bucket to the coarser bucket that contains its upper bound.
                 let index = (((i64::from(index) - 1) >> steps) + 1) as i32;
                 match merged.last_mut() {
                     Some((last, sum)) if *last == index => *sum += count,
@@ -205,7 +205,8 @@ impl<T: Copy + AddAssign> Both<T> {
     }
 }
 
-/// The empty histogram that one in the form of the log has started from.
+/// Returns an empty histogram with the same schema and bounds as the encoded histogram `form`, for
+/// use as a zero sample.
 pub(crate) fn zero_form(form: &[u8]) -> Box<[u8]> {
     let mut out = Vec::new();
     for field in Fields::new(form).map_while(Result::ok) {
@@ -214,7 +215,7 @@ pub(crate) fn zero_form(form: &[u8]) -> Box<[u8]> {
             (count @ (2 | 7), _) => put_double(&mut out, count as u8, 0.0),
             (4, Value::Varint(schema)) => put_number(&mut out, 4, schema),
             (5, Value::Fixed64(threshold)) => put_double(&mut out, 5, f64::from_bits(threshold)),
-            // The hint that counts were reset.
+            // Set the reset hint to `YES`.
             (14, _) => put_number(&mut out, 14, 1),
             (16, bounds) => put_custom_values(&mut out, bounds.bytes().unwrap_or_default()),
             _ => {}
@@ -228,7 +229,7 @@ pub(crate) fn put_reset_hint(out: &mut Vec<u8>, is_gauge: bool) {
     put_number(out, 14, if is_gauge { 3 } else { 0 });
 }
 
-/// Writes field 16, whose tag takes two bytes.
+/// Writes the custom bucket bounds as field 16, whose tag takes two bytes.
 pub(crate) fn put_custom_values(out: &mut Vec<u8>, packed: &[u8]) {
     if !packed.is_empty() {
         out.push(0x82);
@@ -236,7 +237,7 @@ pub(crate) fn put_custom_values(out: &mut Vec<u8>, packed: &[u8]) {
     }
 }
 
-/// Writes spans as `field`, and their counts.
+/// Writes one side of a float histogram: its spans as `field`, then its counts.
 pub(crate) fn put_float_buckets(
     out: &mut Vec<u8>,
     field: u8,
@@ -248,7 +249,7 @@ pub(crate) fn put_float_buckets(
     Ok(())
 }
 
-/// Writes spans as `field`, and the differences of their counts.
+/// Writes one side of an integer histogram: its spans as `field`, then its count deltas.
 pub(crate) fn put_whole_buckets(
     out: &mut Vec<u8>,
     field: u8,

@@ -1,4 +1,4 @@
-//! Takes a classic histogram and gives a native one with custom buckets, in the form of the log.
+//! Converts a classic histogram to a native one with custom buckets (NHCB), encoded for the log.
 //!
 //! Source of the rules: Prometheus util/convertnhcb.
 
@@ -10,20 +10,23 @@ use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_exposition::protobuf::zigzag;
 use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
 
-/// Among integer counts so many empty buckets in a row are kept: a new span would be longer.
+/// Integer histograms keep up to this many consecutive empty buckets, because a new span would take
+/// more bytes.
 const GAP_MAX: i32 = 2;
 
 /// A classic histogram as exposed.
 #[derive(Debug, Default)]
 pub(crate) struct Classic {
-    /// Upper bound and cumulative count, in any order; of equal bounds the first counts.
+    /// Pairs of upper bound and cumulative count, in any order. For a repeated bound the first
+    /// wins.
     pub(crate) buckets: Vec<(f64, f64)>,
     pub(crate) count: Option<f64>,
     pub(crate) sum: f64,
 }
 
 impl Classic {
-    /// `Histogram` of remote write without its timestamp. `buckets_max`: 0 = any number.
+    /// Encodes this as a remote write `Histogram` without a timestamp. A `buckets_max` of 0 means
+    /// no limit.
     pub(crate) fn log_form(
         mut self,
         is_gauge: bool,
@@ -53,7 +56,7 @@ impl Classic {
         put_number(&mut out, 4, zigzag(CUSTOM_BUCKETS_SCHEMA.into()));
         if is_whole {
             put_number(&mut out, 6, 0);
-            // Above 2^53 only the difference of integers is exact.
+            // Subtract as integers, because a float difference is inexact above 2^53.
             let up_to = |index| usize::try_from(index).map_or(0, |at| self.buckets[at].1 as u64);
             let whole = buckets
                 .iter()
@@ -74,7 +77,7 @@ impl Classic {
         Ok(out.into())
     }
 
-    /// Sorts and checks the buckets, adds +Inf if it is missing, and gives the count.
+    /// Sorts and validates the buckets, adds +Inf if it is missing, and returns the total count.
     fn complete(&mut self) -> Result<f64, String> {
         let buckets = &mut self.buckets;
         if buckets.iter().any(|(bound, _)| bound.is_nan()) {
@@ -103,7 +106,8 @@ impl Classic {
         Ok(count)
     }
 
-    /// Index and own count of the buckets that are not empty, or in a gap of up to `gap_max`.
+    /// The index and non-cumulative count of each non-empty bucket. Gaps of up to `gap_max` empty
+    /// buckets are included.
     fn compacted(&self, gap_max: i32) -> Vec<(i32, f64)> {
         let mut kept: Vec<(i32, f64)> = Vec::with_capacity(self.buckets.len());
         let mut below = 0.0;

@@ -1,4 +1,4 @@
-//! Native histograms against a plain model: a map from bucket to count.
+//! Tests native histogram encoding against a simple model, a map from bucket index to count.
 
 use super::message::{Histogram, Side};
 use super::native::{Limits, log_form};
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use ringscrape_exposition::protobuf::{Fields, Value, get_varint, unzigzag};
 use std::collections::BTreeMap;
 
-/// What a logged histogram says, buckets by index.
+/// A decoded log histogram, with its buckets keyed by index.
 #[derive(Debug, PartialEq, Default)]
 pub(crate) struct Logged {
     pub(crate) whole: Option<(u64, u64)>,
@@ -20,7 +20,7 @@ pub(crate) struct Logged {
     pub(crate) hint: u64,
 }
 
-/// Reads the form of the log.
+/// Decodes a histogram from its encoding in the log.
 pub(crate) fn logged(bytes: &[u8]) -> Logged {
     let mut logged = Logged::default();
     let mut spans = [Vec::new(), Vec::new()];
@@ -89,7 +89,7 @@ const FREE: Limits = Limits {
     buckets_max: 0,
 };
 
-/// Spans that have these offsets and lengths, and the buckets' indices.
+/// The bucket indices covered by `spans`, which are pairs of offset and length.
 fn indices(spans: &[(i32, u32)]) -> Vec<i64> {
     let mut at = 0;
     let mut indices = Vec::new();
@@ -161,7 +161,7 @@ proptest! {
         prop_assume!(is_float || exposed.negative.counts.is_empty());
         prop_assume!(is_float || exposed.positive.counts.is_empty());
 
-        // The model: buckets of the coarser schema hold those that end in them.
+        // The model merges each bucket into the coarser bucket that contains its upper bound.
         let at = |schema_now: i32| {
             let width = 1_i64 << (schema - schema_now);
             let merged = |spans: &[(i32, u32)], counts: &[u64]| {

@@ -1,4 +1,4 @@
-//! Scrapes text with conversion to custom buckets and with start timestamps.
+//! Tests text scrapes with conversion to custom-bucket histograms and with start timestamps.
 
 use super::differential::{place, run};
 use super::generate::{Ending, lines, render};
@@ -106,7 +106,7 @@ fn buckets_are_sorted_and_completed_or_found_wrong() {
     ] {
         assert_eq!(form(&[wrong], Some(3.0)), None, "{wrong:?}");
     }
-    // Long runs of empty buckets do not count for the limit.
+    // Long runs of empty buckets do not count towards the limit.
     let sparse: Vec<_> = (0..20).map(|bound| (f64::from(bound), 1.0)).collect();
     assert!(form(&sparse, Some(2.0)).is_some());
 }
@@ -150,7 +150,7 @@ proptest! {
         let mut plain = Harness { dialect, ..Harness::new(ScrapeRules::default()) };
         let mut converting = Harness { dialect, ..converting(true) };
         let body = render(&lines, dialect, plain.now_ms, Ending::Whole, broken);
-        // No line is named after the histogram then.
+        // Rename the buckets, so that no line belongs to a histogram and nothing is converted.
         let body = String::from_utf8_lossy(&body).replace("_bucket", "_b").into_bytes();
         let (wanted, _, error) = in_windows(&mut plain, &body, &[]);
         let (found, _, same) = in_windows(&mut converting, &body, &windows);

@@ -16,7 +16,7 @@ struct Trio {
     matched: TargetState,
     parsed: TargetState,
     model: Model,
-    /// Only the samples of each series are in the order of the body.
+    /// Whether series are regrouped, so that body order only holds within each series.
     is_regrouped: bool,
 }
 
@@ -132,7 +132,7 @@ impl Trio {
     }
 }
 
-/// The error without its quote of the line, whose length depends on the windows.
+/// The outcome's error without its quoted text, whose length depends on the window sizes.
 pub(super) fn place(outcome: &Outcome) -> Option<ScrapeError> {
     let mut error = outcome.error.clone();
     if let Some(ScrapeError::Parse { near, .. }) = &mut error {
@@ -249,7 +249,7 @@ fn case(
         report.body_bytes = body.len() as u64;
         let text = String::from_utf8_lossy(&body).replace('\0', "\\0");
         story.push_str(&format!("--- {number} at {now_ms}\n{text}"));
-        // A new target may guess that this similar body's layout is its own.
+        // First scrape a similar body from another target, whose layout new targets may then guess.
         let mut other = lines.clone();
         other.truncate(lines.len() - lines.len() / 4);
         other.extend_from_slice(&lines[lines.len() / 2..]);
@@ -273,7 +273,7 @@ fn case(
     Ok(())
 }
 
-/// Cases by default; `PROPTEST_CASES` overrides it.
+/// The default number of cases. `PROPTEST_CASES` overrides it.
 const CASES: u32 = if cfg!(debug_assertions) { 512 } else { 4096 };
 
 proptest! {

@@ -1,14 +1,14 @@
-//! Takes metric families and gives the bytes of a delimited protobuf body.
+//! Test helpers that encode metric families as a delimited protobuf body.
 
 use ringscrape_exposition::protobuf::{put_bytes, put_varint, zigzag};
 
-/// A message in the making: each call adds a field.
+/// A protobuf message builder. Each call appends a field.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Message(pub(super) Vec<u8>);
 
 impl Message {
     pub(super) fn bytes(mut self, field: u8, bytes: impl AsRef<[u8]>) -> Self {
-        // Field 16 is the only one with a longer tag.
+        // Field 16 is the only one with a two-byte tag.
         match field {
             16 => {
                 self.0.extend_from_slice(&[0x82, 1]);
@@ -40,7 +40,7 @@ impl Message {
         self
     }
 
-    /// Labels of a metric or an exemplar.
+    /// Appends the labels of a metric or an exemplar.
     pub(super) fn labels(self, labels: &[(&str, &str)]) -> Self {
         labels.iter().fold(self, |message, (name, value)| {
             message.inner(1, new().bytes(1, name).bytes(2, value))
@@ -59,7 +59,7 @@ pub(super) const UNTYPED: u64 = 3;
 pub(super) const HISTOGRAM: u64 = 4;
 pub(super) const GAUGE_HISTOGRAM: u64 = 5;
 
-/// A family, with its length in front.
+/// Encodes a family with its length prefix.
 pub(super) fn family(name: &str, kind: u64, metrics: &[Message]) -> Vec<u8> {
     let family = new().bytes(1, name).number(3, kind);
     let add = |family: Message, metric: &Message| family.inner(4, metric.clone());
@@ -73,7 +73,8 @@ pub(super) fn delimited(message: Message) -> Vec<u8> {
     bytes
 }
 
-/// A metric whose value is field 1 of a message in `field`: gauge 2, counter 3, untyped 5.
+/// A metric with a single value. `field` selects the type: 2 for gauge, 3 for counter, 5 for
+/// untyped.
 pub(super) fn metric(labels: &[(&str, &str)], field: u8, value: f64) -> Message {
     new().labels(labels).inner(field, new().double(1, value))
 }
@@ -87,7 +88,7 @@ pub(super) fn exemplar(label: &str, value: f64, seconds: Option<u64>) -> Message
     }
 }
 
-/// A native histogram with buckets 1 and 2 for positive values, counts 2 and 3.
+/// A native histogram whose positive buckets 1 and 2 have the counts 2 and 3.
 pub(super) fn native() -> Message {
     new()
         .number(1, 6)

@@ -9,23 +9,23 @@ use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::Action;
 use ringscrape_model::settings::ScrapeRules;
 
-/// One line of a body, as ingredients.
+/// The parts from which one line of a body is rendered.
 #[derive(Debug, Clone)]
 pub(super) struct Line {
     pub(super) family: u8,
-    /// Which comments come before; 0: none.
+    /// Selects the comments that precede the line; 0 for none.
     pub(super) comments: u8,
     pub(super) name: &'static str,
     pub(super) labels: Vec<(&'static str, String)>,
     pub(super) value: u8,
-    /// Milliseconds relative to the scrape.
+    /// The explicit timestamp, in milliseconds relative to the scrape.
     pub(super) time: Option<i64>,
     pub(super) exemplar: u8,
-    /// Spaces, CR and the like.
+    /// Selects a formatting variant, such as extra whitespace or a quoted name.
     pub(super) style: u8,
 }
 
-/// A change of a body.
+/// An edit of a body between two scrapes.
 #[derive(Debug, Clone)]
 pub(super) enum Edit {
     Add(Index, Line),
@@ -45,7 +45,7 @@ pub(super) enum Edit {
     AllTimes(Option<i64>),
 }
 
-/// What stands at the end of a body.
+/// How a body ends.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Ending {
     Whole,
@@ -56,11 +56,11 @@ pub(super) enum Ending {
     Nul,
 }
 
-/// One scrape of both targets.
+/// One step of a test, applied to all its targets: a scrape or a change of rules.
 #[derive(Debug, Clone)]
 pub(super) enum Step {
     Body(Vec<Edit>, Ending),
-    /// A bad line in the middle.
+    /// A body with a malformed line at this position.
     Broken(Vec<Edit>, Index),
     Same,
     Empty,
@@ -81,7 +81,8 @@ const LABELS: [&str; 8] = [
     "exported_instance",
 ];
 const VALUES: [&str; 6] = ["1", "j", "", "i1", "0.50", "vé"];
-/// Relative to a scrape: the last two are too far ahead and just not.
+/// Timestamp offsets from the scrape. The last two are just over and just under the limit for
+/// future samples.
 const TIMES: [i64; 8] = [-40_000, -16_000, -15_000, -7_000, -1, 0, 600_001, 599_000];
 
 fn time() -> impl Strategy<Value = Option<i64>> {
@@ -239,7 +240,7 @@ pub(super) fn scrape_rules() -> impl Strategy<Value = ScrapeRules> {
         )
 }
 
-/// Changes a body.
+/// Applies `edit` to the lines of a body.
 pub(super) fn apply(lines: &mut Vec<Line>, edit: &Edit) {
     if let Edit::Add(at, line) = edit {
         lines.insert(at.index(lines.len() + 1), line.clone());
@@ -299,7 +300,7 @@ pub(super) fn apply(lines: &mut Vec<Line>, edit: &Edit) {
     }
 }
 
-/// Writes a body. `broken_at`: a bad line is put before this one.
+/// Renders a body. If `broken_at` is set, a malformed line is inserted before that line.
 pub(super) fn render(
     lines: &[Line],
     dialect: Dialect,

@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use ringscrape_wal::handover::{decode, encode};
 
-/// The same target on another node, with what this one hands over.
+/// Hands the target over to a new harness, as if it had moved to another node.
 fn moved(from: &mut Harness) -> Harness {
     let mut to = Harness::new(ScrapeRules::clone(&from.state.rules));
     to.now_ms = from.now_ms;
@@ -58,7 +58,7 @@ fn a_target_that_was_not_scraped_goes_on_to_the_next_node() {
 /// One event in a target's life.
 #[derive(Debug, Clone)]
 enum Step {
-    /// These series, and whether the body breaks off behind them.
+    /// A body with these series, and whether a syntax error follows them.
     Body(Vec<(u8, bool)>, bool),
     Fail,
     Move,
@@ -81,8 +81,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// One target that stays and one that moves at random times: the same samples, markers and
-    /// automatic series, whatever vanishes, comes, fails or breaks off between.
+    /// A target that moves at random times yields the same samples, staleness markers and automatic
+    /// series as one that stays, even as series come and go and scrapes fail.
     #[test]
     fn a_move_is_not_seen(
         steps in prop::collection::vec(step(), 1..20),
@@ -107,7 +107,8 @@ proptest! {
                 }
                 Step::Fail => (stays.fail(), moves.fail()),
                 Step::Body(lines, broken) => {
-                    // Newer than all before: the last explicit times do not move.
+                    // Use a timestamp newer than all earlier ones, because a handover omits the
+                    // last explicit timestamps.
                     let now_ms = stays.now_ms + STEP_MS - 1;
                     let line = |(series, stamped): &(u8, bool)| match stamped {
                         true => format!("s{series} 1 {now_ms}\n"),

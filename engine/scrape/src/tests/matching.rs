@@ -43,7 +43,7 @@ fn only_changed_lines_are_parsed() {
     let mut h = Harness::new(ScrapeRules::default());
     let mut lines = lines(1000);
     counts(&mut h, &lines);
-    // Changed.
+    // Changed lines.
     for n in [3, 77, 500, 999] {
         lines[n] = format!("changed{{n=\"{n}\"}} 1\n");
     }
@@ -51,28 +51,28 @@ fn only_changed_lines_are_parsed() {
     assert_eq!(h.stats().stale_markers, 4);
     assert_eq!(h.stats().series_added, 4);
     assert_eq!(counts(&mut h, &lines), (1000, 0));
-    // Added.
+    // Added lines.
     lines.insert(10, "added 1\n".into());
     lines.insert(600, "added_too 1\n".into());
     assert_eq!(counts(&mut h, &lines), (1000, 2));
-    // Removed, also many at once; none has comments.
+    // Removed lines, including many in a row. None of them has comments.
     lines.remove(620);
     lines.drain(303..330);
     assert_eq!(counts(&mut h, &lines), (974, 0));
     assert_eq!(h.stats().stale_markers, 28);
-    // Moved.
+    // A moved line.
     let moved = lines.remove(5);
     lines.insert(700, moved);
     assert_eq!(counts(&mut h, &lines), (973, 1));
     assert_eq!((h.stats().stale_markers, h.stats().series_added), (0, 0));
-    // Two families swapped: one line to find each of the three parts.
+    // With two families swapped, one line is parsed to locate each of the three parts.
     let family = lines.split_off(900);
     lines.splice(400..400, family);
     let (matched, parsed) = counts(&mut h, &lines);
     assert!(parsed <= 3, "{parsed}");
     assert_eq!(matched + parsed, 974);
     assert_eq!(counts(&mut h, &lines), (974, 0));
-    // More removed in a row than is looked ahead.
+    // Remove more consecutive lines than the look-ahead covers.
     lines.drain(100..200);
     assert_eq!(counts(&mut h, &lines), (873, 1));
     // A doubled line is new, and a duplicate.
@@ -81,10 +81,10 @@ fn only_changed_lines_are_parsed() {
     assert_eq!(counts(&mut h, &lines), (874, 1));
     assert_eq!(h.stats().duplicates, 1);
     assert_eq!(counts(&mut h, &lines), (875, 0));
-    // A failure between changes nothing.
+    // A failed scrape in between does not affect matching.
     h.fail();
     assert_eq!(counts(&mut h, &lines), (875, 0));
-    // Nor does a body that was cut.
+    // Neither does a truncated body.
     let cut = lines[..400].concat() + "broken{";
     h.scrape(&cut);
     assert_eq!(counts(&mut h, &lines), (875, 0));
@@ -155,7 +155,7 @@ fn replicas_share_everything() {
 
 #[test]
 fn a_hostile_body_costs_no_more_than_its_lines() {
-    // Equal lines, all colliding; then shifted, so that every one is looked up.
+    // Start with identical lines, which all collide. Then shift them to force lookups.
     let mut h = Harness::new(ScrapeRules::default());
     let mut body = "m 1\n".repeat(50_000);
     h.scrape(&body);
@@ -168,7 +168,7 @@ fn a_hostile_body_costs_no_more_than_its_lines() {
     assert_eq!(h.stats().parsed, 1);
 }
 
-/// Bodies of a target of its own, in forms that exporters write.
+/// A body that is unique to `target`, in the formats that real exporters write.
 fn own_body(target: usize) -> String {
     let mut body = String::new();
     for n in 0..100 {
@@ -215,7 +215,7 @@ fn text_that_only_one_target_uses_is_replaced_by_hashes() {
     assert_eq!(after.hashed_blocks, before.text_blocks * 2 / 3);
     assert!(after.text_bytes < before.text_bytes * 2 / 5);
     assert!(after.hashed_bytes < before.text_bytes / 3, "{after:?}");
-    // Churn finds its way by hashes: one line is new, one is gone, one has moved.
+    // Matching by hashes copes with churn: one line is new, one is gone and one has moved.
     let mut lines: Vec<_> = bodies[0].lines().map(str::to_owned).collect();
     lines[42] = "fresh 1".into();
     let moved = lines.remove(300);
@@ -226,7 +226,7 @@ fn text_that_only_one_target_uses_is_replaced_by_hashes() {
     assert_eq!((stats.series_added, stats.stale_markers), (1, 1));
     let stats = scrape(&mut tables, 0, &body, 42_000);
     assert_eq!((stats.matched, stats.parsed), (600, 0));
-    // A TYPE that changes renames nothing, also where only the hashes of lines are known.
+    // A changed TYPE renames no series, even if only the hashes of the lines are kept.
     let body = body.replace("# TYPE h60 histogram", "# TYPE h60 gauge");
     let stats = scrape(&mut tables, 0, &body, 43_000);
     assert_eq!(

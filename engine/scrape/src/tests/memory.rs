@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 const FAMILIES: u64 = 20;
 
-/// Family after family, each with one series for each pod.
+/// A body of `FAMILIES` families, each with one series per pod.
 fn pods(pods: impl Iterator<Item = u64> + Clone) -> String {
     let mut body = String::new();
     for family in 0..FAMILIES {

@@ -1,4 +1,5 @@
-//! Tests of scrapes: named after Prometheus' own where there is one, and against the model.
+//! The shared harness of the scrape tests, which port Prometheus' own tests or compare with the
+//! model.
 
 mod converted;
 mod differential;
@@ -64,7 +65,7 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     Labels::from_pairs(pairs.iter().copied())
 }
 
-/// Has even a few new series regrouped, whether that saves anything or not.
+/// Forces regrouping of even a few new series, whether or not it saves anything.
 fn regroup_everything(tables: &mut Tables) {
     let regrouping = &mut tables.regrouping;
     (regrouping.series_min, regrouping.near) = (2, 1);
@@ -132,7 +133,7 @@ impl Harness {
         record
     }
 
-    /// Takes the last outcome as a record of the log.
+    /// Converts the last outcome to a log record.
     fn take_scrape(&mut self) -> Scrape {
         let outcome = self.last.take().expect("a scrape");
         Scrape {

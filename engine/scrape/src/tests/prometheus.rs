@@ -1,4 +1,4 @@
-//! Cases of Prometheus' own scrape/scrape_test.go, under their names.
+//! Test cases ported from Prometheus' scrape/scrape_test.go, under the same names.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn test_scrape_loop_run_creates_stale_markers_on_failed_scrape() {
     assert_eq!(automatic(&failed), [0.0; 4]);
     assert_eq!(failed.samples.len(), 5);
     assert!(stale(&h.fail()).is_empty(), "only once");
-    // The text stayed known over the failures.
+    // The series stayed cached across the failures, so it does not count as added.
     assert_eq!(automatic(&h.scrape("metric_a 43\n")), [1.0, 1.0, 1.0, 0.0]);
 }
 
@@ -34,7 +34,7 @@ fn what_stood_before_a_parse_error_counts_as_seen() {
     let failed = h.scrape("a 2\nnew 1\nb{ 1\n");
     assert_eq!(stale(&failed), ["b", "c"]);
     assert_eq!(automatic(&failed), [0.0, 2.0, 2.0, 1.0]);
-    // What was seen then, and only then, gets its marker now.
+    // Series seen in the failed scrape but missing from this one go stale now.
     assert_eq!(stale(&h.scrape("b 3\n")), ["a", "new"]);
 }
 
@@ -48,7 +48,7 @@ fn test_scrape_loop_run_creates_stale_markers_on_sample_limit() {
     assert_eq!(stale(&over), <[&str; 0]>::default());
     assert_eq!(automatic(&over), [0.0, 5.0, 5.0, 0.0]);
     assert_eq!(over.error, Some("sample limit"));
-    // What was over the limit was never written and gets no marker.
+    // The series over the limit was never written and gets no staleness marker.
     assert_eq!(stale(&h.fail()), ["a", "b", "c", "d"]);
 }
 
@@ -149,7 +149,7 @@ fn test_scrape_loop_series_added_duplicates() {
         automatic(&h.scrape("m 1\nm 2\nm 3\n")),
         [1.0, 3.0, 3.0, 0.0]
     );
-    // With distinct timestamps of their own all are taken.
+    // Repeated samples with distinct explicit timestamps are all accepted.
     let mut h = Harness::new(ScrapeRules::default());
     let at = h.now_ms + STEP_MS;
     let record = h.scrape(&format!("m 1 {}\nm 1 {}\nm 1 {at}\n", at - 2, at - 1));
@@ -166,7 +166,7 @@ fn test_scrape_loop_series_added_counts_what_was_not_there() {
         ("a 1\nb 1\n", 0.0),
         ("a 1\nc 1\n", 1.0),
         ("# HELP a now with help\na 1\nc 1\n", 0.0),
-        // `b` was forgotten.
+        // `b` was evicted from the cache, so it counts as added again.
         ("a 1\nb 1\nc 1\n", 1.0),
     ] {
         assert_eq!(automatic(&h.scrape(body))[3], added, "{body}");
@@ -264,7 +264,7 @@ fn test_scrape_loop_append_honor_labels() {
     assert_eq!(twice.get("exported_exported_n"), "1");
     // The exposed label wins.
     assert_eq!(with(true, "m{n=\"1\"} 1\n").get("n"), "1");
-    // An exposed empty one hides the target's.
+    // An exposed label with an empty value suppresses the target's label.
     let empty = "m{n=\"1\",instance=\"\"} 1\n";
     assert_eq!(with(true, empty).get("instance"), "");
     assert_eq!(with(false, empty).get("instance"), "i");

@@ -175,7 +175,7 @@ fn native_buckets_are_read_if_they_are_wanted() {
         (Some((6, 1)), 7.5, 3)
     );
     assert_eq!(found.positive, [(1, 2.0), (2, 3.0)].into());
-    // Only the exemplar that has a timestamp.
+    // Only the exemplar that has a timestamp is kept.
     assert_eq!(record.exemplars.len(), 1);
     assert_eq!(record.exemplars[0].1, [("id".to_owned(), "b".to_owned())]);
     assert_eq!(record.exemplars[0].3, 90_005);
@@ -190,7 +190,7 @@ fn native_buckets_are_read_if_they_are_wanted() {
     assert_eq!(exposed(&record), all(&wanted));
     assert_eq!(always.sides().histograms[0].index, 0);
     assert_eq!(record.exemplars.len(), 3);
-    // Nothing native: the series vanishes, with a marker as any other.
+    // Without native buckets the series `h` disappears and goes stale like any other.
     let classic_only = new().number(1, 6).inner(3, bucket(1.0, 2));
     let record = on.scrape_bytes(histogram_family(classic_only));
     assert_eq!(stale(&record), ["h"]);
@@ -231,7 +231,7 @@ fn an_exemplar_of_a_native_histogram_is_sent_once() {
     };
     assert_eq!(names(&[("a", 50), ("b", 60), ("c", 70)]), ["a", "b", "c"]);
     assert!(names(&[("a", 50), ("b", 60), ("c", 70)]).is_empty());
-    // One took the place of the newest.
+    // New exemplars have replaced the newest one.
     assert_eq!(
         names(&[("a", 50), ("b", 60), ("d", 80), ("e", 80)]),
         ["d", "e"]
@@ -379,7 +379,8 @@ fn names_and_texts_that_are_not_valid_fail_the_scrape() {
     );
 }
 
-/// A line that is shorter than the one that stood in its place waits for those behind it.
+/// A line shorter than the hashed line expected in its place is only matched once more input
+/// arrives. Its value must not get mixed up meanwhile.
 #[test]
 fn values_stay_with_their_series_where_texts_are_known_by_hash_only() {
     let body = |paths: &[(&str, f64)]| {
@@ -404,7 +405,7 @@ fn values_stay_with_their_series_where_texts_are_known_by_hash_only() {
     }
     let report = harness.report(&after);
     let mut reader = BodyReader::begin(&mut harness.tables, &harness.state, Dialect::Protobuf);
-    // Each family is handed on by itself.
+    // Feed each family in its own window.
     let first = after.len() - family("g", GAUGE, &[metric(&[], 2, 9.0)]).len();
     assert_eq!(reader.feed(&after[..first], false), Ok(first));
     assert_eq!(reader.feed(&after[first..], true), Ok(after.len() - first));

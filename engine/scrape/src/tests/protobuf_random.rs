@@ -1,4 +1,5 @@
-//! Compares random protobuf bodies with the same metrics in text, and reads damaged ones.
+//! Tests that random protobuf bodies give the same records as their text form, and that corrupt
+//! ones break no invariant.
 
 use super::families::*;
 use super::protobuf::{both, harness, with_native};
@@ -36,7 +37,7 @@ fn metrics() -> impl Strategy<Value = Vec<Both>> {
     prop::collection::vec(metric, 0..8)
 }
 
-/// One metric as a family of its own: protobuf, and its lines in OpenMetrics.
+/// Renders one metric as its own family, both in protobuf and as OpenMetrics lines.
 fn write(one: &Both, now_ms: i64) -> (Vec<u8>, String) {
     let value = f64::from(one.value);
     let labels = match one.label {

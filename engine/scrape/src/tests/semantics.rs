@@ -45,7 +45,7 @@ fn bounds_keep_the_spelling_that_they_were_first_seen_with() {
         (&[one, two], &["a{le=1.0}", "a{le=2}"], 1.0),
         (&[kind, one, two], &["a{le=1.0}", "a{le=2}"], 0.0),
         (&[one, kind, two], &["a{le=1.0}", "a{le=2}"], 0.0),
-        // A series that was gone is read anew.
+        // A series that disappears and returns is parsed again under the current TYPE.
         (&[one], &["a{le=1.0}"], 0.0),
         (&[one, kind, two], &["a{le=1.0}", "a{le=2.0}"], 1.0),
     ];
@@ -67,7 +67,7 @@ fn series_that_collide_after_relabelling_are_counted() {
     assert_eq!(exposed(&record), [("m".into(), 1.0)]);
     assert_eq!(automatic(&record), [1.0, 2.0, 2.0, 2.0]);
     assert_eq!(h.stats().duplicates, 1);
-    // The second becomes the first: no marker.
+    // The second line now provides the series, so there is no staleness marker.
     let record = h.scrape("m{n=\"2\"} 2\n");
     assert_eq!(exposed(&record), [("m".into(), 2.0)]);
     assert!(stale(&record).is_empty());

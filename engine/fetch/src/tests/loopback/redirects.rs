@@ -32,7 +32,7 @@ fn redirects_are_followed<D: Loopback>() {
     let port = target.address.port();
     assert_eq!(client.sink.wanted, [(0, "localhost".to_owned(), port)]);
     assert_eq!(client.fetcher.in_flight(), 1);
-    // Answers for another host or target are ignored, and so is a repeated one.
+    // Addresses for another host or target are ignored, and so is a repeated result.
     client.resolved(0, "other", Ok(vec![target.address]));
     for id in [9, 0, 0] {
         client.resolved(id, "localhost", Ok(vec![target.address]));
