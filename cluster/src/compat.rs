@@ -1,4 +1,4 @@
-//! Maps the names of release 0.1.0 to the present ones.
+//! Deprecated aliases that keep the names of release 0.1.0 working.
 
 use crate::member::HeavyTarget;
 use crate::node::{Node, Outbox};

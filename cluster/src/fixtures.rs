@@ -1,4 +1,4 @@
-//! Gives unit tests plain table entries, of which each test overrides the fields it is about.
+//! Default table entries for unit tests. Each test overrides the fields that it is about.
 
 use crate::member::{Active, Founder, HeavyTarget, JobId, JobVersion, Member, Stage};
 use crate::placement_key::PlacementKey;

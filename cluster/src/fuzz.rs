@@ -14,11 +14,11 @@ use core::net::SocketAddr;
 
 const INCARNATION: u64 = 1_700_000_000_000;
 
-/// Takes pieces as datagrams: as they are, as the plain text of an authentic one, or as the message
-/// of the membership protocol in one.
+/// Delivers each piece as a datagram: raw, as the plaintext of an authentic datagram, or as the
+/// SWIM payload of one.
 ///
 /// # Panics
-/// If a piece that is not authentic changes or sends anything, or an answer is too large.
+/// If an unauthenticated piece changes the node or gets a reply, or if a reply is too large.
 pub fn gossip_packet(data: &[u8]) {
     let Some(mut fuzzed) = Fuzzed::new() else {
         return;
@@ -43,11 +43,11 @@ pub fn gossip_packet(data: &[u8]) {
     }
 }
 
-/// Takes pieces as frames of a stream that this node asked for, or answers: as they are, or with
-/// the numbers of the conversation put in.
+/// Delivers each piece as a frame of an outgoing or incoming stream. Pieces that decode are given
+/// the stream's random numbers, so that they pass the replay check.
 ///
 /// # Panics
-/// If a frame that reads does not read the same again.
+/// If a decoded frame does not survive being encoded and decoded again.
 pub fn exchange_frames(data: &[u8]) {
     let Some(mut fuzzed) = Fuzzed::new() else {
         return;
@@ -83,7 +83,7 @@ pub fn exchange_frames(data: &[u8]) {
     }
 }
 
-/// A node that scrapes alone, and what is needed to speak to it.
+/// The node under test, which forms a cluster alone, with the keys and clock for messages to it.
 struct Fuzzed {
     node: Node,
     keys: Keys,
@@ -153,7 +153,7 @@ impl Fuzzed {
         datagram.seal(&self.keys, &[2; 24]).unwrap_or_default()
     }
 
-    /// Lets time pass, and sees that nothing is too large.
+    /// Advances the clock, and checks the sizes of outgoing datagrams and of the current view.
     fn pass(&mut self, ms: u64, out: &mut Outbox) {
         self.now.monotonic_ms += ms;
         self.now.unix_ms += ms as i64;

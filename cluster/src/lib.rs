@@ -1,7 +1,7 @@
-//! Takes gossip messages and the time, and gives the cluster's membership and the owner of each
-//! target at each moment.
+//! The cluster protocol: derives the membership, and each target's owner at any time, from gossip
+//! messages.
 //!
-//! Nothing here knows a socket, a file or a clock: times are given as milliseconds since the Unix
+//! The crate uses no socket, file or clock; callers pass times as milliseconds since the Unix
 //! epoch. Equal tables give equal owners on every node and after every restart.
 //!
 //! `README.md` explains the protocol and lists the modules in reading order.

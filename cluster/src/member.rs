@@ -1,7 +1,7 @@
 //! Defines the entry that each node publishes about itself in the membership table.
 //!
-//! Only the node itself writes its entry. Of two entries of one name the one with the higher
-//! incarnation counts, then the one with the higher version.
+//! Only the node itself writes its entry. Between two entries with the same name, the higher
+//! incarnation wins, then the higher version.
 
 use crate::key::TargetKey;
 pub use crate::placement_key::ZoneId;
@@ -11,33 +11,33 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A node, as the table knows it.
+/// A node's entry in the membership table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Unique in the cluster; its tokens on the ring come from it.
+    /// The node's name, unique in the cluster. Its ring tokens are derived from it.
     pub name: Arc<str>,
-    /// Rises with each start and whenever the others believed it dead.
+    /// Increases at each start, and whenever the other members have declared the node dead.
     pub incarnation: u64,
     /// Rises with each change of this entry, within an incarnation.
     pub version: u64,
-    /// The cluster that it belongs to.
+    /// Identifies the cluster that the node belongs to.
     pub founder: Founder,
-    /// Where it takes gossip and streams.
+    /// The address on which the node accepts gossip datagrams and streams.
     pub gossip_address: SocketAddr,
-    /// Where its API is, as `host:port`.
+    /// The address of the node's HTTP API, as `host:port`.
     pub http_address: Arc<str>,
-    /// Its zone; empty = none.
+    /// The node's zone; empty if it has none.
     pub zone: Arc<str>,
-    /// Release of the program, for people.
+    /// The version of ringscrape that the node runs; for display only.
     pub software: Arc<str>,
-    /// The stage in force.
+    /// The node's current placement properties.
     pub now: Stage,
     /// The next stage, proposed or agreed.
     pub next: Option<Planned>,
 }
 
-/// Which cluster a node belongs to: set by the node that found nobody to join, taken over by those
-/// who join it. Of two clusters that meet the older one stays, the nodes of the other join it.
+/// The identity of a cluster: created by the node that found no cluster to join, and copied by the
+/// nodes that join it. When two clusters of similar size meet, the younger joins the older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Founder {
     /// The founding time, in ms since the Unix epoch.
@@ -46,36 +46,36 @@ pub struct Founder {
     pub id: u64,
 }
 
-/// The properties of a node that decide placement, from one time on.
+/// The properties of a node that decide target placement, valid from a given time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stage {
-    /// The first slot time that it holds for, in ms since the Unix epoch.
+    /// The first slot time to which the stage applies, in ms since the Unix epoch.
     pub from_ms: i64,
     /// Whether the node scrapes.
     pub is_active: bool,
-    /// How much it can take, relative to others.
+    /// The node's capacity, relative to the other nodes.
     pub weight: u32,
-    /// The jobs that it can scrape, sorted by job.
+    /// The jobs that the node can scrape, sorted by job.
     pub jobs: Arc<[JobVersion]>,
-    /// Its heavy targets, its budget and its estimates of the remaining load, sorted.
+    /// The node's heavy targets, its budget and its estimates of the remaining load, sorted.
     pub heavy: Arc<[HeavyTarget]>,
 }
 
-/// A member that is active.
+/// An active member, which owns and scrapes targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Active {
     /// The member's node name.
     pub name: Arc<str>,
-    /// Its zone; empty = none.
+    /// The member's zone; empty if it has none.
     pub zone: Arc<str>,
-    /// Its weight, jobs and reported costs.
+    /// The member's weight, jobs and reported costs.
     pub stage: Stage,
 }
 
 /// A planned change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
-    /// What holds from `stage.from_ms` on, if it is agreed.
+    /// The stage that applies from `stage.from_ms` on, if the change is agreed.
     pub stage: Stage,
     /// Whether all active members confirmed the proposal in time.
     pub is_agreed: bool,
@@ -105,9 +105,9 @@ impl Effect<'_> {
 pub struct JobVersion {
     /// The hash of the job's name.
     pub job: JobId,
-    /// Stable hash of its settings.
+    /// Stable hash of the job's settings.
     pub config_hash: u64,
-    /// Since when the node has these settings, in ms since the Unix epoch.
+    /// When the node adopted these settings, in ms since the Unix epoch.
     pub since_ms: i64,
 }
 
@@ -122,11 +122,11 @@ impl JobId {
     }
 }
 
-/// A target that is placed by its cost. With the job `REST` or `BUDGET` it is a load figure
-/// instead.
+/// An expensive target, which is placed by its cost. If `job` is `REST` or `BUDGET`, this describes
+/// a load estimate or a budget instead of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HeavyTarget {
-    /// Its position on the ring, which is a replica's own.
+    /// The target's position on the ring, which differs for each replica.
     pub key: u64,
     /// The target's job, or `REST` or `BUDGET`.
     pub job: JobId,
@@ -134,7 +134,7 @@ pub struct HeavyTarget {
     pub zone: ZoneId,
     /// The replica that the cost was measured for.
     pub replica: Replica,
-    /// What it costs, in samples a second.
+    /// The cost, in samples per second.
     pub samples_per_s: u32,
 }
 
@@ -145,7 +145,7 @@ impl HeavyTarget {
     pub const BUDGET: JobId = JobId(u64::MAX);
 
     /// An estimate of the total cost of a zone's targets that are not heavy, for one replica index.
-    /// These are balanced by cost only once some node reports it.
+    /// Those targets are balanced by cost only once some node reports such an estimate.
     pub fn rest(zone: ZoneId, index: u8, samples_per_s: u32) -> Self {
         Self {
             key: 0,
@@ -156,7 +156,8 @@ impl HeavyTarget {
         }
     }
 
-    /// How much the node takes at most: what no node has room for is scraped by none.
+    /// A node's budget: the most samples per second that it accepts. Targets that fit no node's
+    /// budget are not scraped.
     pub fn budget(samples_per_s: u32) -> Self {
         Self {
             key: 0,
@@ -201,7 +202,7 @@ impl Member {
         }
     }
 
-    /// What holds at a slot time.
+    /// The stage that applies at a slot time.
     pub fn stage_at(&self, slot_ms: i64) -> &Stage {
         match &self.next {
             Some(next) if next.is_agreed && next.stage.from_ms <= slot_ms => &next.stage,

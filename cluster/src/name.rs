@@ -1,10 +1,11 @@
-//! Takes a text and says whether it is a valid node name.
+//! Validates node names.
 
-/// The longest name. Three of them and a message fit into a datagram.
+/// The maximum length of a node name, chosen so that three names and a message fit in a datagram.
 pub const NAME_BYTES_MAX: usize = 128;
 
-/// Whether a text can name a node: 1 to [`NAME_BYTES_MAX`] printable ASCII characters without
-/// blanks, quotes and commas, so that it can stand in lists, labels and commands as it is.
+/// Whether `text` is a valid node name: 1 to [`NAME_BYTES_MAX`] printable ASCII characters without
+/// spaces, quotes, commas or backslashes, so that it needs no escaping in lists, labels and
+/// commands.
 pub fn is_name(text: &str) -> bool {
     let is_fit = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b',' | b'\\');
     (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_fit)

@@ -1,6 +1,6 @@
 //! Defines the time that callers pass to the state machines, which never read a clock.
 
-/// What both clocks of a node say at one moment.
+/// A reading of a node's wall clock and monotonic clock at the same moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// The wall clock, which may jump. Used for slots and in messages.

@@ -1,5 +1,4 @@
-//! Takes a target's ring position, zone and replica number, and gives the key by which its owner is
-//! chosen.
+//! The key by which a target's owner is chosen: its ring position, zone and replica number.
 //!
 //! Each replica has its own ring position, so a join or leave moves few of them.
 
@@ -7,7 +6,7 @@ use crate::key::TargetKey;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Most replicas of a target.
+/// The maximum number of replicas of a target.
 pub const REPLICAS_MAX: u8 = 8;
 
 /// The distance between replicas on the ring. The golden ratio keeps any few of them far apart.
@@ -41,7 +40,7 @@ pub struct Replica {
     pub count: u8,
 }
 
-/// What decides who scrapes a target, or one replica of it.
+/// The key that decides which node scrapes a target, or one replica of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PlacementKey {
     /// Position on the ring.
@@ -70,7 +69,7 @@ impl Default for Replica {
 }
 
 impl PlacementKey {
-    /// `place`: equal for all replicas of a target.
+    /// `place` is the target's base position on the ring, which all its replicas share.
     pub fn new(place: TargetKey, zone: ZoneId, replica: Replica) -> Self {
         Self {
             key: place_of(place, replica.index),
@@ -99,7 +98,7 @@ impl PlacementKey {
         Self::new(self.place(), self.zone, replica)
     }
 
-    /// All other replicas; none of a target that one node scrapes.
+    /// The keys of the target's other replicas; empty without replication.
     pub(crate) fn siblings(self) -> impl Iterator<Item = Self> {
         let all = 0..self.replica.count.min(REPLICAS_MAX);
         all.filter(move |index| *index != self.replica.index)
@@ -107,7 +106,7 @@ impl PlacementKey {
     }
 }
 
-/// Where on the ring a replica of a place begins.
+/// The ring position of replica `index` of the target whose base position is `place`.
 pub(crate) fn place_of(place: TargetKey, index: u8) -> TargetKey {
     TargetKey(place.0.wrapping_add(STEP.wrapping_mul(index.into())))
 }
@@ -116,7 +115,7 @@ pub(crate) fn place_of(place: TargetKey, index: u8) -> TargetKey {
 mod tests {
     use super::*;
 
-    /// If this fails, replicas move when the release changes.
+    /// If this fails, an upgrade would move replicas between nodes.
     #[test]
     fn positions_never_change() {
         let place = TargetKey(u64::MAX);

@@ -1,8 +1,8 @@
-//! Takes members with weights and gives the owner of each key, by consistent hashing.
+//! A consistent hash ring that maps each key to one of a set of weighted members.
 //!
-//! Each member puts 128 tokens per unit of weight on a circle of 64-bit positions; a key belongs
-//! to the first token at or after it. So a member that comes or goes moves only its own keys, about
-//! `1/N` of all.
+//! Each member puts 128 tokens per unit of weight on a circle of 64-bit positions; a key belongs to
+//! the first token at or after it. A member that joins or leaves thus moves only its own keys,
+//! about `1/N` of the total.
 //!
 //! Source: Karger et al., Consistent Hashing and Random Trees, 1997.
 
@@ -13,29 +13,29 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Tokens per unit of weight.
 pub const TOKENS_PER_WEIGHT: u32 = 128;
 
-/// `owners` is indexed by this many more bits than `first`. About one lookup in ten then falls back
-/// to the tokens.
+/// The `owners` lookup table is indexed by this many more bits than `first`. About one lookup in
+/// ten then has to search the tokens.
 const OWNER_BITS: u32 = 3;
 /// Limits `owners` to 512 KiB, because a node keeps many rings.
 const OWNER_BITS_MAX: u32 = 17;
-/// In the place of an owner: positions with these leading bits have several.
+/// Marks an entry of `owners` whose range of positions may have several owners.
 const MIXED: u32 = u32::MAX;
 
-/// Immutable; the same for the same members in any order, on every node.
+/// An immutable hash ring. The same members give the same ring on every node, in any order.
 #[derive(Debug, Clone)]
 pub struct Ring {
     /// Member names, sorted and unique.
     names: Vec<String>,
     /// Sorted by position, equal positions by member. `member` is an index into `names`.
     tokens: Vec<Token>,
-    /// `first[b]`: index of the first token whose position's leading bits are at least `b`; one
-    /// more entry than there are values of the leading bits. About one token per bucket.
+    /// `first[b]` is the index of the first token whose position's leading bits are at least `b`. A
+    /// bucket holds about one token; a final entry marks the end of the last bucket.
     first: Vec<u32>,
     /// How many low bits of a position are cut off to get its bucket.
     shift: u32,
-    /// By the leading bits of a position: who owns it, or `MIXED`.
+    /// A lookup table from the leading bits of a position to its owner, or `MIXED`.
     owners: Vec<u32>,
-    /// As `shift`, for `owners`.
+    /// How many low bits of a position are cut off to get its index in `owners`.
     owner_shift: u32,
 }
 
@@ -46,8 +46,8 @@ struct Token {
 }
 
 impl Ring {
-    /// `members`: name and weight; a weight of 0 owns nothing. Of a repeated name the largest
-    /// weight counts.
+    /// Builds a ring from names and weights. A member of weight 0 owns nothing. If a name is
+    /// repeated, its largest weight is used.
     pub fn new<N: Into<String>>(members: impl IntoIterator<Item = (N, u32)>) -> Self {
         let mut weights = BTreeMap::<String, u32>::new();
         for (name, weight) in members {
@@ -77,7 +77,7 @@ impl Ring {
             first.push(index as u32);
         }
         first.push(tokens.len() as u32);
-        // Behind the last token comes the first.
+        // Positions after the last token wrap around to the first.
         let last = tokens.first().map_or(MIXED, |token| token.member);
         let owner_bits = (bits + OWNER_BITS).min(OWNER_BITS_MAX);
         let owner_shift = u64::BITS - owner_bits;
@@ -123,8 +123,7 @@ impl Ring {
         token.or(self.tokens.first()).map(|token| token.member)
     }
 
-    /// The members (by the index of their names) at and after `key`, once round the ring; each as
-    /// often as it has tokens.
+    /// Walks once round the ring from `key`, yielding each token's member as an index into `names`.
     pub(crate) fn around(&self, key: TargetKey) -> impl Iterator<Item = u32> {
         let start = self.index_of(key);
         let around = self.tokens[start..].iter().chain(&self.tokens[..start]);
@@ -150,7 +149,7 @@ impl Ring {
             .collect()
     }
 
-    /// Which part of all positions each member owns, by name, sorted; the parts add up to 1.
+    /// The fraction of the ring that each member owns, sorted by name. The fractions add up to 1.
     pub fn shares(&self) -> Vec<(&str, f64)> {
         let mut shares: Vec<(&str, f64)> =
             self.names.iter().map(|name| (name.as_str(), 0.0)).collect();
@@ -166,7 +165,7 @@ impl Ring {
         shares
     }
 
-    /// Index of the first token at or after `key`; `tokens.len()` if it is the first one again.
+    /// Index of the first token at or after `key`; `tokens.len()` if the search wraps around.
     fn index_of(&self, key: TargetKey) -> usize {
         let bucket = (key.0 >> self.shift) as usize;
         let from = self.first[bucket] as usize;
@@ -196,7 +195,7 @@ mod tests {
         (0..count).map(|n| (format!("node-{n}"), 1)).collect()
     }
 
-    /// If this fails, targets move when the release changes.
+    /// If this fails, an upgrade would move targets between nodes.
     #[test]
     fn owners_never_change() {
         let ring = Ring::new([("a", 1), ("b", 2), ("c", 1)]);
@@ -287,8 +286,8 @@ mod tests {
             }
         }
 
-        /// A member that joins takes keys from others and moves none between them; its share is
-        /// about 1/N. Leaving is the same read backwards.
+        /// A joining member takes about 1/N of the keys, and no key moves between other members. By
+        /// symmetry, this also covers leaving.
         #[test]
         fn a_change_moves_only_what_it_must(count in 1u32..20, name in "[a-z]{1,8}") {
             let before = Ring::new(named(count));

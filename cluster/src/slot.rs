@@ -1,4 +1,4 @@
-//! Takes a target's key and interval, and gives the times at which it is scraped.
+//! Computes a target's scrape times ("slots") from its key and interval.
 //!
 //! Slot k of a target is at `phase + k * interval` milliseconds since the Unix epoch. The phase
 //! lies on a grid that depends on the interval alone, so that targets come due in groups and a
@@ -7,19 +7,19 @@
 use crate::key::TargetKey;
 use crate::placement_key::Replica;
 
-/// Shortest distance between two places of the grid, in ms.
+/// The minimum distance between two points of the scrape time grid, in ms.
 pub const GRID_MS_MIN: u64 = 10;
-/// The distance between two places of the grid stays below this, in ms.
+/// The exclusive upper bound of the distance between two grid points, in ms.
 pub const GRID_MS_MAX: u64 = 250;
-/// The base number of grid places in an interval. Fewer places save wake-ups and compress better;
-/// more places make smaller bursts of requests.
+/// The base number of grid points in an interval. Fewer points save wake-ups and compress better;
+/// more points give smaller bursts of requests.
 const GRID_PLACES: u64 = 64;
 
-/// The number of grid places in an interval: 64, doubled while they are 250 ms or more apart, and
+/// The number of grid points in an interval: 64, doubled while they are 250 ms or more apart, and
 /// reduced if they would be less than 10 ms apart.
 ///
-/// But for the shortest intervals their number is even, so that one bit of a key says for every
-/// interval which half of the places the target is in.
+/// Except for the shortest intervals the number is even, so that the same bit of a key splits the
+/// grid points into two halves for every interval.
 pub const fn grid_places(interval_ms: u64) -> u64 {
     if interval_ms < GRID_PLACES * GRID_MS_MIN {
         let places = interval_ms / GRID_MS_MIN;
@@ -40,14 +40,14 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// `interval_ms`: at least 1 (0 is taken as 1). The phase is `(key mod places) * interval /
-    /// places`, rounded down.
+    /// The slots of a target without replication. An `interval_ms` of 0 is treated as 1. The phase
+    /// is `(key mod places) * interval / places`, rounded down.
     pub fn new(key: TargetKey, interval_ms: u64) -> Self {
         Self::of_replica(key, interval_ms, Replica::ONLY)
     }
 
     /// The slots of one replica; `key` is common to all replicas. Replica `i` of `n` is shifted by
-    /// `i * places / n` grid places, which spreads them evenly over the interval.
+    /// `i * places / n` grid points, which spreads the replicas evenly over the interval.
     pub fn of_replica(key: TargetKey, interval_ms: u64, replica: Replica) -> Self {
         let interval_ms = interval_ms.clamp(1, i64::MAX as u64);
         let places = u128::from(grid_places(interval_ms));
@@ -64,7 +64,7 @@ impl Slots {
         self.interval_ms as u64
     }
 
-    /// Time of slot 0, in ms: a place of the grid, below the interval.
+    /// Time of slot 0, in ms. It lies on the grid and is less than the interval.
     pub fn phase_ms(&self) -> i64 {
         self.phase_ms
     }
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn slots_never_change() {
         let slots = Slots::new(TargetKey(1_234_567_890_123_456_789), 15_000);
-        // 64 places, 234.375 ms apart; 1234567890123456789 mod 64 = 21.
+        // 64 grid points, 234.375 ms apart; 1234567890123456789 mod 64 = 21.
         assert_eq!(slots.phase_ms(), 4_921);
         assert_eq!(slots.time_ms(118_000_000), 1_770_000_004_921);
         assert_eq!(slots.next_ms(1_770_000_000_000), 1_770_000_004_921);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn phases_spread_over_the_interval() {
-        // 10 s: a grid of 156 ms, 64 places, 312 targets on each.
+        // A 10 s interval has 64 grid points, 156 ms apart; expect about 312 targets on each.
         let mut hits = vec![0u32; 64];
         for n in 0..20_000u64 {
             let key = TargetKey::new("job", &format!("http://10.0.0.1:{n}/metrics"), []);
@@ -171,7 +171,7 @@ mod tests {
             prop_assert_eq!(slots.next_ms(slots.time_ms(from)), slots.time_ms(from));
         }
 
-        /// On the grid, and as far apart as it allows: less than one place, and a rounding, off.
+        /// Each replica is on the grid, and within one grid step of its ideal, evenly spaced phase.
         #[test]
         fn replicas_are_spread_over_the_interval(
             key in any::<u64>(),

@@ -1,4 +1,4 @@
-//! Takes views with their start times, and gives the window in which this node owns a target.
+//! The timeline of views, which gives the window of time in which this node owns a target.
 
 use crate::key::TargetKey;
 use crate::member::JobId;
@@ -6,28 +6,28 @@ use crate::placement_key::PlacementKey;
 use crate::view::{JobRing, View};
 use std::sync::Arc;
 
-/// Who owns what, now and as far ahead as it is agreed. Immutable.
+/// The owners of all targets, now and as far ahead as changes are agreed. Immutable.
 #[derive(Debug, Clone)]
 pub struct Timeline {
     /// The name of this node.
     me: Arc<str>,
-    /// Sorted by the slot time that they hold from; the first holds for all before, too.
+    /// The views, sorted by start time. The first also covers all earlier times.
     views: Vec<(i64, Arc<View>)>,
 }
 
 /// The slots of a target that a node owns: those at or after `from_ms` and before `until_ms`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
-    /// `i64::MIN`: as far back as is known.
+    /// The start of the window; `i64::MIN` if it began before the timeline does.
     pub from_ms: i64,
-    /// `None`: as far ahead as is known.
+    /// The end of the window; `None` if no end is agreed.
     pub until_ms: Option<i64>,
     /// The next owner, if the window ends and there is one.
     pub after: Option<Arc<str>>,
 }
 
 impl Timeline {
-    /// `views`: at least one, sorted, times unique.
+    /// `views` must not be empty, and must be sorted by strictly increasing start time.
     pub fn new(me: Arc<str>, views: Vec<(i64, Arc<View>)>) -> Self {
         debug_assert!(!views.is_empty(), "BUG: a timeline without a view");
         debug_assert!(
@@ -42,19 +42,19 @@ impl Timeline {
         &self.me
     }
 
-    /// The views, each with the slot time that it holds from.
+    /// The views, each with the slot time from which it applies.
     pub fn views(&self) -> &[(i64, Arc<View>)] {
         &self.views
     }
 
-    /// Whether it has the very same views as another one.
+    /// Whether both timelines have the same start times and the same views, compared by pointer.
     pub fn is_same(&self, other: &Self) -> bool {
         let mut pairs = self.views.iter().zip(&other.views);
         self.views.len() == other.views.len()
             && pairs.all(|(a, b)| a.0 == b.0 && Arc::ptr_eq(&a.1, &b.1))
     }
 
-    /// What holds at a slot time.
+    /// The view in force at a slot time.
     pub fn view_at(&self, slot_ms: i64) -> &Arc<View> {
         let after = self
             .views
@@ -70,9 +70,8 @@ impl Timeline {
         self.views.get(after).map(|(from_ms, _)| *from_ms)
     }
 
-    /// The first window of a target without zone and replicas, by the settings `config_hash` of
-    /// its job, that this node owns and that is not over at `now_ms`. `None`: as far as is known it
-    /// owns none.
+    /// The current or next window in which this node owns a target without zone or replicas, under
+    /// the job settings `config_hash`. `None` if the timeline has no such window.
     pub fn window(
         &self,
         job: JobId,
@@ -99,7 +98,7 @@ impl Timeline {
     }
 }
 
-/// A timeline as the targets of one job see it.
+/// The part of a timeline that concerns one job.
 #[derive(Debug)]
 pub struct JobTimeline<'a> {
     steps: Vec<JobStep<'a>>,
@@ -115,11 +114,11 @@ struct JobStep<'a> {
 }
 
 impl JobStep<'_> {
-    /// The index of who owns a target.
+    /// The index of the member that owns a target.
     fn owner(&self, config_hash: u64, placement: &PlacementKey) -> Option<u32> {
         let ring = self.ring?;
         let owner = ring.owner_of(placement)?;
-        // With other settings it is another target.
+        // This node owns the target only under the settings that the cluster agreed on.
         let is_same = ring.config_hash == config_hash;
         (is_same || Some(owner) != self.me).then_some(owner)
     }

@@ -1,4 +1,4 @@
-//! Takes the members that are active at one time, and gives the owner of each target.
+//! A view: the members that are active at one time, and the owner that they give each target.
 
 mod interim;
 
@@ -13,12 +13,13 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-/// Who owns what, as long as nothing changes. Immutable; equal for equal members on every node.
+/// The assignment of targets to members between two changes. Immutable; the same members give the
+/// same view on every node.
 #[derive(Debug, Default)]
 pub struct View {
-    /// Sorted by name.
+    /// The active members, sorted by name.
     members: Vec<Active>,
-    /// Set during the interim after a crash.
+    /// Set between a crash and the rebalancing that follows it.
     interim: Option<CrashInterim>,
     /// Computed lazily, since many views are replaced before they are used.
     jobs: OnceLock<HashMap<JobId, JobRing>>,
@@ -27,12 +28,12 @@ pub struct View {
 /// The members that scrape a job.
 #[derive(Debug, Clone)]
 pub struct JobRing {
-    /// The settings that they agree on.
+    /// The hash of the job settings that these members agree on.
     pub config_hash: u64,
-    /// Members with other settings: they own nothing of the job.
+    /// The number of members that have other settings, and so own none of the job's targets.
     pub others: u32,
     group: Arc<Group>,
-    /// The targets that are placed by their cost, by key; `NOBODY`: no member has room for it.
+    /// The owners of the heavy targets, by key; `NOBODY` if no member has room.
     heavy: Arc<HashMap<u64, u32>>,
     /// Set during the interim after a crash, when survivors keep their targets.
     pub(crate) former: Option<Arc<OwnersBeforeCrash>>,
@@ -41,15 +42,15 @@ pub struct JobRing {
 /// A target's owner and the reason for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// Who scrapes it, as an index of [`View::members`].
+    /// The member that scrapes the target, as an index into [`View::members`].
     pub owner: Option<u32>,
-    /// What decides it.
+    /// The rule that decided the owner.
     pub by: PlacedBy,
-    /// Whether it is where its zone is.
+    /// Whether the owner is in the target's preferred zone.
     pub zone: ZoneFit,
 }
 
-/// What decides where a target is.
+/// The rule that decides a target's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacedBy {
     /// The ring alone: no node has reported costs.
@@ -60,23 +61,23 @@ pub enum PlacedBy {
     Cost,
     /// The members' budgets, which leave no room for it.
     Budget,
-    /// There are no more members than the target has other replicas.
+    /// The replica has no owner, because the job has fewer members than replicas.
     Spare,
 }
 
 impl JobRing {
-    /// Who scrapes a target of the job that has no zone, as an index of [`View::members`].
-    /// `None`: nobody who has the job has a weight, or room for it.
+    /// The owner of a target that has no zone, as an index into [`View::members`]. `None` if no
+    /// member with the job has a weight, or room for the target.
     pub fn owner_index(&self, key: TargetKey) -> Option<u32> {
         self.owner_of(&PlacementKey::plain(key))
     }
 
-    /// Who scrapes a target of the job, as an index of [`View::members`].
+    /// The owner of a target, as an index into [`View::members`].
     pub fn owner_of(&self, placement: &PlacementKey) -> Option<u32> {
         self.find(placement).filter(|owner| *owner != NOBODY)
     }
 
-    /// Like `owner_of`, but gives [`NOBODY`] if no candidate has room.
+    /// Like `owner_of`, but returns [`NOBODY`] if no candidate has room.
     #[inline(always)]
     fn find(&self, placement: &PlacementKey) -> Option<u32> {
         match self.former_of(placement) {
@@ -126,7 +127,7 @@ impl JobRing {
         }
     }
 
-    /// The owner regardless of who had the target before.
+    /// The owner by normal placement, ignoring who had the target before a crash.
     #[inline(always)] // Asked for each target after each change of the cluster.
     fn find_anew(&self, placement: &PlacementKey) -> Option<u32> {
         if let Some(owner) = self.heavy.get(&placement.key.0) {
@@ -148,7 +149,7 @@ impl JobRing {
         in_turn(placement, of_cost, next)
     }
 
-    /// Where a target is, and why.
+    /// A target's owner, and the reason for it.
     pub fn place(&self, placement: &PlacementKey) -> Place {
         let former = self.former_of(placement);
         if let Some(place) = former.and_then(|former| former.place(placement)) {
@@ -187,8 +188,8 @@ impl JobRing {
     }
 }
 
-/// The owner of a replica that is not `placed`. Such replicas choose in index order; `next` picks a
-/// member outside those already taken.
+/// The owner of a replica for which `placed` has none. Such replicas are assigned in index order,
+/// with `next` picking a member that has no other replica yet.
 pub(crate) fn in_turn(
     placement: &PlacementKey,
     placed: impl Fn(&PlacementKey) -> Option<u32>,
@@ -207,7 +208,7 @@ pub(crate) fn in_turn(
 }
 
 impl View {
-    /// `members`: with `stage.is_active`, in any order, names unique.
+    /// Creates a view of active members with unique names, given in any order.
     pub fn new(mut members: Vec<Active>) -> Self {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         Self {
@@ -219,8 +220,8 @@ impl View {
 
     /// The interim view after a crash, in which survivors keep their targets.
     ///
-    /// Nodes learn of a death one after the other. A target that moved between two that live would
-    /// meanwhile be scraped by both, or by none.
+    /// Nodes learn of a crash at different times. Meanwhile, a target that moved between two
+    /// survivors would be scraped by both, or by neither.
     ///
     /// `anew` is the view of the survivors; `former` includes the dead.
     pub fn after_deaths(anew: Arc<Self>, former: Arc<Self>) -> Self {
@@ -263,18 +264,18 @@ impl View {
         &self.members
     }
 
-    /// What is agreed on a job; `None`: no active member has it.
+    /// A job's agreed settings and owners; `None` if no active member has the job.
     pub fn job(&self, job: JobId) -> Option<&JobRing> {
         self.jobs().get(&job)
     }
 
-    /// Who scrapes a target without zone and replicas. `None`: no active member has the job, or
-    /// room.
+    /// The owner of a target without zone or replicas. `None` if no active member has the job, or
+    /// room for the target.
     pub fn owner(&self, job: JobId, key: TargetKey) -> Option<&str> {
         self.owner_of(job, &PlacementKey::plain(key))
     }
 
-    /// Who scrapes a target. `None`: no active member has the job, or room.
+    /// The owner of a target. `None` if no active member has the job, or room for the target.
     pub fn owner_of(&self, job: JobId, placement: &PlacementKey) -> Option<&str> {
         let index = self.jobs().get(&job)?.owner_of(placement)?;
         Some(&self.members[index as usize].name)
@@ -289,15 +290,15 @@ impl View {
     }
 }
 
-/// What is agreed on each job: the settings that most members have, and who of these owns what.
-/// `kept`: settings that stay agreed on as long as a member has them.
+/// For each job, elects the settings that most members have, and places its targets among those
+/// members. Settings returned by `kept` stay elected as long as any member has them.
 pub(crate) fn jobs_of(
     members: &[Active],
     kept: impl Fn(JobId) -> Option<u64>,
 ) -> HashMap<JobId, JobRing> {
     // The lists are sorted by job, so merge them.
     let mut lists: Vec<&[JobVersion]> = members.iter().map(|one| &*one.stage.jobs).collect();
-    // Most jobs are scraped by all: they share one ring.
+    // Most jobs are scraped by the same members, and share one ring.
     let mut groups = HashMap::<Vec<u32>, usize>::new();
     let mut all_groups = Vec::<Group>::new();
     let mut agreed = Vec::new();

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 /// Bytes of the length in front of a frame.
 pub const LENGTH_BYTES: usize = 4;
-/// What a handover may carry.
+/// The largest payload of a handover.
 pub const HANDOVER_BYTES_MAX: usize = HANDOVER_FRAME_BYTES_MAX - OVERHEAD_BYTES - 64;
-/// What a question or an answer may carry.
+/// The largest payload of a question or its answer.
 pub const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX - OVERHEAD_BYTES - 64;
 
 /// The largest sketch that is accepted.
@@ -35,22 +35,25 @@ pub struct Frame {
     pub body: Body,
 }
 
-/// A message; the number is its position among the four frames of a stream.
+/// A message on a stream. The number on each variant is its position among the stream's four
+/// frames.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// 1: who I am, and hashes of what I know.
+    /// 1: the asker's summary, and hashes of its table.
     Compare(Summary, Sketch),
-    /// 2: who I am, all if you know nothing, and what I have where we differ.
+    /// 2: the answerer's summary, its whole table if the asker's is empty, and the versions of its
+    /// entries where the hashes differ.
     Answer(Summary, Delta, Part),
-    /// 3: what you lack, and what I want of what you have.
+    /// 3: the asker's summary, the entries that the answerer lacks, and a request for the entries
+    /// that the asker lacks.
     Counter(Summary, Delta, Wants),
-    /// 4: what you wanted.
+    /// 4: the answerer's summary and the requested entries.
     Done(Summary, Delta),
-    /// 1: I want to tell or ask something.
+    /// 1: opens a stream for a handover or a question.
     Hello(Speaker),
-    /// 2: go on.
+    /// 2: the answerer names itself and is ready for the request.
     Welcome(Speaker),
-    /// 3: targets change hands.
+    /// 3: the encoded state of targets that move to the answerer.
     Handover(Vec<u8>),
     /// 3: a question.
     Question(Vec<u8>),
@@ -72,13 +75,13 @@ pub struct Speaker {
 }
 
 impl Frame {
-    /// Encodes the frame, without sealing it.
+    /// Encodes the frame, without encrypting it.
     pub(crate) fn write(&self) -> Vec<u8> {
         // Writing to memory does not fail, and all these types can be written.
         postcard::to_stdvec(self).unwrap_or_default()
     }
 
-    /// Decodes an opened frame.
+    /// Decodes and validates a decrypted frame.
     ///
     /// # Errors
     /// The frame is malformed, or a value is out of bounds.

@@ -1,23 +1,23 @@
-//! Takes the frames of a stream, applies them to the node's state, and gives the frames to send
-//! back.
+//! The stream protocol between two nodes: applies each received frame to the node's state and
+//! returns the reply.
 //!
-//! Each stream has four frames. Two nodes make their tables equal:
+//! Each stream has four frames. Two nodes either synchronise their tables:
 //!
 //! ```text
 //! asker     Compare(hashes) ->             <- Answer(what I have where we differ)   answerer
 //!           Counter(what you lack, what I want) ->    <- Done(what you wanted)
 //! ```
 //!
-//! or one tells or asks the other something:
+//! or one node sends the other a handover or a question:
 //!
 //! ```text
 //! asker     Hello ->            <- Welcome                              answerer
 //!           Handover | Question ->      <- Taken | Reply | Refused
 //! ```
 //!
-//! The first two frames bring the random numbers of both sides together, and every later frame
-//! carries both: so whoever recorded a conversation cannot play it again. Nothing is taken from an
-//! asker before its third frame, nor from an answerer whose frame lacks the asker's number.
+//! To prevent replays, each side contributes a random number in the first two frames, and every
+//! later frame carries both. An asker's data is not applied before its third frame, and an
+//! answerer's only if its frame echoes the asker's number.
 
 mod frame;
 
@@ -38,34 +38,34 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Stream {
     step: Step,
-    /// The numbers of both sides; 0: not known yet.
+    /// The random numbers that the two sides chose for this stream; 0 if not known yet.
     asker: u64,
     answerer: u64,
     /// When the last frame was sent, in monotonic ms.
     sent_ms: u64,
 }
 
-/// What an asker wants of the other side.
+/// Why a node opens a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
-    /// Make the tables equal.
+    /// Synchronise the membership tables.
     Exchange,
     /// Hand targets over to the node of this name.
     Handover(Arc<str>, Vec<u8>),
-    /// Ask the node of this name something.
+    /// Send a question to the node of this name.
     Question(Arc<str>, Vec<u8>),
 }
 
-/// What this side waits for.
+/// The frame or event that this side of a stream is waiting for.
 #[derive(Debug)]
 enum Step {
     /// Answerer: the first frame.
     First,
     /// Asker: the answer to its summary.
     Answer,
-    /// Answerer: the asker's part of the difference.
+    /// Answerer: the `Counter` frame, with the entries that this node lacks.
     Counter,
-    /// Asker: the last summary.
+    /// Asker: the final `Done` frame.
     Done,
     /// Asker: the `Welcome` of the named node.
     Welcome(Arc<str>, Box<Body>),
@@ -116,27 +116,28 @@ pub enum Then {
 /// Why a stream failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The other side does not understand us; it says so without a key, so this is a hint only.
+    /// The peer cannot read our frames. Its refusal is not authenticated, so the cause is only a
+    /// hint.
     #[error("refused by the peer: {0}")]
     RefusedByPeer(Cause),
-    /// We do not understand the other side.
+    /// The peer's frame cannot be decrypted or decoded.
     #[error("cannot read the peer's frame: {0}")]
     Unreadable(Cause),
     /// The frame is out of order, or belongs to another stream.
     #[error("the peer broke the protocol")]
     OutOfTurn,
-    /// The other side cannot do what it was asked for.
+    /// The peer refused the handover or question, for the given reason.
     #[error("refused: {0}")]
     Refused(String),
     /// A different node listens at the address.
-    #[error("the node {0} is at that address")]
+    #[error("a different node, {0}, is listening at that address")]
     Another(Arc<str>),
     /// The other side is this node itself.
     #[error("the address is this node's own")]
     Own,
 }
 
-/// Who was at the other side of an exchange.
+/// The identity of another node, as learnt from a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The peer's node name.
@@ -147,7 +148,7 @@ pub struct Peer {
     pub gossip_address: Option<SocketAddr>,
 }
 
-/// What a stream needs of its node, borrowed for one step.
+/// The parts of a node that a stream borrows to process one frame.
 pub(crate) struct Conversation<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) keys: &'a Keys,
@@ -157,14 +158,14 @@ pub(crate) struct Conversation<'a> {
     pub(crate) now: Now,
     /// The peer, if this step proved that it is alive.
     pub(crate) heard: Option<Peer>,
-    /// Members that came with this step.
+    /// The members whose entries were received in this step.
     pub(crate) members: Vec<Peer>,
     /// Whether this step transferred any entries.
     pub(crate) is_news: bool,
 }
 
 impl Stream {
-    /// The side that waits for a first frame.
+    /// Creates the accepting side of a stream, which waits for the first frame.
     pub fn answering() -> Self {
         Self {
             step: Step::First,
@@ -174,7 +175,7 @@ impl Stream {
         }
     }
 
-    /// The numbers of both sides, as far as they are known.
+    /// The random numbers of the asker and the answerer; 0 if not known yet.
     pub(crate) fn numbers(&self) -> (u64, u64) {
         (self.asker, self.answerer)
     }
@@ -184,7 +185,7 @@ impl Stream {
         matches!(self.step, Step::Reply)
     }
 
-    /// How long the next frame may be at most, without its length.
+    /// The size limit of the next frame, excluding its length prefix.
     pub fn frame_bytes_max(&self) -> usize {
         match self.step {
             Step::First => FIRST_FRAME_BYTES_MAX,
@@ -195,7 +196,7 @@ impl Stream {
 }
 
 impl Conversation<'_> {
-    /// Opens a stream: the side that asks, and its first frame.
+    /// Opens a stream. Returns the asker's side and the first frame to send.
     pub(crate) fn ask(&mut self, purpose: Purpose) -> (Stream, Vec<u8>) {
         let mut stream = Stream::answering();
         stream.asker = self.random;
@@ -298,7 +299,7 @@ impl Conversation<'_> {
                     return failed(stream, None, Failure::Own);
                 }
                 let welcome = Body::Welcome(self.me());
-                // The name is believed when the asker has repeated our number.
+                // The asker's name is trusted only once it has echoed our random number.
                 self.send(stream, welcome, Step::Request(speaker))
             }
             (Step::Welcome(to, request), Body::Welcome(speaker)) => {

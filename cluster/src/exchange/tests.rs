@@ -48,7 +48,7 @@ fn question(to: &str, bytes: &[u8]) -> Purpose {
     Purpose::Question(to.into(), bytes.to_vec())
 }
 
-/// The frames of a stream, first to last, and what both sides make of it.
+/// Runs a stream to its end. Returns its frames, and the outcomes for the asker and the answerer.
 fn talk(asker: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>>, Then, Then) {
     let (mut asking, first) = asker.ask(purpose, NOW);
     let mut answering = Stream::answering();
@@ -112,7 +112,7 @@ fn four_frames_each() {
     assert_eq!(asker, Then::Over(Some(b"who!".to_vec())));
 }
 
-/// A name's address may be another node's by now: what is meant for one does not reach the other.
+/// An address may have passed to another node, which must not receive requests meant for the first.
 #[test]
 fn no_request_is_sent_to_a_node_with_another_name() {
     for purpose in [
@@ -147,7 +147,7 @@ fn peers_of_other_clusters_get_the_cause_of_refusal() {
         taken.send.and_then(|frame| read_refusal(&frame)),
         Some(Cause::Version)
     );
-    // What is not ours gets no answer.
+    // Traffic of another protocol gets no reply.
     let garbage = b"GET /metrics HTTP/1.1\r\nHost: a\r\nAccept: */*\r\n\r\n and more";
     assert_eq!(take(garbage).send, None);
 }
@@ -167,7 +167,7 @@ fn replayed_frames_are_refused() {
         let (frames, ..) = talk(&mut a, &mut b, purpose.clone());
         let mut out = Outbox::default();
 
-        // To the answerer: its own number is another one now.
+        // Replay to an answerer: it has chosen a different random number.
         let mut stream = Stream::answering();
         let mut fresh = node("c");
         assert_eq!(
@@ -182,7 +182,7 @@ fn replayed_frames_are_refused() {
             "nothing was taken from the first frame"
         );
 
-        // To the asker: it has another number, too.
+        // Replay to the asker: its new stream also has a different random number.
         let (mut stream, _) = a.ask(purpose, NOW);
         let taken = a.take(&mut stream, &frames[1], NOW, &mut out);
         assert_eq!(taken.then, Then::Failed(Failure::OutOfTurn));
@@ -303,7 +303,7 @@ fn answer(members: Vec<Member>, crashes: Vec<Crash>, summary: Summary, part: Par
     frame.write()
 }
 
-/// Each changes one value to one that nobody sends.
+/// Each case sets one field to a value that no correct node sends.
 #[test]
 fn what_is_out_of_bounds_is_refused() {
     let plain = answer(vec![member()], vec![crash()], summary(), part());

@@ -1,27 +1,27 @@
-//! Takes a node's name, address and incarnation, and gives its identity in the SWIM protocol.
+//! A node's identity in the SWIM protocol: its name, address and incarnation.
 
 use crate::name::is_name;
 use core::net::SocketAddr;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::sync::Arc;
 
-/// A node's identity. Of two at one address, the higher incarnation wins.
+/// A node's identity. If two identities share an address, the higher incarnation wins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its name; empty: only the address is known, good for an announcement.
+    /// The node's name. Empty if only the address is known, which suffices to announce to it.
     #[serde(deserialize_with = "name_or_nothing")]
     pub name: Arc<str>,
-    /// Where it takes gossip.
+    /// The node's gossip address.
     pub address: SocketAddr,
     /// The incarnation of its table entry.
     pub incarnation: u64,
-    /// Rises when it was believed dead but the table did not take that up: the membership protocol
-    /// has no way back for an identity that is down.
+    /// Increases when SWIM declared the node down but the table recorded no crash. SWIM never
+    /// revives an identity that is down, so the node needs a new one.
     pub renewal: u32,
 }
 
 impl Identity {
-    /// Somebody at this address, whoever that is.
+    /// A placeholder for whichever node listens at `address`.
     pub fn unknown(address: SocketAddr) -> Self {
         Self {
             name: Arc::from(""),

@@ -1,10 +1,10 @@
-//! Takes SWIM messages and the time, and reports which members are up or down.
+//! The SWIM failure detector, which reports members as up or down.
 //!
-//! The protocol itself is foca's; here it gets timers, and no clock and no socket: what it wants to
-//! send and what it has found are collected and taken away by the caller.
+//! The foca crate implements the protocol. This wrapper adds timers but no clock or socket: it
+//! collects outgoing messages and findings for the caller to take.
 //!
-//! A node that did not run for a while (a paused process, a starved core) would find all others
-//! silent. So the protocol's clock stands still with it: see [`Membership::tick`].
+//! A node that did not run for a while (a paused process, a starved core) would suspect all other
+//! members. Timers are therefore postponed by the length of a pause: see [`Membership::tick`].
 //!
 //! Source: Das, Gupta, Motivala, SWIM, 2002.
 
@@ -43,7 +43,7 @@ impl Detection {
     }
 }
 
-/// What the protocol has found.
+/// A change in a member's liveness, as reported by the failure detector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
     /// A member is alive.
@@ -83,7 +83,7 @@ impl core::fmt::Debug for Membership {
 }
 
 impl Membership {
-    /// A member that knows nobody yet.
+    /// Creates a failure detector that knows no other members yet.
     pub fn new(identity: Identity, detection: Detection, rng: StdRng) -> Self {
         Self {
             foca: Foca::new(identity, config(detection), rng, PostcardCodec),
@@ -100,7 +100,7 @@ impl Membership {
         self.foca.identity()
     }
 
-    /// Those alive, as far as is known, without this node.
+    /// The members believed to be alive, excluding this node.
     pub fn alive(&self) -> impl Iterator<Item = &Identity> {
         self.foca.iter_members().map(foca::Member::id)
     }
@@ -110,7 +110,7 @@ impl Membership {
         self.foca.num_members()
     }
 
-    /// Messages that the protocol could not use; none of them did harm.
+    /// The number of messages that could not be processed or encoded, and were treated as lost.
     pub fn errors(&self) -> u64 {
         self.errors
     }
@@ -125,12 +125,12 @@ impl Membership {
         core::mem::take(&mut self.findings)
     }
 
-    /// When to call [`Membership::tick`] at the latest, in monotonic ms; `None`: no need.
+    /// The deadline for the next [`Membership::tick`], in monotonic ms; `None` if no timer is set.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.timers.next_due_ms()
     }
 
-    /// A message of another member.
+    /// Processes a message from another member.
     pub fn receive(&mut self, payload: &[u8], now_ms: u64) {
         self.run(now_ms, |foca, collected| {
             foca.handle_data(payload, collected)
@@ -158,7 +158,7 @@ impl Membership {
         }
     }
 
-    /// Asks somebody for the members that it knows, and makes this node known to it.
+    /// Introduces this node to `to`, and asks for the members that `to` knows.
     pub fn announce(&mut self, to: Identity, now_ms: u64) {
         if to.address != self.identity().address {
             self.run(now_ms, |foca, collected| foca.announce(to, collected));
@@ -179,7 +179,7 @@ impl Membership {
         }
     }
 
-    /// Tells some members that this node goes.
+    /// Tells some members that this node is leaving.
     pub fn leave(&mut self, now_ms: u64) {
         self.run(now_ms, |foca, collected| foca.leave_cluster(collected));
     }
@@ -210,8 +210,8 @@ impl Membership {
             messages: &mut self.messages,
             findings: &mut self.findings,
         };
-        // An error is a message that makes no sense, or one that could not be made: in both cases
-        // the protocol goes on as if it had been lost.
+        // An error means that a message was invalid or could not be encoded. Either way the
+        // protocol continues as if the message had been lost.
         if action(&mut self.foca, &mut collected).is_err() {
             self.errors += 1;
         }
@@ -268,8 +268,8 @@ impl foca::Runtime<Identity> for Collected<'_> {
 
 /// The number of indirect probes, and the gossip fan-out.
 const HELPERS: NonZeroUsize = NonZeroUsize::new(3).expect("3 is not 0");
-/// How often a piece of news is passed on by each member that has it: enough for 1,000 members with
-/// some loss.
+/// How many times each member passes on a membership update: enough for 1,000 members with some
+/// packet loss.
 const TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(10).expect("10 is not 0");
 const PAYLOAD: NonZeroUsize = NonZeroUsize::new(PAYLOAD_BYTES_MAX).expect("not 0");
 /// How long a dead identity is remembered: longer than any gossip about it circulates.

@@ -9,7 +9,8 @@ const DETECTION_MS: u64 = 2_000;
 
 struct Network {
     members: Vec<Membership>,
-    /// Those that do not run; what is sent to the paused waits, what is sent to the dead is lost.
+    /// Which members are dead or paused. Messages to a dead member are lost; those to a paused
+    /// member are queued.
     is_dead: Vec<bool>,
     is_paused: Vec<bool>,
     waiting: Vec<(u64, usize, Vec<u8>)>,
@@ -100,7 +101,7 @@ impl Network {
         }
     }
 
-    /// When each saw it first.
+    /// The time at which each member first reported `finding`, with that member's index.
     fn seen(&self, finding: &Finding) -> Vec<(u64, usize)> {
         let mut of = BTreeSet::new();
         let found = self.findings.iter().filter(|(_, _, f)| f == finding);
@@ -151,7 +152,7 @@ fn a_paused_member_accuses_nobody() {
             "after {paused_ms} ms: {:?}",
             network.findings
         );
-        // It is back with all, as another identity if they had thought it dead.
+        // All members see it alive again, under a renewed identity if they had declared it dead.
         for (index, member) in network.members.iter().enumerate() {
             assert_eq!(member.alive().count(), 3, "seen by {index}");
         }

@@ -1,16 +1,17 @@
-//! Takes the failure detector's timers and gives those that are due, not counting time during which
-//! the process was paused.
+//! The failure detector's timer queue. Time during which the process was paused does not count
+//! towards a timer.
 
 use super::Identity;
 use foca::Timer;
 use std::collections::BTreeSet;
 
-/// The timers, the next one first.
+/// Pending timers, ordered by due time.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     /// Due time, timer and serial number. foca defines the order of timers that are due together.
     queue: BTreeSet<(u64, Timer<Identity>, u64)>,
-    /// How many were ever added: equal ones stay in order.
+    /// The number of timers ever added; serves as the serial number that keeps equal timers in
+    /// order.
     added: u64,
     /// The total length of all pauses. Without it, peers whose answers still wait in the socket
     /// would seem silent.
@@ -24,13 +25,13 @@ impl Timers {
         self.queue.insert((due_ms, timer, self.added));
     }
 
-    /// When the next one is due, in monotonic ms.
+    /// When the next timer is due, in monotonic ms.
     pub(super) fn next_due_ms(&self) -> Option<u64> {
         let (due_ms, ..) = self.queue.first()?;
         Some(due_ms.saturating_add(self.paused_ms))
     }
 
-    /// Takes the next one if it is due.
+    /// Removes and returns the next timer if it is due.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<Timer<Identity>> {
         if self.next_due_ms()? > now_ms {
             return None;

@@ -1,5 +1,5 @@
-//! Takes direct and indirect news of other nodes, and decides with whom to compare tables, whom to
-//! greet, and which reports of a failure to believe.
+//! Tracks contact with other nodes, and decides which to compare tables with, which to greet (send
+//! a SWIM announcement), and which failure reports to believe.
 
 use crate::exchange::Peer;
 use crate::limits::MEMBERS_MAX;
@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A node that nothing was heard of for so long is forgotten.
+/// A node is forgotten after this long without any news of it.
 const FORGET_AFTER_MS: u64 = 3_600_000;
 /// Tables are compared with one node at most this often.
 const COMPARE_EVERY_MS: u64 = 200;
@@ -26,16 +26,18 @@ const COMPARISON_US_PER_MEMBER: u64 = 200;
 const DIFFERENCES_MAX: usize = 32;
 /// A queued comparison is dropped after this time; another node will bring the same news.
 const DIFFERENCE_MS: u64 = 1_000;
-/// The back-off stops growing after this many comparisons without news.
+/// The backoff stops growing after this many comparisons that transferred no entry.
 const BACKOFF_STEPS_MAX: u32 = 5;
-/// How often nodes unknown to the failure detector are greeted.
+/// The interval between announcements ("greetings") to nodes that the failure detector does not
+/// list as alive.
 const GREET_EVERY_MS: u64 = 1_000;
-/// The fewest nodes greeted in one round.
+/// The minimum number of unknown nodes that are sent an announcement in each round.
 const GREETINGS: usize = 3;
-/// One in this many unknown nodes is greeted, since each reply names about 20 others.
+/// Each round announces this node to one in this many unknown nodes, since each reply names about
+/// 20 others.
 const GREETED_PART: usize = 20;
 
-/// The nodes that were heard of.
+/// The state of contact with every node that this node has heard of.
 #[derive(Debug)]
 pub(super) struct Contacts {
     peers: BTreeMap<Arc<str>, PeerContact>,
@@ -43,19 +45,19 @@ pub(super) struct Contacts {
     differs: BTreeMap<Arc<str>, Difference>,
     /// Nodes that the failure detector reports as down, until this node has verified it.
     doubted: BTreeMap<Arc<str>, Doubt>,
-    /// The rate limiter of comparisons: when its debt is paid, in monotonic microseconds.
+    /// Rate limits comparisons: the time until which their allowance is used up, in monotonic µs.
     compared_until_us: u64,
     /// When the rate limiter allows the next comparison.
     room_ms: u64,
-    /// When to greet next; `None`: there is nobody to greet.
+    /// When the next round of announcements is due; `None` if no node needs one.
     greet_ms: Option<u64>,
     /// How long a node must be silent before a report of its failure is believed.
     silence_ms: u64,
-    /// How long an answer may take.
+    /// How long to wait for the reply to a probe.
     answer_ms: u64,
 }
 
-/// A node that may be dead: it is asked for an answer until that is clear.
+/// A node that was reported as down. It is probed until it is confirmed dead or alive.
 #[derive(Debug, Clone, Copy)]
 struct Doubt {
     incarnation: u64,
@@ -67,9 +69,9 @@ struct Doubt {
 struct PeerContact {
     incarnation: u64,
     address: Option<SocketAddr>,
-    /// When it was last heard, directly.
+    /// When a message last arrived directly from the node.
     heard_ms: Option<u64>,
-    /// When anything was last heard of it.
+    /// When the node was last heard of, directly or through another node.
     mentioned_ms: u64,
     is_alive: bool,
     /// When tables were last compared.
@@ -110,14 +112,14 @@ impl Contacts {
         known.is_some_and(|known| known.is_alive && known.incarnation == incarnation)
     }
 
-    /// A genuine message came from a node itself.
+    /// Records that an authentic message arrived directly from a node.
     pub(super) fn heard(&mut self, name: &Arc<str>, incarnation: u64, now_ms: u64) {
         if let Some(known) = self.known(name, incarnation, now_ms) {
             known.heard_ms = Some(now_ms);
         }
     }
 
-    /// A node is in somebody's table.
+    /// Records a node that was found in a peer's table.
     pub(super) fn learnt(&mut self, peer: &Peer, now_ms: u64) {
         if let Some(known) = self.known(&peer.name, peer.incarnation, now_ms) {
             known.address = peer.gossip_address.or(known.address);
@@ -127,7 +129,7 @@ impl Contacts {
         }
     }
 
-    /// Takes a peer's digest and our own, and queues a comparison if they differ.
+    /// Queues a table comparison if the peer's digest differs from ours.
     pub(super) fn compared(
         &mut self,
         name: &Arc<str>,
@@ -161,7 +163,8 @@ impl Contacts {
         }
     }
 
-    /// Tables were compared, whoever began. `is_news`: one of the two was told something.
+    /// Records a completed comparison, started by either side. `is_news` says whether any entry was
+    /// transferred.
     pub(super) fn exchanged(&mut self, name: &Arc<str>, is_news: bool, now_ms: u64) {
         self.differs.remove(name);
         if let Some(known) = self.peers.get_mut(name) {
@@ -214,7 +217,7 @@ impl Contacts {
         due
     }
 
-    /// The membership protocol has found a node alive.
+    /// Records that the failure detector reports a node as up.
     pub(super) fn up(&mut self, identity: &Identity, now_ms: u64) {
         self.doubted.remove(&identity.name);
         if let Some(known) = self.known(&identity.name, identity.incarnation, now_ms) {
@@ -223,7 +226,7 @@ impl Contacts {
         }
     }
 
-    /// The membership protocol has found a node dead.
+    /// Records that the failure detector reports a node as down, and starts verifying it.
     pub(super) fn down(&mut self, identity: &Identity, now_ms: u64) {
         if let Some(known) = self.known(&identity.name, identity.incarnation, now_ms) {
             known.is_alive = false;
@@ -263,8 +266,8 @@ impl Contacts {
         addresses
     }
 
-    /// Nodes that are in a table and that the membership protocol does not know to be alive, a few
-    /// at a time: so two halves of a cluster find each other again.
+    /// Picks a few nodes to announce this node to, among those that are in a table but that the
+    /// failure detector does not list as alive. This reunites a cluster after a partition.
     pub(super) fn take_greetings(&mut self, rng: &mut StdRng, now_ms: u64) -> Vec<Peer> {
         if self.greet_ms.is_none_or(|due_ms| due_ms > now_ms) {
             return Vec::new();
@@ -289,7 +292,7 @@ impl Contacts {
         chosen
     }
 
-    /// When something is due next, in monotonic ms.
+    /// When the next comparison, probe or announcement is due, in monotonic ms.
     pub(super) fn next_due_ms(&self) -> u64 {
         let differs = self.differs.values();
         let compare = differs.map(|difference| difference.due_ms.max(self.room_ms));

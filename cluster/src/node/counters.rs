@@ -13,7 +13,7 @@ pub struct Counters {
     pub datagrams_received: u64,
     /// Bytes of the datagrams received.
     pub bytes_received: u64,
-    /// Datagrams that did not fit. 0, or the program is wrong.
+    /// Datagrams dropped for exceeding the size limit. Anything but 0 is a bug.
     pub datagrams_oversized: u64,
     /// Exchanges that this node began.
     pub exchanges_started: u64,
@@ -27,7 +27,7 @@ impl Counters {
         self.refused[usize::from(cause.code()) - 1] += 1;
     }
 
-    /// Datagrams and frames that were not taken, by cause.
+    /// The number of refused datagrams and frames, by cause.
     pub fn refusals(&self) -> impl Iterator<Item = (Cause, u64)> {
         let of = |cause: Cause| (cause, self.refused[usize::from(cause.code()) - 1]);
         Cause::ALL.into_iter().map(of)

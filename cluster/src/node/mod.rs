@@ -1,5 +1,5 @@
-//! Takes datagrams, frames, the desired state and the time, and gives datagrams and frames to send,
-//! the timeline and events.
+//! One cluster node as a state machine: turns received datagrams and frames, the desired state and
+//! the time into outgoing messages, the timeline and events.
 //!
 //! A node connects packet encryption, the failure detector and the replicated state.
 
@@ -26,13 +26,13 @@ use std::sync::Arc;
 /// The settings of a node.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Its name, addresses and incarnation.
+    /// The node's name, addresses and incarnation.
     pub own: Own,
-    /// The timing of its failure detector.
+    /// The timing of the failure detector.
     pub detection: Detection,
     /// The cluster's name and keys.
     pub keys: Keys,
-    /// From the operating system: nonces come from it.
+    /// A random seed from the operating system, from which nonces are derived.
     pub random: [u8; 32],
 }
 
@@ -41,21 +41,21 @@ pub struct Settings {
 pub enum SettingsError {
     /// The name is invalid.
     #[error(
-        "{0:?} cannot be a node's name: 1 to 128 printable ASCII characters are, without blanks, \
-         quotes, commas and backslashes"
+        "{0:?} is not a valid node name: use 1 to 128 printable ASCII characters, without spaces, \
+         quotes, commas or backslashes"
     )]
     Name(Arc<str>),
     /// The address has no host or no port.
-    #[error("{0} cannot be reached by others: an address of a host with a port is needed")]
+    #[error("{0} cannot be reached by other nodes: give a specific IP address and a port")]
     Address(SocketAddr),
 }
 
-/// What a node wants of its driver.
+/// The I/O that a node asks its driver to perform.
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Datagrams to send, with their destinations.
     pub datagrams: Vec<(SocketAddr, Vec<u8>)>,
-    /// Streams to be opened for an exchange; an empty name: nobody knows who is there.
+    /// Peers to open a table exchange with. The name is empty if only the address is known.
     pub exchanges: Vec<(Arc<str>, SocketAddr)>,
 }
 
@@ -69,11 +69,11 @@ pub struct Node {
     contacts: Contacts,
     counters: Counters,
     rng: StdRng,
-    /// Datagrams and frames sent.
+    /// The number of datagrams and frames sent; used as sequence number and in nonces.
     sequence: u64,
-    /// The earliest time for the next round of extra gossip; monotonic.
+    /// The earliest time for the next round of extra gossip, in monotonic ms.
     spread_ms: u64,
-    /// When that round is due; `u64::MAX` if there is nothing to spread.
+    /// When the next round of extra gossip is due; `u64::MAX` if there is nothing to spread.
     spread_due_ms: u64,
 }
 
@@ -83,7 +83,7 @@ const SPREAD_FANOUT: usize = 3;
 const SPREAD_EVERY_MS: u64 = 200;
 
 impl Node {
-    /// A node that knows nobody.
+    /// Creates a node that knows no other members yet.
     ///
     /// # Errors
     /// The name or the address is invalid.
@@ -127,37 +127,37 @@ impl Node {
         &self.state
     }
 
-    /// Who owns what.
+    /// The timeline, which gives each target's owner at any time.
     pub fn timeline(&self) -> &Arc<Timeline> {
         self.state.timeline()
     }
 
-    /// What happened since the last call.
+    /// Returns the events since the last call.
     pub fn take_events(&mut self) -> Vec<Event> {
         self.state.take_events()
     }
 
-    /// For status pages.
+    /// A snapshot of the cluster's state, for status pages.
     pub fn snapshot(&self, now: Now) -> Snapshot {
         self.state.snapshot(now)
     }
 
-    /// Whether this node stood still, and has heard nobody since.
+    /// Whether this process was paused and has not heard from any peer since.
     pub fn is_standing_still(&self) -> bool {
         self.state.is_standing_still()
     }
 
-    /// What was counted since the start.
+    /// The traffic counters since the process started.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// How many others are alive, as far as this node can tell.
+    /// The number of other members that this node believes to be alive.
     pub fn alive_count(&self) -> usize {
         self.membership.alive().count()
     }
 
-    /// Where a node is to be found.
+    /// The gossip address of the named node, if known.
     pub fn address_of(&self, name: &str) -> Option<SocketAddr> {
         self.contacts.address_of(name)
     }
@@ -178,7 +178,7 @@ impl Node {
         if *datagram.name == *self.state.own().name {
             return Err(Cause::Own);
         }
-        // It would lock out all later incarnations of its sender.
+        // An incarnation far in the future would lock out all later ones of this sender.
         if !is_incarnation(datagram.incarnation, now.unix_ms) {
             return Err(Cause::Malformed);
         }
@@ -194,7 +194,7 @@ impl Node {
         if !self.state.may_gossip() {
             return Ok(());
         }
-        // An announcement could have been recorded before this node was started.
+        // A datagram without a recipient may be a replay, so it does not count as contact.
         if is_to_me {
             self.contacts
                 .heard(&sender, datagram.incarnation, now.monotonic_ms);
@@ -212,7 +212,7 @@ impl Node {
         Ok(())
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn tick(&mut self, now: Now, out: &mut Outbox) {
         if self.state.next_due_ms() <= now.monotonic_ms {
             self.state.tick(now);
@@ -246,7 +246,7 @@ impl Node {
         self.settle(now, out);
     }
 
-    /// All join addresses were tried: each has answered or will not.
+    /// Reports that every join address has answered or failed.
     pub fn join_round_over(&mut self, now: Now, out: &mut Outbox) {
         self.state.join_round_over(now);
         self.settle(now, out);
@@ -270,7 +270,7 @@ impl Node {
         result
     }
 
-    /// Tells others that this node goes now. It does not scrape any more.
+    /// Tells other members that this node is leaving. Call it once the node has stopped scraping.
     pub fn leave(&mut self, now: Now, out: &mut Outbox) {
         if self.state.may_gossip() {
             self.membership.leave(now.monotonic_ms);
@@ -278,7 +278,7 @@ impl Node {
         }
     }
 
-    /// Opens a stream: the asking side and its first frame.
+    /// Opens a stream. Returns the asker's side and the first frame to send.
     pub fn ask(&mut self, purpose: Purpose, now: Now) -> (Stream, Vec<u8>) {
         if purpose == Purpose::Exchange {
             self.counters.exchanges_started += 1;
@@ -333,7 +333,7 @@ impl Node {
         }
     }
 
-    /// Makes a node known to the membership protocol, if it is not.
+    /// Announces this node to a peer, unless the failure detector already lists the peer as alive.
     fn greet(&mut self, name: &Arc<str>, incarnation: u64, address: SocketAddr, now: Now) {
         if !self.state.may_gossip() {
             return;
@@ -350,8 +350,8 @@ impl Node {
         self.settle_after(true, now, out);
     }
 
-    /// Like `settle`, but asks the state for exchanges only if `is_news`. That visits all members,
-    /// which is too slow to do for each datagram.
+    /// Like `settle`, but asks the state for exchanges only if `is_news`: doing so visits all
+    /// members, which is too slow for every datagram.
     fn settle_after(&mut self, mut is_news: bool, now: Now, out: &mut Outbox) {
         if self.state.may_gossip() {
             is_news |= self.settle_membership(now);
@@ -392,7 +392,7 @@ impl Node {
             self.state.down(&name, incarnation, now);
         }
         for address in self.contacts.take_probes(now.monotonic_ms) {
-            // An announcement is answered, and shows one that lives that it was thought dead.
+            // A live node replies to an announcement, and learns that it was declared down.
             let whoever = Identity::unknown(address);
             self.membership.announce(whoever, now.monotonic_ms);
         }
@@ -418,7 +418,7 @@ impl Node {
         }
     }
 
-    /// In a large cluster news would take too long by what the membership protocol sends alone.
+    /// Sends extra gossip after a change, since SWIM traffic alone is too slow in a large cluster.
     fn spread(&mut self, now: Now, out: &mut Outbox) {
         if !self.state.is_spreading(now) {
             self.spread_due_ms = u64::MAX;
@@ -479,7 +479,7 @@ impl Node {
         }
     }
 
-    /// Never the same twice: random, and a counter in case the random numbers are bad.
+    /// Returns a unique nonce: random bytes, plus a counter in case the random source is weak.
     fn nonce(&mut self) -> Nonce {
         self.sequence += 1;
         let mut nonce: Nonce = self.rng.random();

@@ -5,15 +5,15 @@ use crate::name::{NAME_BYTES_MAX, is_name};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// No datagram is larger: it fits into one packet of a network with an MTU of 1,500, IPv6 and a
-/// tunnel included.
+/// The size limit of a datagram. It fits in one packet at an MTU of 1,500, even with IPv6 and a
+/// tunnel.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
 
 /// The most bytes that a datagram's five varints take.
 const NUMBERS_BYTES_MAX: usize = 5 * 10;
 
-/// Bytes that are left for the membership protocol, and for followers beside a short message. The
-/// same on all nodes, whatever their names.
+/// The space in a datagram that the SWIM message and the `followers` bits share. It is the same on
+/// all nodes, whatever the length of their names.
 pub const PAYLOAD_BYTES_MAX: usize =
     DATAGRAM_BYTES_MAX - OVERHEAD_BYTES - NUMBERS_BYTES_MAX - NAME_BYTES_MAX - 2 - 2 * 3;
 
@@ -22,41 +22,41 @@ pub fn receiver(name: &str, incarnation: u64) -> u64 {
     xxh3_64_with_seed(name.as_bytes(), incarnation).max(1)
 }
 
-/// What a node sends, sealed.
+/// The contents of a gossip datagram, before encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Datagram<'a> {
-    /// Who sends it.
+    /// The sender's node name.
     pub name: &'a str,
     /// The sender's current incarnation.
     pub incarnation: u64,
-    /// Rises with each datagram of an incarnation.
+    /// Increases with each datagram of an incarnation, so that replays can be detected.
     pub sequence: u64,
-    /// Whom it is for, see [`receiver`]; 0 = the sender knows only the address.
+    /// The recipient, hashed by [`receiver`]; 0 if the sender knows only the address.
     pub to: u64,
-    /// When, by the sender's clock, in ms since the Unix epoch.
+    /// The send time by the sender's clock, in ms since the Unix epoch.
     pub sent_ms: i64,
     /// The digest of the sender's table.
     pub digest: u64,
-    /// The members known to have a table with this digest; empty if omitted.
+    /// A bitmap of the members known to have a table with this digest; empty if omitted.
     #[serde(borrow)]
     pub followers: &'a [u8],
-    /// A message of the membership protocol; empty: none.
+    /// A SWIM message; empty if there is none.
     #[serde(borrow)]
     pub payload: &'a [u8],
 }
 
 impl Datagram<'_> {
-    /// The bytes to send; `None`: it does not fit.
+    /// Encodes and encrypts the datagram. Returns `None` if it is too large.
     pub fn seal(&self, keys: &Keys, nonce: &Nonce) -> Option<Vec<u8>> {
         let plain = postcard::to_stdvec(self).ok()?;
         let bytes = seal(keys, Kind::Datagram, nonce, &plain);
         (bytes.len() <= DATAGRAM_BYTES_MAX).then_some(bytes)
     }
 
-    /// The plain text of received bytes, to be read with [`Datagram::read`].
+    /// Decrypts received bytes. Decode the result with [`Datagram::read`].
     ///
     /// # Errors
-    /// They are not from a node of this cluster.
+    /// The bytes are not from a node of this cluster.
     pub fn open(keys: &Keys, bytes: &[u8]) -> Result<Vec<u8>, Cause> {
         if bytes.len() > DATAGRAM_BYTES_MAX {
             return Err(Cause::Length);
@@ -66,7 +66,7 @@ impl Datagram<'_> {
 }
 
 impl<'a> Datagram<'a> {
-    /// Decodes an opened datagram.
+    /// Decodes a decrypted datagram.
     ///
     /// # Errors
     /// The datagram is malformed.

@@ -1,4 +1,4 @@
-//! Takes the shared secrets and the cluster's name, and gives the ciphers for packets.
+//! Derives the packet ciphers from the shared secrets and the cluster's name.
 
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305, XNonce};
 use core::fmt;
@@ -9,11 +9,11 @@ pub type Key = [u8; 32];
 /// Identifies a key without revealing it.
 pub type KeyId = [u8; 4];
 
-/// The keys of a node. Its debug form names no secret.
+/// The keys of a node. The `Debug` output omits the secrets.
 #[derive(Clone)]
 pub struct Keys {
     cluster_hash: u32,
-    /// The first seals, all open. At least one.
+    /// The key that encrypts. This key and all `others` can decrypt.
     first: OpenKey,
     others: Vec<OpenKey>,
     is_secret: bool,
@@ -26,9 +26,11 @@ pub(super) struct OpenKey {
 }
 
 impl Keys {
-    /// `keys`: the first seals, all open: so a key is changed by adding the new one last on all
-    /// nodes, then putting it first on all nodes, then taking the old one out. None at all: a key
-    /// that follows from the cluster's name keeps clusters apart, and keeps no secret.
+    /// The first of `keys` encrypts, and any of them decrypts. To rotate a key, append the new one
+    /// on all nodes, then move it to the front on all nodes, then remove the old one.
+    ///
+    /// If `keys` is empty, a key is derived from the cluster's name. That keeps clusters apart but
+    /// provides no security.
     pub fn new(cluster_name: &str, keys: &[Key]) -> Self {
         let (first, others) = match keys {
             [first, others @ ..] => (*first, others),
@@ -42,7 +44,7 @@ impl Keys {
         }
     }
 
-    /// Whether there is a secret, not just the name.
+    /// Whether a secret key is configured, as opposed to one derived from the cluster's name.
     pub fn is_secret(&self) -> bool {
         self.is_secret
     }
@@ -90,7 +92,8 @@ impl OpenKey {
     }
 }
 
-/// A key's id is a part of the tag of an empty text under a reserved nonce.
+/// Derives a key's ID: the start of the authentication tag of an empty message under a reserved
+/// nonce.
 fn id(cipher: &XChaCha20Poly1305) -> KeyId {
     let nonce = XNonce::from(*b"ringscrape key id \0\0\0\0\0\0");
     let tag = cipher.encrypt_inout_detached(&nonce, b"key id", (&mut [][..]).into());

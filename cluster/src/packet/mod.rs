@@ -1,15 +1,15 @@
-//! Encrypts and authenticates messages for the wire, and opens received ones or gives the cause of
-//! refusal.
+//! Encrypts and authenticates outgoing packets ("seals" them), and decrypts ("opens") or refuses
+//! incoming ones.
 //!
-//! Datagrams and stream frames have one form, all numbers big-endian:
+//! Datagrams and stream frames share one format, with all numbers big-endian:
 //!
 //! ```text
 //! [magic 2][protocol version 1][kind 1][key id 4][hash of the cluster's name 4][nonce 24]
 //! [XChaCha20 ciphertext][Poly1305 tag 16]
 //! ```
 //!
-//! Everything before the ciphertext is associated data: nobody without a key can change it. It says
-//! in clear text only what a stranger must know to see why it is not understood.
+//! Everything before the ciphertext is associated data, so it cannot be changed without a key. This
+//! clear-text header holds only what a misconfigured peer needs to learn why it is refused.
 
 mod datagram;
 mod keys;
@@ -22,33 +22,33 @@ pub use replay::{Fresh, Replays};
 use chacha20poly1305::{AeadInOut, Tag, XNonce};
 use core::array::from_fn;
 
-/// What each datagram and frame starts with.
+/// The first bytes of every datagram and frame.
 pub const MAGIC: [u8; 2] = [0xc7, 0x52];
-/// Version of everything on the wire. Nodes of one cluster have the same.
+/// The version of the wire protocol. All nodes of a cluster must use the same version.
 pub const PROTOCOL_VERSION: u8 = 4;
 /// Bytes before the ciphertext.
 pub const HEADER_BYTES: usize = 36;
 /// Bytes that sealing adds.
 pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
-/// A value for each seal under one key, never twice.
+/// An encryption nonce, which must never be reused with the same key.
 pub type Nonce = [u8; NONCE_BYTES];
 
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
-/// What a sealed text is.
+/// The type of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A datagram of the membership.
+    /// A gossip datagram.
     Datagram,
     /// A frame of a stream.
     Frame,
-    /// Why a frame was refused; not sealed, since the other side cannot open what we seal.
+    /// The reason why a frame was refused. Not encrypted, since the peer could not decrypt it.
     Refusal,
 }
 
 impl Kind {
-    /// Its byte on the wire.
+    /// The byte that encodes this kind on the wire.
     pub const fn code(self) -> u8 {
         match self {
             Self::Datagram => 1,
@@ -58,7 +58,7 @@ impl Kind {
     }
 }
 
-/// Why bytes from the network were not taken.
+/// Why a received packet was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 #[repr(u8)]
 pub enum Cause {
@@ -71,8 +71,8 @@ pub enum Cause {
     /// Another version of the protocol.
     #[error("another protocol version")]
     Version = 3,
-    /// A datagram where a frame is due, or the other way round.
-    #[error("another kind of packet")]
+    /// A datagram where a frame is expected, or the other way round.
+    #[error("unexpected kind of packet")]
     Kind = 4,
     /// From a cluster with another name.
     #[error("another cluster name")]
@@ -80,7 +80,7 @@ pub enum Cause {
     /// Sealed with a key that is not in the key file.
     #[error("an unknown key")]
     Key = 6,
-    /// Right header, wrong tag: changed on its way, or made without the key.
+    /// The header is valid but the tag is not: the packet was altered, or made without the key.
     #[error("not authentic")]
     Forged = 7,
     /// Authentic, but it cannot be decoded.
@@ -90,7 +90,7 @@ pub enum Cause {
     #[error("replayed")]
     Replayed = 9,
     /// From or to an outdated incarnation.
-    #[error("of a former incarnation")]
+    #[error("outdated incarnation")]
     Stale = 10,
     /// The sender has this node's name.
     #[error("from this node itself")]
@@ -113,7 +113,7 @@ impl Cause {
         Self::Own,
     ];
 
-    /// Its name in metrics.
+    /// The label value for this cause in metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Length => "length",
@@ -130,7 +130,7 @@ impl Cause {
         }
     }
 
-    /// Its byte in a refusal.
+    /// The byte that encodes this cause in a refusal.
     pub const fn code(self) -> u8 {
         self as u8
     }
@@ -141,7 +141,7 @@ impl Cause {
     }
 }
 
-/// Seals `plain` with the first key.
+/// Encrypts and authenticates `plain` with the first key.
 pub fn seal(keys: &Keys, kind: Kind, nonce: &Nonce, plain: &[u8]) -> Vec<u8> {
     let key = keys.sealing();
     let mut bytes = Vec::with_capacity(OVERHEAD_BYTES + plain.len());
@@ -159,10 +159,10 @@ pub fn seal(keys: &Keys, kind: Kind, nonce: &Nonce, plain: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Opens what [`seal`] made, with any of the keys.
+/// Verifies and decrypts the output of [`seal`], with whichever key matches.
 ///
 /// # Errors
-/// The first thing that is wrong with it.
+/// The cause of the first check that fails.
 pub fn open(keys: &Keys, kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, Cause> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES).ok_or(Cause::Length)?;
     let clear = Header::read(header)?;
@@ -193,7 +193,7 @@ pub fn open(keys: &Keys, kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, Cause> {
     Err(cause)
 }
 
-/// The refusal that tells a stranger why its frame was not taken.
+/// Encodes a refusal, which tells a peer why its frame was not accepted.
 pub fn refusal(cause: Cause) -> Vec<u8> {
     let mut bytes = header(Kind::Refusal, KeyId::default(), 0).to_vec();
     bytes.push(cause.code());

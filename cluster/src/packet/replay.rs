@@ -1,7 +1,7 @@
-//! Takes each sender's sequence numbers and says which packets are replays.
+//! Detects replayed packets by their sequence numbers.
 //!
-//! A window per sender, as in RFC 4303 section 3.4.3: numbers above it are new and move it, numbers
-//! in it are new once, numbers below it are refused.
+//! Each sender has a sliding window, as in RFC 4303 section 3.4.3: a number above the window
+//! advances it, a number inside it is accepted once, and a number below it is refused.
 
 use super::Cause;
 use crate::limits::MEMBERS_MAX;
@@ -13,16 +13,16 @@ pub(super) const WINDOW: u64 = 1_024;
 
 const WORDS: usize = (WINDOW / 64) as usize;
 
-/// The windows of all senders; of more than there may be members, the one not heard for longest is
-/// forgotten.
+/// The replay windows of all senders. Beyond `MEMBERS_MAX` senders, the least recently heard is
+/// evicted.
 #[derive(Debug, Default)]
 pub struct Replays {
     senders: HashMap<Arc<str>, Window>,
-    /// Counts packets, for finding the sender not heard for longest.
+    /// Counts packets; serves as the clock for finding the least recently heard sender.
     packets: u64,
 }
 
-/// The sender of a packet that is new.
+/// The sender of a packet that passed the replay check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fresh {
     /// The sender's name, interned.
@@ -34,16 +34,16 @@ struct Window {
     incarnation: u64,
     /// Highest number seen.
     highest: u64,
-    /// A bit for each of the last [`WINDOW`] numbers, at its remainder.
+    /// A bit for each of the last [`WINDOW`] sequence numbers, indexed modulo the window size.
     seen: [u64; WORDS],
     last_packet: u64,
 }
 
 impl Replays {
-    /// Notes an authentic packet.
+    /// Records an authentic packet's sequence number.
     ///
     /// # Errors
-    /// It was seen before, is too old to tell, or its sender has a newer incarnation.
+    /// The packet was seen before or is too old to tell, or its sender has a newer incarnation.
     pub fn take(&mut self, name: &str, incarnation: u64, sequence: u64) -> Result<Fresh, Cause> {
         self.packets += 1;
         let packets = self.packets;
@@ -52,7 +52,7 @@ impl Replays {
             if incarnation < window.incarnation {
                 return Err(Cause::Stale);
             }
-            // Looked up twice: a shared key and a changed value do not come in one look-up.
+            // A second lookup, since `HashMap` cannot return the key and a mutable value together.
             if let Some(window) = self.senders.get_mut(&name) {
                 if incarnation > window.incarnation {
                     *window = Window::new(incarnation, sequence);

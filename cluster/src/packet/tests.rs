@@ -96,7 +96,7 @@ fn senders_are_bounded() {
     let mut replays = Replays::default();
     for sender in 0..MEMBERS_MAX + 10 {
         replays.take(&sender.to_string(), 1, 1).unwrap();
-        // Heard all the time, so never forgotten.
+        // Sender "0" keeps sending, so it is never evicted.
         if sender > 0 {
             replays.take("0", 1, sender as u64 + 1).unwrap();
         }
@@ -110,7 +110,7 @@ fn senders_are_bounded() {
     );
 }
 
-/// All that was ever seen; what the window must agree with where it has an opinion.
+/// A reference model of the replay window that remembers every sequence number.
 #[derive(Default)]
 struct PlainReplays {
     incarnation: u64,
@@ -168,7 +168,7 @@ proptest! {
         let mut dressed = header(Kind::Datagram, keys.sealing().id(), keys.cluster_hash()).to_vec();
         dressed.extend_from_slice(&bytes);
         prop_assert!(Datagram::open(&keys, &dressed).is_err());
-        // As plain text it may make sense; then it has a fit name.
+        // Random bytes may happen to decode as plaintext; the name must then be valid.
         if let Ok(datagram) = Datagram::read(&bytes) {
             prop_assert!(crate::name::is_name(datagram.name));
         }

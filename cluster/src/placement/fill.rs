@@ -1,5 +1,4 @@
-//! Takes the members' loads and limits and an amount of load, and gives each member's part as
-//! buckets of ring positions.
+//! Divides load among members by assigning them buckets of ring positions, within their limits.
 //!
 //! Positions are cut into equal buckets, and each bucket goes to the first member at or after it on
 //! the ring that still has room.
@@ -11,27 +10,27 @@ use crate::key::TargetKey;
 use crate::placement_key::place_of;
 use crate::ring::Ring;
 
-/// By how much a member's share may be exceeded in buckets.
+/// The fraction by which a member's number of buckets may exceed its fair share.
 const BUCKET_SLACK: f64 = 0.02;
-/// Leading bits of a position that tell its bucket.
+/// The number of leading bits of a ring position that select its bucket.
 const BUCKET_BITS: u32 = 16;
 pub(super) const BUCKETS: usize = 1 << BUCKET_BITS;
 /// Bisection steps for finding the common load level.
 const LEVEL_STEPS: u32 = 100;
 
-/// A member that takes a part of an amount.
+/// A member's weight, load and limit, as input for dividing further load.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MemberLoad {
     /// Must be positive.
     pub(super) weight: f64,
-    /// The load that it already has.
+    /// The load that the member already has.
     pub(super) load: f64,
-    /// The limit of its total load.
+    /// The limit of the member's total load.
     pub(super) most: f64,
 }
 
 impl MemberLoad {
-    /// How much it takes if it is filled up to a level by weight.
+    /// The extra load that the member takes when filled up to `level`, a load per unit of weight.
     fn room(&self, level: f64) -> f64 {
         let least = level * self.weight;
         (least.min(self.most) - self.load).max(0.0)
@@ -43,7 +42,7 @@ impl MemberLoad {
 pub(super) fn rooms(members: &[MemberLoad], amount: f64) -> Vec<f64> {
     let at = |level: f64| members.iter().map(move |member| member.room(level));
     let alone = |member: &MemberLoad| (member.load.max(0.0) + amount) / member.weight;
-    // At this level one of them would take all of it, if it may.
+    // At level `high`, any one member without a limit would take the whole amount.
     let (mut low, mut high) = (0.0, members.iter().map(alone).fold(0.0, f64::max));
     if at(f64::INFINITY).sum::<f64>() <= amount {
         return at(f64::INFINITY).collect();
@@ -62,7 +61,7 @@ pub(super) fn rooms(members: &[MemberLoad], amount: f64) -> Vec<f64> {
     at(high).collect()
 }
 
-/// Gives the owner of each bucket, as an index of `members` or `NOBODY`, and the load that each
+/// Returns the owner of each bucket, as an index into `members` or `NOBODY`, and the load that each
 /// member takes.
 ///
 /// `index` is the replica being placed. `has_lower` says whether a member has a lower replica of a
@@ -91,7 +90,7 @@ pub(super) fn buckets(
     let mut left = Left::new(left);
     let mut owners = vec![NOBODY; BUCKETS];
     for number in 0..BUCKETS as u64 {
-        // In ring order the members would fill up one after the other.
+        // Visit buckets in bit-reversed order; in ring order, members would fill up one by one.
         let number = number.reverse_bits() >> (u64::BITS - BUCKET_BITS);
         let position = place_of(TargetKey(number << (u64::BITS - BUCKET_BITS)), index);
         if left.open.is_empty() {
@@ -117,7 +116,7 @@ pub(super) fn buckets(
 /// How many buckets each member of a ring may still get.
 struct Left {
     counts: Vec<u32>,
-    /// The members that may get any.
+    /// The members whose count is not yet zero.
     open: Vec<u32>,
 }
 
@@ -130,7 +129,7 @@ impl Left {
         }
     }
 
-    /// Gives a bucket to the first at or after a position that may have it.
+    /// Assigns a bucket to the first member at or after `position` that has room and passes `may`.
     fn take(&mut self, ring: &Ring, position: TargetKey, may: impl Fn(u32) -> bool) -> Option<u32> {
         // This check is much cheaper than a futile walk around the ring.
         if !self.open.iter().any(|at| may(*at)) {
@@ -178,7 +177,7 @@ mod tests {
             for at in 0..members.len() {
                 let filled = members[at].load + rooms[at];
                 prop_assert!(rooms[at] == 0.0 || filled <= members[at].most + 1e-6);
-                // Nobody is above one that has room left, unless it was before.
+                // A member that took load never ends up above one that still has room.
                 for other in (0..members.len()).filter(|other| !is_full(*other)) {
                     prop_assert!(rooms[at] == 0.0 || after(at) <= after(other) + 1e-6);
                 }

@@ -1,4 +1,4 @@
-//! Takes the members that have the same jobs, and gives the owner of each target that is not heavy.
+//! Assigns light (not heavy) targets within a group of members that have the same jobs.
 
 use super::fill::{self, MemberLoad, bucket_of};
 use super::{Loads, NOBODY};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(super) whole: Part,
-    /// Their zones; none if all are in the same one, or in none.
+    /// The members by zone. Empty if all are in the same zone, or none has a zone.
     pub(super) zones: BTreeMap<ZoneId, Part>,
 }
 
@@ -20,23 +20,23 @@ pub(crate) struct Group {
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) ring: Ring,
-    /// By index in the ring: index in the view's members.
+    /// Maps a member's index in the ring to its index in the view.
     pub(super) indexes: Vec<u32>,
-    /// By index of the replica, by bucket: index in the view's members, or `NOBODY`. None for an
-    /// index: costs are not known, the ring tells.
+    /// For each replica index, the owner of each bucket: an index into the view's members, or
+    /// `NOBODY`. A replica index is absent if costs are unknown; the ring then decides.
     pub(super) buckets: BTreeMap<u8, Vec<u32>>,
 }
 
-/// Whether a target is where its zone is.
+/// Whether a target is scraped from its preferred zone, and if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ZoneFit {
-    /// It has no zone, or the members are not in different ones.
+    /// The target has no zone, or the members are not spread over several zones.
     Any,
-    /// Its owner is in its zone.
+    /// The owner is in the target's zone.
     Own,
-    /// No member that scrapes its job is in its zone.
+    /// The target's zone has no member that scrapes its job.
     Empty,
-    /// Its zone has as much as it can take.
+    /// The members in the target's zone have no room left.
     Full,
 }
 
@@ -58,8 +58,8 @@ impl Group {
         }
     }
 
-    /// Who gets a target that is not placed by its cost; `NOBODY`: no member has room for it.
-    /// `taken`: who has other replicas of it.
+    /// The owner of a light target; `NOBODY` if no member has room for it. `taken` lists the
+    /// members that own other replicas of the target.
     #[inline(always)]
     pub(crate) fn owner(&self, placement: &PlacementKey, taken: &[u32]) -> Option<u32> {
         let (place, index) = (placement.place(), placement.replica.index);
@@ -96,7 +96,7 @@ impl Group {
         usize::from(index) < self.whole.indexes.len()
     }
 
-    /// Whether an owner in this group is where a target's zone is.
+    /// Whether `owner` is in the target's preferred `zone`, and if not, why.
     pub(crate) fn zone_fit(&self, owner: u32, zone: ZoneId) -> ZoneFit {
         if self.zones.is_empty() || zone == ZoneId::NONE {
             return ZoneFit::Any;
@@ -108,7 +108,7 @@ impl Group {
         }
     }
 
-    /// Whether targets are dealt out by what they cost.
+    /// Whether targets are distributed by cost rather than by the ring alone.
     pub(crate) fn is_level(&self) -> bool {
         let mut parts = self.zones.values().chain([&self.whole]);
         parts.any(|part| !part.buckets.is_empty())
@@ -159,7 +159,7 @@ impl Part {
         }
     }
 
-    /// The first at or after a position that is free.
+    /// The first member at or after `key` on the ring that passes `is_free`.
     fn next(&self, key: TargetKey, is_free: impl Fn(&u32) -> bool) -> Option<u32> {
         let mut members = self.ring.around(key).map(|at| self.indexes[at as usize]);
         members.find(is_free)
@@ -171,7 +171,8 @@ impl Part {
         buckets.is_some_and(|buckets| buckets[bucket_of(place)] == NOBODY)
     }
 
-    /// Deals out an amount and adds it to the members' loads. Returns what nobody has room for.
+    /// Distributes `amount` among the members and adds it to their loads. Returns the part that
+    /// does not fit.
     fn fill(
         &mut self,
         load: &mut [f64],

@@ -1,13 +1,14 @@
-//! Takes the costs of targets and the capacity of members, and gives the owners of heavy targets
-//! and each member's part of the others.
+//! Balances targets among members by cost: heavy targets one by one, light targets in buckets.
 //!
-//! A heavy target goes to the first member at or after it on the ring that has room for
-//! it: a share by weight of all load, and a little more. The others fill the members up to one
-//! level, bucket by bucket. So load is level by cost, and little moves when it changes.
+//! A heavy target goes to the first member at or after it on the ring that has room for it. A
+//! member has room up to its weighted share of the total load, plus some slack. Light targets then
+//! fill all members to the same level, bucket by bucket. The load is thus even, and few targets
+//! move when it changes.
 //!
 //! A target stays in its zone while the zone's members have room: up to their budgets, or 1.5 times
 //! the mean load. A target that fits into no budget is refused. All nodes compute the same result
-//! from the table. For some seconds after a crash members may have more (`view/interim.rs`).
+//! from the table. For some seconds after a crash, members may exceed these limits
+//! (`view/interim.rs`).
 //!
 //! No member gets two replicas of a target: each bucket is assigned once per replica index, to a
 //! member that has no lower one.
@@ -28,11 +29,12 @@ pub use group::ZoneFit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-/// By how much a member's share may be exceeded by heavy targets.
+/// The fraction by which heavy targets may exceed a member's fair share.
 const HEAVY_SLACK: f64 = 0.05;
-/// How far above a level load a member without a budget is filled with targets of its own zone.
+/// The multiple of its fair share up to which a member without a budget takes targets of its own
+/// zone.
 const ZONE_STRETCH: f64 = 1.5;
-/// In the place of a member: none has room.
+/// Stands in for a member index when no member has room.
 pub(crate) const NOBODY: u32 = u32::MAX;
 
 /// The costs of targets that the members have reported.
@@ -44,15 +46,15 @@ pub(crate) struct Costs {
     rest: BTreeMap<(u8, ZoneId), f64>,
 }
 
-/// What each member has and may have, in samples a second.
+/// Each member's load and limits, in samples per second.
 #[derive(Debug)]
 pub(crate) struct Loads {
     /// Indexed by member, like the other fields.
     weights: Vec<f64>,
     budgets: Vec<f64>,
-    /// Up to where it is filled with targets of its own zone.
+    /// The load up to which each member takes targets of its own zone.
     most_in_zone: Vec<f64>,
-    /// Its load from heavy targets.
+    /// Each member's load from heavy targets.
     heavy: Vec<f64>,
 }
 
@@ -82,7 +84,7 @@ impl Costs {
         // Each member estimates the whole cluster's load, so take the mean.
         rest.values_mut()
             .for_each(|sum| *sum /= reporters.max(1) as f64);
-        // Replicas that there are not enough members for are nobody's load.
+        // Replica indexes beyond the number of members are not scraped, so they add no load.
         let takers = members.iter().filter(|member| member.stage.weight > 0);
         let takers = takers.count();
         rest.retain(|(index, _), sum| *sum > 0.0 && usize::from(*index) < takers);
@@ -91,7 +93,7 @@ impl Costs {
         (!rest.is_empty() || !heavy.is_empty()).then_some(Self { heavy, rest })
     }
 
-    /// Chooses the owners of the heavy targets. `group_of`: the members that scrape a job.
+    /// Chooses the owners of the heavy targets. `group_of` returns the members that scrape a job.
     pub(crate) fn place<'a>(
         &self,
         members: &[Active],
@@ -158,7 +160,7 @@ impl Costs {
         group.fill(&rest.collect(), loads);
     }
 
-    /// What the targets of some zones cost together.
+    /// The total cost of the targets in the zones that `is_meant` selects.
     fn total(&self, is_meant: impl Fn(ZoneId) -> bool) -> f64 {
         let heavy = self.heavy.iter().filter(|target| is_meant(target.zone));
         let heavy: f64 = heavy.map(|target| f64::from(target.samples_per_s)).sum();
@@ -198,7 +200,7 @@ impl Costs {
     }
 }
 
-/// A heavy target, and who has other replicas of it.
+/// A heavy target, and the members that own its other replicas.
 struct Heavy<'a> {
     target: &'a HeavyTarget,
     taken: Vec<u32>,
@@ -214,7 +216,8 @@ impl Loads {
         may.then_some(after / self.weights[index])
     }
 
-    /// The first at or after the target on the ring that does not come above a level by weight.
+    /// The first member at or after the target on the ring whose load per weight stays within
+    /// `level`.
     fn first(&self, part: &Part, one: &Heavy<'_>, level: f64, most: &[f64]) -> Option<u32> {
         let has_room = |member: &u32| {
             let after = self.after(*member, one, most);
@@ -239,7 +242,7 @@ fn around<'a>(part: &'a Part, target: &HeavyTarget) -> impl Iterator<Item = u32>
     some.map(|at| part.indexes[at as usize])
 }
 
-/// What a member takes at most.
+/// A member's budget in samples per second; infinite if it has none.
 fn budget(member: &Active) -> f64 {
     let heavy = member.stage.heavy.iter();
     let budgets = heavy.filter(|target| target.job == HeavyTarget::BUDGET);

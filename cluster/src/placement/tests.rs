@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const NODES: usize = 50;
 
-/// Costs with a heavy tail: a few targets make up much of all.
+/// Targets with heavy-tailed costs: a few of them make up much of the total.
 fn targets(count: u64, seed: u64) -> Vec<(TargetKey, u32)> {
     let target = |n: u64| {
         let key = TargetKey::new("job", &format!("{seed}-{n}"), []);
@@ -28,7 +28,7 @@ fn member(node: usize, zone: &str, weight: u32, heavy: Vec<HeavyTarget>) -> Acti
     active(&format!("node-{node}"), zone, weight, heavy)
 }
 
-/// Each node lists what costs more than a 300th of a share.
+/// A view in which targets that cost more than 1/300 of a node's share are reported as heavy.
 fn view(nodes: &[usize], targets: &[(TargetKey, u32)], weight: impl Fn(usize) -> u32) -> View {
     let total: u64 = targets.iter().map(|(_, cost)| u64::from(*cost)).sum();
     let least = total / NODES as u64 / 300;
@@ -51,7 +51,7 @@ fn view(nodes: &[usize], targets: &[(TargetKey, u32)], weight: impl Fn(usize) ->
     View::new(nodes.iter().zip(heavy).map(active).collect())
 }
 
-/// The highest load by weight, in parts of the mean.
+/// The highest load per weight, as a multiple of the mean.
 fn skew(view: &View, targets: &[(TargetKey, u32)]) -> f64 {
     let mut loads = vec![0.0; view.members().len()];
     for (key, cost) in targets {
@@ -89,7 +89,7 @@ fn the_owner_of_a_huge_target_gets_fewer_others() {
     targets.push((TargetKey(77), 200_000));
     let worst = skew(&view(&[0, 1, 2], &targets, |_| 1), &targets);
     assert!(worst <= 1.10, "{worst}");
-    // More than a share: its owner gets nothing else.
+    // A target that costs more than a fair share is the only one on its owner.
     targets.push((TargetKey(78), 3_000_000));
     let view = view(&[0, 1, 2], &targets, |_| 1);
     let of_huge = view.owner(JOB, TargetKey(78)).unwrap();
@@ -123,8 +123,8 @@ struct Zoned {
     cost: u32,
 }
 
-/// Members of zones with budgets (0 = none); the first one reports all costs, and lists what costs
-/// at least `least`.
+/// A view of members given as `(zone, budget)`, where 0 means no budget. The first member reports
+/// all costs, and lists targets that cost at least `least` as heavy.
 fn zoned_view(members: &[(&str, u32)], targets: &[Zoned], least: u32) -> View {
     let mut reported = Vec::new();
     let mut rest = BTreeMap::<ZoneId, u32>::new();
@@ -165,7 +165,7 @@ fn zoned(count: u64, zone: &'static str, cost: u32) -> Vec<Zoned> {
     (0..count).map(target).collect()
 }
 
-/// By member: its load; and how much is refused.
+/// The load of each member, and the total cost of the refused targets.
 fn loads(view: &View, targets: &[Zoned]) -> (Vec<f64>, f64) {
     let (mut loads, mut refused) = (vec![0.0; view.members().len()], 0.0);
     let ring = view.job(JOB).unwrap();
@@ -222,7 +222,7 @@ fn a_zone_scrapes_its_own_until_it_is_full() {
         "{level:?}"
     );
 
-    // Nine of ten targets are in one zone: its members come to half more than a level load.
+    // With 90 % of the targets in one zone, its members reach 1.5 times the mean load.
     let mut targets = zoned(9_000, "a", 10);
     targets.extend(zoned(1_000, "b", 10));
     targets.extend(zoned(10, "c", 10));
@@ -273,7 +273,7 @@ fn heavy_targets_stay_in_their_zone_too() {
         owner != Some("node-0")
     };
     assert_eq!(targets[1_000..].iter().filter(in_b).count(), 4);
-    // More than a share: at home all the same.
+    // A target that costs more than a fair share still stays in its zone.
     targets.extend(zoned(1, "a", 90_000));
     let view = zoned_view(&members, &targets, 1_000);
     assert_eq!(
@@ -317,7 +317,7 @@ fn a_join_moves_no_target_out_of_a_zone_that_has_room() {
         moved.count()
     };
     assert_eq!(moved(&targets[..5_000]), 0);
-    // The new one's share is a third of its zone's.
+    // The new member's share is a third of its zone's targets.
     let of_b = moved(&targets[5_000..]);
     assert!((1_500..4 * 1_667).contains(&of_b), "{of_b}");
 }
@@ -328,7 +328,7 @@ fn what_is_above_all_budgets_is_refused() {
     targets.extend(zoned(1, "x", 50_000));
     let view = zoned_view(&[("", 40_000), ("", 40_000), ("", 60_000)], &targets, 1_000);
     let (loads, refused) = loads(&view, &targets);
-    // The large one fits into one budget only, and leaves it little room.
+    // The large target fits only the largest budget, and uses most of it.
     assert!(loads.iter().sum::<f64>() + refused == 150_000.0);
     for (load, budget) in loads.iter().zip([40_000.0, 40_000.0, 60_000.0]) {
         assert!((0.9..1.04).contains(&(load / budget)), "{loads:?}");
@@ -362,7 +362,7 @@ proptest! {
         let (loads, refused) = loads(&view, &targets);
         let sum: f64 = targets.iter().map(|target| f64::from(target.cost)).sum();
         prop_assert!((loads.iter().sum::<f64>() + refused - sum).abs() < 1e-6);
-        // Buckets are as even as hashes are: within three deviations, and a few targets.
+        // Buckets vary in size, so allow three standard deviations plus a few targets.
         for (load, (_, budget)) in loads.iter().zip(&members).filter(|(_, m)| m.1 > 0) {
             let most = f64::from(*budget);
             let spread = 3.0 * (most * 10.0).sqrt() + 50.0;
@@ -371,7 +371,7 @@ proptest! {
         if members.iter().any(|(_, budget)| *budget == 0) {
             prop_assert_eq!(refused, 0.0);
         }
-        // Whoever computes it, in whatever order it was heard.
+        // The result does not depend on the order of the members.
         let mut shuffled = view.members().to_vec();
         shuffled.rotate_left(seed as usize % members.len());
         let again = View::new(shuffled);

@@ -1,8 +1,8 @@
-//! Takes the table's crash entries and gives the incarnations that are dead, with their times.
+//! Decides from the table's crash entries which incarnations are dead, and since when.
 //!
-//! Both sides of a split find each other dead. When they meet, the accusations of one side are
-//! void: an entry does not count if its accuser was itself found dead, before it said so, by a
-//! better side. Better is the side with more members, then with the lower name.
+//! In a partition, each side declares the other dead. When it heals, one side's accusations become
+//! void: an entry is ignored if a higher-ranking side had already declared its accuser dead. The
+//! side with more members ranks higher, then the side with the lowest name.
 
 use super::messages::Crash;
 use super::table::Incarnation;
@@ -21,11 +21,11 @@ const LEVEL_GRID_MS: i64 = 2_000;
 pub(super) struct DeathTimes {
     /// The first slot time that the dead member no longer owns.
     pub(super) until_ms: i64,
-    /// From here on loads are levelled without it.
+    /// The time from which loads are rebalanced without the dead member.
     pub(super) levelled_ms: i64,
 }
 
-/// The valid crash entries, by whom they are about.
+/// The valid crash entries, keyed by the dead incarnation.
 #[derive(Debug, Default)]
 pub(super) struct Dead {
     by_incarnation: HashMap<Incarnation, Vec<Arc<Crash>>>,
@@ -53,7 +53,7 @@ impl Dead {
         dead
     }
 
-    /// The first valid entry about each incarnation that was not dead before.
+    /// The first valid entry about each incarnation that is dead here but not in `before`.
     pub(super) fn beyond(&self, before: &Self) -> impl Iterator<Item = &Arc<Crash>> {
         let new = self.by_incarnation.iter();
         let new = new.filter(|(of, _)| !before.by_incarnation.contains_key(*of));
@@ -84,14 +84,14 @@ impl Dead {
         })
     }
 
-    /// The first slot time that an incarnation does not scrape; `None`: it is not dead.
+    /// The first slot time that a dead incarnation no longer owns; `None` if it is not dead.
     pub(super) fn until_ms(&self, name: &Arc<str>, incarnation: u64) -> Option<i64> {
         let entries = self.of(name, incarnation).iter();
         entries.map(|crash| crash.until_ms).min()
     }
 }
 
-/// Lower is better.
+/// The rank of a crash entry's side. In a conflict, the lower value wins.
 fn rank(crash: &Crash) -> (Reverse<u32>, &str, &str) {
     let side = &crash.side;
     (Reverse(side.members), &side.lowest, &crash.by)

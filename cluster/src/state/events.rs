@@ -8,28 +8,30 @@ use std::sync::Arc;
 /// Something that happened to this node. Each event is reported once, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Event {
-    /// There is another `timeline()`.
+    /// The result of `timeline()` has changed.
     TimelineChanged,
-    /// Others hold the targets of this node now: it stops scraping at once. It goes on under the
-    /// new incarnation, and joins as if it had just started.
+    /// Other nodes have taken over this node's targets, so it must stop scraping at once. It then
+    /// rejoins under a new incarnation, as if it had just started.
     Died {
         /// What ended the old incarnation.
         reason: Death,
-        /// The new one, to be stored and to be told to the failure detector.
+        /// The new incarnation, which must be stored and passed to the failure detector.
         incarnation: u64,
     },
-    /// The incarnation rose without a death; to be stored and told to the failure detector.
+    /// The incarnation was raised although the node did not die. The new value must be stored and
+    /// passed to the failure detector.
     IncarnationRaised(u64),
     /// This node founded a cluster, because nobody answered.
     Founded(Founder),
     /// This node joined an existing cluster.
     Joined(Founder),
-    /// The entry of the former incarnation of this node still held: this one goes on with it.
+    /// After a restart, this node took over the still valid entry of its previous incarnation.
     Resumed {
         /// The former incarnation.
         former: u64,
     },
-    /// Whether the node has lost its quorum. It then keeps its targets and takes over no others.
+    /// The node has lost (`true`) or regained its quorum. While isolated, it keeps its own targets
+    /// and takes over no others.
     Isolated(bool),
     /// The process was paused for so long that others may own its targets. It scrapes nothing
     /// until `GoOn`.
@@ -37,20 +39,20 @@ pub enum Event {
         /// How late the clock tick was.
         late_ms: u64,
     },
-    /// A peer has answered, or there is none: scrape again.
+    /// The node may scrape again after a pause: a peer has answered, or none can.
     GoOn,
-    /// The cluster does not take this node: it ends with this as the reason.
+    /// The cluster refuses this node, which must exit with this error.
     Refused(Refusal),
     /// The clock of a peer is far from this node's.
     SkewWarning {
         /// The name of the peer.
         name: Arc<str>,
-        /// Its clock minus this one's.
+        /// The peer's clock minus this node's.
         skew_ms: i64,
     },
     /// This node proposed a change. It proposes again if the change is not confirmed in time.
     Proposed {
-        /// When it shall take effect.
+        /// When the change is to take effect.
         from_ms: i64,
         /// How many members have to confirm it.
         others: u32,
@@ -59,7 +61,7 @@ pub enum Event {
     Agreed {
         /// When it takes effect.
         from_ms: i64,
-        /// How long it took since it was first proposed.
+        /// The time from the first proposal to the agreement.
         after_ms: u64,
     },
     /// A valid crash entry has appeared, written by this node or another.
@@ -68,7 +70,7 @@ pub enum Event {
         name: Arc<str>,
         /// The incarnation that is dead.
         incarnation: u64,
-        /// The first slot time that it no longer owns.
+        /// The first slot time that the dead node no longer owns.
         until_ms: i64,
         /// The node that declared it dead.
         by: Arc<str>,
@@ -80,13 +82,13 @@ pub enum Event {
         /// Whether an operator asked for it, rather than the timeout.
         by_command: bool,
     },
-    /// This node found another one dead.
+    /// This node declared another node dead.
     Accused {
         /// The name of the dead node.
         name: Arc<str>,
         /// The incarnation that is dead.
         incarnation: u64,
-        /// The first slot time that it no longer owns.
+        /// The first slot time that the dead node no longer owns.
         until_ms: i64,
     },
 }
@@ -94,29 +96,29 @@ pub enum Event {
 /// Why an incarnation of this node ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Death {
-    /// Another node declared it dead.
+    /// Another node declared this node dead.
     Accused {
-        /// Who said so.
+        /// The node that declared it dead.
         by: Arc<str>,
         /// The first slot time that others took over.
         until_ms: i64,
     },
-    /// Its cluster met an older one.
+    /// This node's cluster met a larger or older one, and has to join it.
     Merged {
-        /// The older one.
+        /// The cluster to join.
         into: Founder,
     },
 }
 
-/// Why a cluster does not take a node.
+/// Why a cluster refuses a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
 pub enum Refusal {
-    /// Names have to be unique.
+    /// Another node already has this node's name.
     #[error("another node, at {address}, has the name {name:?}: node names have to be unique")]
     DuplicateName {
         /// The name that both nodes use.
         name: Arc<str>,
-        /// Where the other node is.
+        /// The gossip address of the other node.
         address: SocketAddr,
     },
 }

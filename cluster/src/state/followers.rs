@@ -1,5 +1,4 @@
-//! Takes the confirmation bits in datagrams and gives the members that are known to have this
-//! node's table.
+//! Tracks which members are known to have this node's table, using confirmation bits in datagrams.
 //!
 //! Each datagram carries the digest of its sender's table and one bit per member, in name order. A
 //! set bit means that the member has had a table with that digest. A node sets its own bit and
@@ -17,19 +16,19 @@ const EPOCHS_MAX: usize = 16;
 /// A node's name and incarnation.
 pub(super) type MemberId = (Arc<str>, u64);
 
-/// Who has which of the tables that this node has had.
+/// Records which members have confirmed each of this node's recent tables.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     epochs: VecDeque<Epoch>,
 }
 
-/// A table that this node has or had.
+/// The current or a past state of this node's table, with the members that confirmed it.
 #[derive(Debug)]
 struct Epoch {
     digest: u64,
-    /// Incarnation and version of this node's entry in it.
+    /// The incarnation and version of this node's entry in that table.
     own: (u64, u64),
-    /// The members in it, sorted by name.
+    /// The members in that table, sorted by name.
     roster: Arc<[MemberId]>,
     bits: Vec<u8>,
 }
@@ -45,7 +44,7 @@ impl Confirmations {
         self.epochs.front().map_or(&[], |epoch| &epoch.bits)
     }
 
-    /// How many bytes the bits of a table with this digest have, if this node has or had one.
+    /// The size in bytes of the bitmap for the table with this digest, if that table is remembered.
     pub(super) fn bytes_of(&self, digest: u64) -> Option<usize> {
         let epoch = self.epochs.iter().find(|epoch| epoch.digest == digest);
         epoch.map(|epoch| epoch.bits.len())
@@ -120,8 +119,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever datagrams are passed on in whatever order: who is known to follow has itself
-        /// had the table; and when all have heard all, all are known.
+        /// In whatever order datagrams arrive, a member counts as confirming only if it really had
+        /// the table. Once a node has heard from everyone, it knows of all confirmations.
         #[test]
         fn only_real_confirmations_spread(
             count in 2usize..40,
@@ -136,7 +135,7 @@ mod tests {
             for (from, to, is_change) in steps {
                 let (from, to) = (from as usize % count, to as usize % count);
                 if is_change && digests[from] == 1 && from != 0 {
-                    // Its clock says that it is too late for what is new.
+                    // This node gets a new table too late by its clock, so it does not confirm it.
                     digests[from] = 2;
                     nodes[from].begin_epoch(2, (1, 2), roster(count), None);
                 }

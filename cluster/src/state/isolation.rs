@@ -1,10 +1,9 @@
-//! Takes the members that are silent and those that still answer, and declares members dead or this
-//! node isolated.
+//! Crash detection: decides whether silent members are dead or this node is isolated.
 //!
-//! A node declares others dead only if it reaches at least half of the members of the last hour,
-//! itself included. Only answers newer than the silence count. With fewer it keeps its own targets
-//! until the silent members are forgotten (`forget`). A node that was paused declares nothing and
-//! scrapes nothing until a peer has answered.
+//! A node declares others dead only if it has a quorum: it reaches at least half of the members of
+//! the last hour, itself included. Only answers received after the silence began count. Without a
+//! quorum it keeps its own targets until the silent members are forgotten (`forget`). A node that
+//! was paused declares nothing and scrapes nothing until a peer has answered.
 
 mod forget;
 
@@ -21,24 +20,24 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Dead members still count towards the quorum for this long.
 const MEMORY_MS: i64 = 60 * 60 * 1_000;
-/// A larger cluster polls a random sample of this size. If between a quarter and three quarters of
-/// it answer, the result is too close and all members are polled.
+/// A cluster with more members polls only a random sample of this size. If between a quarter and
+/// three quarters of the sample answer, the result is too close and all members are polled.
 const SAMPLE_MAX: usize = 32;
-/// When all of a larger cluster are asked, answers count for at least this long.
+/// When a large cluster polls all members, an answer stays valid for at least this long.
 const ANSWERS_OF_MANY_MS: u64 = 10_000;
 /// A node that wakes from a pause and is isolated resumes scraping after this time.
 const RESUME_ISOLATED_MS: u64 = 10_000;
 /// The shortest time that a member reported as down gets to answer.
 const GRACE_MS: u64 = 100;
-/// Its time to answer, in round trips of the slowest peer.
+/// The time that a member reported as down gets to answer, in round trips of the slowest peer.
 const GRACE_ROUND_TRIPS: u64 = 3;
-/// The longest time that it gets to answer.
+/// The longest time that a member reported as down gets to answer.
 const GRACE_MS_MAX: u64 = 1_000;
 /// A member known only from the table counts as silent after this many detection times.
 const UNKNOWN_DETECTIONS: u64 = 5;
-/// The shortest time until such a member counts as silent.
+/// The minimum time until a member known only from the table counts as silent.
 const UNKNOWN_MS_MIN: u64 = 10_000;
-/// Within this time a peer that has not answered is not asked again.
+/// The retry interval for polling a peer that has not answered.
 const RETRY_MS: u64 = 150;
 /// The retry interval while this node is isolated.
 const RETRY_ISOLATED_MS: u64 = 1_000;
@@ -49,14 +48,15 @@ const WAKE_PEERS: usize = 5;
 #[derive(Debug)]
 struct Poll<'a> {
     names: Vec<&'a Arc<str>>,
-    /// Whether that is everybody.
+    /// Whether all members are polled, rather than a sample.
     is_all: bool,
-    /// The last contact with each member that has had one; monotonic, sorted.
+    /// The time of the last contact with each polled member, if any; monotonic, sorted.
     heard_ms: Vec<u64>,
 }
 
 impl Poll<'_> {
-    /// How many were heard since then, this node included, and of how many.
+    /// Returns how many members were heard since `since_ms`, and how many were polled. Both counts
+    /// include this node.
     fn reached(&self, since_ms: u64) -> (usize, usize) {
         let before = self
             .heard_ms
@@ -69,11 +69,11 @@ impl Poll<'_> {
 #[derive(Debug)]
 struct Silent {
     member: Arc<Member>,
-    /// When this node last heard of it.
+    /// When this node last heard from the member, in ms since the Unix epoch.
     until_ms: i64,
-    /// When it began to count as silent; monotonic.
+    /// When the member began to count as silent; monotonic.
     since_ms: u64,
-    /// The failure detector has not reported it, so it has to be probed first.
+    /// Whether the member must be probed first, because the failure detector has not reported it.
     needs_probe: bool,
 }
 
@@ -103,12 +103,12 @@ impl State {
         self.start.is_published && own.is_some_and(scrapes)
     }
 
-    /// Whether it scrapes nothing until a peer has answered.
+    /// Whether this node was paused, and scrapes nothing until a peer has answered.
     pub fn is_standing_still(&self) -> bool {
         self.woke_ms.is_some()
     }
 
-    /// A peer has answered a question of this node.
+    /// Called when a peer has answered. Resumes scraping if this node was waiting after a pause.
     pub(super) fn wake(&mut self, round_trip_ms: u64, now: Now) {
         let woken = self.woke_ms.filter(|woke_ms| {
             // An answer to a request from before the pause may be outdated.
@@ -124,8 +124,8 @@ impl State {
         self.events.push(Event::GoOn);
     }
 
-    /// Finds out who is dead and whether this node is cut off. Returns whether there is something
-    /// to wait for.
+    /// Declares silent members dead, or this node isolated. Returns whether polling has to
+    /// continue.
     pub(super) fn detect_crashes(&mut self, now: Now) -> bool {
         if !self.start.is_published || self.start.is_refused {
             return self.woke_ms.is_some() || self.is_isolated;
@@ -150,8 +150,8 @@ impl State {
             let (reached, of) = poll.reached(since_ms);
             if reached * 2 < of {
                 is_isolated |= self.is_isolated || quiet_ms >= self.own.detection_ms / 2;
-                // If this process started in the minority, the other side has never heard of it
-                // and could not void its entries.
+                // If this process started in the minority, the other side has never heard of it and
+                // could not void the crash entries that it writes.
                 let has_had_quorum = poll.reached(0).0 * 2 >= of;
                 if has_had_quorum && self.is_forget_due(quiet_ms, reached, of, now) {
                     forgotten.push(self.accusation(&counted, &poll, one, now));
@@ -199,7 +199,7 @@ impl State {
         !silent.needs_probe || asked_ms.is_some_and(is_long)
     }
 
-    /// How long others have to answer before somebody is found dead.
+    /// How long a silent member gets to answer before it is declared dead.
     fn grace_ms(&self, now: Now) -> u64 {
         let round_trips = self.peers.iter().filter_map(|(_, peer)| peer.round_trip_ms);
         let round_trip_ms = round_trips.max().unwrap_or(0).min(GRACE_MS_MAX);
@@ -269,14 +269,15 @@ impl State {
             }
             (contact_ms, 0)
         } else if peer.incarnation > member.incarnation {
-            // It was started again: it may take over its former entry.
+            // The member has restarted; give it time to take over its previous entry.
             let former = peer
                 .former_contact
                 .filter(|(inc, _)| *inc == member.incarnation);
             let until_ms = former.map_or(peer.since_unix_ms, |(_, ms)| ms);
             (until_ms, self.own.detection_ms)
         } else {
-            // Not known to the failure detector; or known as gone, but it has spoken since.
+            // The failure detector does not know the member, or it has spoken since being reported
+            // down.
             let is_heard = peer.incarnation == member.incarnation && peer.contact.is_some();
             let patience_ms = if is_heard {
                 self.own.detection_ms

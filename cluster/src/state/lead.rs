@@ -1,37 +1,38 @@
-//! Takes the kind of a change, the network's latency and the failed attempts, and gives the lead
-//! time between proposal and effect.
+//! Computes the lead time between proposing a change and its taking effect, from the kind of
+//! change, the network's latency and the number of failed attempts.
 
-/// The cap of the back-off, unless `TIMES_MAX` allows more.
+/// The maximum lead time after repeated failures, unless `TIMES_MAX` allows more.
 const MS_MAX: i64 = 20_000;
-/// The cap of the back-off, as a multiple of the base lead time.
+/// The maximum lead time after repeated failures, as a multiple of the base lead time.
 const TIMES_MAX: i64 = 3;
 /// Extra lead time for each node that has to confirm.
 const MS_PER_NODE: i64 = 8;
 /// The least time reserved for spreading the agreement, if the lead time allows it.
 const AGREEMENT_MS_MIN: i64 = 400;
-/// Clocks that differ by more are not waited for.
+/// The largest clock skew that the lead time compensates for.
 pub(super) const SKEW_MS_MAX: i64 = 10 * 60 * 1_000;
 
 /// The lead time of one kind of change.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lead {
-    /// Least time between a proposal and its effect.
+    /// The minimum time between a proposal and its taking effect.
     ms_min: i64,
     /// The lead time of the second attempt, in percent of the first.
     again_percent: i64,
-    /// Changes take effect on multiples of it: those of several nodes at once make one new view.
+    /// Changes take effect at multiples of this time, so that concurrent changes by several nodes
+    /// produce only one new view.
     pub(super) grid_ms: i64,
 }
 
-/// For joins, leaves and changes of weight or cost.
+/// The lead time for joins, leaves and changes of weight or cost.
 pub(super) const OF_MEMBERS: Lead = Lead {
     ms_min: 3_000,
     again_percent: 200,
     grid_ms: 1_000,
 };
 
-/// For changes of job settings alone. These must apply quickly, and a node that learns of them late
-/// is wrong only about these jobs.
+/// The lead time for changes of job settings alone. It is short because these must apply quickly,
+/// and a node that learns of them late is wrong only about those jobs.
 pub(super) const OF_JOBS: Lead = Lead {
     ms_min: 700,
     again_percent: 120,
@@ -42,9 +43,9 @@ pub(super) const OF_JOBS: Lead = Lead {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Others {
     pub(super) count: usize,
-    /// The round trip time of the slowest one.
+    /// The round trip time of the slowest member.
     pub(super) round_trip_ms: u64,
-    /// How far the clock that differs most is off, in either direction.
+    /// The largest absolute clock skew of any member.
     pub(super) skew_ms: i64,
 }
 

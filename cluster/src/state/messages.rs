@@ -13,13 +13,13 @@ pub struct Summary {
     pub name: Arc<str>,
     /// The sender's current incarnation.
     pub incarnation: u64,
-    /// Where that node takes gossip.
+    /// The sender's gossip address.
     pub gossip_address: SocketAddr,
-    /// The cluster that it belongs to; `None` as long as it looks for one.
+    /// The sender's cluster; `None` while it is still looking for one.
     pub cluster: Option<Cluster>,
-    /// The writer's clock.
+    /// The sender's wall clock.
     pub unix_ms: i64,
-    /// Whether its table has an entry of its own writing.
+    /// Whether the sender has published its own entry in its table.
     pub is_published: bool,
     /// The digest of the sender's table.
     pub digest: u64,
@@ -28,13 +28,13 @@ pub struct Summary {
     pub has_of_you: Option<(u64, u64)>,
 }
 
-/// A cluster, and how large it once was.
+/// A cluster's identity and peak size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Cluster {
     /// The identity of the cluster.
     pub founder: Founder,
-    /// The logarithm, to the base of 2, of the most members that ever scraped at once. It only
-    /// rises, so that who has to join whom does not change back when two clusters meet.
+    /// The base-2 logarithm of the peak number of active members. It never decreases, so that the
+    /// direction of a merge cannot flip while the merge is under way.
     pub size_class: u8,
 }
 
@@ -46,15 +46,15 @@ impl Cluster {
     }
 }
 
-/// A four-byte hash for each part of a table. Entries are divided into a power of two of parts by
-/// the leading bits of their name's hash.
+/// A four-byte hash for each part of a table. Entries are assigned to parts by the leading bits of
+/// their name's hash, so the number of parts is a power of two.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sketch(pub Vec<u8>);
 
-/// What a node has in those parts of its table that differ.
+/// The versions of a node's entries in those parts of its table that differ from a peer's sketch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// A bit for each part, as many as the sketch has: whether it differs. Empty: nothing does.
+    /// One bit for each part of the sketch, set if that part differs. Empty if none does.
     pub differs: Vec<u8>,
     /// The entries of members, sorted by the hash of the name.
     pub members: Vec<MemberVersion>,
@@ -62,7 +62,7 @@ pub struct Part {
     pub crashes: Vec<u64>,
 }
 
-/// An entry of a member, by its version.
+/// Identifies one version of a member's entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberVersion {
     /// Hash of the member's name.
@@ -85,13 +85,13 @@ pub struct Wants {
 }
 
 impl Wants {
-    /// Nothing is asked for.
+    /// Whether no entries are requested.
     pub fn is_nothing(&self) -> bool {
         self.members.is_empty() && self.crashes.is_empty()
     }
 }
 
-/// What one node has and another lacks or has in an older version, or a part of it.
+/// Table entries that a peer lacks or has in an older version. May be truncated to a size limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
     /// The cluster of these entries; `None`, without entries, if the sender has no cluster.
@@ -112,22 +112,22 @@ impl Delta {
         }
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the delta has no entries.
     pub fn is_nothing(&self) -> bool {
         self.members.is_empty() && self.crashes.is_empty()
     }
 }
 
-/// One node says that an incarnation of another is dead.
+/// A crash entry: one node's declaration that an incarnation of another node is dead.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Crash {
-    /// Who is dead.
+    /// The name of the dead node.
     pub name: Arc<str>,
     /// The incarnation that is dead; later ones are not affected.
     pub incarnation: u64,
-    /// The first slot time that it does not scrape: when the accuser last heard of it.
+    /// The first slot time that the dead node no longer owns: the accuser's last contact with it.
     pub until_ms: i64,
-    /// When the accuser said so, by its clock.
+    /// When the accuser wrote this entry, by its own clock.
     pub made_ms: i64,
     /// The name of the accuser.
     pub by: Arc<str>,
@@ -137,12 +137,12 @@ pub struct Crash {
     pub side: Side,
 }
 
-/// The members that an accuser still reached: of two sides that accuse each other the one with
-/// more members is right, then the one with the lower name.
+/// The members that an accuser could still reach. If two sides accuse each other, the side with
+/// more members wins, then the side with the lowest name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Side {
-    /// How many, the accuser among them.
+    /// The number of members reached, including the accuser.
     pub members: u32,
-    /// The lowest name among them.
+    /// The lowest name among the members reached.
     pub lowest: Arc<str>,
 }

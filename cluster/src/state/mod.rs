@@ -1,5 +1,5 @@
-//! Takes what peers report, the desired state and the time, and gives the membership table, the
-//! timeline and the peers to contact next.
+//! A node's replicated state: maintains the membership table from peers' reports and the desired
+//! state, and derives the timeline and the peers to contact next.
 //!
 //! Nodes exchange `messages` (`talk`) until their `table`s are equal. The valid `crashes` and the
 //! `views` follow from the table. A node joins in `start`, proposes changes in `plan`, and detects
@@ -47,47 +47,49 @@ use views::Tracks;
 /// A node's identity and fixed settings.
 #[derive(Debug, Clone)]
 pub struct Own {
-    /// Unique in the cluster.
+    /// The node's name, unique in the cluster.
     pub name: Arc<str>,
-    /// Where others reach its gossip and its streams.
+    /// The address at which other nodes send it datagrams and open streams.
     pub gossip_address: SocketAddr,
-    /// Where others reach its API, as `host:port`.
+    /// The address at which other nodes reach its HTTP API, as `host:port`.
     pub http_address: Arc<str>,
     /// The node's zone; empty if it has none.
     pub zone: Arc<str>,
-    /// Release of the program, for people.
+    /// The version of ringscrape that the node runs; for display only.
     pub software: Arc<str>,
-    /// Higher than any that the name had before: the larger of stored + 1 and the clock's ms.
+    /// Must exceed every earlier incarnation of this name: the larger of the stored value + 1 and
+    /// the Unix time in ms.
     pub incarnation: u64,
     /// How long a node may be silent until the failure detector says it is down.
     pub detection_ms: u64,
     /// A random seed for choosing peers and for the cluster's id.
     pub seed: u64,
-    /// How many nodes there have to be before this one scrapes; 0 = any.
+    /// The minimum cluster size before this node starts scraping; 0 for no minimum.
     pub wait_for_size: u32,
-    /// How long it waits for that many; 0 = for ever.
+    /// How long to wait for `wait_for_size` nodes; 0 waits for ever.
     pub wait_timeout_ms: u64,
 }
 
 /// The state that the engine wants its node to have in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredState {
-    /// Whether it scrapes: true once discovery has answered, false to leave.
+    /// Whether the node should scrape: true once discovery has answered, false to leave the
+    /// cluster.
     pub is_active: bool,
-    /// How much it can take, relative to others.
+    /// The node's capacity, relative to the other nodes.
     pub weight: u32,
-    /// The jobs that it can scrape, sorted by job.
+    /// The jobs that the node can scrape, sorted by job.
     pub jobs: Arc<[JobVersion]>,
     /// Heavy targets and load figures, sorted; `None` keeps the previous report. Change them
     /// rarely: all members have to confirm each change.
     pub heavy: Option<Arc<[HeavyTarget]>>,
 }
 
-/// One node's part in the cluster.
+/// One node's copy of the membership table, and the state machine that maintains it.
 ///
-/// The driver calls `tick` at `next_due_ms`. After any call it opens an exchange with each of
-/// `to_exchange_with` and takes the events. In an exchange it passes a frame's delta before its
-/// summary.
+/// The driver calls `tick` at `next_due_ms`. After any call it opens an exchange with each peer
+/// from `to_exchange_with` and takes the events. In an exchange it passes a frame's delta before
+/// its summary.
 #[derive(Debug)]
 pub struct State {
     own: Own,
@@ -99,7 +101,7 @@ pub struct State {
     peers: Peers,
     desired: Option<DesiredState>,
     proposal: Option<Proposal>,
-    /// Since when the engine is ready to scrape; monotonic.
+    /// When the engine became ready to scrape; monotonic.
     ready_since_ms: Option<u64>,
     is_isolated: bool,
     /// How long an isolated node waits before it forgets silent members; 0 = for ever.
@@ -115,21 +117,23 @@ pub struct State {
     refreshed_ms: u64,
     /// The members that have confirmed the current table.
     followers: Confirmations,
-    /// In a large cluster, the members that have confirmed the current aims; see `spread`.
+    /// In a large cluster, the members that have confirmed the current aims (each member's latest
+    /// stage); see `spread`.
     aim_confirmations: Confirmations,
-    /// The digest of the aims when it was last checked.
+    /// The digest of the members' aims at the last check.
     aims_seen: u64,
-    /// When that digest last changed; monotonic.
+    /// When `aims_seen` last changed; monotonic.
     aims_news_ms: u64,
-    /// When `aim_confirmations` last began an epoch; monotonic.
+    /// When `aim_confirmations` was last reset for new aims; monotonic.
     aims_epoch_ms: u64,
-    /// This node's index, while it has not confirmed the current aims.
+    /// This node's index in `aim_confirmations`, as long as it has not set its own bit there.
     aims_unconfirmed: Option<usize>,
-    /// The table's `roster` counter, and the names and incarnations at that count.
+    /// Caches the members' names and incarnations, with the table's `roster` counter at which they
+    /// were collected.
     roster: (u64, Arc<[followers::MemberId]>),
     /// When the table last changed; monotonic.
     news_ms: u64,
-    /// When `followers` last began an epoch; monotonic.
+    /// When `followers` was last reset for a new table; monotonic.
     epoch_ms: u64,
     /// When this node's entry was last written; monotonic.
     written_ms: u64,
@@ -141,13 +145,13 @@ pub struct State {
     pushed_to: (u64, Vec<Arc<str>>),
     /// The member whose confirmation was missing at the last check.
     lacking: Option<Arc<str>>,
-    /// Since when the desired state differs from the published one; monotonic.
+    /// When the desired state began to differ from the published one; monotonic.
     wanted_ms: Option<u64>,
     /// Proposals that arrived too late to confirm.
     late: Vec<Late>,
     /// The job settings that this node or its previous incarnation last published.
     had_jobs: Arc<[JobVersion]>,
-    /// When it was found that this node is cut off; monotonic.
+    /// When `is_isolated` last changed; monotonic.
     isolated_ms: u64,
     /// Whether the last check found a silent member or a pause.
     is_polling_quorum: bool,
@@ -156,25 +160,27 @@ pub struct State {
     events: Vec<Event>,
 }
 
-/// A cluster with more members is large: it samples and gossips instead of asking everybody.
+/// A cluster with more members than this is "large": it samples and gossips instead of asking every
+/// member.
 const SMALL_CLUSTER_MAX: usize = 33;
 /// How long a large cluster sends extra gossip after a change.
 const SPREAD_MS: u64 = 4_000;
-/// The least time between two polls for the quorum in a large cluster.
+/// The minimum time between two polls for the quorum in a large cluster.
 const QUORUM_POLL_MS: u64 = 50;
-/// How often old entries are looked for.
+/// The interval at which expired entries are removed.
 const TIDY_MS: u64 = 10_000;
-/// The most concurrent exchanges.
+/// The maximum number of concurrent exchanges.
 const EXCHANGES_MAX: usize = 32;
-/// The most concurrent exchanges while a large cluster polls for the quorum.
+/// The maximum number of concurrent exchanges while a large cluster polls for the quorum.
 const QUORUM_EXCHANGES_MAX: usize = 64;
 /// An exchange that was not answered within this time is no longer counted as under way.
 const EXCHANGE_PATIENCE_MS: u64 = 1_000;
-/// The same peer is asked again for its cluster after this time.
+/// The retry interval for contacting a peer while this node is joining.
 const ASK_AGAIN_MS: u64 = 300;
 
 impl State {
-    /// A node that looks for its cluster; see [`State::join_round_over`].
+    /// Creates the state of a node that has not joined a cluster yet; see
+    /// [`State::join_round_over`].
     pub fn new(own: Own, now: Now) -> Self {
         let nobody = vec![(i64::MIN, Arc::default())];
         Self {
@@ -277,7 +283,7 @@ impl State {
         self.learn_followers(digest, followers);
     }
 
-    /// The failure detector says that a node is there.
+    /// Records that the failure detector reports a node as up.
     pub fn up(&mut self, name: &str, incarnation: u64, now: Now) {
         self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
@@ -286,7 +292,7 @@ impl State {
         self.settle(now);
     }
 
-    /// The failure detector says that a node is gone.
+    /// Records that the failure detector reports a node as down.
     pub fn down(&mut self, name: &str, incarnation: u64, now: Now) {
         self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
@@ -297,8 +303,8 @@ impl State {
         self.settle_all(true, now);
     }
 
-    /// Raises and returns the incarnation, keeping the node's targets. For when a peer's failure
-    /// detector reports this node as down but no crash entry exists.
+    /// Raises and returns the incarnation, keeping the node's targets. Call it when a peer's
+    /// failure detector reports this node as down but no crash entry exists.
     pub fn renew(&mut self, now: Now) -> u64 {
         self.detect_pause(now);
         self.renew_incarnation(now);
@@ -306,8 +312,8 @@ impl State {
         self.own.incarnation
     }
 
-    /// Raises the incarnation if void crash entries name it. They would become valid once the
-    /// entries that void them expire.
+    /// Raises the incarnation if it is named in a crash entry that is currently void. Such an entry
+    /// would become valid once the entry that overrules it expires.
     fn renew_if_accused(&mut self, now: Now) {
         let (name, incarnation) = (&self.own.name, self.own.incarnation);
         let is_me = |one: &Arc<Crash>| one.name == *name && one.incarnation == incarnation;
@@ -369,7 +375,7 @@ impl State {
             self.table.forget(&self.own.name, now.unix_ms);
             let table = &self.table;
             self.peers.forget(|name| table.member(name).is_some(), now);
-            // Past views are dropped with time, too.
+            // Recompute the timeline, so that expired views are dropped too.
             self.is_changed = true;
         }
         self.settle_all(true, now);
@@ -427,12 +433,13 @@ impl State {
         self.is_stale
     }
 
-    /// What happened since the last call.
+    /// Returns the events since the last call.
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
-    /// The peer, if it is another node, and `incarnation` its newest one.
+    /// The peer's record; `None` for this node itself, or for an outdated or implausible
+    /// incarnation.
     fn peer(&mut self, name: &str, incarnation: u64, now: Now) -> Option<&mut Peer> {
         if *name == *self.own.name || !is_incarnation(incarnation, now.unix_ms) {
             return None;

@@ -37,7 +37,8 @@ impl Hasher for NameHasher {
 
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
-    /// The highest one heard of from the node itself or the failure detector; 0: none yet.
+    /// The peer's highest known incarnation, from the peer itself or the failure detector; 0 if
+    /// none is known yet.
     pub(super) incarnation: u64,
     /// The failure detector's last verdict.
     pub(super) is_up: bool,
@@ -54,13 +55,13 @@ pub(super) struct Peer {
     pub(super) skew_ms: Option<i64>,
     pub(super) is_skew_reported: bool,
     pub(super) round_trip_ms: Option<u64>,
-    /// The entry of this node that it is known to have: incarnation and version.
+    /// The incarnation and version of this node's entry that the peer is known to have.
     pub(super) seen: Option<(u64, u64)>,
-    /// When it was last asked for an exchange; monotonic.
+    /// When this node last opened an exchange with the peer; monotonic.
     pub(super) asked_ms: Option<u64>,
-    /// Since when it owes an answer; monotonic.
+    /// When the oldest unanswered request to the peer was sent; monotonic.
     pub(super) unanswered_ms: Option<u64>,
-    /// Where it says it is.
+    /// The gossip address that the peer advertises.
     pub(super) address: Option<SocketAddr>,
 }
 
@@ -111,7 +112,7 @@ impl Peers {
         })
     }
 
-    /// The peer, if `incarnation` is its newest one; that is noted.
+    /// The peer's record, updated if `incarnation` is newer; `None` if `incarnation` is outdated.
     pub(super) fn present(&mut self, name: &str, incarnation: u64, now: Now) -> Option<&mut Peer> {
         if !self.by_name.contains_key(name) {
             self.entry(&Arc::from(name), now);
@@ -180,18 +181,18 @@ impl Peer {
         }
     }
 
-    /// Whether it has this version of this node's entry, or a later one.
+    /// Whether the peer has this version of this node's entry, or a later one.
     pub(super) fn has_seen(&self, entry: (u64, u64)) -> bool {
         self.seen.is_some_and(|seen| seen >= entry)
     }
 
-    /// Whether it may be asked for an exchange again.
+    /// Whether `retry_ms` has passed since the last exchange was opened with the peer.
     pub(super) fn may_be_asked(&self, retry_ms: u64, now: Now) -> bool {
         let asked_ms = self.asked_ms;
         asked_ms.is_none_or(|asked_ms| now.monotonic_ms.saturating_sub(asked_ms) >= retry_ms)
     }
 
-    /// Whether a request to it is still pending.
+    /// Whether a request to the peer is still pending.
     pub(super) fn is_being_asked(&self, patience_ms: u64, now: Now) -> bool {
         let heard_ms = self.contact.map_or(0, |at| at.monotonic_ms);
         let asked_ms = self.asked_ms;

@@ -1,5 +1,5 @@
-//! Takes the desired state and turns it into a change that takes effect on all nodes at the same
-//! time.
+//! Planned changes: turns the desired state into a change that takes effect on all nodes at the
+//! same time.
 //!
 //! The node proposes the change in its own entry, collects every member's confirmation, and then
 //! marks it as agreed. A change that is not agreed never takes effect, so missing a proposal does
@@ -22,7 +22,7 @@ const IN_TIME_MS: i64 = 400;
 const FOLD_MS: i64 = 10_000;
 /// An inactive node rewrites its entry this often, so that it does not expire.
 const RENEW_MS: i64 = super::table::KEEP_MS / 2;
-/// Within this time a peer that has not answered is not asked again.
+/// The retry interval for contacting a peer that has not confirmed.
 const RETRY_MS: u64 = 150;
 /// The retry interval in a large cluster.
 const RETRY_OF_MANY_MS: u64 = 1_000;
@@ -41,7 +41,7 @@ const ROUND_MS_MIN: u64 = 1_800;
 /// The extra length of a round for each member.
 const ROUND_MS_PER_NODE: u64 = 5;
 
-/// A change that others are being asked about.
+/// This node's pending proposal, which other members have yet to confirm.
 #[derive(Debug)]
 pub(super) struct Proposal {
     /// When it was first proposed; monotonic.
@@ -205,7 +205,7 @@ impl State {
         self.had_jobs.clone()
     }
 
-    /// Whether there are as many nodes as this one has to wait for, or it has waited long enough.
+    /// Whether the cluster has reached `wait_for_size`, or the wait has timed out.
     fn is_size_met(&mut self, now: Now) -> bool {
         let since_ms = *self.ready_since_ms.get_or_insert(now.monotonic_ms);
         let waited_ms = now.monotonic_ms.saturating_sub(since_ms);
@@ -363,8 +363,8 @@ impl State {
         self.write(member, now);
     }
 
-    /// The members that have to know of a change before it holds: all that are not known to be
-    /// dead and scrape, will scrape, or could begin to.
+    /// The members that must learn of a change before it takes effect: all that are not dead and
+    /// that scrape, will scrape, or could start to.
     fn others(&self, now: Now) -> impl Iterator<Item = &Arc<Member>> {
         self.table
             .members()
@@ -407,7 +407,7 @@ impl State {
         is_up(member, self.peers.get(&member.name))
     }
 
-    /// Whom to ask because of a change that is not agreed, or that was agreed just now.
+    /// The peers to contact about this node's pending or recently agreed change.
     pub(super) fn ask_for_plan(&mut self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         let own = self.table.member(&self.own.name);
         let Some(own) = own.filter(|_| self.start.is_published) else {

@@ -1,4 +1,5 @@
-//! Takes a changed table, recomputes the dead and the timeline, and runs this node's next steps.
+//! Runs after each input: recomputes the dead members and the timeline, and advances this node's
+//! join, crash detection and planned changes.
 
 use super::crashes::Dead;
 use super::{Death, Event, State};
@@ -12,9 +13,10 @@ const BUSY_TICK_MS: u64 = 50;
 const BUSY_TICK_OF_MANY_MS: u64 = 200;
 /// The tick interval when idle. A late tick reveals a pause of the process.
 const TICK_MS: u64 = 500;
-/// The least time between two recomputations of a large cluster's timeline.
+/// The minimum time between two recomputations of a large cluster's timeline.
 const REFRESH_MS: u64 = 200;
-/// The least time between them per member, since their cost grows with the cluster.
+/// The minimum time between two recomputations of the timeline, per member: their cost grows with
+/// the cluster.
 const REFRESH_MS_PER_MEMBER: f64 = 0.5;
 
 impl State {
@@ -53,7 +55,8 @@ impl State {
         };
     }
 
-    /// A change of this node is agreed on and does not hold yet: all have to learn it in time.
+    /// Whether this node has an agreed change that is not yet in force, which all members must
+    /// learn of in time.
     fn is_ahead(&self, now: Now) -> bool {
         let own = self.table.member(&self.own.name);
         let next = own.and_then(|own| own.next.as_ref());

@@ -1,4 +1,4 @@
-//! Takes a node's state and gives a copy of what the status pages show.
+//! Snapshots of a node's state, for the status pages.
 
 use super::State;
 use super::messages::Crash;
@@ -14,19 +14,19 @@ pub struct Snapshot {
     pub me: Arc<str>,
     /// The incarnation of this node.
     pub incarnation: u64,
-    /// Its cluster; `None` as long as it looks for one.
+    /// This node's cluster; `None` while it is still looking for one.
     pub founder: Option<Founder>,
-    /// The digest of its table.
+    /// The digest of this node's table.
     pub digest: u64,
-    /// Whether it reaches too few to judge who is dead.
+    /// Whether this node reaches too few members to declare any dead.
     pub is_isolated: bool,
-    /// Whether it waits for a peer's answer after it stood still.
+    /// Whether this node was paused and is waiting for a peer to answer.
     pub is_standing_still: bool,
-    /// Why it does not scrape yet; `None`: it does, or is leaving.
+    /// Why this node is not scraping yet; `None` if it is scraping or leaving.
     pub waits_for: Option<WaitsFor>,
-    /// Sorted by name, this node among them.
+    /// All members, including this node, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// Who was found dead, the newest first.
+    /// The crash entries, newest first.
     pub crashes: Vec<CrashStatus>,
 }
 
@@ -47,22 +47,22 @@ pub enum WaitsFor {
 /// A member as this node sees it.
 #[derive(Debug, Clone, Serialize)]
 pub struct MemberStatus {
-    /// Its entry in the table.
+    /// The member's entry in the table.
     pub member: Arc<Member>,
-    /// Its state as this node sees it.
+    /// The member's state as this node sees it.
     pub state: MemberState,
-    /// When this node last heard of it, in ms since the Unix epoch; `None`: never, or it is this
-    /// node.
+    /// When this node last heard from the member, in ms since the Unix epoch. `None` if it never
+    /// has, or if the member is this node.
     pub last_contact_ms: Option<i64>,
-    /// Its clock minus this one's.
+    /// The member's clock minus this node's.
     pub skew_ms: Option<i64>,
     /// The round trip time of the last exchange.
     pub round_trip_ms: Option<u64>,
-    /// Whether it knows the newest entry of this node.
+    /// Whether the member has the latest version of this node's entry.
     pub is_up_to_date: bool,
 }
 
-/// What a member does.
+/// A member's state, as shown in metrics and on status pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
@@ -72,16 +72,16 @@ pub enum MemberState {
     Active,
     /// It scrapes until an agreed time.
     Leaving,
-    /// It has left by plan.
+    /// It has left gracefully.
     Left,
     /// It does not answer, but has not been declared dead.
     Suspect,
-    /// It was found dead.
+    /// It was declared dead.
     Dead,
 }
 
 impl MemberState {
-    /// As it is called in metrics and pages.
+    /// The state's name in metrics and on status pages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -94,17 +94,17 @@ impl MemberState {
     }
 }
 
-/// A crash entry.
+/// A crash entry and whether it is valid.
 #[derive(Debug, Clone, Serialize)]
 pub struct CrashStatus {
-    /// What it says.
+    /// The entry as it is in the table.
     pub crash: Arc<Crash>,
-    /// Whether it counts: not if its accuser was found dead by a larger side.
+    /// False if the entry is void, because a higher-ranking side had declared its accuser dead.
     pub is_valid: bool,
 }
 
 impl State {
-    /// For status pages.
+    /// A snapshot of the cluster's state, for status pages.
     pub fn snapshot(&self, now: Now) -> Snapshot {
         let members = self.table.members();
         let is_valid = |crash: &Arc<Crash>| {
@@ -173,7 +173,7 @@ impl State {
         }
     }
 
-    /// A stage that was active once has a weight, or jobs.
+    /// Whether an inactive member was once active: only then does its stage have a weight or jobs.
     fn has_left(&self, member: &Member) -> bool {
         member.next.is_none() && (member.now.weight > 0 || !member.now.jobs.is_empty())
     }
@@ -192,7 +192,7 @@ impl State {
         match &self.desired {
             None => Some(WaitsFor::Discovery),
             Some(desired) if !desired.is_active => None,
-            // Until it may begin anew.
+            // The node was declared dead and is waiting to rejoin.
             Some(_) if is_dead => Some(WaitsFor::Agreement),
             Some(_) if own.is_none() => Some(WaitsFor::Cluster),
             Some(_) if own.is_some_and(|own| own.next.is_none()) => Some(WaitsFor::Size),

@@ -1,5 +1,5 @@
-//! Takes changes of the table, and gives the confirmation bits to gossip and the times at which a
-//! large cluster proposes.
+//! Maintains the confirmation bits that are gossiped, and decides when a node of a large cluster
+//! may propose a change.
 //!
 //! Confirmation bits (`followers`) work only while nodes have equal digests. When many nodes change
 //! at once, the table's digest never settles. So a second set of bits covers only the members' aims
@@ -14,13 +14,13 @@ use crate::member::Member;
 use crate::now::Now;
 use std::sync::Arc;
 
-/// The shortest epoch in a large cluster.
+/// The minimum time between two resets of the confirmation bits in a large cluster.
 const EPOCH_MS_MIN: u64 = 50;
-/// With nothing new for this long a change is proposed at once.
+/// A change is proposed without waiting for a round if no member has proposed one for this long.
 const QUIET_MS: u64 = 600;
 /// Proposals are made in the first `1 / BEGINNING` of a round.
 const BEGINNING: i64 = 4;
-/// The size of the aims' digest in a datagram.
+/// The size in a datagram of the digest of the members' aims.
 const AIMS_BYTES: usize = 8;
 
 /// A proposal that arrived too late to be confirmed.
@@ -142,8 +142,8 @@ impl State {
         Some(self.table.aims().wrapping_add(founder.id))
     }
 
-    /// Who is known to have a table with this digest: a bit for each member, see `followers`. Rides
-    /// in packets.
+    /// The confirmation bits to send in a datagram: one for each member that is known to have this
+    /// node's table; see `followers`.
     ///
     /// A large cluster prefixes them with `[digest of the aims 8][bits, zero-padded to the table's
     /// size]`. The length tells the two forms apart.
@@ -185,7 +185,8 @@ impl State {
             .learn(digest, of_table, |life, entry| peers.follows(life, entry));
     }
 
-    /// The earliest time of effect if a change may be proposed now; `None` if it has to wait.
+    /// If a change may be proposed now, returns the earliest time at which it may take effect;
+    /// `None` if it has to wait.
     ///
     /// Changes proposed in one round take effect together two rounds later: one round to confirm
     /// them, one to spread the agreement.

@@ -1,5 +1,5 @@
-//! Takes the answers of join addresses and makes this node a member: it joins or founds a cluster,
-//! and checks that its name is unique.
+//! Start-up: joins or founds a cluster, depending on what the join addresses answer, and checks
+//! that this node's name is unique.
 //!
 //! A node publishes its entry only after it has seen the table. If its previous incarnation is
 //! still active there, it resumes that entry, so that a quick restart moves nothing.
@@ -15,7 +15,8 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A node that looks for a cluster, too, counts for this long after it was heard.
+/// How long after the last contact another node that is looking for a cluster counts as a possible
+/// founder.
 const CANDIDATE_MS: u64 = 3_000;
 /// Until its entry is published, this node polls a different member at this interval.
 const ASK_ANOTHER_MS: u64 = 1_000;
@@ -34,12 +35,12 @@ pub(super) struct Start {
     pub(super) is_published: bool,
     pub(super) is_refused: bool,
     pub(super) is_round_over: bool,
-    /// Until when the node that had this name before, at another address, may answer.
+    /// The deadline for an answer from the node that previously had this name at another address.
     name_check_until_ms: Option<u64>,
     is_name_free: bool,
-    /// Since when this node waits for the rebalancing after its own death; monotonic.
+    /// When this node, having been declared dead, began to wait for the rebalancing; monotonic.
     pub(super) waits_since_ms: Option<u64>,
-    /// When another node's entry under this name was seen.
+    /// The times at which another process's entry under this node's name was seen.
     clashes_ms: Vec<u64>,
 }
 
@@ -95,7 +96,7 @@ impl State {
         }
     }
 
-    /// Forgets all that belonged to the former cluster.
+    /// Discards all state that belonged to the previous cluster.
     fn leave_table(&mut self) {
         self.table = Default::default();
         self.tracks = Default::default();
@@ -112,7 +113,8 @@ impl State {
         self.is_changed = true;
     }
 
-    /// A node with this node's name has spoken.
+    /// Handles a summary from a node that has this node's name; refuses this node if it is the
+    /// newcomer.
     pub(super) fn check_name_conflict(&mut self, theirs: &Summary) {
         let mine = (self.own.incarnation, self.own.gossip_address);
         let other = (theirs.incarnation, theirs.gossip_address);
@@ -217,7 +219,7 @@ impl State {
         let agreed = former.next.clone().filter(|next| next.is_agreed);
         let is_active = former.stage_at(now.unix_ms).is_active
             || agreed.as_ref().is_some_and(|next| next.stage.is_active);
-        // In another zone it gets other targets: that has to be agreed.
+        // A change of zone moves targets, so it needs agreement and the entry cannot be resumed.
         let is_elsewhere = former.zone != self.own.zone;
         let death_times = self.dead.death_times(&former.name, former.incarnation);
         if is_active && death_times.is_some_and(|death_times| self.has_to_wait(death_times, now)) {
@@ -241,8 +243,8 @@ impl State {
         }
     }
 
-    /// Whether the interim after this node's death still lasts. The wait is capped, because the
-    /// accuser's clock may be far ahead.
+    /// Whether the rebalancing after this node's death is still to come. The wait is capped,
+    /// because the accuser's clock may be far ahead.
     fn has_to_wait(&mut self, death_times: DeathTimes, now: Now) -> bool {
         let since_ms = *self.start.waits_since_ms.get_or_insert(now.monotonic_ms);
         let waited_ms = now.monotonic_ms.saturating_sub(since_ms);
@@ -271,7 +273,8 @@ impl State {
         }
     }
 
-    /// Whether the node that had this name before is this one, or gone.
+    /// Whether the previous holder of this name had this node's address, or has not answered in
+    /// time.
     fn is_name_free(&mut self, former: &Member, now: Now) -> bool {
         if former.gossip_address == self.own.gossip_address {
             return true;
@@ -285,7 +288,7 @@ impl State {
         self.start.is_name_free
     }
 
-    /// Whom to ask in order to find a cluster, or whether the name is free.
+    /// The peers to contact in order to find a cluster, or to check that this node's name is free.
     pub(super) fn to_ask_for_start(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         if self.start.is_published || self.start.is_refused {
             return Vec::new();
@@ -330,7 +333,7 @@ impl State {
         self.own.incarnation = self.own.incarnation.saturating_add(1).max(clock);
     }
 
-    /// This node's first entry: it does nothing yet.
+    /// This node's initial entry, which is inactive and has no jobs.
     pub(super) fn inactive(&self, now: Now) -> Member {
         let own = &self.own;
         Member {

@@ -1,12 +1,12 @@
 //! Merges member and crash entries from any peer into a table that is equal on all nodes that have
 //! received the same entries.
 //!
-//! Merging is commutative, associative and idempotent: of a member the highest (incarnation,
-//! version) is kept, of an accused incarnation the newest crash entries.
+//! Merging is commutative, associative and idempotent. For each member, the entry with the highest
+//! (incarnation, version) is kept; for each accused incarnation, the newest crash entries.
 //!
-//! What nobody needs any more is forgotten by rules that follow from the entry and the time alone
-//! (`Table::forget`), and an entry that would be forgotten is not taken in: so a node that comes
-//! back with an old table brings nothing back.
+//! Entries expire by rules that depend only on the entry and the time (`Table::forget`), and an
+//! expired entry is not accepted. A node that returns with an old table therefore cannot bring such
+//! entries back.
 
 use super::messages::{Cluster, Crash, Delta, MemberVersion, Part, Sketch, Summary, Wants};
 use crate::limits::{
@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How long members that have left are kept, and crash entries that have no more effect.
+/// How long to keep members that have left, and crash entries that no longer have an effect.
 pub(super) const KEEP_MS: i64 = 60 * 60 * 1_000;
-/// How long a dead member is kept that did not come back, and the crash entries about it: as long
-/// as a cluster that is split may stay so and still know who was dead when it heals.
+/// How long to keep a dead member that does not return, and its crash entries. This is the longest
+/// partition after which both sides still know who was declared dead.
 pub(super) const KEEP_DEAD_MS: i64 = 24 * 60 * 60 * 1_000;
-/// Parts of a table that are told apart at most; a power of two.
+/// The maximum number of parts into which a sketch divides the table; a power of two.
 const PARTS_MAX: usize = 256;
 const PARTS_MIN: usize = 16;
 /// Bytes of a part's hash in a sketch.
@@ -44,9 +44,9 @@ pub(super) struct Table {
     sums: [u64; PARTS_MAX],
     /// Wrapping sum of all entries' hashes.
     digest: u64,
-    /// Rises when a name or an incarnation comes or goes.
+    /// Increases whenever a name or an incarnation is added or removed.
     roster: u64,
-    /// Wrapping sum of the hashes of what members aim at.
+    /// Wrapping sum of the hashes of the members' aims (their latest stages).
     aims: u64,
 }
 
@@ -54,17 +54,17 @@ pub(super) struct Table {
 struct Entry<T> {
     value: Arc<T>,
     hash: u64,
-    /// Hash of the name that it is about.
+    /// Hash of the name of the member that the entry is about.
     place: u64,
     bytes: usize,
-    /// Hash of what the member aims at; 0: nothing, or this is no member.
+    /// Hash of the member's aim (its latest stage); 0 if it has none, or for a crash entry.
     aim: u64,
 }
 
-/// What became of an entry.
+/// The outcome of merging an entry into the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Put {
-    /// The table already has it, or a newer one.
+    /// The table is unchanged: it has this entry or a newer one, or the entry was rejected.
     Known,
     /// It is new, but does not affect the timeline.
     Pending,
@@ -91,7 +91,7 @@ impl Table {
         self.digest
     }
 
-    /// Equal for tables whose members aim at the same, see [`Member::aim`].
+    /// A digest of the members' latest stages; see [`Member::aim`].
     pub(super) fn aims(&self) -> u64 {
         self.aims
     }
@@ -100,7 +100,7 @@ impl Table {
         self.members.get(name).map(|entry| &entry.value)
     }
 
-    /// Sorted by name.
+    /// All members, sorted by name.
     pub(super) fn members(&self) -> impl Iterator<Item = &Arc<Member>> {
         self.members.values().map(|entry| &entry.value)
     }
@@ -121,7 +121,7 @@ impl Table {
         self.members.len()
     }
 
-    /// Equal as long as no name or incarnation comes or goes.
+    /// A counter that changes whenever a name or an incarnation is added or removed.
     pub(super) fn roster(&self) -> u64 {
         self.roster
     }
@@ -135,7 +135,7 @@ impl Table {
     fn sketch_of(&self, parts: usize) -> Sketch {
         let of_part = |sums: &[u64]| {
             let sum = sums.iter().fold(0, |sum: u64, one| sum.wrapping_add(*one));
-            // Sums of hashes: any of their bytes are as good as others.
+            // Any four bytes of a sum of hashes are equally random.
             ((sum >> 32) as u32).to_be_bytes()
         };
         Sketch(
@@ -146,7 +146,8 @@ impl Table {
         )
     }
 
-    /// What this table has where one with this sketch differs. The digests are known to differ.
+    /// Lists this table's entries in the parts that differ from `sketch`. Call it only if the
+    /// digests differ.
     pub(super) fn part(&self, sketch: &Sketch) -> Part {
         let parts = sketch.0.len() / SKETCH_BYTES;
         if !parts.is_power_of_two() || !(PARTS_MIN..=PARTS_MAX).contains(&parts) {
@@ -184,7 +185,7 @@ impl Table {
         }
     }
 
-    /// Takes a peer's listing, and gives the entries to send it and those to request.
+    /// Compares a peer's listing with this table. Returns the entries to send and those to request.
     pub(super) fn counter(&self, cluster: Cluster, part: &Part) -> (Delta, Wants) {
         let have: HashMap<u64, &MemberVersion> =
             part.members.iter().map(|k| (k.place, k)).collect();
@@ -286,7 +287,7 @@ impl Table {
         if matters { Put::Matters } else { Put::Pending }
     }
 
-    /// Returns whether that changed anything.
+    /// Merges a crash entry. Returns whether the table changed.
     pub(super) fn put_crash(&mut self, crash: Arc<Crash>, now_ms: i64) -> bool {
         let of = (crash.name.clone(), crash.incarnation);
         let keep_ms = if self.is_needed(&of, now_ms) {
@@ -322,12 +323,12 @@ impl Table {
         true
     }
 
-    /// Forgets what nobody needs any more. Returns whether there was anything.
+    /// Removes expired entries. Returns whether the table changed.
     ///
-    /// A member that is not active is forgotten an hour after its stage began (one that lives
-    /// renews it, see `plan`). A crash entry is forgotten after an hour if the incarnation that it
-    /// is about is no longer the one in the table, or not active. One that still keeps a dead
-    /// member out of the views is kept for a day, and then goes together with that member.
+    /// An inactive member expires an hour after its stage began (a running one renews its entry,
+    /// see `plan`). A crash entry expires after an hour if its incarnation has been replaced or is
+    /// inactive. An entry that still keeps a dead member out of the views is kept for a day, and
+    /// then removed together with that member.
     pub(super) fn forget(&mut self, me: &str, now_ms: i64) -> bool {
         let before = self.digest;
         let mut gone: Vec<Arc<str>> = self
@@ -378,12 +379,12 @@ impl Table {
     }
 }
 
-/// Whether a crash entry is so old that it is forgotten, and the member that it is about with it.
+/// Whether a crash entry is old enough to expire together with its dead member.
 pub(super) fn is_over(crash: &Crash, now_ms: i64) -> bool {
     now_ms.saturating_sub(crash.made_ms) >= KEEP_DEAD_MS
 }
 
-/// Whether a member has not been active for so long that nobody needs to know of it.
+/// Whether a member has been inactive for so long that its entry has expired.
 fn is_outdated(member: &Member, now_ms: i64) -> bool {
     let stage = member.stage_at(now_ms);
     let comes = member.next.as_ref().is_some_and(|next| {
@@ -392,7 +393,7 @@ fn is_outdated(member: &Member, now_ms: i64) -> bool {
     !stage.is_active && !comes && stage.from_ms.saturating_add(KEEP_MS) <= now_ms
 }
 
-/// Entries for a delta, which is cut when it is long enough: the rest goes with the next exchange.
+/// Candidate entries for a delta. Those beyond the size limit are left for the next exchange.
 #[derive(Default)]
 struct Cut<'a> {
     members: Vec<&'a Entry<Member>>,
@@ -425,7 +426,8 @@ fn part_of(place: u64) -> usize {
     (place >> (u64::BITS - PARTS_MAX.trailing_zeros())) as usize
 }
 
-/// Whether a name's part is marked; `bits` has as many as there are parts.
+/// Whether the part that contains the name hash `place` is set in `bits`, which has one bit per
+/// part.
 fn is_in(bits: &[u8], place: u64) -> bool {
     let parts = (bits.len() * 8).clamp(1, PARTS_MAX);
     let part = part_of(place) / (PARTS_MAX / parts);

@@ -1,8 +1,9 @@
-//! Takes the messages of an exchange, merges them into the table, and gives the replies.
+//! Table exchange: builds the messages that compare two tables, and merges the received entries.
 //!
-//! Tables are compared by hashes of their parts, so that an exchange costs what differs: the asker
-//! sends a sketch; the answerer lists its entries in the parts that differ; the asker sends what
-//! the answerer lacks, and the names of what it lacks itself.
+//! Tables are compared by hashes of their parts, so that the cost of an exchange depends only on
+//! the differences. The asker sends a sketch; the answerer lists its entries in the parts that
+//! differ; the asker sends the entries that the answerer lacks, and requests those that it lacks
+//! itself.
 
 use super::messages::{Cluster, Crash, Delta, Part, Sketch, Summary, Wants};
 use super::table::{self, Put};
@@ -18,7 +19,7 @@ const SKEW_MS: i64 = 500;
 const SKEW_SETTLED_MS: i64 = 400;
 
 impl State {
-    /// Who this node is, to be sent in an exchange. `to`: the other side, if it is known.
+    /// This node's summary, to be sent in an exchange. `to` is the peer's name, if known.
     pub fn summary(&self, to: Option<&str>, now: Now) -> Summary {
         let of_them = to.and_then(|name| self.table.member(name));
         let in_time = of_them.filter(|member| plan::is_in_time(member, now));
@@ -59,7 +60,7 @@ impl State {
         }
     }
 
-    /// What the answerer lacks, and what this node wants of it.
+    /// The entries that the answerer lacks, and those that this node requests from it.
     pub fn counter(&self, theirs: &Summary, part: &Part) -> (Delta, Wants) {
         let Some(mine) = self.cluster() else {
             return (Delta::nothing(None), Wants::default());
@@ -103,7 +104,7 @@ impl State {
         let over: HashSet<(Arc<str>, u64)> = over
             .map(|one| (one.name.clone(), one.incarnation))
             .collect();
-        // Members first: what a crash entry is about decides whether it is needed.
+        // Merge members first: whether a crash entry is needed depends on its member's entry.
         for member in delta.members {
             if Some(member.founder) != self.founder()
                 || over.contains(&(member.name.clone(), member.incarnation))

@@ -1,4 +1,4 @@
-//! Takes the table and its history, and gives the timeline of views.
+//! Builds the timeline of views from the table and its history.
 //!
 //! Present and future views follow from the table alone. Past views are what this node has seen;
 //! they tell a new owner where a target came from.
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// How far back changes are kept in the timeline.
 const PAST_MS: i64 = 10 * 60 * 1_000;
-/// How many past changes are kept at most: each costs a ring.
+/// The maximum number of past views to keep, since each holds its own ring.
 const PAST_VIEWS_MAX: usize = 16;
 
 /// The history of each member's stages.
@@ -32,7 +32,7 @@ pub(super) struct Tracks {
     views: Vec<(Sum, Arc<View>)>,
 }
 
-/// The views of a timeline that is being made.
+/// Finds reusable views while a timeline is being built.
 struct ViewCache {
     /// The views of the previous timeline.
     old: Vec<(Sum, Arc<View>)>,
@@ -46,7 +46,7 @@ struct ViewCache {
 struct Sum {
     /// The sum over active members.
     living: u128,
-    /// The sum over members in the interim after their crash.
+    /// The sum over members that have crashed but whose load is not yet rebalanced.
     dead: u128,
 }
 
@@ -68,7 +68,7 @@ struct Step {
 }
 
 impl Tracks {
-    /// The timeline by the table as it is now. Views that are the same as before are taken over.
+    /// Builds the timeline from the current table, reusing views that have not changed.
     pub(super) fn timeline(
         &mut self,
         before: &Timeline,
@@ -141,7 +141,7 @@ impl Tracks {
         }
     }
 
-    /// The view that holds at a time, with this sum of hashes.
+    /// The view in force at `at_ms`, whose members' hashes add up to `sum`.
     fn view(&self, dead: &Dead, sum: Sum, at_ms: i64, made: &mut ViewCache) -> Arc<View> {
         if sum.dead == 0 {
             return made.view(sum, || View::new(self.members(dead, at_ms, false)));
@@ -155,7 +155,8 @@ impl Tracks {
         made.view(sum, || View::after_deaths(anew, former))
     }
 
-    /// The active members at a time; `with_dead` adds those in the interim after their crash.
+    /// The active members at a time. `with_dead` adds crashed members whose load is not yet
+    /// rebalanced.
     fn members(&self, dead: &Dead, at_ms: i64, with_dead: bool) -> Vec<Active> {
         let active = |(name, track): (&Arc<str>, &Track)| {
             let after = track.after(at_ms);
@@ -251,13 +252,13 @@ impl Track {
         }
     }
 
-    /// How many steps have begun.
+    /// The number of steps that have begun by `at_ms`.
     fn after(&self, at_ms: i64) -> usize {
         self.steps
             .partition_point(|step| step.stage.from_ms <= at_ms)
     }
 
-    /// Drops what ended before `horizon_ms`.
+    /// Drops the steps that ended before `horizon_ms`.
     fn forget(&mut self, horizon_ms: i64) {
         let after = self.after(horizon_ms);
         self.steps.drain(..after.saturating_sub(1));

@@ -4,19 +4,20 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Higher revisions are refused, so that counting on cannot overflow.
+/// Higher revisions are refused, so that incrementing a revision cannot overflow.
 pub const REVISION_MAX: u64 = 1 << 60;
 /// The longest name of an entry.
 const NAME_BYTES_MAX: usize = 16 << 10;
 /// The most earlier writers that an entry records.
 const KNOWN_MAX: usize = 16;
-/// Revisions of different nodes differ in these lowest digits, with a high probability.
+/// A revision modulo this number is a hash of the writer's name, so different nodes rarely choose
+/// the same revision.
 const SALT: u64 = 1_024;
 
-/// When an entry was written, and by whom. Of two the higher one counts.
+/// The revision and writer of an entry. Between two versions, the higher one wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// Higher than all that the writer knew.
+    /// Higher than every revision that the writer knew of.
     pub revision: u64,
     /// The name of the writing node.
     pub node: Arc<str>,
@@ -47,11 +48,11 @@ pub struct Content {
     pub managed_by: String,
     /// Who changed it.
     pub changed_by: String,
-    /// When, in ms since the Unix epoch.
+    /// When it was changed, in ms since the Unix epoch.
     pub changed_ms: i64,
 }
 
-/// One name as one write left it.
+/// The result of one write to a name: new content or a removal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The name of the configuration.
@@ -60,10 +61,10 @@ pub struct Entry {
     pub version: Version,
     /// A version vector: the last known write of up to 16 earlier writers, newest first.
     pub knows: Vec<Version>,
-    /// When it was written, by the writer's clock, in ms since the Unix epoch. For people: nothing
-    /// depends on clocks.
+    /// When it was written, by the writer's clock, in ms since the Unix epoch. For display:
+    /// revisions, not clocks, order the writes.
     pub written_ms: i64,
-    /// `None`: it was removed.
+    /// The stored value; `None` for a removal (a tombstone).
     pub content: Option<Content>,
 }
 
@@ -101,7 +102,7 @@ impl Entry {
         let of_writer = |known: &&Version| known.node == other.version.node;
         match self.knows.iter().find(of_writer) {
             Some(known) => known.revision < other.version.revision,
-            // What was left out is older than the rest.
+            // Versions dropped from a full vector are older than all that remain in it.
             None => match self.knows.get(KNOWN_MAX - 1) {
                 Some(oldest) => *oldest < other.version,
                 None => true,
@@ -119,7 +120,7 @@ impl Entry {
         all
     }
 
-    /// Equal for equal entries, and hardly ever for others.
+    /// A hash of the entry, for detecting differences between replicas.
     pub fn hash(&self) -> u64 {
         let mut hash = Xxh3::new();
         let mut add = |bytes: &[u8]| {
@@ -139,7 +140,7 @@ impl Entry {
         hash.digest()
     }
 
-    /// About how many bytes it has in a message.
+    /// The entry's approximate size in a message, in bytes.
     pub fn bytes(&self) -> usize {
         let content = self.content.as_ref().map_or(0, |content| {
             content.text.len() + content.managed_by.len() + content.changed_by.len()
@@ -148,7 +149,7 @@ impl Entry {
         self.name.len() + content + self.version.node.len() + known + 64
     }
 
-    /// Whether its fields are within their limits.
+    /// Whether the entry's fields are within their limits.
     pub fn is_sound(&self) -> bool {
         let is_sound = |version: &Version| version.revision <= REVISION_MAX;
         !self.name.is_empty()
@@ -172,7 +173,7 @@ pub struct EntrySummary {
     pub version: Version,
     /// The hash of the entry.
     pub hash: u64,
-    /// About how large the entry is.
+    /// The entry's approximate size in bytes.
     pub bytes: u32,
 }
 

@@ -1,30 +1,29 @@
-//! Takes the membership table, and gives the store's voters and whether a majority has
-//! acknowledged.
+//! Derives the store's voters from the membership table, and counts their acknowledgements.
 
 use crate::state::{MemberState, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A member that was found dead counts for so long.
+/// How long a member still counts as a voter after it was declared dead.
 pub const MEMORY_MS: i64 = 60 * 60 * 1_000;
 
 /// The store's voters and reachable peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Those of whom a majority is needed.
+    /// The voters: a write needs a majority of these members.
     pub counted: BTreeSet<Arc<str>>,
-    /// How many of them seem to be there.
+    /// How many voters seem reachable.
     pub present: usize,
-    /// All but this node that seem to be there, counted or not.
+    /// The other members that seem reachable, whether voters or not.
     pub others: Vec<Arc<str>>,
-    /// Those counted that nobody has found dead.
+    /// The voters that have not been declared dead.
     pub living: BTreeSet<Arc<str>>,
-    /// Who has left by plan.
+    /// The members that have left gracefully.
     pub left: BTreeSet<Arc<str>>,
 }
 
 impl Members {
-    /// `None`: this node has not found its cluster yet.
+    /// Derives the voters from a snapshot; `None` if this node has not found its cluster yet.
     pub fn of(snapshot: &Snapshot, now_ms: i64) -> Option<Self> {
         snapshot.founder?;
         let mut members = Self::default();
@@ -61,12 +60,12 @@ impl Members {
         Some(members)
     }
 
-    /// How many make a majority.
+    /// The number of voters that make a majority.
     pub fn majority(&self) -> usize {
         self.counted.len() / 2 + 1
     }
 
-    /// Whether a majority seems to be there.
+    /// Whether a majority of the voters seems reachable.
     pub fn is_majority_present(&self) -> bool {
         !self.counted.is_empty() && self.present >= self.majority()
     }
@@ -84,7 +83,7 @@ impl Members {
 /// majority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remembered {
-    /// When each last counted, by this node's clock.
+    /// When each member was last a living voter, by this node's clock.
     last_ms: BTreeMap<Arc<str>, i64>,
 }
 
@@ -95,14 +94,14 @@ impl Remembered {
         Self { last_ms }
     }
 
-    /// Names, and when each last counted.
+    /// The remembered names, each with the time at which it was last a living voter.
     pub fn list(&self) -> Vec<(Arc<str>, i64)> {
         let all = self.last_ms.iter();
         all.map(|(name, ms)| (name.clone(), *ms)).collect()
     }
 
-    /// Records the current voters, and adds those of the last hour that have not left by plan.
-    /// Returns whether the remembered names changed.
+    /// Records the current voters, and adds to `members` those of the last hour that have not left
+    /// gracefully. Returns whether the remembered names changed.
     pub fn complete(&mut self, members: &mut Members, me: &Arc<str>, now_ms: i64) -> bool {
         let before: Vec<Arc<str>> = self.last_ms.keys().cloned().collect();
         for name in &members.living {

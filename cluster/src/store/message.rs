@@ -5,19 +5,19 @@ use super::replica::Digest;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The first byte of each question: no other question between members begins with it.
+/// The first byte of every store message, which tells it apart from other requests between members.
 pub const TAG: u8 = 0xc5;
 /// The second byte: the version of the format.
 const FORMAT: u8 = 2;
 
-/// What a member asks another one.
+/// A request from one replica of the store to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
     /// Compare the sender's digest with your own.
     Compare(Digest),
     /// Store some entries and return others.
     Exchange {
-        /// The sender's mark; see [`super::Past`].
+        /// The highest revision that the sender has; see [`super::Past`].
         mark: Option<u64>,
         /// The entries to store.
         entries: Vec<Held>,
@@ -29,13 +29,13 @@ pub enum Question {
 /// The reply to a [`Question`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Both have the same.
+    /// The replicas are equal.
     Equal,
     /// The replicas differ.
     Different {
         /// The digest of the replying member.
         digest: Digest,
-        /// Its entries in the buckets that differ.
+        /// The replying member's entries in the buckets that differ.
         known: Vec<EntrySummary>,
     },
     /// The entries are on disk.

@@ -1,8 +1,7 @@
-//! Holds one member's copy of the store: takes entries from peers, and gives the entries that they
-//! lack.
+//! One member's copy of the store: merges entries from peers, and finds the entries that they lack.
 //!
-//! To take something: [`Replica::judge`], store what the verdict says on the disk, then
-//! [`Replica::take`].
+//! To apply incoming entries, call [`Replica::judge`], write the accepted entries to disk, then
+//! call [`Replica::take`].
 
 use super::entry::{Entry, EntrySummary, Held, REVISION_MAX, Version};
 use serde::{Deserialize, Serialize};
@@ -10,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Removals are kept for so long by a member that is in touch with a majority: 30 days.
+/// How long a removal is kept: 30 days, counting only time in contact with a majority.
 pub const REMOVAL_LIFETIME_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Older removals are left out of comparisons, so members may forget them at different times.
 const REMOVAL_SHOWN_MS: u64 = REMOVAL_LIFETIME_MS / 2;
@@ -18,7 +17,7 @@ const REMOVAL_SHOWN_MS: u64 = REMOVAL_LIFETIME_MS / 2;
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
 /// The size limit of an exchange of several batches.
 const EXCHANGE_BYTES_MAX: usize = 8 << 20;
-/// Entries are compared by so many groups of them.
+/// The number of buckets into which entries are hashed for comparisons.
 const BUCKETS: usize = 256;
 /// How many reported conflicts are remembered.
 const REPORTED_CONFLICTS_MAX: usize = 4_096;
@@ -26,34 +25,34 @@ const REPORTED_CONFLICTS_MAX: usize = 4_096;
 /// A summary of a replica for comparisons.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// See [`Past`].
+    /// The replica has all confirmed writes up to this revision; see [`Past`].
     pub mark: Option<u64>,
-    /// See [`Past`].
+    /// The highest revision of a removal that has expired; see [`Past`].
     pub forgotten: u64,
     /// The highest revision of removals that are too old to be sent, or are forgotten.
     pub old: u64,
-    /// For each bucket of names the sum of the entries' hashes.
+    /// For each bucket of names, the sum of the entries' hashes.
     buckets: Vec<u64>,
 }
 
 /// The history by which a stale replica is recognised.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Past {
-    /// For how long it has been in touch with a majority, all in all.
+    /// The total time that the replica has been in contact with a majority.
     pub observed_ms: u64,
     /// The replica has all confirmed writes up to this revision; `None` if it is new.
     pub mark: Option<u64>,
-    /// Up to this revision removals were forgotten, here or by those that this member has its
-    /// entries from.
+    /// The highest revision of a removal that has expired, here or on a member that this replica
+    /// has copied entries from.
     pub forgotten: u64,
 }
 
 /// Whether two replicas may be merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meeting {
-    /// They may take from each other.
+    /// Neither replica is stale, so they may exchange entries.
     Good,
-    /// The other one may hold what was removed and forgotten meanwhile.
+    /// The peer's replica may hold entries whose removal has been forgotten.
     TheyAreStale,
     /// This replica may hold entries whose removal has been forgotten.
     WeAreStale,
@@ -71,7 +70,7 @@ pub struct Lost {
 /// The outcome of comparing incoming entries with the replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// To be stored and taken.
+    /// The accepted entries, which must be written to disk and then applied.
     pub taken: Vec<Held>,
     /// Conflicts between concurrent writes.
     pub lost: Vec<Lost>,
@@ -79,12 +78,12 @@ pub struct Verdict {
     pub beaten: Vec<EntrySummary>,
 }
 
-/// What two members have to tell each other.
+/// The entries that two members have to transfer to become equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exchange {
-    /// What the other one lacks.
+    /// The entries that the peer lacks.
     pub entries: Vec<Held>,
-    /// What this one lacks.
+    /// The names of the entries that this replica lacks.
     pub wanted: Vec<Arc<str>>,
 }
 
@@ -123,7 +122,7 @@ impl Replica {
         &self.me
     }
 
-    /// The highest revision that it knows of.
+    /// The highest revision that the replica knows of.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -142,8 +141,8 @@ impl Replica {
         self.revision = self.revision.max(past.forgotten);
     }
 
-    /// It has all up to `revision` that was confirmed, and has been in touch with a majority for
-    /// `elapsed_ms` more. Forgets old removals.
+    /// Records that the replica has all confirmed writes up to `revision`, and has been in contact
+    /// with a majority for another `elapsed_ms`. Forgets old removals.
     pub fn in_touch(&mut self, revision: u64, elapsed_ms: u64) {
         self.past.mark = self.past.mark.max(Some(revision));
         self.past.observed_ms = self.past.observed_ms.saturating_add(elapsed_ms);
@@ -162,7 +161,7 @@ impl Replica {
         });
     }
 
-    /// Takes a peer's digest and says whether either replica is stale.
+    /// Checks from a peer's digest whether either replica is stale.
     pub fn meet(&mut self, theirs: &Digest) -> Meeting {
         let is_stale = |mark: Option<u64>, forgotten| mark.is_some_and(|mark| mark < forgotten);
         if is_stale(theirs.mark, self.past.forgotten) {
@@ -178,8 +177,8 @@ impl Replica {
         Meeting::Good
     }
 
-    /// Whether another member, by its mark or its entries, may hold what was removed and
-    /// forgotten meanwhile.
+    /// Whether a peer's mark, or the entries that it sent, show that it may hold entries whose
+    /// removal has been forgotten.
     pub fn finds_stale(&self, their_mark: Option<u64>, sent: &[Held]) -> bool {
         let mut stored = sent.iter().filter(|held| held.entry.content.is_some());
         their_mark.is_some_and(|mark| mark < self.past.forgotten)
@@ -261,7 +260,8 @@ impl Replica {
         verdict
     }
 
-    /// Takes what was judged since the last `take`. Returns what was lost and not reported yet.
+    /// Applies a verdict, which must be newer than the last `take`. Returns the conflicts that have
+    /// not been reported yet.
     pub fn take(&mut self, verdict: &Verdict) -> Vec<Lost> {
         for Held { entry, age_ms } in &verdict.taken {
             self.revision = self.revision.max(entry.version.revision);
@@ -365,7 +365,7 @@ impl Replica {
 }
 
 impl Kept {
-    /// 0 if it is no removal.
+    /// The age of a removal; 0 for an entry with content.
     fn age_ms(&self, observed_ms: u64) -> u64 {
         match self.entry.content {
             Some(_) => 0,
@@ -396,7 +396,7 @@ fn bucket_of(name: &str) -> usize {
     (xxh3_64(name.as_bytes()) % BUCKETS as u64) as usize
 }
 
-/// The oldest batches that go into one message, at least one.
+/// The entries of the oldest batches that fit in one message; always at least one batch.
 fn first_batches<'a, T: Copy + 'a>(
     by_version: BTreeMap<&Version, Vec<T>>,
     bytes_of: impl Fn(T) -> usize + 'a,

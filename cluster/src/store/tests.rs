@@ -70,7 +70,7 @@ fn a_node_restarted_alone_has_no_majority() {
     assert!(remembered.complete(&mut three, &me, NOW_MS));
     assert!(!remembered.complete(&mut three, &me, NOW_MS + 5));
     assert_eq!(three, known(&["a", "b", "c"], &["b", "c"]), "nothing new");
-    // After a start, with nobody there.
+    // After a restart, with no peer reachable.
     let mut again = Remembered::of(&remembered.list());
     let mut alone = known(&["a"], &[]);
     again.complete(&mut alone, &me, NOW_MS + 10);
@@ -80,7 +80,7 @@ fn a_node_restarted_alone_has_no_majority() {
     again.complete(&mut two, &me, NOW_MS + 20);
     assert_eq!((two.counted.len(), two.present), (3, 2));
     assert!(two.is_majority_present());
-    // One leaves by plan, the other one stays away; a clock that was ahead counts as right.
+    // b leaves gracefully, c stays unreachable, and the clock is set back.
     let mut left = known(&["a"], &[]);
     left.left.insert("b".into());
     assert!(again.complete(&mut left, &me, NOW_MS - 1_000));
@@ -115,7 +115,7 @@ proptest! {
         prop_assert_eq!(&merged(&[&a, &bc]), &ab_c);
         let together: Vec<_> = [a, b, c].concat();
         prop_assert_eq!(&merged(&[&together]), &ab_c);
-        // The model: of each name the highest version.
+        // The model: the highest version of each name wins.
         for name in together.iter().map(|entry| &entry.name) {
             let of_name = together.iter().filter(|entry| entry.name == *name);
             let highest = of_name.map(|entry| &entry.version).max().unwrap();
@@ -197,7 +197,7 @@ fn sync(one: &mut Replica, other: &mut Replica) -> bool {
     false
 }
 
-/// What a node that has an entry writes after it.
+/// A write by a node that has seen `entry`.
 fn next(entry: &Entry, revision: u64, node: u8, text: Option<u8>) -> Arc<Entry> {
     let mut next = (*self::entry(1, revision, node, text)).clone();
     next.knows = entry.known_by_next();
@@ -210,14 +210,14 @@ fn only_writers_that_do_not_know_of_each_other_are_reported() {
     let first = entry(1, 10, 0, Some(1));
     merge(&mut replica, std::slice::from_ref(&first));
     let second = next(&first, 20, 1, Some(2));
-    // One that was made after another one that never came here.
+    // This write follows one that the replica never received.
     let fourth = next(&next(&second, 30, 2, Some(3)), 40, 1, None);
     for entry in [&second, &fourth] {
         let verdict = replica.judge(held(std::slice::from_ref(entry)));
         assert_eq!((verdict.taken.len(), verdict.lost.len()), (1, 0));
         assert!(replica.take(&verdict).is_empty());
     }
-    // Of the same time as `second`: it loses, and is reported once.
+    // Concurrent with `second`: it loses, and is reported once.
     let rival = next(&first, 35, 2, Some(3));
     for times in [1, 0] {
         let verdict = replica.judge(held(std::slice::from_ref(&rival)));
@@ -242,7 +242,7 @@ fn a_loser_is_reported_also_if_the_other_side_wrote_twice() {
 }
 
 proptest! {
-    /// Two sides write, each after some of what there is; the model keeps all ancestors.
+    /// Each write follows a random earlier one. The model records all its ancestors.
     #[test]
     fn version_vectors_detect_exactly_the_concurrent_writes(
         writes in prop::collection::vec((0..12_u8, any::<prop::sample::Index>()), 1..30)
@@ -307,19 +307,19 @@ fn a_batch_is_exchanged_as_a_whole() {
     assert!(sync(&mut one, &mut other));
 }
 
-/// What happens in a cluster.
+/// One action in a simulated cluster.
 #[derive(Debug, Clone)]
 enum Step {
-    /// A member writes names; it first compares with whom it reaches.
+    /// A member synchronises with those that it reaches, then writes these names.
     Write {
         by: usize,
         names: Vec<u8>,
         is_removal: bool,
     },
-    /// From now on members reach only those of their own side.
+    /// Partitions the network: each member reaches only those with the same value.
     Split(Vec<bool>),
     Heal,
-    /// Two members compare.
+    /// Two members synchronise their replicas.
     Sync(usize, usize),
     /// A member loses its disk.
     Lose(usize),
@@ -344,7 +344,7 @@ struct Cluster {
     replicas: Vec<Replica>,
     sides: Vec<bool>,
     members: Members,
-    /// By name the highest version that was confirmed.
+    /// The highest confirmed version of each name.
     confirmed: BTreeMap<Arc<str>, Version>,
     written: Vec<Arc<Entry>>,
     texts: u8,
@@ -366,7 +366,7 @@ impl Cluster {
         true
     }
 
-    /// Compares with all that are reached. Whether they are a majority.
+    /// Synchronises with all reachable members. Returns whether they are a majority.
     fn catch_up(&mut self, by: usize) -> bool {
         let mut ballot = self.members.ballot();
         for node in 0..NODES {
@@ -408,7 +408,7 @@ impl Cluster {
         self.written.extend(entries);
     }
 
-    /// A member that has caught up with a majority has all that was confirmed.
+    /// Asserts that a member that has caught up with a majority has every confirmed write.
     fn check_confirmed(&self, node: usize) {
         for (name, version) in &self.confirmed {
             let kept = self.replicas[node].get(name);
@@ -442,7 +442,7 @@ proptest! {
                 Step::Sync(a, b) => {
                     cluster.sync(a, b);
                 }
-                // One disk of five: a majority had it, so others have it still.
+                // Only one of five disks is lost, so others still have every confirmed write.
                 Step::Lose(node) if cluster.losses == 0 && cluster.sides == [true; NODES] => {
                     cluster.losses += 1;
                     cluster.replicas[node] = replica(node);

@@ -1,5 +1,5 @@
-//! Takes the views with and without members that just crashed, and gives the owners for the seconds
-//! until loads are rebalanced: survivors keep their targets, and only the others move.
+//! Placement for the few seconds (the "interim") between a crash and the rebalancing: survivors
+//! keep their targets, and only those of the dead members move.
 
 use super::{JobRing, Place, View, in_turn, jobs_of};
 use crate::member::JobId;
@@ -84,7 +84,7 @@ impl OwnersBeforeCrash {
         self.now(in_turn(placement, kept, next)?)
     }
 
-    /// Where a target was, if its owner lives.
+    /// The target's placement before the crash, if its owner survived.
     pub(crate) fn place(&self, placement: &PlacementKey) -> Option<Place> {
         let place = self.ring.place(placement);
         let owner = self.now(place.owner?)?;

@@ -1,5 +1,5 @@
-//! Takes the timeline and the versions of a job's settings, and gives this node's slots of a
-//! target.
+//! Computes the slots in which this node scrapes a target, from the timeline and the versions of
+//! the job's settings.
 //!
 //! Each version is scraped only while the cluster agrees on it, so new settings take effect in the
 //! same slot on all nodes.
@@ -28,7 +28,7 @@ pub trait SettingsVersion {
 /// The cluster's state at the moment of an assignment.
 #[derive(Clone, Copy)]
 pub struct Ownership<'a> {
-    /// `None` without a cluster.
+    /// The current timeline; `None` without a cluster.
     pub timeline: Option<&'a Timeline>,
     /// The previous timeline, if `timeline` has just replaced it.
     pub before: Option<&'a Timeline>,
@@ -40,7 +40,7 @@ pub struct Ownership<'a> {
 pub struct JobVersions<'a, V> {
     /// The hash of the job's name.
     pub id: JobId,
-    /// Oldest first; the last one is the configured one.
+    /// The versions, oldest first. The last is the one in the current configuration.
     pub versions: &'a [V],
     /// Whether the job has been removed from the configuration.
     pub is_removed: bool,
@@ -234,7 +234,7 @@ impl Ownership<'_> {
         job.before?.gone_since(placement, self.now_ms, is_gone)
     }
 
-    /// Where the slots end, and what becomes of the series.
+    /// When the slots end, and what happens to the target's series then.
     fn until<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,

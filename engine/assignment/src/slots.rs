@@ -5,8 +5,8 @@ use std::sync::Arc;
 /// The slots of a target that a node scrapes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnSlots {
-    /// The first slot time, in ms since the Unix epoch. A slot that is current and not before it is
-    /// scraped at once; those between it and the first scrape are missed.
+    /// The start of the range, in ms since the Unix epoch. If the current slot is in the range it
+    /// is scraped at once; earlier slots in the range count as missed.
     pub from_ms: i64,
     /// Whether the previous owner crashed. Slots missed because of that are counted separately.
     pub after_crash: bool,
@@ -23,17 +23,17 @@ pub struct Until {
     pub series: Ending,
 }
 
-/// What becomes of the series of a target that is not scraped here any more.
+/// What happens to a target's series when this node stops scraping it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
-    /// They get staleness markers two slots later, unless the target comes back until then.
+    /// The series get staleness markers two slots later, unless the target has come back by then.
     Stale,
-    /// A target with the same labels and another URL takes its place: its series go on there, and
-    /// staleness markers would come between their samples.
+    /// A target with the same labels but another URL continues the series. No staleness markers are
+    /// written, since they would fall between its samples.
     Replaced,
-    /// The named node continues them, and is sent the target's last scrape.
+    /// The named node continues the series, and is sent the target's last scrape.
     HandOverTo(Arc<str>),
-    /// They continue under another assignment whose node is not named. No staleness markers are
-    /// written, and nothing is handed over.
+    /// The series continue under another assignment, whose node is not known. No staleness markers
+    /// are written, and nothing is handed over.
     ContinuedElsewhere,
 }

@@ -1,5 +1,4 @@
-//! Takes the listen and advertise flags and the host's interfaces, and gives the addresses to bind
-//! and to advertise.
+//! Chooses the gossip addresses to bind and to advertise, from the flags and the host's interfaces.
 
 use super::options::{ClusterOptions, GOSSIP_PORT, GossipError};
 use nix::net::if_::InterfaceFlags;
@@ -29,7 +28,7 @@ pub(super) fn advertise_address(
     };
     if address.ip().is_unspecified() || address.port() == 0 {
         return Err(flag(format!(
-            "{address} is not an address that others can reach"
+            "{address} is not an address that other nodes can reach"
         )));
     }
     Ok(address)
@@ -38,7 +37,7 @@ pub(super) fn advertise_address(
 /// Refuses to run without a key if other hosts can reach the port.
 ///
 /// # Errors
-/// Others can reach the port.
+/// Other hosts can reach the port, and there is neither a key file nor `--cluster.insecure`.
 pub(super) fn check_secrecy(
     options: &ClusterOptions,
     listen: SocketAddr,
@@ -49,9 +48,9 @@ pub(super) fn check_secrecy(
         return Err(GossipError::Flag {
             flag: "--cluster.key-file",
             reason: format!(
-                "needed, because others can reach {listen} (advertised as {advertise}): make one \
-                 with `openssl rand -base64 32 > key` and give the same to all nodes, or accept \
-                 that anybody can join with --cluster.insecure"
+                "required, because other hosts can reach {listen} (advertised as {advertise}): \
+                 create a key with `openssl rand -base64 32 > key` and give it to all nodes, or \
+                 pass --cluster.insecure to let anybody join"
             ),
         });
     }
@@ -91,7 +90,7 @@ fn of_interfaces(
     let order = |name: &String| names.iter().position(|wanted| wanted == name);
     let fit = interfaces.iter().filter_map(|(name, ip)| {
         let order = if is_any { 0 } else { order(name)? };
-        // What listens on an IPv4 address is not reached by IPv6.
+        // A socket bound to an IPv4 address cannot be reached over IPv6.
         (bound.is_ipv6() || ip.is_ipv4()).then_some(())?;
         Some((rank(ip)?, order, *ip))
     });
@@ -102,8 +101,8 @@ fn of_interfaces(
             .map(|(n, ip)| format!("{n} {ip}"))
             .collect();
         flag(format!(
-            "not given, and no address of the interfaces {} can be told to others \
-             (--cluster.advertise-interfaces, `all` for any); there are: {}",
+            "not set, and the interfaces {} have no address that other nodes could reach; set \
+             this flag or --cluster.advertise-interfaces (`all` for any); addresses found: {}",
             names.join(", "),
             there.join(", ")
         ))
@@ -117,7 +116,7 @@ fn rank(ip: &IpAddr) -> Option<u8> {
         IpAddr::V4(v4) if !v4.is_link_local() => Some(0),
         IpAddr::V6(v6) if !v6.is_unicast_link_local() => Some(1),
         IpAddr::V4(_) => Some(2),
-        // Needs a scope, which others do not have.
+        // A link-local IPv6 address needs a scope ID, which is meaningless on other hosts.
         IpAddr::V6(_) => None,
     }
 }
@@ -125,7 +124,7 @@ fn rank(ip: &IpAddr) -> Option<u8> {
 /// Names and addresses of the interfaces that are up.
 fn interfaces() -> Result<Vec<(String, IpAddr)>, GossipError> {
     let all = nix::ifaddrs::getifaddrs().map_err(std::io::Error::from);
-    let unlisted = |error| format!("not given, and interfaces cannot be listed: {error}");
+    let unlisted = |error| format!("not set, and the interfaces cannot be listed: {error}");
     let all = all.map_err(unlisted).map_err(flag)?;
     let up = all.filter(|entry| entry.flags.contains(InterfaceFlags::IFF_UP));
     let found = up.filter_map(|entry| {

@@ -1,4 +1,5 @@
-//! Feeds datagrams, messages and the time to the node, and sends what the node puts out.
+//! The gossip thread's event loop: feeds datagrams, messages and the time to the node, and sends
+//! its output.
 
 use super::incarnation::Incarnation;
 use super::join::{self, Found, JoinAddress};
@@ -21,18 +22,18 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
-/// Datagrams that are read in one go, before anything else has its turn.
+/// The most datagrams that are read in one iteration of the loop.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// How long a round of join addresses waits for those that do not answer.
+/// How long a join round waits for addresses that do not answer.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(JOIN_TIMEOUT_MS);
-/// A node that has just started tries all join addresses again for as long.
+/// The join timeout in ms; also how long a newly started node keeps retrying its join addresses.
 const JOIN_TIMEOUT_MS: u64 = 2_000;
-/// The pause between two such tries.
+/// The delay between join rounds while a newly started node retries.
 const JOIN_PAUSE_MS: u64 = 150;
-/// A node that knows nobody tries its join addresses at least this often.
+/// A node without live peers retries its join addresses at least this often.
 const LONELY_REJOIN_MS: u64 = 5_000;
 
-/// What the gossip thread starts with.
+/// The initial state of the gossip thread.
 pub(super) struct Driver {
     pub(super) core: Core,
     pub(super) options: ClusterOptions,
@@ -41,7 +42,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Runs until it is stopped. Blocks.
+    /// Runs the gossip loop, blocking until it is stopped.
     pub(super) fn run(self, sockets: Sockets, messages: mpsc::Receiver<ToGossip>) {
         let control = self.core.control.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -52,12 +53,12 @@ impl Driver {
                 let local = tokio::task::LocalSet::new();
                 let gossip = local.run_until(self.gossip_loop(sockets, messages));
                 let ended = task::block_on(&runtime, gossip);
-                // A look-up that hangs in the system's resolver must not keep the thread.
+                // Do not wait for a DNS lookup that hangs in the system's resolver.
                 drop(local);
                 runtime.shutdown_background();
                 ended
             }
-            Err(error) => Err(format!("cannot start the gossip's runtime: {error}")),
+            Err(error) => Err(format!("cannot start the gossip runtime: {error}")),
         };
         if let Err(reason) = ended {
             // If the control loop is gone, the process is ending anyway.
@@ -70,7 +71,7 @@ impl Driver {
         sockets: Sockets,
         messages: mpsc::Receiver<ToGossip>,
     ) -> Result<(), String> {
-        let failed = |error: std::io::Error| format!("cannot use the gossip's socket: {error}");
+        let failed = |error: std::io::Error| format!("cannot use the gossip socket: {error}");
         let udp = UdpSocket::from_std(sockets.udp).map_err(failed)?;
         let tcp = TcpListener::from_std(sockets.tcp).map_err(failed)?;
         let control = self.core.control.clone();
@@ -113,14 +114,15 @@ struct GossipLoop {
     incarnation: Incarnation,
     join_addresses: Rc<[JoinAddress]>,
     control: mpsc::Sender<FromGossip>,
-    /// What finds no room in control's mailbox.
+    /// Messages that did not fit in the control loop's mailbox.
     waiting: Waiting,
     rounds: u64,
     started_ms: u64,
     /// Whether the first join round, with its retries, is over.
     has_tried: bool,
     found: mpsc::Sender<Join>,
-    /// When to try the join addresses, in monotonic ms; `None`: not again, or a round is under way.
+    /// When to start the next join round, in monotonic ms; `None` if one is running or none is
+    /// planned.
     next_join_ms: Option<u64>,
 }
 
@@ -138,7 +140,7 @@ impl GossipLoop {
             let sleep = tokio::time::sleep(Duration::from_millis(wait_ms.min(60_000)));
             let control = self.control.clone();
             tokio::select! {
-                // The next iteration reads it.
+                // The next iteration reads the datagram.
                 _ = self.udp.readable() => {}
                 message = messages.recv() => match message {
                     Some(ToGossip::Stop) => return self.leave(),
@@ -148,7 +150,7 @@ impl GossipLoop {
                 accepted = self.tcp.accept() => match accepted {
                     Ok((socket, from)) => streams::answer(&self.shared, socket, from),
                     Err(error) => {
-                        warn!(%error, "cannot accept a stream of the cluster");
+                        warn!(%error, "cannot accept a connection on the gossip port");
                         // Probably out of file descriptors; avoid a busy loop.
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
@@ -258,7 +260,7 @@ impl GossipLoop {
             let (found, addresses) = (self.found.clone(), self.join_addresses.clone());
             task::spawn_local(async move {
                 let looked_up = join::look_up(&addresses).await;
-                // The loop has ended.
+                // Sending fails only if the loop has ended.
                 let _ = found.send(Join::Found(looked_up)).await;
             });
         }
@@ -297,9 +299,10 @@ impl GossipLoop {
                 if let Event::Died { incarnation, .. } | Event::IncarnationRaised(incarnation) =
                     event
                 {
-                    // The next start then relies on the clock for a higher incarnation.
+                    // If storing fails, the next start relies on the clock for a higher
+                    // incarnation.
                     if let Err(error) = self.incarnation.store(incarnation) {
-                        warn!(%error, "the incarnation is not stored");
+                        warn!(%error, "cannot save this node's incarnation number");
                     }
                 }
                 FromGossip::Event(event)
@@ -318,7 +321,7 @@ impl GossipLoop {
         let shared = self.shared.clone();
         let core = &mut *shared.core.borrow_mut();
         for error in errors {
-            warn!(%error, "a join address is not found");
+            warn!(%error, "a join address is not found in DNS");
         }
         addresses.shuffle(&mut core.rng);
         match self.options.max_join_peers {
@@ -371,10 +374,10 @@ impl GossipLoop {
             core.streams.join_rounds_failed += 1;
             if let Some(refusal) = round.refusals.first() {
                 if is_first {
-                    // A node of another cluster must not scrape the same targets beside this one.
-                    return Err(format!("no node of the cluster takes this one: {refusal}"));
+                    // Exit instead of founding a second cluster that would scrape the same targets.
+                    return Err(format!("cannot join the cluster: {refusal}"));
                 }
-                warn!(%refusal, "no join address takes this node");
+                warn!(%refusal, "the nodes at the join addresses refuse this node");
             } else if is_first {
                 info!("no join address answers: this may be the first node");
             }

@@ -1,4 +1,4 @@
-//! Takes the storage path and gives an incarnation number that rises across restarts.
+//! Persists the node's incarnation number, so that it increases across restarts.
 
 use super::options::GossipError;
 use std::io::Write;
@@ -14,7 +14,7 @@ impl Incarnation {
     /// A new incarnation, higher than the stored one even if the clock went back.
     ///
     /// # Errors
-    /// The file can be neither read nor written.
+    /// The file cannot be read or written.
     pub(super) fn begin(storage_path: &Path, now_ms: i64) -> Result<(Self, u64), GossipError> {
         let path = storage_path.join("incarnation");
         let before = match std::fs::read_to_string(&path) {

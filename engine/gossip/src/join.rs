@@ -1,5 +1,4 @@
-//! Takes `--cluster.join-addresses` and resolves them to socket addresses for each round of
-//! joining.
+//! Parses `--cluster.join-addresses`, and resolves them to socket addresses for each join round.
 
 use ringscrape_dns::Resolver;
 use std::collections::BTreeSet;
@@ -14,24 +13,24 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum JoinAddress {
     /// A literal address.
     Ip(SocketAddr),
-    /// A host with addresses, and the port to use.
+    /// A host name to resolve, and the port to use.
     Host(String, u16),
     /// The name of SRV records.
     Service(String),
 }
 
 impl JoinAddress {
-    /// Reads one; `port` is used if it names none.
+    /// Parses a join address; `port` is the default port.
     ///
     /// # Errors
-    /// It has none of the forms.
+    /// `text` is not in any of the supported forms.
     pub(super) fn parse(text: &str, port: u16) -> Result<Self, String> {
         let service = text
             .strip_prefix("dnssrv+")
             .or_else(|| text.strip_prefix("dnssrvnoa+"));
         if let Some(name) = service {
             return match name {
-                "" => Err(format!("{text:?} names no service")),
+                "" => Err(format!("{text:?} has no SRV name after the \"+\"")),
                 _ => Ok(Self::Service(name.to_owned())),
             };
         }
@@ -59,20 +58,20 @@ impl JoinAddress {
     }
 }
 
-/// What a round of look-ups found.
+/// The result of resolving all join addresses.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     /// The addresses, without duplicates.
     pub(super) addresses: Vec<SocketAddr>,
-    /// What was not found, and why.
+    /// An error message for each join address that could not be resolved.
     pub(super) errors: Vec<String>,
 }
 
-/// Looks all up at once.
+/// Resolves all join addresses concurrently.
 pub(super) async fn look_up(addresses: &[JoinAddress]) -> Found {
     let look_ups = addresses.iter().map(|address| async move {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, look_up_one(address)).await;
-        found.unwrap_or_else(|_| Err(format!("{address:?}: no answer in time")))
+        found.unwrap_or_else(|_| Err(format!("{address:?}: the DNS lookup timed out")))
     });
     let mut all = BTreeSet::new();
     let mut errors = Vec::new();
@@ -103,7 +102,7 @@ async fn look_up_one(address: &JoinAddress) -> Result<Vec<SocketAddr>, String> {
                     Err(error) => errors.push(error),
                 }
             }
-            // A host that is gone does not hide the others.
+            // Fail only if none of the hosts resolves.
             match errors.pop() {
                 Some(error) if addresses.is_empty() => Err(error),
                 _ => Ok(addresses),

@@ -1,11 +1,11 @@
-//! Reads `--cluster.key-file` and gives the shared keys.
+//! Reads the cluster's shared keys from `--cluster.key-file`.
 
 use super::options::GossipError;
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use ringscrape_cluster::packet::Key;
 use std::path::Path;
 
-/// A key file is small.
+/// A larger file is refused without being read.
 const FILE_BYTES_MAX: u64 = 64 * 1_024;
 const KEY_BYTES: usize = 32;
 
@@ -39,11 +39,11 @@ fn parse(text: &str) -> Result<Vec<Key>, String> {
         let key = from_hex(line).or_else(|| from_base64(line));
         keys.push(key.ok_or_else(|| {
             let at = index + 1;
-            format!("line {at} is not a key: 32 bytes in base64 or hex (openssl rand -base64 32)")
+            format!("line {at} is not a key of 32 bytes in base64 or hex (openssl rand -base64 32)")
         })?);
     }
     if keys.is_empty() {
-        return Err("it has no key; make one with: openssl rand -base64 32".to_owned());
+        return Err("it contains no key; create one with: openssl rand -base64 32".to_owned());
     }
     Ok(keys)
 }
@@ -60,7 +60,7 @@ fn from_hex(text: &str) -> Option<Key> {
     Some(key)
 }
 
-/// Base64 of RFC 4648, the alphabet of section 4 or 5, with padding or without.
+/// Decodes RFC 4648 base64, in the standard or URL-safe alphabet, with or without padding.
 fn from_base64(text: &str) -> Option<Key> {
     let standard = text.replace('-', "+").replace('_', "/");
     let bytes = BASE64_STANDARD_NO_PAD.decode(standard.trim_end_matches('='));

@@ -1,12 +1,12 @@
-//! Runs a cluster node on UDP and TCP sockets, and gives its timelines and events to the control
+//! Runs a cluster node on UDP and TCP sockets, and sends its timelines and events to the control
 //! loop.
 //!
-//! **Runs on**: a thread of its own with a tokio runtime, so that neither a busy control loop nor
-//! a stalled shard makes this node look dead. The protocol itself is the `cluster` crate's; here
-//! are its sockets, its clock and its files.
+//! **Runs on**: a thread of its own with a tokio runtime, so that neither a busy control loop nor a
+//! stalled shard makes this node look dead. The `cluster` crate implements the protocol; this crate
+//! provides its sockets, clock and files.
 //!
-//! Bounded: the mailboxes (see `mailbox`), streams ([`streams::STREAMS_MAX`] of each direction,
-//! each with time-outs), and what is read of a frame.
+//! Resource use is bounded: the mailboxes (see `mailbox`), the streams ([`streams::STREAMS_MAX`] in
+//! each direction, each with timeouts) and the frame sizes all have limits.
 
 mod address;
 mod driver;

@@ -11,9 +11,9 @@ use ringscrape_cluster::timeline::Timeline;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot};
 
-/// Messages that fit into one mailbox.
+/// The capacity of each mailbox, in messages.
 pub const GOSSIP_MESSAGES_MAX: usize = 256;
-/// Events that wait for room in control's mailbox.
+/// The most events that may wait for room in the control loop's mailbox.
 pub(crate) const EVENTS_WAITING_MAX: usize = 1_024;
 
 /// What the control loop tells the gossip thread.
@@ -25,7 +25,7 @@ pub enum ToGossip {
     ForgetAfter(u64),
     /// Declares the named member dead, if it is silent.
     Forget(String, oneshot::Sender<Result<(), ForgetError>>),
-    /// Asks for all that a status page shows.
+    /// Requests the data for status pages and metrics.
     Status(oneshot::Sender<GossipStatus>),
     /// A shard was paused. It may resume unless the whole process was paused too.
     ShardPaused(usize),
@@ -33,18 +33,18 @@ pub enum ToGossip {
     HandOver {
         /// The name of the new owner.
         to: Arc<str>,
-        /// At most `HANDOVER_BYTES_MAX` bytes.
+        /// The encoded last scrapes of the targets; at most `HANDOVER_BYTES_MAX` bytes.
         bytes: Vec<u8>,
-        /// Whether it has them; an error says why not.
+        /// Receives the new owner's acknowledgement, or the reason why the handover failed.
         done: oneshot::Sender<Result<(), String>>,
     },
-    /// Asks another node something.
+    /// Sends a question to another node.
     Ask {
         /// The name of the node to ask.
         to: Arc<str>,
-        /// At most `ANSWER_BYTES_MAX` bytes.
+        /// The encoded question; at most `ANSWER_BYTES_MAX` bytes.
         question: Vec<u8>,
-        /// What it answers; an error says why it did not.
+        /// Receives the node's answer, or the reason why there is none.
         answer: oneshot::Sender<Result<Vec<u8>, String>>,
     },
     /// Announces that this node stops, and ends the thread.
@@ -85,7 +85,7 @@ pub async fn ask_peer(
 /// What the gossip thread tells the control loop.
 #[derive(Debug)]
 pub enum FromGossip {
-    /// Who owns what from now on.
+    /// A new timeline, which replaces the previous one.
     Timeline(Arc<Timeline>),
     /// Any event but `TimelineChanged`, for which the timeline itself is sent.
     Event(Event),
@@ -100,7 +100,7 @@ pub enum FromGossip {
         /// Receives the acknowledgement. Dropping it refuses the handover.
         taken: oneshot::Sender<Result<(), String>>,
     },
-    /// Another node asks something.
+    /// A question from another node.
     Question {
         /// The name of the asking node.
         from: Arc<str>,
@@ -109,11 +109,11 @@ pub enum FromGossip {
         /// Receives the answer. Dropping it refuses the question.
         answer: oneshot::Sender<Result<Vec<u8>, String>>,
     },
-    /// The cluster does not take this node, or the thread cannot go on: it has ended.
+    /// The thread has ended, because the cluster refused this node or because of a fatal error.
     Failed(String),
 }
 
-/// A question of another node's store of configurations.
+/// A request from another node's configuration store.
 #[derive(Debug)]
 pub struct StoreQuestion {
     /// The encoded question.
@@ -122,32 +122,32 @@ pub struct StoreQuestion {
     pub answer: oneshot::Sender<Result<Vec<u8>, String>>,
 }
 
-/// Where such questions go, as soon as this node has such a store.
+/// The mailbox for store requests; set once this node has a gossip configuration store.
 pub type StoreSlot = Arc<OnceLock<mpsc::Sender<StoreQuestion>>>;
 
-/// All that a status page and metrics show of the gossip.
+/// The gossip data that status pages and metrics show.
 #[derive(Debug)]
 pub struct GossipStatus {
     /// The members and their states.
     pub snapshot: Snapshot,
-    /// What was sent and received.
+    /// The node's traffic counters.
     pub counters: Counters,
-    /// What the streams did.
+    /// The counters of TCP streams and of failures.
     pub streams: StreamCounters,
-    /// The clock of the status, in ms since the Unix epoch.
+    /// When the status was taken, in ms since the Unix epoch.
     pub now_ms: i64,
 }
 
-/// What the streams of this node did since its start.
+/// Counters of this node's TCP streams and network failures since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StreamCounters {
-    /// Open now, of both directions.
+    /// Streams that are currently open, in both directions.
     pub open: u64,
     /// Streams that ended with an error.
     pub failed: u64,
-    /// Not accepted or not opened, because there were too many.
+    /// Streams that were not accepted or opened because too many were open.
     pub turned_away: u64,
-    /// Datagrams that the system did not take.
+    /// Datagrams that the operating system refused to send.
     pub datagrams_unsent: u64,
     /// Join rounds in which no address answered.
     pub join_rounds_failed: u64,

@@ -9,42 +9,42 @@ pub const GOSSIP_PORT: u16 = 7_946;
 /// The `--cluster.*` flags. They cannot be reloaded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterOptions {
-    /// The cluster's name: nodes of another one are refused.
+    /// The cluster's name. Nodes with a different cluster name are refused.
     pub cluster_name: String,
-    /// Unique in the cluster; `None` = the host's name.
+    /// The node's name, unique in the cluster; `None` uses the host name.
     pub node_name: Option<String>,
-    /// Where gossip (UDP) and streams (TCP) arrive; `None` = [`GOSSIP_PORT`] on the host of the
-    /// API's address.
+    /// The address to listen on for gossip (UDP) and streams (TCP); `None` uses [`GOSSIP_PORT`] on
+    /// the API's host.
     pub listen_address: Option<SocketAddr>,
     /// The `host` or `host:port` for other nodes. The default is the listen address, or an
     /// interface's address if that is a wildcard.
     pub advertise_address: Option<String>,
     /// Interfaces whose address may be advertised, in order; `all` = any.
     pub advertise_interfaces: Vec<String>,
-    /// Where other nodes are: `IP[:port]`, `host[:port]`, `dns+host[:port]`, `dnssrv+name`,
-    /// `dnssrvnoa+name`.
+    /// The addresses of other nodes: `IP[:port]`, `host[:port]`, `dns+host[:port]`, `dnssrv+name`
+    /// or `dnssrvnoa+name`.
     pub join_addresses: Vec<String>,
-    /// How often they are looked up and tried again; 0 = only at the start.
+    /// How often the join addresses are resolved and tried again; 0 tries them only at start-up.
     pub rejoin_interval_ms: u64,
-    /// How many of the addresses found are tried, at random; 0 = all.
+    /// How many of the resolved join addresses are tried, chosen at random; 0 tries all.
     pub max_join_peers: usize,
-    /// How many nodes there have to be before this one scrapes; 0 = any.
+    /// The minimum cluster size before this node starts scraping; 0 for no minimum.
     pub wait_for_size: u32,
-    /// How long it waits for that many; 0 = for ever.
+    /// How long to wait for `wait_for_size` nodes; 0 waits for ever.
     pub wait_timeout_ms: u64,
-    /// Within about which time a dead node is found.
+    /// The approximate time that it takes to detect a dead node.
     pub detection_time_ms: u64,
-    /// How much this node can take, relative to others.
+    /// This node's capacity, relative to the other nodes.
     pub weight: u32,
-    /// Samples a second that this node takes at most; 0 = any number.
+    /// The most samples per second that this node accepts; 0 for no limit.
     pub budget_samples_per_s: u32,
-    /// Its zone; empty = none.
+    /// This node's zone; empty if it has none.
     pub zone: String,
-    /// The shared keys, one per line in base64 or hex: the first seals, all open.
+    /// A file of shared keys, one per line in base64 or hex. The first encrypts; all can decrypt.
     pub key_file: Option<PathBuf>,
     /// Allows running without a key on an address that other hosts can reach.
     pub insecure: bool,
-    /// Share of streams that are dropped at random, 0 to 1: for tests of faults.
+    /// The fraction (0 to 1) of incoming streams to drop at random, for fault injection in tests.
     pub drop_exchanges: f64,
 }
 
@@ -80,13 +80,13 @@ pub enum GossipError {
     Flag {
         /// The flag's name.
         flag: &'static str,
-        /// Why, and what to do.
+        /// What is wrong with the value, and how to fix it.
         reason: String,
     },
     /// A file cannot be used.
     #[error("cannot {action} {path}: {reason}")]
     File {
-        /// What was tried.
+        /// The operation that failed, such as "read".
         action: &'static str,
         /// The file's path.
         path: PathBuf,

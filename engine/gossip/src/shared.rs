@@ -7,7 +7,7 @@ use ringscrape_cluster::node::{Node, Outbox};
 use ringscrape_runtime::clock;
 use tokio::sync::mpsc;
 
-/// What both clocks say.
+/// Reads the wall clock and the monotonic clock.
 pub(super) fn now() -> Now {
     Now {
         unix_ms: clock::now_ms(),
@@ -15,7 +15,8 @@ pub(super) fn now() -> Now {
     }
 }
 
-/// The node, and what its streams and its loop share. Borrowed for one step at a time.
+/// The node and other state that the gossip loop shares with its stream tasks. Borrowed for one
+/// step at a time.
 pub(super) struct Core {
     pub(super) node: Node,
     pub(super) out: Outbox,
@@ -27,7 +28,7 @@ pub(super) struct Core {
     pub(super) join: Option<JoinRound>,
 }
 
-/// A round of join addresses that is under way.
+/// The progress of one attempt to contact all join addresses.
 pub(super) struct JoinRound {
     pub(super) number: u64,
     pub(super) left: usize,

@@ -1,19 +1,19 @@
-//! Takes an address and binds a UDP and a TCP socket to its port.
+//! Binds a UDP and a TCP socket to the same port.
 
 use super::options::GossipError;
 use std::net::SocketAddr;
 
-/// Both sockets, on one port, not yet given to a runtime.
+/// The UDP and TCP sockets, bound to one port but not yet registered with a runtime.
 #[derive(Debug)]
 pub(super) struct Sockets {
     pub(super) udp: std::net::UdpSocket,
     pub(super) tcp: std::net::TcpListener,
-    /// With the real port.
+    /// The bound address, with the actual port.
     pub(super) address: SocketAddr,
 }
 
 impl Sockets {
-    /// Port 0: any that is free for both.
+    /// Binds both sockets. Port 0 picks a port that is free for both UDP and TCP.
     pub(super) fn bind(address: SocketAddr) -> Result<Self, GossipError> {
         let failed = |source| GossipError::Listen { address, source };
         let mut tries = 0;
@@ -28,7 +28,7 @@ impl Sockets {
                     let address = real;
                     return Ok(Self { udp, tcp, address });
                 }
-                // Another process has that port for UDP alone.
+                // The chosen port is free for TCP but taken for UDP; try another.
                 Err(_) if address.port() == 0 && tries < 20 => {}
                 Err(error) => return Err(failed(error)),
             }

@@ -1,7 +1,7 @@
 //! Reads frames from TCP connections, passes them to the node, and writes its replies.
 //!
-//! A stream has a time-out for each step. Of each direction there are at most [`STREAMS_MAX`] at
-//! once; one address may hold half of those that come in.
+//! Each step of a stream has a timeout. At most [`STREAMS_MAX`] streams are open in each direction,
+//! and one IP address may use half of the incoming ones.
 
 use super::mailbox::{FromGossip, StoreQuestion};
 use super::shared::{Core, now};
@@ -21,17 +21,17 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::debug;
 
-/// Streams at once, of each direction.
+/// The maximum number of open streams in each direction.
 pub(crate) const STREAMS_MAX: usize = 64;
-/// Of those that come in, how many may come from one address.
+/// The maximum number of incoming streams from one IP address.
 const STREAMS_PER_ADDRESS_MAX: usize = STREAMS_MAX / 2;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a frame of up to 1 MiB, and as much again for each MiB more.
+/// The timeout for transferring a frame; it is added once more for each full MiB.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the control loop may take to answer a handover or a question.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most bytes allocated ahead, whatever length a frame claims.
+/// The most bytes allocated for a frame before they arrive, whatever length it claims.
 const READ_BYTES: usize = 64 * 1_024;
 
 /// Why a stream failed.
@@ -46,8 +46,8 @@ pub(super) enum StreamError {
     /// The other side is too slow.
     #[error("{0} took too long")]
     Timeout(&'static str),
-    /// A frame is longer than it may be.
-    #[error("a frame of {0} bytes")]
+    /// A frame exceeds the size limit.
+    #[error("a frame of {0} bytes exceeds the size limit")]
     TooLong(usize),
     /// The protocol failed.
     #[error(transparent)]
@@ -70,7 +70,7 @@ impl Open {
 /// A permit for one open stream, returned when dropped.
 struct Permit {
     shared: Shared,
-    /// Who asks; `None`: this node.
+    /// The peer's address for an incoming stream; `None` for an outgoing one.
     from: Option<IpAddr>,
 }
 
@@ -229,7 +229,7 @@ async fn run_incoming(shared: &Shared, mut socket: TcpStream) -> Result<(), Stre
     }
 }
 
-/// For tests of faults: after how many frames a stream is dropped, if it is one of those.
+/// Fault injection: the number of frames after which to drop this stream; `None` to keep it.
 fn frames_until_drop(shared: &Shared) -> Option<u32> {
     let core = &mut *shared.core.borrow_mut();
     let is_dropped = core.drop_share > 0.0 && core.rng.random::<f64>() < core.drop_share;
@@ -249,16 +249,16 @@ async fn ask_control<T>(
 async fn await_reply<T>(reply: oneshot::Receiver<Result<T, String>>) -> Result<T, String> {
     match timeout(CONTROL_TIMEOUT, reply).await {
         Ok(Ok(reply)) => reply,
-        Ok(Err(_)) => Err("the node has no answer".to_owned()),
+        Ok(Err(_)) => Err("the node dropped the request".to_owned()),
         Err(_) => Err("the node took too long".to_owned()),
     }
 }
 
-/// Questions of another node's store of configurations go to that of this node.
+/// Passes a request from another node's configuration store to this node's store.
 async fn ask_store(shared: &Shared, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     let (answer, reply) = oneshot::channel();
     let store = shared.core.borrow().store.get().cloned();
-    let store = store.ok_or_else(|| "this node keeps no configurations".to_owned())?;
+    let store = store.ok_or_else(|| "this node has no gossip configuration store".to_owned())?;
     let sent = store.try_send(StoreQuestion { bytes, answer });
     sent.map_err(|_| "the node is busy".to_owned())?;
     await_reply(reply).await
@@ -331,7 +331,7 @@ pub(super) async fn ask_node(
     answer.map_err(|error| format!("{to} ({address}): {error}"))
 }
 
-/// What the streams hold of the node.
+/// The handles that stream tasks share with the gossip loop.
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) core: Rc<RefCell<Core>>,
@@ -341,7 +341,7 @@ pub(super) struct Shared {
 }
 
 impl Core {
-    /// An exchange with a join address has ended.
+    /// Records the result of an exchange with a join address.
     pub(super) fn join_ended(&mut self, address: SocketAddr, result: Result<(), &StreamError>) {
         let Some(round) = &mut self.join else {
             return;

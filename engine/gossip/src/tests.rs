@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DETECTION_MS: u64 = 2_000;
 
-/// A thread, and what the control loop would know.
+/// A gossip thread, and the state that the control loop would keep from its messages.
 struct Member {
     thread: GossipThread,
     from: mpsc::Receiver<FromGossip>,
@@ -132,7 +132,7 @@ async fn until(what: &str, members: &mut [&mut Member], holds: impl Fn(&[&mut Me
     while !holds(members) {
         let left = deadline.saturating_duration_since(Instant::now());
         let next = futures_util::future::select_all(members.iter_mut().map(|m| Box::pin(m.take())));
-        // A timeline's next change comes by time, without a message.
+        // Wake up regularly: a planned change takes effect without any message.
         let nap = left.min(Duration::from_millis(20));
         let _ = tokio::time::timeout(nap, next).await;
         if left.is_zero() {
@@ -164,14 +164,14 @@ async fn three_join_and_one_dies() {
     let killed = Instant::now();
     drop(c);
     converge(&mut [&mut a, &mut b]).await;
-    // Twice the usual, for hosts that are busy with other tests.
+    // Allow twice the usual time, since the host may be busy with other tests.
     assert!(
         killed.elapsed() < Duration::from_millis(3 * DETECTION_MS),
         "{:?}",
         killed.elapsed()
     );
 
-    // It comes back under its name, at another address.
+    // Node c restarts under the same name, at another address.
     let mut c = Member::start(options("c", &[b.address()]));
     converge(&mut [&mut a, &mut b, &mut c]).await;
     let status = a.status().await;
@@ -293,12 +293,12 @@ async fn garbage_on_both_sockets_does_no_harm() {
         for len in 0..3_000_usize {
             udp.send_to(&vec![0xc7; len], to).unwrap();
         }
-        // A length that is not followed by anything, a request, and nothing at all.
+        // Send a length prefix without a frame, an HTTP request, and no bytes at all.
         let claims: [&[u8]; 3] = [&u32::MAX.to_be_bytes(), b"GET / HTTP/1.1\r\n\r\n", &[]];
         for claim in claims {
             let mut tcp = TcpStream::connect(to).unwrap();
             let mut rest = Vec::new();
-            // Reset or closed, sooner or later, without a byte.
+            // The node must close or reset the connection without replying.
             let _ = tcp.write_all(claim);
             let _ = tcp.shutdown(std::net::Shutdown::Write);
             let _ = tcp.read_to_end(&mut rest);

@@ -1,4 +1,4 @@
-//! Takes the cluster's options, binds the sockets, and starts the gossip thread.
+//! Validates the cluster options, binds the sockets, and starts the gossip thread.
 
 use super::address::{advertise_address, check_secrecy, listen_address};
 use super::driver::Driver;
@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 /// The storage path and API address of this process.
 #[derive(Debug, Clone)]
 pub struct Place {
-    /// The locked storage folder.
+    /// The storage directory, which this process has locked.
     pub storage_path: PathBuf,
     /// Where the API listens, with its real port.
     pub api_address: SocketAddr,
@@ -37,24 +37,25 @@ pub struct Place {
 /// `FromGossip::Failed`, or silently when either mailbox is dropped.
 #[derive(Debug)]
 pub struct GossipThread {
-    /// Takes messages for the thread.
+    /// Sends messages to the thread.
     pub mailbox: mpsc::Sender<ToGossip>,
     /// The node's name.
     pub name: Arc<str>,
-    /// Where others reach it.
+    /// The gossip address that is advertised to other nodes.
     pub gossip_address: SocketAddr,
-    /// Where questions of other nodes' stores of configurations go.
+    /// The slot in which this node's configuration store registers to receive requests from other
+    /// nodes.
     pub store: StoreSlot,
     #[cfg(test)]
     handle: std::thread::JoinHandle<()>,
 }
 
 impl GossipThread {
-    /// Binds the sockets and starts the thread. `control` is to have room for
+    /// Binds the sockets and starts the thread. `control` should have room for
     /// [`GOSSIP_MESSAGES_MAX`] messages.
     ///
     /// # Errors
-    /// What the operator has to change.
+    /// A flag is invalid, a file or socket cannot be used, or the thread cannot be started.
     pub fn start(
         options: ClusterOptions,
         place: &Place,
@@ -177,14 +178,14 @@ fn http_address(api: SocketAddr, gossip: SocketAddr) -> Arc<str> {
 
 fn host_name() -> Result<Arc<str>, GossipError> {
     let mut bytes = [0_u8; 256];
-    // SAFETY: the call writes at most as many bytes as it is told, fewer than there are.
+    // SAFETY: `gethostname` writes at most `bytes.len() - 1` bytes, which fit in `bytes`.
     let failed = unsafe { libc::gethostname(bytes.as_mut_ptr().cast(), bytes.len() - 1) } != 0;
     let len = bytes.iter().position(|byte| *byte == 0).unwrap_or_default();
     match std::str::from_utf8(&bytes[..len]) {
         Ok(name) if !failed && !name.is_empty() => Ok(Arc::from(name)),
         _ => Err(GossipError::Flag {
             flag: "--cluster.node-name",
-            reason: "needed, because this host has no name".to_owned(),
+            reason: "required, because this host has no name".to_owned(),
         }),
     }
 }

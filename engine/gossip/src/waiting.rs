@@ -5,7 +5,7 @@ use super::mailbox::{EVENTS_WAITING_MAX, FromGossip};
 use ringscrape_cluster::state::Event;
 use std::collections::VecDeque;
 
-/// Messages that the control loop has had no room for yet.
+/// Messages that are waiting for room in the control loop's mailbox.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     messages: VecDeque<FromGossip>,

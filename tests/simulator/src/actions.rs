@@ -1,4 +1,4 @@
-//! Takes a change or a fault and applies it to the nodes, clocks or network.
+//! Applies planned changes and faults to the simulated nodes, clocks and network.
 
 use crate::director::UNHEARD_MS;
 use crate::judge::{Excuse, Scope, Victim, unix_ms};
@@ -10,23 +10,23 @@ use ringscrape_cluster::member::JobVersion;
 /// A change or a fault.
 #[derive(Debug, Clone)]
 pub(crate) enum Action {
-    /// A node starts that did not run.
+    /// Starts a node that is not running.
     Start(NodeId),
-    /// A node leaves by plan, then its process ends.
+    /// A node leaves gracefully, then its process ends.
     Leave(NodeId),
     /// A node changes its weight.
     Weight(NodeId, u32),
-    /// A node has other settings of a job.
+    /// A node gets new settings for a job: the job's index and the settings' hash.
     Job(NodeId, usize, u64),
-    /// A node tells what its targets cost.
+    /// A node reports the costs of its targets.
     Costs(NodeId),
     /// A process is killed.
     Kill(NodeId),
-    /// A process stands still.
+    /// A process is paused.
     Pause(NodeId),
     /// A paused process resumes.
     Resume(NodeId),
-    /// A node's clock is set.
+    /// A node's wall clock jumps by this many ms.
     Step(NodeId, i64),
     /// A network fault begins.
     Break(u64, Box<Rule>),
@@ -34,7 +34,7 @@ pub(crate) enum Action {
     Mend(u64),
 }
 
-/// A process ends so long after its leave has taken effect.
+/// How long a process keeps running after its leave has taken effect.
 const LINGER_MS: i64 = 1_000;
 
 impl Simulation {
@@ -43,8 +43,8 @@ impl Simulation {
         self.shape.detection_ms as i64 * 3 / 2 + 2_000
     }
 
-    /// Excuses a node's slots until it can have been taken over; during chaos, until all agree
-    /// again.
+    /// Tolerates missed or doubled slots of a node until others have had time to take over; during
+    /// chaos, until all nodes agree again.
     fn excuse_node(&mut self, id: NodeId, cause: &'static str, for_ms: i64) {
         let process = &self.processes[id];
         let Some(running) = &process.running else {
@@ -67,7 +67,8 @@ impl Simulation {
         self.judge.add(excuse, self.now);
     }
 
-    /// A node does not scrape what it owned, for a reason that came of many faults at once.
+    /// During a chaos round, tolerates faults in the slots of a node that `cause` keeps from
+    /// scraping.
     pub(crate) fn note_harm(&mut self, id: NodeId, cause: &'static str) {
         if self.director.is_unstable {
             self.excuse_node(id, cause, 0);
@@ -106,7 +107,7 @@ impl Simulation {
             }
             Action::Kill(id) => {
                 self.settle_slots();
-                // A process that is back before it was found dead goes on; if not, others do.
+                // Within this bound, either the process is back or others have taken over.
                 self.excuse_node(id, "killed", self.bound_ms());
                 if self.processes[id].is_up() {
                     self.agreement.killed(id, self.now);
@@ -153,7 +154,7 @@ impl Simulation {
         process.desired.jobs = jobs.into();
     }
 
-    /// A node that starts has the newest settings.
+    /// Gives a starting node the newest job settings.
     pub(crate) fn set_jobs(&mut self, id: NodeId) {
         for (job, hash) in self.director.config_hashes.clone() {
             self.set_job(id, job, hash);
@@ -188,7 +189,7 @@ impl Simulation {
         self.drive(id, |node, now, out| node.tick(now, out));
     }
 
-    /// Processes that have left by plan end.
+    /// Stops the processes whose graceful leave has taken effect.
     pub(crate) fn end_leavers(&mut self) {
         for id in 0..self.processes.len() {
             let process = &self.processes[id];
@@ -196,7 +197,7 @@ impl Simulation {
             let Some(running) = process.running.as_ref().filter(|_| process.is_leaving) else {
                 continue;
             };
-            // To the others it is there until then by their clocks, too.
+            // Wait until the leave has taken effect by the other nodes' clocks, too.
             let snapshot = running.node.snapshot(process.clock.now(self.now));
             let skews = snapshot.members.iter().filter_map(|status| status.skew_ms);
             let skew_ms = skews.map(i64::abs).max().unwrap_or_default();

@@ -9,22 +9,22 @@ use ringscrape_cluster::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What was seen when all nodes were last looked at.
+/// The result of the last poll of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Agreement {
-    /// All agree that all who want to scrape do, and that nothing is about to change.
+    /// Whether all nodes agree on a view with exactly the wanted nodes, and no change is pending.
     pub(crate) is_settled: bool,
     /// Whether there is a node that scrapes.
     pub(crate) is_anybody_active: bool,
-    /// Why it is not settled.
+    /// The reason why the cluster is not settled.
     pub(crate) why_not: String,
     /// The nodes that disagree.
     pub(crate) odd: Vec<NodeId>,
-    /// Since when tables differ.
+    /// When the nodes' tables began to differ.
     differ_since: Option<Micros>,
-    /// What all agreed on last.
+    /// The last view that all nodes agreed on.
     pub(crate) last: Option<(ViewId, Arc<View>)>,
-    /// Who was killed and may still be counted on, with the time.
+    /// Killed nodes that may still be in some node's view, with the time of the kill.
     killed: Vec<(NodeId, Micros)>,
 }
 
@@ -32,9 +32,11 @@ pub(crate) struct Agreement {
 const EVERY: Micros = 50 * MILLI;
 const EVERY_OF_MANY: Micros = 200 * MILLI;
 const MANY: usize = 100;
-/// Joins and leaves that are measured with all targets; later ones with those that are followed.
+/// The number of joins and leaves for which all targets are checked for moves. Later ones check
+/// only the followed targets.
 const MOVES_MEASURED_FULLY: u32 = 12;
-/// What a join or leave may move, as a multiple of 1/N: 128 tokens make shares uneven.
+/// The largest fraction of targets that a join or leave may move, as a multiple of 1/N. It exceeds
+/// 1 because ring shares are uneven.
 const MOVED_MAX: f64 = 1.5;
 
 impl Agreement {
@@ -45,7 +47,7 @@ impl Agreement {
 }
 
 impl Simulation {
-    /// Looks at all nodes.
+    /// Checks all nodes, advances the rounds, and schedules the next poll.
     pub(crate) fn poll(&mut self) {
         let is_many = self.processes.len() > MANY;
         let every = if is_many { EVERY_OF_MANY } else { EVERY };
@@ -62,12 +64,12 @@ impl Simulation {
         let mut of_digest = BTreeMap::<u64, (ViewId, NodeId)>::new();
         let mut pending = None;
         let mut conflict = None;
-        // What holds from now on follows from the table alone; of the time before, nodes know what
-        // they have seen. So they are asked about a time that is not over for any of them.
+        // Only present and future views follow from the table alone; past views depend on what a
+        // node has seen. So compare the views at a time that is in no node's past.
         let up = self.processes.iter().filter(|process| process.is_up());
         let latest_ms = up.map(|process| process.moment(self.now).unix_ms).max();
-        // A node with a clock that is ahead writes its past into the others' future: that stays
-        // there when the clock has been set right.
+        // A node whose clock was ahead has dated entries in the future, and they stay there after
+        // the clock is corrected.
         let ahead_ms = if self.director.is_chaotic() || self.was_clock_set() {
             2 * STEP_MS as i64
         } else {
@@ -83,7 +85,7 @@ impl Simulation {
             let view = running.scraper.view_at(latest_ms);
             digests.entry(digest).or_default().push(process.id);
             views.entry(view).or_default().push(process.id);
-            // A node that has not entered yet has the table, and no view.
+            // A node that has not joined yet has the table but no view.
             let has_entered = !self.views.members(view).is_empty();
             let is_stale = running.node.state().is_timeline_stale();
             if digest != 0 && has_entered && !running.is_isolated && !is_stale {
@@ -93,7 +95,7 @@ impl Simulation {
                 }
             }
             let last = running.scraper.views().last();
-            // So the view of that time is the present one as soon as nothing is pending.
+            // Once no change is pending, the view at `latest_ms` is also the current one.
             if last.is_some_and(|(from_ms, _)| *from_ms > now_ms) {
                 pending = Some(process.id);
             }
@@ -138,7 +140,7 @@ impl Simulation {
         if members != wanted {
             let is_odd = |id: &NodeId| members.contains(id) != wanted.contains(id);
             let odd: Vec<NodeId> = (0..self.processes.len()).filter(is_odd).collect();
-            self.agreement.why_not = format!("all agree, but not on nodes {odd:?}");
+            self.agreement.why_not = format!("nodes {odd:?} are wrongly in or out of the view");
             self.agreement.odd = odd;
             return;
         }
@@ -203,7 +205,8 @@ impl Simulation {
         }
     }
 
-    /// Of a join or a leave of one node: what moved, and whether all that moved had to.
+    /// If exactly one node joined or left, measures how many targets moved, and checks that none
+    /// moved needlessly.
     fn measure_move(&mut self, before: (ViewId, &View), after: (ViewId, &View)) {
         let (members_before, members_after) =
             (self.views.members(before.0), self.views.members(after.0));
@@ -249,12 +252,12 @@ impl Simulation {
         if is_full {
             self.figures.moved_max = self.figures.moved_max.max(ratio);
         }
-        // What is left to chance when few targets are looked at.
+        // Allow for statistical noise when only few targets are checked.
         let most = fair * MOVED_MAX + 6.0 * fair.sqrt() + 6.0;
         if needless > 0 || moved as f64 > most {
             let what = format!(
-                "node-{node} came or went: {moved} of {} targets moved among {count} nodes, \
-                 {needless} of them between others",
+                "node-{node} joined or left: {moved} of {} targets moved among {count} nodes, \
+                 {needless} of them between other nodes",
                 targets.len()
             );
             self.breach(what, &[node]);

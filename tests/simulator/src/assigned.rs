@@ -1,4 +1,4 @@
-//! Takes a node's timeline and gives its slots of the followed targets, by the engine's own
+//! Computes a node's slots of the followed targets from its timeline, using the engine's own
 //! assignment code.
 
 use crate::views::{ViewId, Views};
@@ -7,8 +7,8 @@ use ringscrape_assignment::{JobVersions, OwnSlots, Ownership, SettingsVersion};
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{PlacementKey, Timeline};
 
-/// Views are passed on this long before they begin. Most planned views of a large cluster are
-/// replaced earlier, and building their rings would dominate the simulation.
+/// A view is given to the assignment code only this long before it begins. Most planned views of a
+/// large cluster are replaced earlier, and building their rings would dominate the run time.
 const LOOKAHEAD_MS: i64 = 250;
 
 /// A job's settings. All versions yield the same targets, whose keys are their indexes.
@@ -69,7 +69,7 @@ impl Assigned {
             .flat_map(|(from_ms, _)| [from_ms.saturating_sub(LOOKAHEAD_MS), *from_ms]);
         self.due_ms = times.filter(|ms| *ms > now_ms).min().unwrap_or(i64::MAX);
         let begun = |at_ms: i64| ids.partition_point(|(from_ms, _)| *from_ms <= at_ms);
-        // From the view before that of the oldest slot that could still be caught up.
+        // Start one view before that of the oldest slot that could still be caught up.
         let first = begun(now_ms - world.interval_ms_max as i64).saturating_sub(2);
         let near = (first..begun(now_ms + LOOKAHEAD_MS).max(1)).map(|index| {
             let (from_ms, view) = &timeline.views()[index];

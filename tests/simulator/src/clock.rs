@@ -1,4 +1,4 @@
-//! Takes the true time and gives the readings of one node's clocks.
+//! A node's simulated clocks, which have an offset and a drift from true time.
 
 use crate::time::{EPOCH_MS, Micros};
 use ringscrape_cluster::Now;
@@ -10,12 +10,12 @@ pub(crate) struct Clock {
     offset_us: i64,
     /// How much faster than true time both clocks run, in millionths.
     drift_ppm: i64,
-    /// What the monotonic clock said at true time 0: it starts anywhere.
+    /// The monotonic clock's reading at true time 0, which is arbitrary.
     monotonic_us: u64,
 }
 
 impl Clock {
-    /// Clocks that have been off and drifting since the beginning.
+    /// Creates clocks that have this offset and drift from the start of the run.
     pub(crate) fn new(offset_ms: i64, drift_ppm: i64, monotonic_ms: u64) -> Self {
         Self {
             offset_us: offset_ms * 1_000,
@@ -34,7 +34,7 @@ impl Clock {
         }
     }
 
-    /// The first true time at which the monotonic clock says this, or somewhat after.
+    /// The earliest true time at which the monotonic clock has reached `monotonic_ms`.
     pub(crate) fn when(&self, monotonic_ms: u64) -> Micros {
         let elapsed_us = monotonic_ms
             .saturating_mul(1_000)

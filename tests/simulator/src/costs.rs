@@ -1,4 +1,4 @@
-//! Takes the costs of targets, and gives what nodes publish and how even the loads are.
+//! Builds the nodes' cost reports, and measures how evenly the load is balanced.
 
 use crate::network::NodeId;
 use crate::simulation::Simulation;
@@ -51,7 +51,7 @@ impl Simulation {
         Some(heavy.into())
     }
 
-    /// Of each target the index of the member that has it.
+    /// For each target, the index of its owner in `view`.
     fn owners_by(&self, view: &View) -> Vec<u32> {
         let targets = self.world.targets.iter();
         let owner = |target: &crate::world::Target| {
@@ -62,7 +62,7 @@ impl Simulation {
         targets.map(owner).collect()
     }
 
-    /// How level the load is in the end.
+    /// Measures how even the load is at the end of the run.
     pub(crate) fn measure_skew(&mut self) {
         for process in &mut self.processes {
             if let Some(running) = &process.running {
@@ -95,7 +95,7 @@ impl Simulation {
         let have_told = self.figures.costs_told > 0;
         if have_told && by_samples > self.shape.skew_max {
             self.breach(
-                format!("a node has {by_samples:.3} of its share of samples"),
+                format!("a node has {by_samples:.3} times its share of samples"),
                 &[],
             );
         }

@@ -1,5 +1,4 @@
-//! Takes the rounds of a run, schedules their changes and faults, and decides when each round
-//! begins.
+//! Steps a run through its rounds: decides when each begins, and schedules its changes and faults.
 
 use crate::actions::Action;
 use crate::faults::{CHANGES, MOVES};
@@ -11,7 +10,7 @@ use crate::simulation::{Happening, Simulation};
 use crate::time::{MILLI, Micros, SECOND};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Where a run is in its rounds.
+/// A run's progress through its rounds.
 #[derive(Debug)]
 pub(crate) struct Director {
     rounds: VecDeque<Round>,
@@ -21,7 +20,7 @@ pub(crate) struct Director {
     pub(crate) config_hash: u64,
     /// The newest settings of each job, which starting nodes get.
     pub(crate) config_hashes: BTreeMap<usize, u64>,
-    /// Whether many faults have been at once and not all agree again.
+    /// Whether a chaos round has begun and the nodes have not yet agreed again.
     pub(crate) is_unstable: bool,
     /// When a clock was last set.
     pub(crate) clock_set: Option<Micros>,
@@ -37,21 +36,21 @@ enum Phase {
     Calm { until: Micros },
     /// A round's actions happen.
     Acting { until: Micros, is_chaos: bool },
-    /// All nodes have to agree soon.
+    /// The round's actions are over, and all nodes must agree within the time limit.
     Settling { since: Micros },
     /// The last slots are judged.
     Ending { until: Micros },
 }
 
-/// Nothing happens for so long between rounds.
+/// The quiet period between two rounds.
 const CALM: Micros = 3 * SECOND;
 /// How long killed nodes stay dead in a round of crashes.
 const DEAD: Micros = 12 * SECOND;
-/// Chaos lasts so long.
+/// The length of a chaos round.
 pub(crate) const CHAOS: Micros = 20 * SECOND;
 /// How long before a crash slots may be doubled, since the accuser's last contact may be that old.
 pub(crate) const UNHEARD_MS: i64 = 60_000;
-/// Clocks are set by up to this.
+/// The largest jump of a wall clock in a chaos round.
 pub(crate) const STEP_MS: u64 = 3_000;
 
 impl Director {
@@ -69,21 +68,21 @@ impl Director {
         }
     }
 
-    /// Whether anything may happen at present.
+    /// Whether a chaos round is injecting faults right now.
     pub(crate) fn is_chaotic(&self) -> bool {
         matches!(self.phase, Phase::Acting { is_chaos: true, .. })
     }
 }
 
 impl Simulation {
-    /// Goes on with the rounds as far as it is time.
+    /// Moves to the next phase or round if it is due.
     pub(crate) fn direct(&mut self) {
         let now = self.now;
         match self.director.phase {
             Phase::Starting => {
                 let starts = self.shape.start_gap * self.shape.nodes as Micros;
                 if self.shape.start_gap > 0 && self.judge.since_ms.is_none() {
-                    // One after another: from the first one on each slot counts.
+                    // With staggered starts, judge slots from the first active node on.
                     if self.agreement.is_anybody_active {
                         self.judge.since_ms = Some(unix_ms(now) + 1_000 + self.skew_ms());
                     }
@@ -187,7 +186,7 @@ impl Simulation {
                 until = until.max(self.plan_change(&mut random, MOVES, SECOND));
             }
             Round::Crash { nodes } => {
-                // Half of them have to stay, or nobody may judge.
+                // A majority must survive, or no node could declare the others dead.
                 let most = actives.len().saturating_sub(1) / 2;
                 for node in actives.into_iter().take(most.min(nodes as usize)) {
                     let after = random.below(2 * SECOND);
@@ -228,8 +227,8 @@ impl Simulation {
                     },
                     self.now,
                 );
-                // What all agree on is scraped, but for what those owned that were harmed: see
-                // `note_harm`.
+                // A slot whose owner all nodes agree on must still be scraped, unless a fault hit
+                // that owner: see `note_harm`.
                 self.judge.add(
                     Excuse {
                         cause: "nodes disagreed",

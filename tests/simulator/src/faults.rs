@@ -1,4 +1,4 @@
-//! Takes random numbers and schedules changes and faults of all kinds.
+//! Schedules random planned changes and faults.
 
 use crate::actions::Action;
 use crate::director::{CHAOS, STEP_MS};
@@ -7,12 +7,14 @@ use crate::random::Random;
 use crate::simulation::Simulation;
 use crate::time::{MILLI, Micros, SECOND};
 
-/// Kinds of planned changes: joins and leaves, and all there are.
+/// How many kinds of planned change to pick from: `MOVES` for joins and leaves only, `CHANGES` for
+/// all.
 pub(crate) const MOVES: u64 = 2;
 pub(crate) const CHANGES: u64 = 4;
 
 impl Simulation {
-    /// Returns when the change is over, from now. `kinds`: [`MOVES`] or [`CHANGES`].
+    /// Schedules a random planned change, and returns the time from now until it is over. `kinds`
+    /// is [`MOVES`] or [`CHANGES`].
     pub(crate) fn plan_change(
         &mut self,
         random: &mut Random,
@@ -41,7 +43,7 @@ impl Simulation {
                 let hash = self.director.config_hash;
                 let job = random.below(self.world.jobs.len() as u64) as usize;
                 self.director.config_hashes.insert(job, hash);
-                // One after another, with a rest on the way.
+                // Roll the settings out node by node, with one pause part of the way through.
                 let first = random.between(1, actives.len() as u64) as usize;
                 let gap = random.below(2 * SECOND / actives.len() as u64);
                 for (index, node) in actives.into_iter().enumerate() {

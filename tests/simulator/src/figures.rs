@@ -8,36 +8,36 @@ use std::fmt::{self, Display};
 #[derive(Debug, Clone, Default)]
 pub struct Durations(Vec<Micros>);
 
-/// What a run has shown.
+/// The measurements of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Figures {
-    /// True time that went by.
+    /// The simulated time that passed.
     pub duration: Micros,
     /// The number of simulated events.
     pub events: u64,
-    /// Nodes at the end.
+    /// The number of nodes, without spares.
     pub nodes: usize,
-    /// Targets in all.
+    /// The total number of targets.
     pub targets: usize,
     /// The counts of judged slots.
     pub(crate) tally: Tally,
-    /// Rounds of faults and changes that were done.
+    /// The number of rounds of faults and changes.
     pub rounds: u32,
-    /// Faults and changes in them.
+    /// The number of faults and changes in all rounds.
     pub actions: u32,
-    /// From the end of a round's last fault until all nodes agreed.
+    /// The times from the end of a round's last fault until all nodes agreed.
     pub agreed: Durations,
-    /// From a change until all nodes had the same table again.
+    /// The times from a change until all nodes had the same table again.
     pub spread: Durations,
-    /// From a proposal until it was agreed.
+    /// The times from a proposal until it was agreed.
     pub proposals: Durations,
-    /// From a kill until no other node counted on the dead one.
+    /// The times from a kill until no node's view had the dead node.
     pub takeovers: Durations,
-    /// Members found dead that were alive.
+    /// How many times a running node was declared dead.
     pub false_accusations: u64,
     /// The most that one join or leave moved, as a multiple of its fair share of the targets.
     pub moved_max: f64,
-    /// Joins and leaves that this was measured at.
+    /// The number of joins and leaves whose moves were measured.
     pub moves: u32,
     /// Bytes of datagrams.
     pub datagram_bytes: u64,
@@ -45,27 +45,27 @@ pub struct Figures {
     pub stream_bytes: u64,
     /// The number of exchanges started.
     pub exchanges: u64,
-    /// Time that nodes ran, in all.
+    /// The total running time of all nodes.
     pub node_time: Micros,
-    /// Load by samples: the largest share over the mean, and the same by targets.
+    /// The largest load as a multiple of the mean, by samples and by number of targets.
     pub skew: Option<(f64, f64)>,
-    /// Times that a node told what its targets cost.
+    /// The number of cost reports made by nodes.
     pub costs_told: u32,
-    /// Bytes of datagrams and of exchanges, and the time that nodes ran, until all agreed first.
+    /// The datagram bytes, exchange bytes and total node running time until all nodes first agreed.
     pub start: (u64, u64, Micros),
     /// The number of distinct views.
     pub views: usize,
-    /// Equal for equal runs.
+    /// A hash of all events, which is equal for identical runs.
     pub trace: u64,
 }
 
 impl Figures {
-    /// Slots that were judged.
+    /// The number of slots that were checked.
     pub fn slots(&self) -> u64 {
         self.tally.slots
     }
 
-    /// Slots that were missed, and those that were scraped twice: all of them with a cause.
+    /// The numbers of missed and of doubled slots, all of which were excused by a fault.
     pub fn missed_and_doubled(&self) -> (u64, u64) {
         let count = |wanted: Fault| {
             let faults = self.tally.faults.iter();
@@ -132,22 +132,22 @@ impl Display for Figures {
             };
             line(&format!("  {word}: {cause}"), count)?;
         }
-        line("  without a cause", &self.tally.breaches)?;
+        line("  unexplained faults", &self.tally.breaches)?;
         line("all agree after faults", &self.agreed)?;
         line("tables equal after a change", &self.spread)?;
         line("change agreed", &self.proposals)?;
         line("taken over after a kill", &self.takeovers)?;
-        line("found dead while alive", &self.false_accusations)?;
+        line("declared dead while alive", &self.false_accusations)?;
         line(
             "moved by a join or leave, at most",
             &format_args!("{:.2} x 1/N (of {})", self.moved_max, self.moves),
         )?;
         line(
-            "datagram bytes per node, second",
+            "datagram bytes/s per node",
             &format_args!("{:.0}", per_node(self.datagram_bytes)),
         )?;
         line(
-            "exchange bytes per node, second",
+            "exchange bytes/s per node",
             &format_args!("{:.0}", per_node(self.stream_bytes)),
         )?;
         let start_seconds = (self.start.2 as f64 / SECOND as f64).max(1.0);
@@ -160,15 +160,15 @@ impl Display for Figures {
             ),
         )?;
         line("exchanges", &self.exchanges)?;
-        line("nodes that told of costs", &self.costs_told)?;
+        line("cost reports", &self.costs_told)?;
         match self.skew {
             Some((samples, targets)) => line(
-                "largest over mean",
+                "largest load / mean",
                 &format_args!("{samples:.3} by samples, {targets:.3} by targets"),
             )?,
-            None => line("largest over mean", &"-")?,
+            None => line("largest load / mean", &"-")?,
         }
-        line("different views", &self.views)?;
+        line("distinct views", &self.views)?;
         line("trace", &format_args!("{:016x}", self.trace))
     }
 }

@@ -1,5 +1,5 @@
-//! Takes a past slot and the faults around it, and says whether it was scraped once, is excused, or
-//! breaks a guarantee.
+//! Judges each past slot: it was scraped exactly once, or a fault excuses it, or it breaks a
+//! guarantee.
 
 use crate::ledger::Slot;
 use crate::network::NodeId;
@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 /// A period in which missed or doubled slots are excused.
 #[derive(Debug)]
 pub(crate) struct Excuse {
-    /// Why, in a word.
+    /// A short name of the fault, for the report.
     pub(crate) cause: &'static str,
     /// The first slot time that may be scraped twice, in ms since the Unix epoch.
     pub(crate) doubled_from_ms: i64,
     /// The first slot time that may be missed.
     pub(crate) missed_from_ms: i64,
-    /// The last one; `None`: it goes on.
+    /// The last slot time that is excused; `None` while the excuse is still open.
     pub(crate) until_ms: Option<i64>,
     pub(crate) of: Scope,
 }
@@ -26,17 +26,17 @@ pub(crate) struct Excuse {
 #[derive(Debug)]
 pub(crate) enum Scope {
     AllSlots,
-    /// Those that a node owned, or should have caught up.
+    /// The slots that one node owned, or should have caught up.
     Of(Victim),
-    /// Those of which nodes named different owners, or none: their tables were not the same.
+    /// The slots for which nodes saw different owners, or none, because their tables differed.
     Disputed,
 }
 
-/// A node, and what it owned by the timeline that it had.
+/// A node that was hit by a fault, and the timeline that it had then.
 #[derive(Debug)]
 pub(crate) struct Victim {
     pub(crate) node: NodeId,
-    /// Its views, each with the slot time that it holds from.
+    /// The node's views, each with the slot time from which it applies.
     pub(crate) views: Vec<(i64, ViewId)>,
 }
 
@@ -45,13 +45,13 @@ pub(crate) struct Victim {
 pub(crate) enum Fault {
     /// Nobody scraped it.
     Missed,
-    /// Two or more did.
+    /// Two or more processes scraped it.
     Doubled,
-    /// One process did so twice.
+    /// One process scraped it twice.
     Repeated,
 }
 
-/// What was counted.
+/// Counts of judged slots and their faults.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Tally {
     pub(crate) slots: u64,
@@ -63,17 +63,17 @@ pub(crate) struct Tally {
     pub(crate) breaches: u64,
 }
 
-/// All that went wrong lately.
+/// Checks slots against the recent excuses, and counts the results.
 #[derive(Debug, Default)]
 pub(crate) struct Judge {
     excuses: Vec<Excuse>,
-    /// What was counted.
+    /// The results so far.
     pub(crate) tally: Tally,
-    /// Nothing before this slot time is judged: the cluster was not there yet.
+    /// Slots before this time are not judged, because the cluster had not formed yet.
     pub(crate) since_ms: Option<i64>,
 }
 
-/// Troubles that ended so long ago concern no slot that is not judged yet.
+/// How long an excuse is kept after it ends; by then all slots that it covers have been judged.
 const KEEP_MS: i64 = 300_000;
 
 impl Judge {
@@ -92,7 +92,7 @@ impl Judge {
         }
     }
 
-    /// Judges a slot; `Some`: a breach.
+    /// Judges a slot. Returns its fault if nothing excuses it.
     pub(crate) fn judge(&mut self, slot: &Slot, views: &Views) -> Option<Fault> {
         if self.since_ms.is_none_or(|since_ms| slot.unix_ms < since_ms) {
             return None;
@@ -132,7 +132,7 @@ impl Victim {
     }
 }
 
-/// A true time, in ms since the Unix epoch.
+/// Converts a true time to ms since the Unix epoch.
 pub(crate) fn unix_ms(at: Micros) -> i64 {
     EPOCH_MS + (at / MILLI) as i64
 }

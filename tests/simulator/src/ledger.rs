@@ -1,4 +1,4 @@
-//! Takes scrapes as they happen and records who scraped each slot of the followed targets.
+//! Records which nodes scraped each slot of the followed targets.
 
 use crate::network::NodeId;
 use crate::time::Micros;
@@ -10,19 +10,19 @@ use std::ops::Range;
 /// One slot of one followed target.
 #[derive(Debug, Clone)]
 pub(crate) struct Slot {
-    /// Its time, in ms since the Unix epoch.
+    /// The slot's time, in ms since the Unix epoch.
     pub(crate) unix_ms: i64,
     /// The index of the target.
     pub(crate) target: usize,
     /// The slot's number among those of its target.
     pub(crate) number: i64,
     pub(crate) scrapes: Vec<Scrape>,
-    /// Who owned it, as nodes saw it when it was due or later.
+    /// Every node that some node took for the slot's owner, when it was due or later.
     pub(crate) named: Vec<NodeId>,
 }
 
 impl Slot {
-    /// A node is said to own it.
+    /// Records that some node takes `owner` for the slot's owner.
     pub(crate) fn name(&mut self, owner: NodeId) {
         if !self.named.contains(&owner) {
             self.named.push(owner);
@@ -30,17 +30,17 @@ impl Slot {
     }
 }
 
-/// A node scraped a target.
+/// One scrape of a slot by a node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scrape {
     pub(crate) node: NodeId,
-    /// Which start of the node's process.
+    /// The number of times that the node's process had been started.
     pub(crate) life: u32,
-    /// By which view.
+    /// The view that the node applied to the slot.
     pub(crate) view: ViewId,
-    /// When, in true time; only as exact as the node is looked at.
+    /// When the scrape was recorded, in true time; only as precise as the polling of the node.
     pub(crate) at: Micros,
-    /// Whether it caught up a slot of a crashed node.
+    /// Whether the scrape caught up a slot of a crashed node.
     pub(crate) is_late: bool,
 }
 
@@ -48,14 +48,14 @@ pub(crate) struct Scrape {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     slots: VecDeque<Slot>,
-    /// How many were taken out before the first one.
+    /// The number of slots already removed from the front.
     taken: u64,
-    /// All slots before this are there.
+    /// All slots before this time have been added.
     until_ms: i64,
 }
 
 impl Ledger {
-    /// `from_ms`: of the first slots.
+    /// Creates an empty ledger whose slots start at `from_ms`.
     pub(crate) fn new(from_ms: i64) -> Self {
         Self {
             slots: VecDeque::new(),
@@ -89,7 +89,7 @@ impl Ledger {
         self.until_ms = until_ms;
     }
 
-    /// Numbers of the slots after one time, up to and including another.
+    /// The ledger numbers of the slots after `after_ms`, up to and including `until_ms`.
     pub(crate) fn numbers(&self, after_ms: i64, until_ms: i64) -> Range<u64> {
         let number = |at: i64| {
             let index = self.slots.partition_point(|slot| slot.unix_ms <= at);
@@ -115,7 +115,7 @@ impl Ledger {
         self.slots.get_mut(index)
     }
 
-    /// Takes the first slot out if it is before this time.
+    /// Removes and returns the first slot if it is before this time.
     pub(crate) fn take_before(&mut self, unix_ms: i64) -> Option<Slot> {
         if self.slots.front()?.unix_ms >= unix_ms {
             return None;

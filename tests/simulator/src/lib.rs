@@ -1,12 +1,16 @@
-//! Takes a seed, runs the cluster's production code with a simulated network, clocks and faults,
-//! and gives measurements or a broken guarantee.
+//! A deterministic simulator that runs the cluster's production code with a simulated network,
+//! clocks and faults. A run ends with measurements or a broken guarantee.
 //!
-//! In reading order: what a run is like (`shape`); `random` numbers, `time`, the `clock`s and the
-//! `network`; the `world` of targets; a node as a `process` with its `streams`; what it scrapes
-//! (`scraper`, by `views`), written into the `ledger` and held against what is promised (`judge`);
-//! whether all nodes agree (`agreement`), and how level the load is (`costs`); what happens to them
-//! (`director`, `faults`, `actions`); all of it together (`simulation`), and what came of it
-//! (`figures`, `trace`, `notes`).
+//! The modules in reading order:
+//!
+//! - `shape`: the parameters of a run.
+//! - `random`, `time`, `clock`, `network`, `world`: the environment and its targets.
+//! - `process`, `streams`: a node and its connections.
+//! - `scraper`, `views`, `ledger`, `judge`: recording scrapes and checking each slot.
+//! - `agreement`, `costs`: checking that nodes agree and that the load is even.
+//! - `director`, `faults`, `actions`: scheduling and applying changes and faults.
+//! - `simulation`: the event loop.
+//! - `figures`, `trace`, `notes`: the results.
 
 mod actions;
 mod agreement;

@@ -1,4 +1,4 @@
-//! Takes flags, runs one simulation, and prints its progress and results.
+//! The simulator's command line: runs one simulation, and prints its progress and results.
 
 use clap::{Parser, ValueEnum};
 use ringscrape_simulator::time::{MILLI, SECOND, text};
@@ -11,74 +11,75 @@ const EXAMPLES: &str = "\
 Examples:
   50 nodes, joins, leaves, crashes, restarts, costs:    --nodes 50 --rounds 8 --costs
   50 nodes, 3,000 random faults:      --nodes 50 --rounds 0 --faults 3000 --agree-within-s 180
-  1,000 nodes and 1,000,000 targets that join one after another, then tell of their costs:
+  1,000 nodes and 1,000,000 targets that join one after another, then report their costs:
       --nodes 1000 --spares 0 --targets 1000000 --rounds 0 --start-gap-ms 25 --costs
 The last one needs 7 GiB and some ten minutes of one core.";
 
-/// Runs a simulated cluster and prints what it has shown. Equal flags give equal runs.
+/// Runs a simulated cluster and prints its measurements. The same flags give the same run.
 #[derive(Debug, Parser)]
 #[command(version, after_help = EXAMPLES)]
 struct Flags {
-    /// Where all randomness comes from.
+    /// The seed of all random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Nodes that start.
+    /// The number of nodes that start at the beginning.
     #[arg(long, default_value_t = 50)]
     nodes: usize,
-    /// Nodes that join later.
+    /// The number of extra nodes that may join later.
     #[arg(long, default_value_t = 3)]
     spares: usize,
     /// The number of targets.
     #[arg(long, default_value_t = 100_000)]
     targets: usize,
-    /// Targets that are followed slot by slot.
+    /// The number of targets whose every scrape is checked.
     #[arg(long, default_value_t = 2_000)]
     followed: usize,
-    /// How long it goes on after the start and the faults.
+    /// Simulated minutes to keep running after the last round.
     #[arg(long, default_value_t = 1)]
     minutes: u64,
-    /// Rounds of joins and leaves, of crashes, of restarts and of standing still.
+    /// The number of rounds that cycle through planned changes, a crash, a restart and a pause.
     #[arg(long, default_value_t = 4)]
     rounds: u32,
-    /// Rounds of one join or one leave each, before those: what moves is measured.
+    /// The number of initial rounds with one join or leave each, which measure how many targets
+    /// move.
     #[arg(long, default_value_t = 0)]
     moves: u32,
-    /// Rounds of one crash each, after the moves.
+    /// The number of rounds with one crash each, run after the --moves rounds.
     #[arg(long, default_value_t = 0)]
     crashes: u32,
-    /// Faults of all kinds, in rounds of 20, after all rounds.
+    /// The number of random faults to inject at the end, in rounds of 20.
     #[arg(long, default_value_t = 0)]
     faults: u32,
-    /// After the moves and in the end each node tells of what its targets cost: then load has to be
-    /// level by samples.
+    /// Make all nodes report their targets' costs, after the --moves rounds and at the end, and
+    /// check that the load by samples is even.
     #[arg(long)]
     costs: bool,
-    /// What the network is like when nothing is wrong.
+    /// The quality of the network, apart from injected faults.
     #[arg(long, value_enum, default_value_t = Quality::Local)]
     network: Quality,
-    /// Clocks are off by up to this.
+    /// The largest offset of a node's clock, in ms.
     #[arg(long, default_value_t = 100)]
     skew_ms: u64,
-    /// Between two starts at the beginning; 0 = all at once.
+    /// The delay between the starts of the initial nodes, in ms; 0 starts all at once.
     #[arg(long, default_value_t = 0)]
     start_gap_ms: u64,
-    /// How fast nodes find the dead.
+    /// The time that it takes to detect a dead node, in ms.
     #[arg(long, default_value_t = 2_000)]
     detection_ms: u64,
-    /// All nodes have to agree within this time after faults.
+    /// Seconds within which all nodes must agree again after a round.
     #[arg(long, default_value_t = 120)]
     agree_within_s: u64,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Quality {
-    /// Within one building.
+    /// A fast, lossless local network.
     Local,
-    /// Slow, with losses, copies, and exchanges that fail.
+    /// A slow network with lost and duplicated packets and failing exchanges.
     Poor,
 }
 
-/// Faults of a round.
+/// The number of faults in one chaos round.
 const FAULTS: u32 = 20;
 
 fn main() -> ExitCode {

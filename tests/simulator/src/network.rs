@@ -1,4 +1,4 @@
-//! Takes a packet's sender and receiver, and decides whether it is lost, delayed or duplicated.
+//! The simulated network, which decides whether each packet is lost, delayed or duplicated.
 
 use crate::random::Random;
 use crate::time::{MILLI, Micros};
@@ -6,24 +6,23 @@ use crate::time::{MILLI, Micros};
 /// A node's number.
 pub(crate) type NodeId = usize;
 
-/// How all links are when nothing is wrong.
+/// The properties of all links, apart from injected faults.
 #[derive(Debug, Clone)]
 pub struct Links {
     /// The shortest delay.
     pub delay_us_min: u64,
-    /// What comes on top of it on average; it is exponentially distributed, so packets overtake
-    /// each other.
+    /// The mean extra delay. It is exponentially distributed, so packets can overtake each other.
     pub delay_us_more: f64,
     /// The share of datagrams that are lost.
     pub loss: f64,
     /// The share of datagrams that arrive twice.
     pub duplication: f64,
-    /// Exchanges that fail, half of them at once, half of them on the way.
+    /// The share of exchanges that fail: half of them at once, half after some frames.
     pub stream_failure: f64,
 }
 
 impl Links {
-    /// A network within one building.
+    /// A fast, lossless local network.
     pub fn local() -> Self {
         Self {
             delay_us_min: 100,
@@ -34,7 +33,7 @@ impl Links {
         }
     }
 
-    /// A bad one: what nodes have to bear without anything being missed.
+    /// A slow, lossy network, which nodes must tolerate without missing a slot.
     pub fn poor() -> Self {
         Self {
             delay_us_min: 1_000,
@@ -46,16 +45,16 @@ impl Links {
     }
 }
 
-/// Something wrong with the links from some nodes to some others, for a while.
+/// A temporary fault on the links from one group of nodes to another.
 #[derive(Debug, Clone)]
 pub(crate) struct Rule {
-    /// Where packets come from.
+    /// The senders of the affected packets.
     pub(crate) from: Group,
-    /// Where they go.
+    /// The receivers of the affected packets.
     pub(crate) to: Group,
-    /// Whether packets the other way are concerned, too.
+    /// Whether packets in the opposite direction are affected too.
     pub(crate) is_both_ways: bool,
-    /// What happens to them.
+    /// What happens to the affected packets.
     pub(crate) harm: Harm,
 }
 
@@ -70,12 +69,12 @@ pub(crate) enum Harm {
     Cut,
     /// Nothing arrives in every other period.
     Flapping {
-        /// How long it works, and does not.
+        /// How long the link stays up, and then down.
         period: Micros,
     },
-    /// Datagrams are lost.
+    /// This share of packets is lost.
     Loss(f64),
-    /// All takes longer, by up to this.
+    /// Packets get a random extra delay of up to this long.
     Slow(Micros),
 }
 
@@ -91,7 +90,7 @@ pub(crate) struct Network {
 const RESEND: Micros = 200 * MILLI;
 
 impl Group {
-    /// Of `count` nodes these ones.
+    /// The set of `nodes`, out of `count` nodes in total.
     pub(crate) fn new(count: usize, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let mut group = vec![false; count];
         for node in nodes {
@@ -107,7 +106,7 @@ impl Group {
         Self(self.0.iter().map(|is_in| !is_in).collect())
     }
 
-    /// Whether a node is one of them.
+    /// Whether a node is in the set.
     pub(crate) fn has(&self, node: NodeId) -> bool {
         self.0.get(node) == Some(&true)
     }
@@ -121,7 +120,7 @@ impl Rule {
 }
 
 impl Network {
-    /// Links without anything wrong.
+    /// Creates a network without faults.
     pub(crate) fn new(links: Links, random: Random) -> Self {
         Self {
             links,
@@ -140,7 +139,7 @@ impl Network {
         self.rules.retain(|(other, _)| *other != id);
     }
 
-    /// Nothing is wrong any more.
+    /// Ends all faults.
     pub(crate) fn heal(&mut self) {
         self.rules.clear();
     }
@@ -165,9 +164,9 @@ impl Network {
         }
     }
 
-    /// When a frame of a stream arrives; `None`: never.
+    /// When a frame sent at `at` arrives; `None` if it never does.
     pub(crate) fn frame(&mut self, from: NodeId, to: NodeId, at: Micros) -> Option<Micros> {
-        // Without acknowledgements the stream is as good as cut.
+        // TCP needs the reverse direction for its acknowledgements.
         self.way(to, from, at)?;
         let way = self.way(from, to, at)?;
         let mut sent = at;
@@ -180,7 +179,7 @@ impl Network {
         Some(sent + self.delay(way.slower))
     }
 
-    /// Whether an exchange fails that would not have to, and how: after how many frames.
+    /// Decides whether a new stream fails at random, and after how many frames.
     pub(crate) fn stream_fails_after(&mut self) -> Option<u32> {
         let fails = self.random.chance(self.links.stream_failure);
         fails.then(|| self.random.below(4).saturating_sub(1) as u32)

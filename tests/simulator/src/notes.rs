@@ -1,4 +1,4 @@
-//! Takes the state around a broken guarantee and describes it in text.
+//! Describes slots, tables and timelines in text, for the report of a broken guarantee.
 
 use crate::judge::unix_ms;
 use crate::ledger::Slot;
@@ -47,13 +47,13 @@ impl Simulation {
         });
         let scrapes: Vec<String> = scrapes.collect();
         format!(
-            "target {} (every {} ms), slot {} at {at}, scraped by {:?}; owners as nodes see it \
-             now, each with how many do: {owners:?}; as they saw it then: {:?}",
+            "target {} (every {} ms), slot {} at {at}, scraped by {:?}; its owners as nodes see \
+             them now (owner, number of nodes): {owners:?}; as nodes saw them then: {:?}",
             slot.target, target.interval_ms, slot.number, scrapes, slot.named
         )
     }
 
-    /// What a node knows, and what the others are in truth.
+    /// Writes a node's table to the trace, next to the true state of each member.
     pub(crate) fn note_table(&mut self, id: NodeId) {
         let process = &self.processes[id];
         let Some(running) = &process.running else {
@@ -96,7 +96,7 @@ impl Simulation {
     }
 }
 
-/// A timeline's newest views.
+/// Describes a timeline's newest views.
 pub(crate) fn view_note(scraper: &Scraper, views: &Views) -> String {
     let newest = scraper.views().iter().rev().take(4).rev();
     let newest: Vec<String> = newest

@@ -21,19 +21,19 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) id: NodeId,
-    /// Its clocks, running or not.
+    /// The node's clocks, which keep running while its process is stopped.
     pub(crate) clock: Clock,
-    /// How often it was started: what is meant for a former process does not reach a later one.
+    /// How many times the process was started. Events meant for an earlier start are ignored.
     pub(crate) life: u32,
-    /// `None`: it does not run.
+    /// The running process; `None` while it is stopped.
     pub(crate) running: Option<Running>,
-    /// The highest incarnation that it has stored.
+    /// The highest incarnation that the node has stored.
     pub(crate) stored_incarnation: u64,
-    /// What its engine wants.
+    /// The state that the node's engine wants it to have in the cluster.
     pub(crate) desired: DesiredState,
-    /// Whether it is meant to run: faults apart, all such nodes scrape in the end.
+    /// Whether the node is meant to run. Once faults end, all such nodes must scrape.
     pub(crate) is_wanted: bool,
-    /// Whether it is leaving by plan.
+    /// Whether the node is leaving gracefully.
     pub(crate) is_leaving: bool,
     random: Random,
 }
@@ -43,31 +43,32 @@ pub(crate) struct Process {
 pub(crate) struct Running {
     /// The production code.
     pub(crate) node: Node,
-    /// What it scrapes.
+    /// Records the slots that the node scrapes.
     pub(crate) scraper: Scraper,
-    /// When it wants to be woken; earlier and later alarms are stale.
+    /// When the node's timer fires next. Queued alarms for any other time are ignored.
     pub(crate) alarm: Micros,
-    /// Whether it stands still.
+    /// Whether the process is paused.
     pub(crate) is_paused: bool,
-    /// What waits in its socket, sender first.
+    /// Datagrams that arrived during a pause, each with its sender.
     pub(crate) socket: VecDeque<(NodeId, Rc<[u8]>)>,
-    /// Frames that wait: of which stream, whether for its answering end.
+    /// Frames that arrived during a pause: the stream's ID, whether this is its answering end, and
+    /// the bytes.
     pub(crate) frames: Vec<(u64, bool, Vec<u8>)>,
-    /// Streams of the present round of joining that are not over.
+    /// The number of unfinished streams in the current join round.
     pub(crate) joining: u32,
-    /// What the alarm was set by, in monotonic ms.
+    /// The node's due time from which `alarm` was computed, in monotonic ms.
     pub(crate) due_ms: u64,
-    /// When it last ticked, in monotonic ms.
+    /// When the node last ticked, in monotonic ms.
     pub(crate) ticked_ms: u64,
-    /// Ticks in a row that were due before the one before.
+    /// Consecutive ticks that were already due at the previous tick; detects a busy loop.
     pub(crate) idle_ticks: u32,
-    /// Whether it says that it reaches too few.
+    /// Whether the node reports that it has lost its quorum.
     pub(crate) is_isolated: bool,
-    /// When it was started.
+    /// When the process was started.
     pub(crate) started: Micros,
 }
 
-/// Datagrams that a socket holds for a process that does not read them.
+/// The most datagrams that the socket of a paused process buffers.
 pub(crate) const SOCKET_DATAGRAMS_MAX: usize = 150;
 
 /// Shorter than in production, so that some simulated partitions outlast it.
@@ -103,7 +104,8 @@ impl Process {
         }
     }
 
-    /// The process starts; `None`: the production code refuses to, which is a bug.
+    /// Creates the node for a new start of the process. `None` if its settings are refused, which
+    /// is a bug.
     pub(crate) fn node(&mut self, at: Micros, detection_ms: u64) -> Option<Node> {
         let now = self.clock.now(at);
         let incarnation = (self.stored_incarnation + 1).max(now.unix_ms.max(0) as u64);
@@ -137,13 +139,13 @@ impl Process {
         Some(node)
     }
 
-    /// Now, as it is and as the node thinks.
+    /// The true time `at`, with the node's wall clock at that time.
     pub(crate) fn moment(&self, at: Micros) -> Moment {
         let unix_ms = self.clock.now(at).unix_ms;
         Moment { at, unix_ms }
     }
 
-    /// It runs and does not stand still.
+    /// Whether the process is running and not paused.
     pub(crate) fn is_up(&self) -> bool {
         self.running
             .as_ref()
@@ -156,13 +158,13 @@ pub(crate) fn name(id: NodeId) -> String {
     format!("node-{id}")
 }
 
-/// Where a node takes gossip and streams.
+/// A node's gossip address.
 pub(crate) fn address(id: NodeId) -> SocketAddr {
     let [_, b, c, d] = (id as u32).to_be_bytes();
     SocketAddr::from((Ipv4Addr::new(10, b, c, d), PORT))
 }
 
-/// Whose address this is.
+/// The node that has this address.
 pub(crate) fn node_at(address: SocketAddr) -> Option<NodeId> {
     let SocketAddr::V4(address) = address else {
         return None;

@@ -1,7 +1,7 @@
-//! Takes a seed and gives random numbers that are the same in every release.
+//! A seeded random number generator whose output is the same in every release.
 //!
-//! SplitMix64 (Steele, Lea, Flood, Fast Splittable Pseudorandom Number Generators, 2014): a seed
-//! printed by a failing run has to replay it after libraries have changed, too.
+//! SplitMix64 (Steele, Lea, Flood, Fast Splittable Pseudorandom Number Generators, 2014) is
+//! implemented here so that a failing seed still replays after dependencies are upgraded.
 
 /// A stream of random numbers.
 #[derive(Debug, Clone)]
@@ -10,12 +10,12 @@ pub(crate) struct Random {
 }
 
 impl Random {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// Another stream, independent of what this one yields after.
+    /// Derives an independent generator from this one.
     pub(crate) fn fork(&mut self) -> Self {
         Self::new(self.next())
     }
@@ -26,37 +26,37 @@ impl Random {
         mix(self.state)
     }
 
-    /// At least 0 and below `end`; 0 if there is nothing below it.
+    /// A random number in `0..end`; 0 if `end` is 0.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 
-    /// At least `from`, at most `to`.
+    /// A random number in `from..=to`.
     pub(crate) fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to.saturating_sub(from).saturating_add(1))
     }
 
-    /// At least 0 and below 1.
+    /// A random number in `0.0..1.0`.
     pub(crate) fn unit(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// True once in `1 / probability` calls. Draws nothing if that is never or always.
+    /// Returns true with the given probability. Consumes no random number if that is 0 or 1.
     pub(crate) fn chance(&mut self, probability: f64) -> bool {
         probability > 0.0 && (probability >= 1.0 || self.unit() < probability)
     }
 
-    /// Exponentially distributed.
+    /// An exponentially distributed random number with this mean.
     pub(crate) fn exponential(&mut self, mean: f64) -> f64 {
         -mean * (1.0 - self.unit()).ln()
     }
 
-    /// Any of them; `None` if there are none.
+    /// A random item; `None` if `items` is empty.
     pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len() as u64) as usize)
     }
 
-    /// Puts them in any order.
+    /// Shuffles `items` in place.
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for index in (1..items.len()).rev() {
             items.swap(index, self.below(index as u64 + 1) as usize);
@@ -64,7 +64,7 @@ impl Random {
     }
 }
 
-/// A number that looks random, always the same for the same one.
+/// SplitMix64's mixing function, which scrambles the bits of a number.
 pub(crate) fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -75,7 +75,7 @@ pub(crate) fn mix(number: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// If this fails, the seeds of former findings replay something else.
+    /// If this fails, recorded seeds no longer replay the same runs.
     #[test]
     fn streams_never_change() {
         let mut random = Random::new(0);

@@ -1,4 +1,4 @@
-//! Takes a node's assignments and its clock, and records the slots that it scrapes.
+//! Simulates a node's scraping: records the slots that it owns as its clock passes them.
 
 use crate::assigned::Assigned;
 use crate::ledger::{Ledger, Scrape};
@@ -9,7 +9,7 @@ use crate::world::World;
 use ringscrape_cluster::{Timeline, View};
 use std::sync::Arc;
 
-/// What one node scrapes.
+/// The simulated scraper of one node.
 ///
 /// Slots are processed in batches: several times a second, and whenever the node's state changes.
 #[derive(Debug)]
@@ -17,12 +17,12 @@ pub(crate) struct Scraper {
     node: NodeId,
     life: u32,
     timeline: Arc<Timeline>,
-    /// The timeline's views, each from a time on.
+    /// The IDs of the timeline's views, each with its start time.
     views: Vec<(i64, ViewId)>,
     assigned: Assigned,
     /// The last slot time processed. The node's clock may since have been set back.
     done_ms: i64,
-    /// Whether it scrapes nothing for now.
+    /// Whether scraping is suspended after a pause, until a peer answers.
     pub(crate) is_held: bool,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Moment {
 }
 
 impl Scraper {
-    /// A process that has just started.
+    /// Creates the scraper of a process that has just started.
     pub(crate) fn new(
         (node, life): (NodeId, u32),
         timeline: &Arc<Timeline>,
@@ -56,24 +56,24 @@ impl Scraper {
         scraper
     }
 
-    /// The view that holds at a slot time.
+    /// The view in force at a slot time.
     pub(crate) fn view_at(&self, slot_ms: i64) -> ViewId {
         view_at(&self.views, slot_ms)
     }
 
-    /// The views, each with the slot time that it holds from.
+    /// The views, each with the slot time from which it applies.
     pub(crate) fn views(&self) -> &[(i64, ViewId)] {
         &self.views
     }
 
-    /// Computes the owners of all its views, for the judge to use later.
+    /// Computes the owners in all of this node's views, for the judge to use later.
     pub(crate) fn note_owners(&self, views: &Views) {
         for ((_, view), (_, id)) in self.timeline.views().iter().zip(&self.views) {
             views.owners(*id, view);
         }
     }
 
-    /// The timeline that it goes by.
+    /// The timeline that the node currently follows.
     pub(crate) fn timeline(&self) -> &Arc<Timeline> {
         &self.timeline
     }
@@ -83,7 +83,7 @@ impl Scraper {
         self.done_ms = self.done_ms.max(now.unix_ms);
     }
 
-    /// Scrapes what has come due since the last call.
+    /// Records scrapes of the slots that have come due since the last call.
     pub(crate) fn advance(
         &mut self,
         now: Moment,
@@ -197,7 +197,7 @@ impl Scraper {
         numbered.collect()
     }
 
-    /// Most views of a timeline were in the one before.
+    /// Looks up a view's ID in the previous timeline, which has most of the views.
     fn known(&self, view: &Arc<View>) -> Option<ViewId> {
         let before = self.timeline.views().iter().zip(&self.views);
         let mut same = before.filter(|((_, other), _)| Arc::ptr_eq(other, view));
@@ -205,7 +205,7 @@ impl Scraper {
     }
 }
 
-/// The view that holds at a slot time; the first holds for all before, too.
+/// The view in force at a slot time. The first view also covers all earlier times.
 pub(crate) fn view_at(views: &[(i64, ViewId)], slot_ms: i64) -> ViewId {
     let after = views.partition_point(|(from_ms, _)| *from_ms <= slot_ms);
     views[after.saturating_sub(1)].1

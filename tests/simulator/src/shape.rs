@@ -3,68 +3,67 @@
 use crate::network::Links;
 use crate::time::{Micros, SECOND};
 
-/// All that decides a run: equal shapes give equal runs.
+/// The parameters of a run. The same parameters give the same run.
 #[derive(Debug, Clone)]
 pub struct Shape {
-    /// Where all randomness comes from.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// Nodes that there are; some may be down.
+    /// The number of nodes that start at the beginning.
     pub nodes: usize,
-    /// Nodes that start later: they join as part of planned rounds.
+    /// The number of extra nodes that may join later, in rounds of planned changes.
     pub spares: usize,
     /// The number of targets.
     pub targets: usize,
-    /// Targets that are followed slot by slot.
+    /// The number of "followed" targets, whose every slot is checked.
     pub followed: usize,
-    /// The network when nothing is wrong.
+    /// The quality of the network, apart from injected faults.
     pub links: Links,
-    /// Clocks are off by up to this.
+    /// The largest offset of a node's clock.
     pub skew_ms: u64,
-    /// Clocks run fast or slow by up to this.
+    /// The largest drift of a node's clock, in parts per million.
     pub drift_ppm: u64,
-    /// How fast nodes find the dead.
+    /// The time that it takes to detect a dead node.
     pub detection_ms: u64,
-    /// Between two starts of the nodes that are there from the beginning; 0 = all at once.
+    /// The delay between the starts of the initial nodes; 0 starts all at once.
     pub start_gap: Micros,
-    /// What happens to them after that.
+    /// The rounds of changes and faults that follow the start.
     pub rounds: Vec<Round>,
-    /// The most that a node may have of all samples, as a multiple of its share, after costs were
-    /// told.
+    /// The largest allowed load of a node after costs were reported, as a multiple of its fair
+    /// share of samples.
     pub skew_max: f64,
-    /// How long it goes on after the last round.
+    /// How long the run continues after the last round.
     pub after: Micros,
-    /// All nodes have to agree this long after a round's faults have ended.
+    /// The time within which all nodes must agree after a round's faults have ended.
     pub agree_within: Micros,
 }
 
-/// What happens for a while. Each round starts when all nodes agree.
+/// One episode of changes or faults. Each round starts once all nodes agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Round {
-    /// Joins, leaves, changes of weights and jobs, one after another and at once: no slot may be
-    /// missed or scraped twice.
+    /// Joins, leaves, and changes of weights and jobs, which may overlap. No slot may be missed or
+    /// scraped twice.
     Planned {
         /// How many changes.
         changes: u32,
     },
-    /// One node joins, or leaves: what moves is measured.
+    /// One node joins or leaves, and the number of targets that move is measured.
     Move,
-    /// Some nodes are killed and stay dead for a while: only their slots may suffer, and only
-    /// until they are found dead.
+    /// Some nodes are killed and stay dead for a while. Only their slots may be missed or doubled,
+    /// and only until they are declared dead.
     Crash {
-        /// How many at once.
+        /// How many nodes are killed.
         nodes: u32,
     },
     /// A process is killed and started again at once.
     QuickRestart,
-    /// A process stands still for a while.
+    /// A process is paused for a while.
     Standstill {
         /// The length of the pause.
         for_ms: u64,
     },
-    /// Each node tells the others of the costs of its targets, all at once; then load by samples
-    /// has to be level.
+    /// All nodes report their targets' costs at once. The load by samples must then be even.
     Costs,
-    /// Anything at once; what is checked is that all is well again soon after.
+    /// Overlapping random faults of all kinds, from which the cluster must recover soon afterwards.
     Chaos {
         /// How many faults.
         faults: u32,

@@ -1,4 +1,4 @@
-//! Takes the parameters of a run and simulates the cluster event by event.
+//! The event loop that simulates a cluster.
 
 use crate::actions::Action;
 use crate::agreement::Agreement;
@@ -23,7 +23,7 @@ use ringscrape_cluster::state::{Death, Event};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// A cluster and its world.
+/// A simulated cluster, with its network, targets and checks.
 #[derive(Debug)]
 pub struct Simulation {
     pub(crate) shape: Shape,
@@ -42,22 +42,22 @@ pub struct Simulation {
     pub(crate) figures: Figures,
     pub(crate) trace: Trace,
     pub(crate) breach: Option<Breach>,
-    /// Of each target the index of the member that has it, in a view.
+    /// Caches, for one view, the index of each target's owner.
     pub(crate) owners: Option<(crate::views::ViewId, Vec<u32>)>,
 }
 
-/// Something that happens at its time.
+/// An event in the simulation's queue.
 #[derive(Debug)]
 pub(crate) enum Happening {
-    /// A node is to be woken, if that is still its alarm.
+    /// A node's timer fires, unless it has been rescheduled or the process has restarted.
     Alarm(NodeId, u32),
-    /// A datagram arrives: from, to.
+    /// A datagram arrives: its sender, its receiver and its bytes.
     Datagram(NodeId, NodeId, Rc<[u8]>),
-    /// A stream is open.
+    /// A stream's connection is established.
     Connected(u64),
-    /// A frame arrives at one end of a stream: whether it is the answering one.
+    /// A frame arrives: the stream's ID, whether at its answering end, and the bytes.
     Frame(u64, bool, Vec<u8>),
-    /// Nobody waits for a stream any more.
+    /// A stream times out or is refused.
     StreamOver(u64),
     /// A process resolves its join addresses.
     Join(NodeId, u32),
@@ -69,11 +69,11 @@ pub(crate) enum Happening {
     Ready(NodeId, u32),
     /// A change or a fault.
     Do(Action),
-    /// All nodes are looked at.
+    /// All nodes are checked for agreement.
     Poll,
 }
 
-/// The cluster broke a promise.
+/// A violation of one of the cluster's guarantees.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}\n{notes}")]
 pub struct Breach {
@@ -81,21 +81,22 @@ pub struct Breach {
     pub at: Micros,
     /// The guarantee that was broken.
     pub what: String,
-    /// What the nodes concerned did before.
+    /// The recent events of the nodes involved.
     pub notes: String,
 }
 
-/// Slots are judged so long after they and their interval are over: clocks may be set back by less.
+/// A slot is judged this long after its interval has ended. Must exceed any backward jump of a
+/// clock.
 const JUDGE_AFTER_MS: i64 = 10_000;
-/// Slots are made so far ahead: clocks may be set ahead by less.
+/// Slots are added to the ledger this far ahead. Must exceed any forward jump of a clock.
 const SLOTS_AHEAD_MS: i64 = 10_000;
-/// An alarm rings late by up to this.
+/// The largest random delay of a node's timer.
 const ALARM_LATE: Micros = 2 * MILLI;
-/// Ticks in a row without the time going on, after which a node is taken to be stuck.
+/// A node counts as stuck after this many consecutive ticks that do not advance its due time.
 const IDLE_TICKS_MAX: u32 = 1_000;
 
 impl Simulation {
-    /// A cluster in which nothing has happened yet.
+    /// Creates a simulation in which no node has started yet.
     pub fn new(shape: Shape) -> Self {
         let mut random = Random::new(shape.seed);
         let count = shape.nodes + shape.spares;
@@ -145,7 +146,7 @@ impl Simulation {
     /// Runs to the end. `progress` is called now and then with the true time.
     ///
     /// # Errors
-    /// The first promise that was broken.
+    /// The first guarantee that was broken.
     pub fn run(
         mut self,
         mut progress: impl FnMut(Micros, &Figures),
@@ -230,7 +231,7 @@ impl Simulation {
             return;
         }
         running.due_ms = due_ms;
-        // What is due already is done as soon as the clock has gone on.
+        // An overdue timer fires at the clock's next millisecond.
         let due = process.clock.when(due_ms.max(now.monotonic_ms + 1));
         if due == Micros::MAX {
             running.alarm = due;
@@ -254,7 +255,7 @@ impl Simulation {
         running.ticked_ms = now.monotonic_ms;
         running.idle_ticks = if is_idle { running.idle_ticks + 1 } else { 0 };
         if running.idle_ticks > IDLE_TICKS_MAX {
-            let what = format!("node-{id} wants to be woken again and again, with nothing to do");
+            let what = format!("node-{id} is in a busy loop: its timer is always overdue");
             self.breach(what, &[id]);
         }
         self.trace.happened(self.now, b'a', [id as u64, 0], &[]);
@@ -337,7 +338,7 @@ impl Simulation {
         self.trace.note(self.now, id, format!("{event:?}"));
     }
 
-    /// A process starts.
+    /// Starts a node's process, whose discovery answers after `discovery`.
     pub(crate) fn start(&mut self, id: NodeId, discovery: Micros) {
         if self.processes[id].running.is_some() {
             return;
@@ -348,7 +349,7 @@ impl Simulation {
         process.is_leaving = false;
         process.desired.is_active = false;
         let Some(node) = process.node(self.now, self.shape.detection_ms) else {
-            self.breach(format!("node-{id} cannot be made"), &[id]);
+            self.breach(format!("node-{id} cannot be created"), &[id]);
             return;
         };
         let now = process.clock.now(self.now);
@@ -383,7 +384,7 @@ impl Simulation {
             .add(self.now + discovery, Happening::Ready(id, life));
     }
 
-    /// A process is gone, at once.
+    /// Stops a node's process immediately.
     pub(crate) fn stop(&mut self, id: NodeId, why: &str) {
         let process = &mut self.processes[id];
         let moment = process.moment(self.now);
@@ -412,7 +413,7 @@ impl Simulation {
         self.publish_desired(id);
     }
 
-    /// Tells a node what its engine wants.
+    /// Passes the engine's desired state to the node.
     pub(crate) fn publish_desired(&mut self, id: NodeId) {
         let desired = self.processes[id].desired.clone();
         let weight = desired.weight;
@@ -425,7 +426,7 @@ impl Simulation {
         self.drive(id, |node, now, out| node.set_desired(desired, now, out));
     }
 
-    /// A promise was broken: the run ends.
+    /// Records a broken guarantee, which ends the run.
     pub(crate) fn breach(&mut self, what: String, nodes: &[NodeId]) {
         if self.breach.is_none() {
             let at = crate::time::text(self.now);
@@ -437,7 +438,7 @@ impl Simulation {
         }
     }
 
-    /// Brings slots and scrapes up to now, and judges what is over.
+    /// Records the scrapes up to now, and judges the slots that are old enough.
     pub(crate) fn settle_slots(&mut self) {
         let now_ms = unix_ms(self.now);
         self.ledger.extend(&self.world, now_ms + SLOTS_AHEAD_MS);

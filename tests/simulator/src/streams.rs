@@ -23,22 +23,22 @@ struct Line {
     answerer_life: u32,
     asking: Option<Stream>,
     answering: Option<Stream>,
-    /// `Some`: it breaks after so many more frames.
+    /// If set, the stream breaks after this many more frames.
     frames_left: Option<u32>,
     is_join: bool,
-    /// Whether it has served its purpose.
+    /// Whether the exchange has completed.
     is_done: bool,
 }
 
-/// A join address that did not answer is tried again after this time, while there is patience.
+/// The retry interval for a join address that did not answer, until `JOIN_PATIENCE` is over.
 const JOIN_RETRY: Micros = SECOND / 4;
-/// Whoever opened a stream does not wait longer than this for its end.
+/// The timeout of a stream, from when it is opened.
 const PATIENCE: Micros = 3 * SECOND;
 /// How long a node waits for join addresses that do not answer.
 const JOIN_PATIENCE: Micros = 2 * SECOND;
-/// Between two rounds of joining.
+/// The interval between join rounds.
 const REJOIN: Micros = 15 * SECOND;
-/// Nodes that one tries to join by.
+/// The number of running nodes that a join round contacts.
 const JOIN_ADDRESSES: usize = 4;
 
 impl Simulation {
@@ -67,7 +67,7 @@ impl Simulation {
         let back = there.and_then(|at| self.network.frame(answerer, asker, at));
         let is_there = self.processes[answerer].running.is_some();
         match back {
-            // Refused by the host.
+            // The node is not running, so the connection is refused.
             Some(at) if !is_there => self.queue.add(at, Happening::StreamOver(id)),
             Some(at) => {
                 self.queue.add(at, Happening::Connected(id));
@@ -152,7 +152,7 @@ impl Simulation {
             stream
         };
         if bytes.len() > stream.frame_bytes_max() {
-            let what = format!("node-{node} does not take a frame of {} bytes", bytes.len());
+            let what = format!("node-{node} got an oversized frame: {} bytes", bytes.len());
             self.breach(what, &[node]);
             return;
         }
@@ -193,7 +193,7 @@ impl Simulation {
         }
     }
 
-    /// A stream is closed, whatever it has come to.
+    /// Closes a stream, whether or not it has completed.
     pub(crate) fn stream_over(&mut self, id: u64) {
         let Some(line) = self.streams.open.remove(&id) else {
             return;
@@ -224,14 +224,14 @@ impl Simulation {
         }
     }
 
-    /// A process looks its join addresses up and tries them.
+    /// A process resolves its join addresses and contacts them.
     pub(crate) fn join(&mut self, id: NodeId, life: u32) {
         if self.processes[id].life != life || self.processes[id].running.is_none() {
             return;
         }
         let later = self.now + REJOIN + self.random.below(SECOND);
         self.queue.add(later, Happening::Join(id, life));
-        // As a name service tells them: nodes that run, and one that does not any more.
+        // Like a slightly outdated DNS answer: some running nodes and one that is down.
         let is_up = |node: &NodeId| self.processes[*node].running.is_some();
         let others = (0..self.processes.len()).filter(|node| *node != id);
         let (mut up, mut down): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_up);
@@ -255,7 +255,6 @@ impl Simulation {
             };
             self.queue.add(at, Happening::JoinOver(id, life));
         }
-        // The streams that this asks for are those of joining.
         self.drive_join(id, &addresses);
     }
 
@@ -269,7 +268,7 @@ impl Simulation {
         }
     }
 
-    /// All join addresses were tried, or have had their time.
+    /// Ends a join round: all addresses have answered or timed out.
     pub(crate) fn join_over(&mut self, id: NodeId, life: u32) {
         if self.processes[id].life == life {
             self.drive(id, |node, now, out| node.join_round_over(now, out));

@@ -1,4 +1,4 @@
-//! Defines the simulation's true time, and a queue that gives events in its order.
+//! The simulation's true time, which no clock error affects, and its event queue.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ pub type Micros = u64;
 pub const SECOND: Micros = 1_000_000;
 /// One millisecond of true time.
 pub const MILLI: Micros = 1_000;
-/// What a right clock says when the run begins, in ms since the Unix epoch.
+/// The reading of an accurate clock at the start of a run, in ms since the Unix epoch.
 pub const EPOCH_MS: i64 = 1_800_000_000_000;
 
-/// A time for people: minutes, seconds, milliseconds.
+/// Formats a time as `minutes:seconds.milliseconds`.
 pub fn text(at: Micros) -> String {
     let ms = at / MILLI;
     format!("{}:{:02}.{:03}", ms / 60_000, ms / 1_000 % 60, ms % 1_000)
@@ -40,7 +40,7 @@ impl<E> Queue<E> {
         self.events.insert((at, self.added), event);
     }
 
-    /// Takes the first one.
+    /// Removes and returns the earliest event.
     pub fn take(&mut self) -> Option<(Micros, E)> {
         let ((at, _), event) = self.events.pop_first()?;
         Some((at, event))

@@ -1,4 +1,4 @@
-//! Takes every event of a run, and gives a hash for comparing runs and each node's latest notes.
+//! Hashes every event of a run so that runs can be compared, and keeps each node's latest notes.
 
 use crate::network::NodeId;
 use crate::time::{self, Micros};
@@ -6,17 +6,17 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 use xxhash_rust::xxh3::Xxh3;
 
-/// What a run did.
+/// The hash of a run's events, and each node's recent log of notes.
 pub(crate) struct Trace {
     hasher: Xxh3,
     of_nodes: Vec<VecDeque<(Micros, String)>>,
 }
 
-/// Notes that are kept of each node.
+/// The number of notes kept for each node.
 const NOTES_MAX: usize = 60;
 
 impl Trace {
-    /// Of a run with so many nodes.
+    /// Creates an empty trace for this many nodes.
     pub(crate) fn new(nodes: usize) -> Self {
         Self {
             hasher: Xxh3::new(),
@@ -24,7 +24,7 @@ impl Trace {
         }
     }
 
-    /// Something happened: a time, what kind of thing, and its bytes.
+    /// Adds an event to the hash.
     pub(crate) fn happened(&mut self, at: Micros, kind: u8, numbers: [u64; 2], bytes: &[u8]) {
         self.hasher.update(&at.to_le_bytes());
         self.hasher.update(&[kind]);
@@ -34,7 +34,7 @@ impl Trace {
         self.hasher.update(bytes);
     }
 
-    /// Something worth reading happened to a node.
+    /// Adds a human-readable note to a node's log, and to the hash.
     pub(crate) fn note(&mut self, at: Micros, node: NodeId, text: String) {
         self.happened(at, b'n', [node as u64, 0], text.as_bytes());
         let notes = &mut self.of_nodes[node];
@@ -44,12 +44,12 @@ impl Trace {
         notes.push_back((at, text));
     }
 
-    /// Equal for equal runs.
+    /// The hash of all events, which is equal for identical runs.
     pub(crate) fn digest(&self) -> u64 {
         self.hasher.digest()
     }
 
-    /// The last notes of some nodes, by time.
+    /// The latest notes of these nodes, merged in time order.
     pub(crate) fn last_of(&self, nodes: &[NodeId]) -> String {
         let mut notes = Vec::new();
         for node in nodes {

@@ -1,7 +1,7 @@
-//! Takes the views of all nodes, and gives each distinct one a number and its owners of the
-//! followed targets.
+//! Interns the nodes' views: each distinct view gets an ID, and its owners of the followed targets
+//! are cached.
 //!
-//! A thousand nodes that agree hold a thousand equal views; asking one of them is enough.
+//! Nodes that agree have equal views, so the owners need to be computed only once.
 
 use crate::network::NodeId;
 use crate::world::World;
@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::Xxh3;
 
-/// Equal for views with equal members.
+/// Identifies a view. Views with equal members have the same ID.
 pub(crate) type ViewId = u32;
 
-/// The different views.
+/// All distinct views of a run.
 #[derive(Debug)]
 pub(crate) struct Views {
     nodes: BTreeMap<String, NodeId>,
     by_hash: BTreeMap<u128, ViewId>,
     all: Vec<CachedView>,
-    /// The targets that are followed, and of which job each is.
+    /// The job and key of each followed target.
     followed: Vec<(JobId, TargetKey)>,
 }
 
@@ -30,17 +30,17 @@ struct CachedView {
     members: Vec<NodeId>,
     /// Whether all members have the same jobs and the same weight.
     is_even: bool,
-    /// For each followed target; `NOBODY` if no member has its job. Found when they are first
-    /// needed: most views are replaced before they hold.
+    /// The owner of each followed target; `NOBODY` if no member has its job. Computed lazily, since
+    /// most views are replaced before they take effect.
     owners: OnceCell<Vec<u16>>,
     shared: RefCell<Weak<View>>,
 }
 
-/// Instead of an owner.
+/// Marks a target without an owner.
 pub(crate) const NOBODY: u16 = u16::MAX;
 
 impl Views {
-    /// `names`: of all nodes that there may be, by their number.
+    /// `names` lists the names of all possible nodes, indexed by `NodeId`.
     pub(crate) fn new(names: &[String]) -> Self {
         let numbered = names.iter().enumerate();
         Self {
@@ -51,7 +51,7 @@ impl Views {
         }
     }
 
-    /// The number of a view.
+    /// The ID of a view, which is assigned on first sight.
     pub(crate) fn id(&mut self, view: &View, world: &World) -> ViewId {
         let hash = hash(view);
         if let Some(id) = self.by_hash.get(&hash) {
@@ -87,13 +87,14 @@ impl Views {
         id
     }
 
-    /// Who owns a followed target; `None`: nobody, or nobody has needed to know yet.
+    /// The owner of a followed target; `None` if it has none, or the view's owners are not computed
+    /// yet.
     pub(crate) fn owner(&self, id: ViewId, target: usize) -> Option<NodeId> {
         let owner = *self.all[id as usize].owners.get()?.get(target)?;
         (owner != NOBODY).then_some(owner.into())
     }
 
-    /// Owners of all followed targets at once; `u16::MAX`: nobody.
+    /// The owners of all followed targets in a view, with `u16::MAX` for none.
     pub(crate) fn owners(&self, id: ViewId, view: &View) -> &[u16] {
         self.all[id as usize].owners.get_or_init(|| {
             let view = self.shared(id, view);
@@ -117,18 +118,18 @@ impl Views {
         &self.all[id as usize].members
     }
 
-    /// Whether nothing but their names tells the members apart.
+    /// Whether a view's members have the same jobs and weight, and report no costs.
     pub(crate) fn is_even(&self, id: ViewId) -> bool {
         self.all[id as usize].is_even
     }
 
-    /// How many different ones there were.
+    /// The number of distinct views so far.
     pub(crate) fn count(&self) -> usize {
         self.all.len()
     }
 }
 
-/// Of all that decides about owners. When a stage began does not.
+/// Hashes everything in a view that affects ownership, which excludes the stages' start times.
 fn hash(view: &View) -> u128 {
     let mut hasher = Xxh3::new();
     add(view, &mut hasher);

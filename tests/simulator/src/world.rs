@@ -1,4 +1,4 @@
-//! Takes a seed and gives the targets, with their keys, jobs, intervals and costs.
+//! Generates the simulated targets, with their keys, jobs, intervals and costs.
 
 use crate::random::Random;
 use ringscrape_cluster::member::JobId;
@@ -7,39 +7,40 @@ use ringscrape_cluster::{Slots, TargetKey};
 /// A simulated target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target {
-    /// Its place on the ring, and its phase.
+    /// The key that decides the target's ring position and phase.
     pub(crate) key: TargetKey,
     /// Index into [`World::jobs`].
     pub(crate) job: usize,
-    /// Between two slots.
+    /// The scrape interval.
     pub(crate) interval_ms: u64,
-    /// What it costs, in samples a second.
+    /// The target's cost, in samples per second.
     pub(crate) samples_per_s: f64,
 }
 
-/// All targets. The first ones are followed slot by slot, the others are only counted.
+/// All simulated targets. The first ones are "followed": their every slot is checked. The others
+/// only add load.
 #[derive(Debug)]
 pub(crate) struct World {
     /// The jobs that all nodes have, sorted.
     pub(crate) jobs: Vec<JobId>,
     pub(crate) targets: Vec<Target>,
-    /// How many of them are followed.
+    /// The number of followed targets.
     pub(crate) followed: usize,
-    /// The longest interval of all.
+    /// The longest scrape interval.
     pub(crate) interval_ms_max: u64,
 }
 
-/// Intervals of the targets: short ones show a gap sooner, long ones are what users have.
+/// The targets' scrape intervals: short ones reveal a gap sooner, long ones are realistic.
 const INTERVALS_MS: [u64; 5] = [1_000, 2_000, 5_000, 10_000, 15_000];
 const JOBS: usize = 3;
-/// Series of the smallest targets.
+/// The number of series of the smallest targets.
 const SERIES_MIN: f64 = 20.0;
 /// How heavy the tail of the costs is (Pareto's exponent).
 const TAIL: f64 = 1.2;
 
 impl World {
-    /// `nodes`: a target costs at most a quarter of what one of that many has on average, or it
-    /// could not be placed evenly at all.
+    /// Generates random targets. Each costs at most a quarter of the mean load of `nodes` nodes,
+    /// since a larger one could not be placed evenly.
     pub(crate) fn new(random: &mut Random, targets: usize, followed: usize, nodes: usize) -> Self {
         let mut jobs: Vec<JobId> = (0..JOBS).map(|n| JobId::new(&format!("job-{n}"))).collect();
         jobs.sort_unstable();
@@ -68,14 +69,14 @@ impl World {
         }
     }
 
-    /// Those that are followed.
+    /// The targets whose every slot is checked.
     pub(crate) fn followed(&self) -> &[Target] {
         &self.targets[..self.followed]
     }
 }
 
 impl Target {
-    /// When it is scraped.
+    /// The target's scrape times.
     pub(crate) fn slots(&self) -> Slots {
         Slots::new(self.key, self.interval_ms)
     }

@@ -1,8 +1,7 @@
-//! Small simulated clusters with random changes and faults: what the cluster promises holds, and
-//! a seed decides everything.
+//! Simulates small clusters under random changes and faults, and checks that the cluster's
+//! guarantees hold and that runs are deterministic.
 //!
-//! A failure names its seed; `replay` in the message of a failed run of the program with the same
-//! flags shows it alone.
+//! A failure names its seed. The simulator binary prints a command to replay a failed run.
 
 use ringscrape_simulator::time::{MILLI, SECOND};
 use ringscrape_simulator::{Figures, Links, Round, Shape, Simulation};
@@ -33,8 +32,8 @@ fn a_seed_decides_everything() {
     assert!(first.slots() > 3_000, "{first}");
 }
 
-/// Joins, leaves, weights and settings in a network that loses, copies and delays packets and
-/// breaks streams, with clocks up to two seconds apart.
+/// Changes of members, weights and settings on a network that loses, duplicates and delays packets
+/// and breaks streams, with clocks up to two seconds apart.
 #[test]
 fn planned_changes_miss_and_double_nothing() {
     for seed in 0..12 {
@@ -66,8 +65,8 @@ fn a_crash_costs_only_what_was_not_noticed_yet() {
     }
 }
 
-/// With costs known a death changes whom the others would best have: they learn of it one after the
-/// other, and none of their own targets may suffer.
+/// With reported costs, a crash changes the best placement for the survivors too. They learn of it
+/// at different times, yet none of their own slots may be missed or doubled.
 #[test]
 fn a_crash_costs_the_others_nothing_when_loads_are_level() {
     for seed in 0..10 {
@@ -118,8 +117,8 @@ fn fifty_nodes_change_and_crash() {
     assert!(bytes_per_s < 10_000.0, "{figures}");
 }
 
-/// All at once, each tells of what its targets cost: these are as many changes as there are nodes.
-/// Costs have a heavy tail; the run fails if a node then has more than 1.10 of its share.
+/// All nodes report their costs at once, which makes one change per node. Costs are heavy-tailed;
+/// the run fails if a node then has more than 1.10 times its share.
 #[test]
 fn load_is_even_by_samples_after_all_report_costs() {
     let shape = Shape {
@@ -133,9 +132,8 @@ fn load_is_even_by_samples_after_all_report_costs() {
     assert_eq!(figures.missed_and_doubled(), (0, 0), "{figures}");
 }
 
-/// While many come one after another there is no moment in which all tables are equal: what each
-/// of them proposes is agreed on all the same, in a few batches. From the first one on no slot is
-/// missed or scraped twice.
+/// While many nodes join in quick succession, the tables are never all equal, yet every proposal is
+/// agreed, in a few batches. From the first active node on, no slot is missed or doubled.
 #[test]
 fn many_nodes_join_one_after_another() {
     let shape = Shape {
@@ -150,8 +148,7 @@ fn many_nodes_join_one_after_another() {
     assert!(figures.slots() > 500, "{figures}");
 }
 
-/// What a start of many at once costs each of them does not grow with how many they are, but for
-/// the table itself.
+/// When many nodes start at once, each node's traffic grows only with the size of the table.
 #[test]
 fn many_nodes_join_at_once() {
     let start = |nodes| {
@@ -167,6 +164,6 @@ fn many_nodes_join_at_once() {
         stream_bytes as f64 * longest as f64 / node_time as f64 / nodes as f64
     };
     let (few, many) = (start(40), start(120));
-    // Bytes of exchanges by each node for each node: squared if all had to ask all.
+    // Exchange bytes per pair of nodes, which would grow if every node asked every other.
     assert!(many < few * 2.0, "{few} {many} bytes per node and node");
 }

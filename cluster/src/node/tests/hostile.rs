@@ -34,7 +34,7 @@ fn a_million_hostile_packets_change_nothing() {
     for index in 0..PACKETS {
         let mut packet = recorded[rng.random_range(0..recorded.len())].clone();
         match index % 5 {
-            // Random, with a header that fits or not.
+            // Random bytes, after keeping none, some or all of the header.
             0 => {
                 let from = [0, 2, 12, 36][rng.random_range(0..4)];
                 rng.fill(&mut packet[from..]);
@@ -44,7 +44,7 @@ fn a_million_hostile_packets_change_nothing() {
                 packet[bit / 8] ^= 1 << (bit % 8);
             }
             2 => packet.truncate(rng.random_range(0..packet.len())),
-            // As it was.
+            // An unchanged replay.
             3 => {}
             _ => packet = seal(&other_key, Kind::Datagram, &rng.random(), &packet),
         }

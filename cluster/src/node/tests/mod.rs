@@ -55,7 +55,7 @@ fn a_dead_node_is_dropped_in_time() {
             others.iter().all(without)
         });
         assert!(took_ms < 3_000, "{took_ms} ms");
-        // Not counted on from when it was last heard, which is not after its death.
+        // The crash is dated back to the last contact, which was before the kill.
         let timeline = network.hosts[0].node.as_ref().unwrap().timeline().clone();
         let views = timeline.views().iter().rev();
         let without = views.take_while(|(_, view)| view.members().len() == 2);
@@ -150,7 +150,7 @@ fn a_paused_node_dies_and_comes_back() {
         let found = events.iter().find(|(at, e)| *at >= woke_ms && event(e));
         found.map(|(at, _)| at - woke_ms)
     };
-    // It stops as soon as it runs again, and hears of its death at once.
+    // The node stops scraping as soon as it resumes, and soon learns that it was declared dead.
     assert!(after_ms(|e| matches!(e, Event::StoodStill { .. })).is_some_and(|ms| ms < 50));
     assert!(
         after_ms(is_death).is_some_and(|ms| ms < 2_000),
@@ -170,7 +170,7 @@ fn a_node_that_cannot_receive_evicts_nobody() {
 
 fn one_cannot_hear(seed: u64, broken: f64) {
     let mut network = Network::joined(4, seed);
-    // Nothing comes to node 2, and all that it says arrives.
+    // Node 2 receives no datagrams, but those that it sends are delivered.
     network.cut = vec![(0, 2), (1, 2), (3, 2)];
     network.broken = broken;
     network.loss = broken / 4.0;

@@ -27,14 +27,14 @@ pub(super) struct Network {
     /// Share of datagrams that are lost, and of streams that break.
     pub(super) loss: f64,
     pub(super) broken: f64,
-    /// Datagrams from the first to the second are lost.
+    /// Pairs of hosts `(from, to)` between which all datagrams are lost in that direction.
     pub(super) cut: Vec<(usize, usize)>,
     rng: StdRng,
-    /// All datagrams that were ever sent, if they are kept.
+    /// Every datagram sent, if recording is enabled.
     pub(super) recorded: Option<Vec<Vec<u8>>>,
 }
 
-/// A process at an address, which may come and go.
+/// A host at a fixed address, on which a node can be started and killed.
 pub(super) struct Host {
     pub(super) node: Option<Node>,
     pub(super) is_paused: bool,
@@ -42,8 +42,7 @@ pub(super) struct Host {
     settings: Settings,
     join: Vec<SocketAddr>,
     joins_left: usize,
-    /// Rounds that may follow one in which nobody answered, as a process has them in its first
-    /// seconds.
+    /// How many more join rounds to try if no address answers, as a real process does at start-up.
     rounds_left: u32,
     lives: u64,
 }
@@ -72,7 +71,7 @@ struct Pair {
     answering: Stream,
     is_join: bool,
     breaks: bool,
-    /// Lives of the processes at its ends: a stream ends with them.
+    /// The start counts of the hosts at both ends. The stream breaks if either restarts.
     lives: (u64, u64),
 }
 
@@ -125,7 +124,7 @@ impl Network {
         }
     }
 
-    /// That many nodes that have all joined.
+    /// A network of `count` nodes that have all joined.
     pub(super) fn joined(count: usize, seed: u64) -> Self {
         let mut network = Self::new(seed);
         for index in 0..count {
@@ -245,7 +244,7 @@ impl Network {
         })
     }
 
-    /// Does what is due next, if it is due until then.
+    /// Runs the next delivery or tick. Returns false if none is due by `until_ms`.
     fn step(&mut self, until_ms: u64) -> bool {
         let runs = |host: &Host| host.node.is_some() && !host.is_paused;
         let due = |host: &Host| host.node.as_ref().map_or(u64::MAX, Node::next_due_ms);
@@ -453,7 +452,7 @@ impl Network {
 }
 
 impl Host {
-    /// The names of those that scrape at a time, as this node sees it.
+    /// The names of the members that are active at `at_ms`, as this node sees it.
     pub(super) fn active(&self, at_ms: i64) -> Vec<String> {
         let node = self.node.as_ref();
         let timeline = node.map(Node::timeline);

@@ -13,7 +13,7 @@ struct Node {
     number: usize,
     zone: &'static str,
     weight: u32,
-    /// 0 = any amount.
+    /// The node's budget in samples per second; 0 means unlimited.
     budget: u32,
 }
 
@@ -72,7 +72,7 @@ fn view(nodes: &[Node], targets: &[Target], reports_some: bool) -> View {
     with_reported(nodes, &reported)
 }
 
-/// Nobody reports costs.
+/// A view in which no member reports costs.
 fn plain(nodes: &[Node]) -> View {
     with_reported(nodes, &[])
 }
@@ -97,7 +97,7 @@ fn owners(view: &View, target: Target) -> Vec<Option<&str>> {
         .collect()
 }
 
-/// By node: what it has.
+/// The load of each node.
 fn loads(view: &View, targets: &[Target]) -> Vec<f64> {
     let mut loads = vec![0.0; view.members().len()];
     for target in targets {
@@ -109,14 +109,14 @@ fn loads(view: &View, targets: &[Target]) -> Vec<f64> {
     loads
 }
 
-/// The highest load in parts of the mean.
+/// The highest load, as a multiple of the mean.
 fn skew(view: &View, targets: &[Target]) -> f64 {
     let loads = loads(view, targets);
     let mean = loads.iter().sum::<f64>() / loads.len() as f64;
     loads.into_iter().fold(0.0, f64::max) / mean
 }
 
-/// Replicas whose owner is another one, in parts of what the node that came needs.
+/// The number of replicas that changed owner, as a multiple of the new node's fair share.
 fn moved(before: &View, after: &View, targets: &[Target]) -> f64 {
     let (mut moved, mut all) = (0, 0);
     for target in targets {
@@ -138,7 +138,7 @@ fn loads_are_level() {
         all.extend(targets(count as u64 * 500, "", 1, 10));
         let worst = skew(&view(&nodes(count), &all, false), &all);
         assert!(worst <= 1.10, "{count} nodes: {worst}");
-        // What costs much twice: its owners get less of the rest.
+        // Add an expensive target with two replicas: its owners get fewer other targets.
         all.extend(targets(1, "", 2, count as u32 * 500));
         let worst = skew(&view(&nodes(count), &all, false), &all);
         assert!(worst <= 1.10, "{count} nodes, a large one: {worst}");
@@ -153,7 +153,7 @@ fn two_nodes_have_all_of_two_replicas_whatever_their_weights() {
     for view in [plain(&two), view(&two, &all, false)] {
         assert_eq!(loads(&view, &all), [10_000.0, 10_000.0]);
     }
-    // But no more than a node may take.
+    // A budget still limits a node's load.
     two[0].budget = 4_000;
     let [limited, whole] = loads(&view(&two, &all, false), &all)[..] else {
         panic!("two nodes");
@@ -214,8 +214,8 @@ fn a_replica_beyond_the_number_of_members_has_no_owner() {
     );
 }
 
-/// Without costs a node that comes takes one replica of a target at most, and the others stay with
-/// the nodes that have the target.
+/// Without reported costs, a joining node takes at most one replica of a target, and the other
+/// replicas stay on nodes that already had the target.
 #[test]
 fn a_join_moves_what_it_must() {
     for (count, replicas, most) in [(2, 2, 1.4), (3, 2, 1.3), (10, 2, 1.3), (10, 3, 1.4)] {
@@ -245,7 +245,7 @@ fn a_join_moves_what_it_must() {
     }
 }
 
-/// What a zone had no room for is elsewhere, and stays there when the last of the zone dies.
+/// Targets that overflowed into another zone stay there when their own zone's last member dies.
 #[test]
 fn overflow_targets_stay_put_when_their_zone_dies() {
     let mut all_nodes = nodes(6);
@@ -271,7 +271,7 @@ fn overflow_targets_stay_put_when_their_zone_dies() {
     assert!(kept > 1_000, "{kept} were elsewhere");
 }
 
-/// Nodes of all kinds, and targets; `has_budgets`: some take a certain amount at most.
+/// Random nodes and targets. With `has_budgets`, some nodes have a budget.
 fn fleet(has_budgets: bool) -> impl Strategy<Value = (Vec<Node>, Vec<Target>)> {
     let members = (0usize..4, 0u32..3, prop::option::of(500u32..30_000));
     let giants = (0usize..4, HEAVY..20_000, 1u8..=REPLICAS_MAX);
@@ -335,12 +335,12 @@ proptest! {
         }
     }
 
-    /// Just after deaths who lives keeps what it has, whatever costs and budgets say. If others die
-    /// then, too, that moves nothing between those who live, if there are no budgets.
+    /// Right after a crash, survivors keep their targets regardless of costs and budgets. Without
+    /// budgets, further crashes move nothing between survivors either.
     #[test]
     fn a_death_moves_only_what_the_dead_had(
         (has_budgets, (nodes, all)) in any::<bool>().prop_flat_map(|has| (Just(has), fleet(has))),
-        // In which round each dies, if it does.
+        // The round in which each member dies, if any.
         deaths in prop::collection::vec(prop::option::weighted(0.5, 0..2), 9),
         reports_costs: bool,
     ) {
@@ -370,7 +370,7 @@ proptest! {
                     prop_assert_eq!(have[index].is_some(), will[index].is_some());
                 }
             }
-            // With budgets another replica may be the one that nobody has room for.
+            // With budgets, a different replica may be the refused one, so compare only counts.
             let count = |owners: &[Option<&str>]| owners.iter().flatten().count();
             prop_assert!(count(&have) >= count(&will), "{:?}: {:?}, {:?}", target, have, will);
             if !reports_costs && !has_budgets && have.len() == 1 {
@@ -384,7 +384,8 @@ proptest! {
         }
     }
 
-    /// Where a target would be alone, its first replica is, if nobody reports costs.
+    /// Without reported costs, a target's first replica has the owner that the target would have
+    /// without replication.
     #[test]
     fn the_first_is_where_a_target_alone_would_be(
         members in prop::collection::vec((0usize..4, 0u32..3), 1..9),

@@ -1,4 +1,4 @@
-//! Takes an operator's command or a timeout, and declares silent members dead without a quorum.
+//! Declares silent members dead without a quorum, on an operator's command or after a timeout.
 //!
 //! The result is an ordinary crash entry that states the true size of this node's side. If the
 //! members were only cut off, the larger side's entries void it when the partition heals.
@@ -16,10 +16,10 @@ pub enum ForgetError {
     /// The table has no such member.
     #[error("the cluster has no member of that name; `ringscrape cluster status` lists them")]
     Unknown,
-    /// It is the node that was asked.
-    #[error("it is the node that was asked; stop or drain it instead")]
+    /// The name is that of the node that received the command.
+    #[error("a node cannot forget itself; stop or drain it instead")]
     ThisNode,
-    /// It is not silent.
+    /// The member is still reachable.
     #[error("it still answers; stop or drain it instead")]
     StillAnswers,
 }
@@ -61,8 +61,9 @@ impl State {
 
     /// Whether a member that has been silent for `quiet_ms` is forgotten without a command.
     ///
-    /// Only an active node does so. Nobody declares an inactive node dead, so nothing would void
-    /// its entries, and it would evict a healthy majority when the partition heals.
+    /// Only an active node forgets by timeout. Nobody declares an inactive node dead, so nothing
+    /// would void its crash entries, and it would evict a healthy majority when the partition
+    /// heals.
     pub(super) fn is_forget_due(&self, quiet_ms: u64, reached: usize, of: usize, now: Now) -> bool {
         self.is_isolated
             && (1..=quiet_ms).contains(&self.forget_after_ms)

@@ -1,4 +1,5 @@
-//! Tests that only proposals change the aims, and that their bits differ from a table's.
+//! Tests that only proposals change the members' aims (their latest stages), and that confirmation
+//! bits for aims can be told from those for a table.
 
 use super::{CLUSTER, own};
 use crate::fixtures::{self, START_MS, stage};
@@ -43,7 +44,7 @@ fn only_a_proposal_changes_what_members_aim_at() {
     assert_eq!(aims(member("a", 5, idle(), None)), nothing, "given up");
 }
 
-/// A large cluster's node, which has joined, and how many bytes the bits of its table have.
+/// A node that has joined `count` members, and the size in bytes of its table's confirmation bits.
 fn node_among(count: usize) -> (State, usize) {
     let now = |ms: u64| Now {
         unix_ms: START_MS + ms as i64,

@@ -6,7 +6,7 @@ use crate::member::JobVersion;
 use crate::state::Event;
 use proptest::prelude::*;
 
-/// Slots that were missed, and that were scraped twice, over some changes.
+/// Runs a series of planned changes, and returns the numbers of missed and doubled slots.
 fn changes(seed: u64, lost_percent: u32, skew_ms: i64) -> (usize, usize) {
     let mut network = Network::cluster(seed, 3);
     let from_ms = network.time_ms;
@@ -82,8 +82,8 @@ proptest! {
                 prop_assert_eq!(network.missed_and_double(from_ms), (0, 0));
     }
 
-    /// A process that is back before it was missed moves nothing; its own slots meanwhile are
-    /// missed.
+    /// A node that restarts before its crash is detected causes no target to move. Only its own
+    /// slots during the restart are missed.
     #[test]
     fn a_quick_restart_moves_nothing(seed in any::<u64>()) {
         let mut network = Network::cluster(seed, 3);
@@ -103,7 +103,7 @@ proptest! {
     }
 }
 
-/// All nodes are restarted one after another, by plan.
+/// All nodes leave gracefully and restart, one after another.
 #[test]
 fn a_rolling_restart_misses_nothing() {
     let mut network = Network::cluster(3, 3);
@@ -124,8 +124,8 @@ fn a_rolling_restart_misses_nothing() {
     assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
-/// What is agreed lies ahead of all clocks, also of one that is minutes ahead and that the others
-/// have not met yet.
+/// An agreed change takes effect in the future by every node's clock, even one that is minutes
+/// ahead and that the others have not contacted yet.
 #[test]
 fn no_change_holds_in_the_past_of_anybody() {
     for seed in 0..5 {
@@ -157,7 +157,8 @@ fn no_change_holds_in_the_past_of_anybody() {
     }
 }
 
-/// A node that is restarted has not changed its settings: a tie stays as it was decided.
+/// A restart does not make a node's job settings look newer, so a tie is still decided the same
+/// way.
 #[test]
 fn a_restart_is_no_newer_setting() {
     let mut network = Network::cluster(8, 2);
@@ -195,7 +196,8 @@ fn a_restart_is_no_newer_setting() {
     }
 }
 
-/// Each node proposes what it has read; who is held up for a moment does not know of it in time.
+/// All nodes propose new job settings while one is briefly paused. Returns how long the change
+/// takes to apply everywhere.
 fn change_of_a_job_ms(seed: u64, held_up_after_ms: u64, held_up_ms: u64) -> u64 {
     let mut network = Network::cluster(seed, 3);
     let from_ms = network.time_ms;
@@ -224,14 +226,16 @@ fn change_of_a_job_ms(seed: u64, held_up_after_ms: u64, held_up_ms: u64) -> u64 
     took_ms
 }
 
-/// It had confirmed a change and heard only after its time that the change holds.
+/// In this run a node is paused after confirming, and could miss the agreement until the change is
+/// in force.
 #[test]
 fn a_node_paused_after_confirming_learns_of_the_agreement_in_time() {
     change_of_a_job_ms(5_728_416_014_474_539_115, 221, 391);
 }
 
 proptest! {
-    /// A stored configuration has two seconds, with the time to store and to read it.
+    /// A stored configuration must apply within two seconds, including the time to store and read
+    /// it.
     #[test]
     fn a_job_changes_soon_though_a_node_is_held_up(
         seed in any::<u64>(),

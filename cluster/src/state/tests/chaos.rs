@@ -12,7 +12,7 @@ enum Happening {
     DesiredState(prop::sample::Index, u32),
     Pause(prop::sample::Index),
     GoOn,
-    /// Each node is on the side that its bit says.
+    /// Partitions the network: bit `n` selects the side of node `n`.
     Split(u8),
     CutOneWay(prop::sample::Index, prop::sample::Index),
     Heal,

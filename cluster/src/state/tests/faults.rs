@@ -38,7 +38,7 @@ fn of_two_nodes_either_takes_over() {
     assert_eq!(network.active(), [1]);
 }
 
-/// Both halves take over all; when they meet, the better half never stops.
+/// Both halves take over all targets. When they meet again, the winning half keeps scraping.
 #[test]
 fn a_split_in_halves_heals_without_a_gap() {
     for seed in 0..10 {
@@ -60,7 +60,8 @@ fn a_split_in_halves_heals_without_a_gap() {
     }
 }
 
-/// The entries of both halves are forgotten after an hour: not one half before the other.
+/// Crash entries expire after an hour. The loser's entries must not become valid because the
+/// winner's expire first.
 #[test]
 fn a_healed_split_stays_healed() {
     let mut network = Network::cluster(3, 2);
@@ -108,7 +109,8 @@ fn an_isolated_node_keeps_its_share() {
     }
 }
 
-/// A split into single nodes: nobody takes over anything, and when they meet nothing has moved.
+/// If every node is cut off from all others, none takes over, and no target has moved when the
+/// network heals.
 #[test]
 fn a_network_that_is_gone_moves_nothing() {
     let mut network = Network::cluster(9, 5);
@@ -148,7 +150,7 @@ fn a_paused_node_doubles_no_slot() {
     }
 }
 
-/// The accuser of one node dies later, when the cluster is larger: the first one stays dead.
+/// A dead node stays dead even if its accuser is later declared dead by a larger side.
 #[test]
 fn an_accuser_that_dies_later_was_right() {
     let mut network = Network::cluster(4, 3);
@@ -170,7 +172,7 @@ fn an_accuser_that_dies_later_was_right() {
     assert_eq!(network.active(), [3, 4, 5]);
 }
 
-/// Nobody may ever answer: then its share is not left alone for ever.
+/// If no peer ever answers, the node must still go back to scraping its own targets.
 #[test]
 fn a_paused_node_resumes_even_if_it_is_isolated() {
     let mut network = Network::cluster(2, 3);
@@ -188,7 +190,7 @@ fn a_paused_node_resumes_even_if_it_is_isolated() {
     assert_eq!(network.active(), [0, 1, 2]);
 }
 
-/// Also who did not find the dead itself knows that it did not leave.
+/// Nodes that did not detect the crash themselves also report it, and not as a graceful leave.
 #[test]
 fn every_node_reports_a_crash_once() {
     let mut network = Network::cluster(5, 4);
@@ -211,7 +213,7 @@ fn every_node_reports_a_crash_once() {
     }
 }
 
-/// A side that is a little smaller must not take itself for the larger one.
+/// A side that is only slightly smaller must not mistake itself for the majority.
 #[test]
 fn the_smaller_side_of_many_takes_over_nothing() {
     let mut network = Network::cluster(6, 44);

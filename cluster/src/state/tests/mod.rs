@@ -16,7 +16,7 @@ const CLUSTER: Cluster = Cluster {
     size_class: 0,
 };
 
-/// A node of this name.
+/// Default settings for a node with this name.
 fn own(name: &str) -> Own {
     Own {
         name: name.into(),

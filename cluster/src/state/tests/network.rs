@@ -21,19 +21,19 @@ const KEYS: u64 = 24;
 pub(super) const JOB: JobId = JobId(1);
 
 pub(super) struct Network {
-    /// Since the start; the monotonic clock of all.
+    /// The time since the start of the test, which drives every node's monotonic clock.
     pub(super) time_ms: u64,
     pub(super) nodes: Vec<Node>,
-    /// Of the steps of exchanges, in percent.
+    /// The percentage of exchange messages that are lost.
     pub(super) lost_percent: u32,
-    /// The failure detector tells a node that others hold it for dead.
+    /// Whether the failure detector tells a node that others consider it dead.
     pub(super) tells_defunct: bool,
-    /// Who does not hear whom: (from, to).
+    /// The links that are cut, as `(from, to)`.
     pub(super) cut: BTreeSet<(usize, usize)>,
     rng: StdRng,
     messages: BTreeMap<(u64, u64), Message>,
     sent: u64,
-    /// By key and slot time: who scraped it.
+    /// The nodes that scraped each slot, by key and slot time.
     pub(super) scrapes: BTreeMap<(u64, i64), Vec<usize>>,
 }
 
@@ -45,11 +45,11 @@ pub(super) struct Node {
     pub(super) is_paused: bool,
     is_stopped: bool,
     pub(super) events: Vec<(u64, Event)>,
-    /// By peer: incarnation and when last heard, whether it is held for up.
+    /// The failure detector's record of each peer, by node index.
     detector: BTreeMap<usize, Heard>,
     scraped_until_ms: i64,
     incarnation: u64,
-    /// Joins whoever is there as long as it has no cluster.
+    /// The nodes to contact for as long as this node has no cluster.
     join: Vec<usize>,
     desired: Option<DesiredState>,
     exchanged_ms: BTreeMap<usize, u64>,
@@ -104,7 +104,7 @@ impl Network {
         }
     }
 
-    /// Adds a node that starts now and joins those given.
+    /// Adds and starts a node that joins the nodes in `join`.
     pub(super) fn start(&mut self, name: &str, skew_ms: i64, join: &[usize]) -> usize {
         let index = self.nodes.len();
         self.nodes.push(Node {
@@ -175,7 +175,7 @@ impl Network {
         }
     }
 
-    /// Nobody in `a` hears anybody in `b`, nor the other way round.
+    /// Cuts all links between `a` and `b`, in both directions.
     pub(super) fn split(&mut self, a: &[usize], b: &[usize]) {
         for (x, y) in a.iter().flat_map(|x| b.iter().map(move |y| (*x, *y))) {
             self.cut.extend([(x, y), (y, x)]);
@@ -234,7 +234,7 @@ impl Network {
         self.scrape(index, now);
     }
 
-    /// The slots that came since the last time, by the timeline of this moment.
+    /// Records the slots since the last call that this node owns in its current timeline.
     fn scrape(&mut self, index: usize, now: Now) {
         let node = &mut self.nodes[index];
         let (from_ms, until_ms) = (node.scraped_until_ms, now.unix_ms);
@@ -288,7 +288,7 @@ impl Network {
         is_there(from) && is_there(to) && !self.cut.contains(&(from, to))
     }
 
-    /// What the failure detector does: packets to all, silence is death.
+    /// A simple failure detector: every node sends to all others, and reports silent ones as down.
     fn gossip(&mut self) {
         for from in 0..self.nodes.len() {
             for to in 0..self.nodes.len() {
@@ -430,13 +430,13 @@ impl Network {
         }
     }
 
-    /// The join round of a node ends: the time for answers is over.
+    /// Ends a node's join round, as if all join addresses had answered or timed out.
     pub(super) fn join_round_over(&mut self, index: usize) {
         let now = self.now(index);
         self.state(index).join_round_over(now);
     }
 
-    /// A cluster of as many nodes, all active, and 10 s old.
+    /// A settled cluster of `nodes` active members.
     pub(super) fn cluster(seed: u64, nodes: usize) -> Self {
         let mut network = Self::new(seed);
         for index in 0..nodes {
@@ -452,7 +452,7 @@ impl Network {
         network
     }
 
-    /// Who is active now by all that are alive; fails if they do not agree.
+    /// The active members as all running nodes see them. Panics if they disagree.
     pub(super) fn active(&self) -> Vec<usize> {
         let mut views = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {

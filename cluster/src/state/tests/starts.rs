@@ -50,7 +50,7 @@ fn nodes_that_start_together_found_one_cluster() {
     }
 }
 
-/// The nodes of the younger cluster stop and join the older one, which covers all the time.
+/// The nodes of the younger cluster stop and join the older one, which scrapes throughout.
 #[test]
 fn clusters_that_were_founded_apart_become_one() {
     for seed in 0..10 {
@@ -101,7 +101,7 @@ fn a_node_that_is_refused_for_its_name_and_dies_disturbs_no_slot() {
     assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
-/// The same name at another address is no other node if the former address does not answer.
+/// A name at a new address is not a conflict if the previous address does not answer.
 #[test]
 fn a_node_may_come_back_at_another_address() {
     let mut network = Network::cluster(1, 3);
@@ -116,8 +116,8 @@ fn a_node_may_come_back_at_another_address() {
     assert_eq!(network.active().len(), 3);
 }
 
-/// A node that founded a cluster of its own, with a clock that is behind, joins the larger one,
-/// which has lost nobody.
+/// A lone node whose slow clock makes its cluster look older still joins the larger cluster, whose
+/// members keep running.
 #[test]
 fn a_single_node_joins_the_larger_cluster_despite_its_clock() {
     for seed in 0..5 {
@@ -139,7 +139,7 @@ fn a_single_node_joins_the_larger_cluster_despite_its_clock() {
     }
 }
 
-/// An entry of a life that cannot be is not taken: it would shut out the lives that can.
+/// An entry with an implausible incarnation is ignored, since it would lock out all real ones.
 #[test]
 fn incarnations_far_in_the_future_are_ignored() {
     let mut network = Network::cluster(1, 3);

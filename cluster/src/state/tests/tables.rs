@@ -76,7 +76,7 @@ fn contents(table: &Table) -> (Vec<Member>, Vec<Crash>) {
     (members.collect(), crashes.collect())
 }
 
-/// One exchange; returns whether it carried anything.
+/// Runs one exchange. Returns whether any entry was transferred.
 fn exchange(asker: &mut Table, answerer: &mut Table) -> bool {
     if asker.digest() == answerer.digest() {
         return false;
@@ -113,7 +113,7 @@ proptest! {
         if !entries.is_empty() {
             other.extend(again.iter().map(|index| entries[index.index(entries.len())].clone()));
         }
-        // Any order: by a hash of the place.
+        // Shuffle by sorting on a hash of the index.
         let mut places: Vec<usize> = (0..other.len()).collect();
         places.sort_by_key(|place| (*place as u64 ^ shuffled).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut b = Table::default();
@@ -138,7 +138,8 @@ proptest! {
         prop_assert_eq!(different, a.digest() != 0);
     }
 
-    /// What was forgotten is not taken in again; what is dead stays dead as long as it is known.
+    /// Expired entries are not accepted again, and a dead member stays dead while it is in the
+    /// table.
     #[test]
     fn nothing_comes_back(entries in entries(), after_ms in 0..30 * KEEP_MS) {
         let now_ms = START_MS + after_ms;
@@ -169,7 +170,7 @@ proptest! {
     }
 }
 
-/// Entries of the largest size: together more than a frame takes. Each exchange carries a part.
+/// Entries of the maximum size together exceed a frame, so each exchange transfers only some.
 #[test]
 fn a_table_larger_than_a_frame_goes_in_parts() {
     let job = |n: usize| JobVersion {
@@ -235,7 +236,7 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
     assert!(exchanges > 4, "one frame took all");
 }
 
-/// As many members and crash entries as there may be: what is listed of them fits, too.
+/// The listing of a table with the maximum number of members and crash entries fits in a frame.
 #[test]
 fn the_listing_of_a_full_table_fits_a_frame() {
     let known = |place| MemberVersion {
@@ -259,7 +260,8 @@ fn the_listing_of_a_full_table_fits_a_frame() {
     };
     let plain = frame.write();
     assert_eq!(Frame::read(&plain), Ok(frame));
-    // An answer never carries both, but a counter carries wants beside a delta.
+    // No frame has both a listing and a delta, but `Counter` has a delta and a request of up to
+    // this size.
     assert!(plain.len() + DELTA_BYTES_MAX + OVERHEAD_BYTES <= FRAME_BYTES_MAX);
     let largest = Sketch(vec![0; 256 * 4]);
     let first = Frame {

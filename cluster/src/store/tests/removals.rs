@@ -9,23 +9,23 @@ const MEMBERS: usize = 4;
 
 #[derive(Debug, Clone)]
 enum Event {
-    /// A member that reaches a majority writes; what its clock says.
+    /// A member writes if it reaches a majority; `clock_ms` is its wall clock.
     Write {
         by: usize,
         name: u8,
         is_removal: bool,
         clock_ms: i64,
     },
-    /// So many days pass with these members running and reaching each other.
+    /// `days` days pass, during which the `running` members reach each other.
     Pass { days: u64, running: Vec<bool> },
-    /// A member comes back with an empty disk, when all are there.
+    /// A member comes back with an empty disk while all others are running.
     Renew(usize),
-    /// The same, and it goes before it has a mark: cut off, or stopped.
+    /// Like `Renew`, but the member is cut off or stopped before it has recorded a mark.
     Visit { node: usize, is_stopped: bool },
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    // All but the year.
+    // Clocks may be correct, months ahead, or arbitrary.
     let clock_ms = prop_oneof![
         Just(NOW_MS),
         -(REVISION_MAX as i64)..REVISION_MAX as i64,
@@ -46,14 +46,14 @@ fn event() -> impl Strategy<Value = Event> {
 struct World {
     replicas: Vec<Replica>,
     running: Vec<bool>,
-    /// Of each, its highest revision after it last caught up.
+    /// Each member's highest revision when it last caught up.
     touched: Vec<Option<u64>>,
-    /// Texts by name, as confirmed.
+    /// The confirmed text of each name; `None` if it was removed.
     model: BTreeMap<Arc<str>, Option<u8>>,
     texts: u8,
     /// Days since each member last ran with a majority.
     away: Vec<u64>,
-    /// Members that had to forget.
+    /// How many times a member had to discard its stale replica.
     forgot: usize,
 }
 
@@ -79,7 +79,7 @@ impl World {
         self.there().len() * 2 > MEMBERS
     }
 
-    /// Two members compare until they are equal; who is stale forgets.
+    /// Synchronises two members. A stale replica is discarded.
     fn compare(&mut self, a: usize, b: usize) {
         for (a, b) in [(a, b), (b, a)] {
             let marks = [a, b].map(|node| self.replicas[node].past().mark);
@@ -87,7 +87,7 @@ impl World {
             sync(&mut one, &mut other);
             (self.replicas[a], self.replicas[b]) = (one, other);
             for (node, mark) in [(a, marks[0]), (b, marks[1])] {
-                // A mark of 0 says that it is not known.
+                // A mark of 0 means that the real mark is unknown.
                 let had_mark = mark.is_some_and(|mark| mark > 0);
                 if had_mark && self.replicas[node].past().mark.is_none() {
                     assert!(self.away[node] >= LIFETIME_DAYS - 2, "{}", self.away[node]);
@@ -98,7 +98,8 @@ impl World {
         }
     }
 
-    /// A day: all that are there catch up with all others, twice as in a moment, and time passes.
+    /// Simulates a day: the running members synchronise twice in quick succession, and time
+    /// advances.
     fn pass(&mut self) {
         let there = self.there();
         if !self.has_majority() {
@@ -163,7 +164,7 @@ impl World {
         }
     }
 
-    /// A member comes with an empty disk, takes all, and goes.
+    /// A member joins with an empty disk, copies all entries, and disappears again.
     fn visit(&mut self, node: usize, is_stopped: bool) {
         self.running = vec![true; MEMBERS];
         self.pass();
@@ -173,7 +174,7 @@ impl World {
             self.compare(node, other);
         }
         if is_stopped {
-            // Its file has the entries only.
+            // Its file holds only the entries, without their history.
             let held: Vec<Held> = self.replicas[node].all_held().collect();
             self.replicas[node] = replica(node);
             let past = Past {
@@ -195,8 +196,8 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Who was not away for long never has to forget, whatever any clock says; nothing that was
-    /// removed comes back, and nothing that was stored goes.
+    /// Whatever the clocks say, a briefly absent member never discards its replica, no removed
+    /// entry comes back, and no stored entry is lost.
     #[test]
     fn removals_hold_and_are_forgotten_without_clocks(
         events in prop::collection::vec(event(), 1..20)
@@ -223,7 +224,7 @@ proptest! {
         }
         world.running = vec![true; MEMBERS];
         world.pass();
-        // How old a removal is does not begin anew: not even with a new member each ten days.
+        // A removal's age is never reset, even if a member is replaced every ten days.
         for days in 0..2 * LIFETIME_DAYS {
             if days % 10 == 0 {
                 let node = (days / 10) as usize % MEMBERS;
@@ -266,7 +267,7 @@ fn a_new_replica_does_not_bring_back_removed_entries() {
         (0..LIFETIME_DAYS + 3).for_each(|_| world.pass());
         assert_eq!(world.replicas[0].entries().count(), 0, "it is forgotten");
         assert_eq!(world.replicas[3].entries().count(), 1, "it was not told");
-        // One that is new meets it first.
+        // A new, empty replica meets the stale one first.
         world.replicas[2] = replica(2);
         world.touched[2] = None;
         world.running = vec![true; MEMBERS];
