@@ -88,7 +88,7 @@ impl Backlog {
         self.set_aside.insert(segment);
     }
 
-    /// Its segments; read them with a `LogReader` on `dir()`.
+    /// The log's segments; read them with a `LogReader` on `dir()`.
     pub fn segments(&self) -> &Segments {
         &self.segments
     }
@@ -173,12 +173,12 @@ impl Backlog {
         lost
     }
 
-    /// What `release` deleted since the last call.
+    /// Takes the deletions that `release` has made since the last call.
     pub fn take_deletions(&mut self) -> Vec<Deletion> {
         std::mem::take(&mut self.deletions)
     }
 
-    /// What `open` found damaged.
+    /// Takes the damage that `open` found.
     pub fn take_damage(&mut self) -> Vec<Damage> {
         std::mem::take(&mut self.damage)
     }

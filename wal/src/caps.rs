@@ -1,4 +1,5 @@
-//! Takes each endpoint's use of the byte and age caps, and warns before samples are deleted.
+//! Tracks how close each endpoint's backlog is to the size and age limits (caps), and warns before
+//! samples are deleted.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ pub struct CapUse {
     pub ratio: f64,
 }
 
-/// A warning, or its end.
+/// The start or end of a warning that an endpoint is close to a cap.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CapAlarm {
     /// The endpoint and its use of the cap.

@@ -1,4 +1,4 @@
-//! Keeps the released names and fields of items that have changed.
+//! Keeps changed items available under their released names and fields, for compatibility.
 
 use crate::block_labels::BlockLabels;
 use crate::definition::Block;
@@ -6,8 +6,8 @@ use crate::definition::Block;
 #[deprecated = "renamed to `OptionalColumns`"]
 pub use crate::scrape::OptionalColumns as Sides;
 
-/// Gives the released fields `bytes`, `entries` and `holes`. They stay decompressed for the life of
-/// the block, so new code uses `block.labels.get()`.
+/// Provides the fields `bytes`, `entries` and `holes` of the released API. Using them keeps the
+/// labels decompressed for the life of the block, so prefer `block.labels.get()`.
 impl std::ops::Deref for Block {
     type Target = BlockLabels;
 

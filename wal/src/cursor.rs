@@ -14,10 +14,10 @@ pub use slots::{CursorFile, SlotWrite, decode};
 pub struct Cursor {
     /// Endpoint identity, as in `Route::endpoints`.
     pub endpoint: Box<str>,
-    /// Everything before it is acknowledged (or not for this endpoint).
+    /// Every record before this position is acknowledged, or not routed to this endpoint.
     pub low_water: Position,
-    /// End of the latest record ever put in a request. After a start, what lies between
-    /// `low_water` and this may have arrived already.
+    /// The end of the latest record ever put in a request. After a restart, records between
+    /// `low_water` and this position may already have been delivered.
     pub highest_sent: Position,
     /// When the endpoint left the configuration (milliseconds since the Unix epoch).
     pub removed_at_ms: Option<i64>,
@@ -63,7 +63,7 @@ impl CursorSet {
         cursor.removed_at_ms.is_none() || !self.let_go.contains(&cursor.endpoint)
     }
 
-    /// Returns an endpoint's cursor, which is created at `start` or no longer marked as removed.
+    /// Returns an endpoint's cursor. Creates it at `start` if missing, and clears its removal time.
     pub fn add(&mut self, endpoint: &str, start: Position) -> &Cursor {
         let index = match self.find(endpoint) {
             Ok(index) => {
@@ -95,7 +95,7 @@ impl CursorSet {
         }
     }
 
-    /// Moves an endpoint's marks forward; neither ever goes back.
+    /// Advances an endpoint's low-water mark and highest sent position. Neither ever moves back.
     pub fn advance(&mut self, endpoint: &str, low_water: Position, highest_sent: Position) {
         let low_water = self.moved.apply(low_water);
         let highest_sent = self.moved.apply(highest_sent);
@@ -132,7 +132,8 @@ impl CursorSet {
         self.moved.forget_before(low_water);
     }
 
-    /// The endpoint left the configuration at `now_ms`; its cursor is kept until `expire`.
+    /// Marks an endpoint as removed from the configuration at `now_ms`. Its cursor is kept until
+    /// `expire`.
     pub fn remove(&mut self, endpoint: &str, now_ms: i64) {
         if let Ok(index) = self.find(endpoint)
             && self.cursors[index].removed_at_ms.is_none()
@@ -142,8 +143,7 @@ impl CursorSet {
         }
     }
 
-    /// Forgets the cursors of endpoints that were removed `keep_ms` or longer ago; gives their
-    /// identities.
+    /// Drops the cursors of endpoints removed at least `keep_ms` ago, and returns their identities.
     pub fn expire(&mut self, now_ms: i64, keep_ms: i64) -> Vec<Box<str>> {
         let mut gone = Vec::new();
         self.cursors.retain(|cursor| {
@@ -217,7 +217,7 @@ impl CursorSet {
         self.failed_saves
     }
 
-    /// The highest segment that a cursor names.
+    /// The highest segment number that any cursor refers to.
     pub fn segment_max(&self) -> Option<u64> {
         self.cursors
             .iter()
@@ -252,7 +252,7 @@ mod tests {
         Position { segment, offset }
     }
 
-    /// A file after some saves, the state of the last, and the state before it.
+    /// Returns a cursor file after several saves, the last saved state and the state before that.
     fn file() -> (Vec<u8>, CursorSet, CursorSet) {
         let mut set = CursorSet::default();
         let mut bytes = vec![0; 2 * CURSOR_SLOT_BYTES];
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(set.low_water(at(9, 9)), Some(at(1, 0)));
         set.let_go("a");
         assert_eq!(set.low_water(at(9, 9)), Some(at(9, 0)));
-        // It comes back, and leaves without having everything.
+        // Endpoint `a` is added again, then removed with records still unacknowledged.
         set.configure(["a", "b"], at(1, 0), 6);
         assert_eq!(set.low_water(at(9, 9)), Some(at(1, 0)));
         set.configure(["b"], at(1, 0), 7);

@@ -1,4 +1,4 @@
-//! Defines what log records refer to instead of repeating it: targets, blocks of series, layouts
+//! The definitions that log records refer to rather than repeat: targets, blocks of series, layouts
 //! and routes.
 //!
 //! All are immutable and shared by `Arc`: the engine builds them, the log writes each once per
@@ -45,14 +45,15 @@ impl Target {
 
 /// Up to about 1,000 series of one exposition, after relabelling, as templates.
 ///
-/// A template is the series' sorted labels in the wire form of remote write 1.0
-/// (`0x0a len { 0x0a len name 0x12 len value }` per label, see FORMAT.md), cut where a label of the
-/// target belongs. So replicas of one program share their blocks, and a sender copies bytes.
+/// A template is the series' sorted labels in the wire form of remote write 1.0 (`0x0a len { 0x0a
+/// len name 0x12 len value }` per label, see FORMAT.md), with holes where the target's labels are
+/// inserted. Replicas of one program can therefore share their blocks, and a sender only has to
+/// copy bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
     /// Identifies the block in caches.
     pub id: Id,
-    /// The labels of its series.
+    /// The labels of the block's series.
     pub labels: StoredLabels,
     /// Metadata of the metric families that the block's text declared.
     pub families: Box<[Family]>,
@@ -150,7 +151,7 @@ impl Route {
     }
 }
 
-/// A number for a new `Target`, `Block`, `Layout` or `Route`.
+/// Allocates an id for a new `Target`, `Block`, `Layout` or `Route`.
 pub fn next_id() -> Id {
     use std::sync::atomic::{AtomicU64, Ordering};
     static MADE: AtomicU64 = AtomicU64::new(0);

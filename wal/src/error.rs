@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 /// Why the driver gave up on a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WriteFailure {
-    /// No space left, or a quota.
+    /// The disk is full or a quota is exceeded.
     NoSpace,
-    /// An fsync failed: what was written since the last one may be gone.
+    /// An fsync failed, so anything written since the previous fsync may be lost.
     Sync,
-    /// Any other error of a write, a create or a directory.
+    /// Any other I/O error on a file or directory.
     Io,
-    /// More bytes wait than `pending_bytes_max`.
+    /// The disk is too slow: more than `pending_bytes_max` bytes are waiting to be written.
     Slow,
 }
 
@@ -19,7 +19,7 @@ pub enum WriteFailure {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {verb} {}: {source}", path.display())]
 pub struct ReadError {
-    /// What was tried: "open", "read", "list", ...
+    /// The operation that failed: "open", "read", "list", ...
     pub verb: &'static str,
     /// The file or directory.
     pub path: PathBuf,
@@ -66,7 +66,7 @@ impl Damage {
 /// Why a range of a segment cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DamageKind {
-    /// The segment's header: nothing of the segment can be read.
+    /// The segment's header is damaged, so none of the segment can be read.
     SegmentHeader,
     /// A frame in the middle whose length or checksum is wrong.
     Frame,
@@ -83,7 +83,7 @@ pub enum DamageKind {
 }
 
 impl DamageKind {
-    /// All, in the order of `LogStats::damage`.
+    /// Every kind, in the order of `LogStats::damage`.
     pub const ALL: [Self; 7] = [
         Self::SegmentHeader,
         Self::Frame,

@@ -1,6 +1,6 @@
 //! Defines the constants of the on-disk format that FORMAT.md describes.
 
-/// Version of the segment format, and of the frame kinds but for records.
+/// The version of the segment format, and of every frame kind except records.
 pub const VERSION: u8 = 1;
 /// The format version of a thinned segment.
 pub const THINNED_VERSION: u8 = 2;
@@ -8,7 +8,7 @@ pub const THINNED_VERSION: u8 = 2;
 pub const SEGMENT_MAGIC: [u8; 8] = *b"RSCRWAL1";
 /// Last bytes of a closed segment file.
 pub const TRAILER_MAGIC: [u8; 8] = *b"RSCREND1";
-/// Third byte of every frame header's second word.
+/// The magic byte at offset 11 of every frame header.
 pub const FRAME_MAGIC: u8 = 0xa7;
 /// Size of one copy of the segment header (bytes); the file begins with two.
 pub const SEGMENT_HEADER_BYTES: usize = 64;
@@ -58,11 +58,12 @@ pub enum Kind {
     Route = 4,
     /// The samples of one scrape.
     Record = 5,
-    /// What the segment holds, at its end.
+    /// The segment's index, written after its last record.
     Index = 6,
-    /// Where the index is; the file's last bytes.
+    /// The last frame of a file, which points to the index.
     Trailer = 7,
-    /// Which parts of a thinned segment its file holds; never among the frames of a segment.
+    /// Lists the byte ranges of a thinned segment that its file still holds. It is not part of the
+    /// segment's frame sequence.
     Map = 8,
 }
 
@@ -73,7 +74,7 @@ impl Kind {
     /// The newest version of this kind. Older ones can still be read.
     pub fn version(self) -> u8 {
         match self {
-            // 2: differences in thousandths.
+            // Version 2 added differences in thousandths.
             Self::Record => 2,
             _ => VERSION,
         }

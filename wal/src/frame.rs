@@ -21,7 +21,7 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads a header; `None` if the bytes cannot be one.
+    /// Decodes a header. Returns `None` if the bytes are not a valid header.
     pub(crate) fn decode(bytes: &[u8; FRAME_ALIGN]) -> Option<Self> {
         if bytes[11] != FRAME_MAGIC {
             return None;
@@ -53,7 +53,7 @@ impl FrameHeader {
         padded(FRAME_ALIGN as u32 + self.len)
     }
 
-    /// True if the payload and this header are what was written.
+    /// Whether the checksum matches this header and the payload.
     pub(crate) fn verify(&self, seed: u32, payload: &[u8]) -> bool {
         payload.len() == self.len as usize
             && checksum(seed, &self.encode_without_crc(), payload) == self.crc
@@ -83,9 +83,9 @@ pub(crate) fn segment_seed(segment: u64, salt: u64) -> u32 {
     crc32c::crc32c_append(crc, &segment.to_le_bytes())
 }
 
-/// Appends a frame whose payload `write` puts at the end of `out`; `out.len()` is a multiple of 16
-/// before and after. Returns false, with `out` as before, if `write` does or the payload is larger
-/// than a frame may be.
+/// Appends a frame whose payload is appended to `out` by `write`. `out.len()` is a multiple of 16
+/// before and after. Returns false and leaves `out` unchanged if `write` returns false or the
+/// payload is too large for a frame.
 pub(crate) fn append_frame(
     out: &mut Vec<u8>,
     seed: u32,

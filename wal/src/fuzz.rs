@@ -89,7 +89,7 @@ pub fn directory(mut bytes: &[u8]) {
     let _ = backlog.release();
 }
 
-/// Reads `bytes` as the pages of an agent's segment, and as one record of it.
+/// Reads `bytes` as the pages of a Prometheus agent's segment, and then as raw records.
 pub fn agent(bytes: &[u8]) {
     let mut scrapes = Scrapes::new(Box::new(|_, _| i64::MIN));
     let mut pages = Pages::default();

@@ -25,7 +25,7 @@ const CACHE_BYTES: usize = 64 << 20;
 
 /// A handover that is damaged or incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a sound handover ({0:?})")]
+#[error("damaged or incomplete handover ({0:?})")]
 pub struct HandoverError(pub DamageKind);
 
 /// Encodes scrapes without their values, which may be empty. A scrape too large for the format is
@@ -163,7 +163,7 @@ mod tests {
         })
     }
 
-    /// All of a scrape that does not depend on ids.
+    /// The comparable parts of a scrape: everything except its ids and values.
     fn plain(scrape: &Scrape) -> impl PartialEq + std::fmt::Debug + use<> {
         let run = |run: &Run| {
             let block = &run.block;
@@ -202,7 +202,7 @@ mod tests {
             prop_assert!(read.iter().all(|scrape| scrape.values.is_empty()));
             let known = |id| scrapes.iter().any(|scrape| scrape.layout.id == id);
             prop_assert!(read.iter().all(|scrape| !known(scrape.layout.id)));
-            // What targets share is shared again.
+            // Blocks that the targets shared are still shared after decoding.
             let first = read.first().map(|scrape| scrape.layout.runs[0].block.id);
             prop_assert!(read.iter().all(|s| Some(s.layout.runs[0].block.id) == first));
         }

@@ -1,6 +1,6 @@
 //! Recycles the memory of released records for new ones.
 //!
-//! It keeps value vectors and the `Arc<Scrape>` allocations ("heads"), so that steady scraping
+//! The pool keeps value vectors and `Arc<Scrape>` allocations ("heads"), so that steady scraping
 //! allocates nothing.
 
 use crate::definition::{Layout, Route, Target, next_id};
@@ -9,18 +9,18 @@ use ahash::AHashMap;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// The most memory kept.
+/// The most memory that the pool keeps.
 const POOL_BYTES_MAX: usize = 8 << 20;
 /// `shrink` keeps at least this much.
 const POOL_BYTES_MIN: usize = 256 << 10;
-/// The estimated size of a head.
+/// The estimated size of a head (an `Arc<Scrape>` allocation).
 const HEAD_BYTES: usize = 192;
 
 /// One shard's recycled record memory. The log fills it and the scraper takes from it.
 #[derive(Debug)]
 pub struct ScrapePool {
     kept: RefCell<Kept>,
-    /// The empty record that pooled heads hold.
+    /// An empty placeholder record, stored in pooled `Arc<Scrape>` allocations.
     nothing: Scrape,
 }
 
@@ -103,7 +103,7 @@ impl ScrapePool {
         Arc::new(scrape)
     }
 
-    /// Keeps the memory of a record if this is the last reference to it.
+    /// Returns a record's memory to the pool if this is the last reference to it.
     pub fn give(&self, mut scrape: Arc<Scrape>) {
         let Some(place) = Arc::get_mut(&mut scrape) else {
             return;
@@ -128,8 +128,8 @@ impl ScrapePool {
         }
     }
 
-    /// Frees half of the memory unused since the last call and returns its size. Call it every few
-    /// seconds to release what a burst left.
+    /// Frees half of the memory unused since the last call, and returns the bytes freed. Call it
+    /// every few seconds to release memory left over from a burst.
     pub fn shrink(&self) -> usize {
         let mut kept = self.kept.borrow_mut();
         let of_values = kept.values.iter();
@@ -281,7 +281,7 @@ mod tests {
         a_burst(1_000, 100);
     }
 
-    /// For small records the heads take at least as much memory as the values.
+    /// For small records, the `Arc<Scrape>` allocations take at least as much memory as the values.
     #[test]
     fn of_small_records_heads_go_as_well_as_values() {
         for len in [0, 1, 8, 24, 100] {

@@ -77,7 +77,8 @@ impl LogReader {
     /// continue at `readable.next`. Damage is skipped and reported by `take_damage`.
     ///
     /// # Errors
-    /// The file cannot be opened or read; nothing has changed, try again or go on elsewhere.
+    /// The file cannot be opened or read. The reader is unchanged, so the caller can retry or read
+    /// elsewhere.
     pub fn next(
         &mut self,
         readable: &Readable,
@@ -175,7 +176,7 @@ impl LogReader {
         Ok(None)
     }
 
-    /// Where the next record of a wanted route begins.
+    /// Uses the index to find the offset of the next record with a wanted route.
     fn next_indexed(
         &mut self,
         file: &SegmentFile,

@@ -1,5 +1,5 @@
-//! Reads a log directory at startup and gives its segments, cursors, damage and each target's last
-//! record.
+//! Startup recovery of a log directory: loads its segments and cursors, reports damage, and finds
+//! each target's last record.
 
 mod repair;
 
@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// The size of the definition and keyframe cache of `last_scrapes`.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// What a directory holds.
+/// The result of recovering a log directory.
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// Segments of previous runs.
@@ -37,20 +37,20 @@ pub struct Recovered {
     pub cursors: CursorSet,
     /// Slots of the cursor file that were unreadable (0 to 2).
     pub cursor_slots_damaged: u32,
-    /// What was cut or skipped.
+    /// The damaged ranges that were truncated or skipped.
     pub damage: Vec<Damage>,
     /// Inclusive ranges of missing segment numbers. They were deleted by hand, or a failing disk
     /// never stored them.
     pub missing: Vec<(u64, u64)>,
-    /// Repairs that failed, as in a directory that cannot be written. The log is read as if they
-    /// had been made; the next start tries them again.
+    /// Repairs that failed, for example in a read-only directory. The log is read as if they had
+    /// succeeded, and the next start retries them.
     pub unrepaired: Vec<ReadError>,
     /// The errors of the files that `recover_readable` skipped.
     pub unreadable: Vec<ReadError>,
 }
 
-/// The number for the first segment of this run: one more than any in the directory, and than any
-/// that a cursor names (of segments long deleted, or that never reached the disk).
+/// The number for the first segment of this run. It is higher than any segment in the directory,
+/// and than any that a cursor refers to, which may be long deleted or never have reached the disk.
 ///
 /// # Errors
 /// The directory or the cursor file cannot be read.
@@ -61,9 +61,9 @@ pub fn next_segment(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError>
     Ok(last.max(cursors).unwrap_or(0).saturating_add(1))
 }
 
-/// Reads the segments numbered below `before`: trusts a good index, else scans frames, cuts a torn
-/// tail and what a later segment replaces, copies damaged bytes to `quarantine/`. Blocking; may run
-/// beside the live log.
+/// Recovers the segments numbered below `before`. Trusts a valid index, and otherwise scans the
+/// frames. Truncates torn tails and records that were rewritten to a later segment, and copies
+/// damaged bytes to `quarantine/`. Blocking; may run while the live log is being written.
 ///
 /// # Errors
 /// The directory or a file cannot be read.
@@ -135,8 +135,8 @@ fn recover_or(
     Ok(recovered)
 }
 
-/// The offset at which each segment ends because later segments replace the rest. Removes
-/// unreadable files from `files`.
+/// For each segment whose last records were rewritten to a later one, the offset at which its valid
+/// records end. Removes unreadable files from `files`.
 fn replaced(
     storage: &dyn Storage,
     dir: &Path,
@@ -174,11 +174,11 @@ fn replaced(
     Ok(ends)
 }
 
-/// Samples (values and staleness markers) of a segment's records that begin in `from..to`.
-/// Blocking: reads the index, or the whole file if it has none.
+/// Counts the samples (values and staleness markers) in a segment's records that begin in
+/// `from..to`. Blocking: reads the index, or the whole file if it has none.
 ///
 /// # Errors
-/// The file cannot be read. A damaged one counts what can be read of it.
+/// The file cannot be read. Damage is not an error: only the readable records are counted.
 pub fn samples_between(
     storage: &dyn Storage,
     dir: &Path,
@@ -195,9 +195,9 @@ pub fn samples_between(
     Ok(index.samples_from(from) - index.samples_from(to.max(from)))
 }
 
-/// The last record of each target (by key) in the segments numbered below `before`, newest segments
-/// first, not older than `oldest_ms` (milliseconds since the Unix epoch). Blocking; for the
-/// background. Segments that cannot be read are passed over.
+/// Iterates over the last record of each target (by key) in the segments numbered below `before`,
+/// newest segment first. Skips unreadable segments, and records older than `oldest_ms`
+/// (milliseconds since the Unix epoch). The iterator blocks, so run it in the background.
 pub fn last_scrapes(
     storage: Arc<dyn Storage>,
     dir: &Path,
@@ -221,12 +221,12 @@ pub fn last_scrapes(
     }
 }
 
-/// Iterator of `last_scrapes`.
+/// The iterator returned by `last_scrapes`.
 #[derive(Debug)]
 pub struct LastScrapes {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// Still to read, the newest last.
+    /// The number and data end of each segment left to read, newest last.
     segments: Vec<(u64, u32)>,
     oldest_ms: i64,
     /// Keys of the targets already returned.
@@ -236,7 +236,7 @@ pub struct LastScrapes {
     window: Window,
 }
 
-/// An open segment, its limit, and its targets' last records, to be taken from the end.
+/// An open segment, the end offset of its data, and the (target, last record) offsets left to read.
 type LastRecords = (SegmentFile, u32, Vec<(u32, u32)>);
 
 impl Iterator for LastScrapes {
@@ -335,7 +335,7 @@ pub(crate) fn write_cursors(
     }
     let path = dir.join(CURSOR_FILE);
     let failed = |source| ReadError::new("write", &path, source);
-    let too_many = || io::Error::other("too many endpoints for the largest slot");
+    let too_many = || io::Error::other("too many endpoints for the cursor file");
     let slot = cursors.encode().ok_or_else(too_many).map_err(failed)?;
     storage
         .write_at(&path, slot.offset, &slot.bytes)

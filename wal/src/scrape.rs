@@ -26,24 +26,24 @@ impl Position {
 
 /// One scrape of one target, as given to the log and as read back from it.
 ///
-/// A successful scrape holds the exposed series and the automatic ones (`up`, ...); a failed one
-/// holds the automatic ones, and staleness markers for what vanished.
+/// A successful scrape holds the exposed series and the automatic ones (`up`, ...). A failed scrape
+/// holds only the automatic series, and staleness markers for the series that vanished.
 #[derive(Debug, Clone)]
 pub struct Scrape {
     /// The scraped target.
     pub target: Arc<Target>,
-    /// Which endpoints get it.
+    /// The endpoints that receive this scrape.
     pub route: Arc<Route>,
-    /// Milliseconds since the Unix epoch; of every sample that has no explicit timestamp, and of
-    /// the staleness markers.
+    /// The timestamp of the staleness markers and of every sample without an explicit one, in
+    /// milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// Series of `values`, in order.
+    /// The series that `values` belong to, in the same order.
     pub layout: Arc<Layout>,
-    /// `values.len() == layout.len`.
+    /// One sample value per series of `layout`.
     pub values: Vec<f64>,
     /// Series that end here: each gets a sample of `STALE_NAN_BITS` at `timestamp_ms`.
     pub stale: Box<[Run]>,
-    /// The columns that most scrapes lack.
+    /// Explicit timestamps, exemplars, histograms and other columns that most scrapes lack.
     pub sides: Option<Box<OptionalColumns>>,
 }
 
@@ -59,8 +59,8 @@ pub struct OptionalColumns {
     /// Native histograms, encoded as `Histogram` of remote write 1.0 without its timestamp; the
     /// value at this index is unused.
     pub histograms: Vec<SideBytes>,
-    /// Samples that the values hold but that are not to be sent (rising positions): an explicit
-    /// timestamp that is not newer than the last one, for example.
+    /// Ascending indexes of the values that must not be sent, for example because their explicit
+    /// timestamp is not newer than the previous one.
     pub skipped: Vec<u32>,
 }
 

@@ -19,7 +19,8 @@ pub struct Readable {
 /// The result of [`Segments::readable_from`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskRead {
-    /// Read this segment, from the asked offset if it is the asked segment, else from its start.
+    /// Read this segment: from the requested offset if it is the requested segment, otherwise from
+    /// its start.
     Segment(Readable),
     /// No later record is on disk. Continue in the tail.
     Nothing,
@@ -32,9 +33,9 @@ pub enum DiskRead {
 pub enum DeletionCause {
     /// Every endpoint has acknowledged it.
     Acknowledged,
-    /// The cap on bytes.
+    /// The log exceeds its size limit.
     RetentionBytes,
-    /// The cap on age.
+    /// The segment exceeds the log's age limit.
     RetentionAge,
 }
 
@@ -43,9 +44,10 @@ pub enum DeletionCause {
 pub struct Deletion {
     /// Sequence number of the segment.
     pub segment: u64,
-    /// Why it is deleted.
+    /// Why the segment is deleted.
     pub cause: DeletionCause,
-    /// Its samples (values and staleness markers, before any are skipped).
+    /// The segment's total number of samples (values and staleness markers), including those marked
+    /// as skipped.
     pub samples: u64,
     /// The range of offsets that is lost, being neither acknowledged nor in memory. Count it with
     /// `recovery::samples_between` before deleting the file.
@@ -70,7 +72,7 @@ pub struct SegmentInfo {
     /// The file's size, including pending writes. A thinned file is smaller than its offsets
     /// suggest.
     pub bytes: u32,
-    /// End of its records (an offset).
+    /// The offset at which the segment's records end.
     pub data_end: u32,
     /// The end of the bytes written so far.
     pub written: u32,
@@ -80,11 +82,11 @@ pub struct SegmentInfo {
     pub settled: bool,
     /// The number of records.
     pub records: u64,
-    /// Values and staleness markers.
+    /// The number of values and staleness markers.
     pub samples: u64,
     /// Latest time of a record, milliseconds since the Unix epoch; `i64::MIN` without records.
     pub timestamp_ms_max: i64,
-    /// When it was begun, milliseconds since the Unix epoch.
+    /// When the segment was created, in milliseconds since the Unix epoch.
     pub created_ms: i64,
 }
 
@@ -120,7 +122,7 @@ pub struct Segments {
 }
 
 impl Segments {
-    /// Nothing known yet of segments below `first`.
+    /// An empty set in which the segments below `first` count as unknown until recovery finishes.
     pub(crate) fn unknown_below(first: u64) -> Self {
         Self {
             unknown_below: first,
@@ -224,7 +226,7 @@ impl Segments {
         }
     }
 
-    /// Whether what ends at `end` can be read from disk.
+    /// Whether the record that ends at `end` can be read from disk.
     pub(crate) fn holds(&self, end: Position) -> OnDisk {
         match self.by_number.get(&end.segment) {
             Some(info) if end.offset <= info.written => OnDisk::Yes,
@@ -278,8 +280,8 @@ impl Segments {
             .collect()
     }
 
-    /// Removes the oldest settled segments until the rest is within the caps. What lies between
-    /// `low_water` and `tail_start` is lost.
+    /// Removes the oldest settled segments until the log is within its size and age limits. Removed
+    /// records between `low_water` and `tail_start` are reported as lost.
     pub(crate) fn retain(
         &mut self,
         bytes_max: Option<u64>,
@@ -311,14 +313,15 @@ impl Segments {
         deletions
     }
 
-    /// Keeps a segment from being deleted until `let_go`; false: it is not there.
+    /// Protects a segment from deletion until `let_go`. Returns false if the segment does not
+    /// exist.
     pub(crate) fn hold(&mut self, segment: u64) -> bool {
         let is_there = self.by_number.contains_key(&segment);
         self.held = is_there.then_some(segment);
         is_there
     }
 
-    /// Ends `hold`.
+    /// Allows the segment protected by `hold` to be deleted again.
     pub(crate) fn let_go(&mut self) {
         self.held = None;
     }
@@ -331,7 +334,7 @@ impl Segments {
 }
 
 impl SegmentInfo {
-    /// When its newest content was appended, as far as known (milliseconds since the Unix epoch).
+    /// Roughly when the segment's newest record was appended (milliseconds since the Unix epoch).
     pub(crate) fn last_ms(&self) -> i64 {
         self.timestamp_ms_max.max(self.created_ms)
     }

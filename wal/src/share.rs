@@ -9,12 +9,12 @@ use crate::storage::Storage;
 use std::cmp::Ordering;
 use std::path::Path;
 
-/// Which records are for one endpoint.
+/// Selects the records that belong to one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
     /// The endpoint's current and previous identities.
     pub names: Vec<Box<str>>,
-    /// The end of its backfill. Earlier records count whatever their route says.
+    /// The end of the endpoint's backfill. Earlier records count regardless of their route.
     pub all_until: Position,
 }
 

@@ -15,17 +15,17 @@ pub struct LogStats {
     pub definition_bytes: u64,
     /// Bytes of headers, indexes and trailers.
     pub overhead_bytes: u64,
-    /// Segments begun.
+    /// Segments created.
     pub segments_created: u64,
-    /// Segments deleted since every endpoint acknowledged them.
+    /// Segments deleted because every endpoint acknowledged them.
     pub segments_released: u64,
     /// Segments that were thinned.
     pub segments_thinned: u64,
     /// Bytes freed by thinning.
     pub thinned_bytes: u64,
-    /// Segments deleted by the cap on bytes.
+    /// Segments deleted by the size limit.
     pub segments_dropped_bytes: u64,
-    /// Segments deleted by the cap on age.
+    /// Segments deleted by the age limit.
     pub segments_dropped_age: u64,
     /// Unacknowledged samples deleted by the byte cap.
     pub samples_dropped_bytes: u64,
@@ -39,13 +39,14 @@ pub struct LogStats {
     pub damaged_bytes: u64,
     /// Damaged ranges by kind, in the order of `DamageKind::ALL`.
     pub damage: [u64; 7],
-    /// Slots of the cursor file that could not be read at the start.
+    /// Slots of the cursor file that were unreadable at startup.
     pub cursor_slots_damaged: u64,
-    /// Segments that were missing between others at the start.
+    /// Segments missing from the sequence at startup.
     pub segments_missing: u64,
-    /// Repairs that failed at the start.
+    /// Repairs that failed at startup.
     pub repairs_failed: u64,
-    /// Records that were not on disk when writing failed, or came while it did.
+    /// Records that were not on disk when a write failed, or were appended while writing was
+    /// suspended.
     pub records_not_durable: u64,
     /// Records written again after a failure.
     pub records_rewritten: u64,

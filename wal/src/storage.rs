@@ -28,9 +28,9 @@ pub trait Storage: Send + Sync + Debug {
     fn open(&self, path: &Path) -> io::Result<Box<dyn StorageFile>>;
     /// Creates a directory and its parents.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Writes bytes at an offset, creating the file if need be, and syncs it.
+    /// Writes bytes at an offset, creating the file if necessary, and syncs it.
     fn write_at(&self, path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Cuts a file to a length and syncs it.
+    /// Truncates a file to `bytes` and syncs it.
     fn truncate(&self, path: &Path, bytes: u64) -> io::Result<()>;
     /// Renames a file. The destination directory must exist.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -184,7 +184,7 @@ impl MemoryStorage {
         self.files().get(path).cloned()
     }
 
-    /// Makes a file hold these bytes.
+    /// Creates or replaces a file with these bytes.
     pub fn set(&self, path: &Path, bytes: Vec<u8>) {
         self.files().insert(path.to_path_buf(), bytes);
     }

@@ -21,9 +21,9 @@ pub struct Entry {
 /// The result of looking up a position in the tail.
 #[derive(Debug)]
 pub enum TailRead<'a> {
-    /// The first record at or after it.
+    /// The first record at or after the position.
     Entry(&'a Entry),
-    /// No record at or after it yet.
+    /// No record has been appended at or after the position yet.
     Empty,
     /// The record is no longer in memory: read the disk, see `Segments::readable_from`.
     Behind,
@@ -36,12 +36,12 @@ pub(crate) struct Tail {
     bytes: u64,
     /// All records at or after this point are in `entries`.
     start: Position,
-    /// Each target's latest layout, to charge for its memory when it is replaced.
+    /// Each target's latest layout, so that its memory can be accounted for when it is replaced.
     layouts: AHashMap<Id, Arc<Layout>>,
 }
 
 impl Tail {
-    /// An empty tail; records come at or after `start`.
+    /// Creates an empty tail whose records will be at or after `start`.
     pub(crate) fn new(start: Position) -> Self {
         Self {
             entries: VecDeque::new(),
@@ -138,7 +138,8 @@ impl Tail {
         }
     }
 
-    /// Forgets the latest layouts of all targets, so that those of vanished ones go.
+    /// Forgets the latest layouts of all targets, so that the layouts of vanished targets are
+    /// freed.
     pub(crate) fn forget_layouts(&mut self) {
         self.layouts.clear();
     }

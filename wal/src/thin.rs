@@ -31,11 +31,12 @@ const AHEAD_BYTES: usize = 16 << 10;
 pub struct Thinnable {
     /// Sequence number of the segment.
     pub segment: u64,
-    /// End of its records (bytes).
+    /// The offset at which the segment's records end.
     pub data_end: u32,
-    /// Size of its file (bytes).
+    /// The size of the segment's file (bytes).
     pub bytes: u32,
-    /// The endpoints that have acknowledged it. Records routed to any other are kept.
+    /// The endpoints that have acknowledged the segment. Records routed to any other endpoint are
+    /// kept.
     pub done: BTreeSet<Box<str>>,
 }
 
@@ -44,11 +45,11 @@ pub struct Thinnable {
 pub struct Thinned {
     /// Sequence number of the segment.
     pub segment: u64,
-    /// Size of its file (bytes).
+    /// The size of the thinned file (bytes).
     pub bytes: u32,
     /// The number of records kept.
     pub records: u64,
-    /// Values and staleness markers in them.
+    /// The number of values and staleness markers in the kept records.
     pub samples: u64,
     /// Latest time of a record, milliseconds since the Unix epoch; `i64::MIN` without records.
     pub timestamp_ms_max: i64,
@@ -59,9 +60,9 @@ pub struct Thinned {
 pub enum Step {
     /// There is more to do.
     More,
-    /// Too little would be gained, or the segment is damaged: it stays as it is.
+    /// The segment stays unchanged, because it is damaged or thinning would save too little.
     Leave,
-    /// The copy is whole and on disk: `install` it.
+    /// The thinned copy is complete and synced; call `install`.
     Ready(Thinned),
 }
 
@@ -136,7 +137,7 @@ impl Thinning {
     /// Does the next step. Call `discard` after an error.
     ///
     /// # Errors
-    /// A file cannot be read or written, or the copy is not what it should be.
+    /// A file cannot be read or written, or the copy fails verification.
     pub fn step(&mut self, storage: &dyn Storage) -> Result<Step, ReadError> {
         let done = match std::mem::replace(&mut self.stage, Stage::End) {
             Stage::Begin => self.begin(storage),
@@ -156,7 +157,7 @@ impl Thinning {
     /// Renames the copy over the segment, which must not be deleted meanwhile.
     ///
     /// # Errors
-    /// The file cannot be renamed: the segment is as it was.
+    /// The copy cannot be renamed. The segment is then unchanged.
     pub fn install(&self, storage: &dyn Storage) -> Result<(), ReadError> {
         let path = self.path();
         storage
@@ -170,7 +171,7 @@ impl Thinning {
     /// Deletes the copy, if there is one.
     ///
     /// # Errors
-    /// It cannot be deleted; the next start does.
+    /// The copy cannot be deleted. Recovery deletes it at the next start.
     pub fn discard(&self, storage: &dyn Storage) -> Result<(), ReadError> {
         remove(storage, &self.path())
     }
@@ -367,7 +368,7 @@ impl Thinning {
             && found.damage.is_empty()
             && found.index.finish() == *index;
         if !is_whole {
-            let source = io::Error::new(io::ErrorKind::InvalidData, "it is not as it was written");
+            let source = io::Error::new(io::ErrorKind::InvalidData, "the copy failed verification");
             return Err(FrameError::Io(ReadError::new("use", &path, source)));
         }
         Ok(Step::Ready(thinned))

@@ -25,24 +25,26 @@ pub mod labels;
 pub mod survey;
 pub mod walk;
 
-/// What one segment file holds.
+/// The result of verifying one segment file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SegmentReport {
     /// The segment's sequence number.
     pub segment: u64,
     /// Size of the file (bytes).
     pub bytes: u64,
-    /// End of the records (bytes).
+    /// The offset at which the records end.
     pub data_end: u32,
-    /// When it was begun, milliseconds since the Unix epoch.
+    /// When the segment was created, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// Frames and their bytes, headers and padding included, by `Kind as usize`; 0 is unused.
+    /// The count and size of the frames (including headers and padding), indexed by `Kind as
+    /// usize`; index 0 is unused.
     pub frames: [FrameCount; KINDS],
-    /// Values and staleness markers.
+    /// The number of values and staleness markers.
     pub samples: u64,
-    /// How values are coded: as the keyframe, 16-bit, 32-bit, 64-bit.
+    /// The number of values by encoding: unchanged from the base, 16-bit difference, 32-bit
+    /// difference, raw 64-bit.
     pub codes: [u64; 4],
-    /// Whether it ends with an index.
+    /// Whether the segment ends with an index, and whether that index is correct.
     pub index: IndexState,
     /// The damaged ranges.
     pub damage: Vec<Damage>,
@@ -53,14 +55,14 @@ pub struct SegmentReport {
 pub struct FrameCount {
     /// The number of frames.
     pub frames: u64,
-    /// Their total size.
+    /// The total size of the frames, in bytes.
     pub bytes: u64,
 }
 
 /// Whether a segment ends with an index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum IndexState {
-    /// There is none, because the segment is open or its writer died.
+    /// There is no index, because the segment is still open or its writer crashed.
     #[default]
     Missing,
     /// The index matches the frames.
@@ -78,8 +80,9 @@ pub fn segments(storage: &dyn Storage, dir: &Path) -> Result<Vec<u64>, ReadError
     Ok(files.into_iter().map(|(segment, _)| segment).collect())
 }
 
-/// Finds the log directories at `path` and returns their names and paths. These are `path` itself,
-/// or the `shard-NNN` in it or in its `wal` directory. Any `former-NNNNNN/shard-NNN` come first.
+/// Finds the log directories at `path` and returns their names and paths: either `path` itself, or
+/// the `shard-NNN` directories in it or in its `wal` directory. Logs of earlier shard counts
+/// (`former-NNNNNN/shard-NNN`) come first.
 ///
 /// # Errors
 /// A directory cannot be read.
@@ -137,7 +140,7 @@ pub fn cursors(storage: &dyn Storage, dir: &Path) -> Result<CursorFile, ReadErro
     read_cursors(storage, dir)
 }
 
-/// Reads all of a segment, every record decoded. Changes nothing.
+/// Verifies a segment by reading all its frames and decoding every record. Read-only.
 ///
 /// # Errors
 /// The file cannot be opened or read.
@@ -186,7 +189,7 @@ pub fn verify(
     Ok(report)
 }
 
-/// The index at the end of a segment, and the one that its frames give.
+/// Returns a segment's stored index, if any, and an index rebuilt from its frames.
 ///
 /// # Errors
 /// The file cannot be opened or read, or has no valid header.
@@ -269,7 +272,7 @@ fn count_frames(
                 let place = report.damage.iter().find(|place| place.from == offset);
                 match place {
                     Some(place) if place.to > offset => offset = file.stored_from(place.to),
-                    // After the records: an index or trailer that is torn.
+                    // Damage after the records means a torn index or trailer.
                     _ => {
                         let kind = if len - offset <= TRAILER_FRAME_BYTES {
                             DamageKind::TornTail

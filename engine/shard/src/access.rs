@@ -1,6 +1,6 @@
-//! Takes a shard's request for a job's credentials, TLS settings and proxies, and sends them back.
+//! Loads a job's credentials, TLS settings and proxies on behalf of a shard.
 //!
-//! Runs on the control thread, each question as a task: shards read no files and fetch no tokens.
+//! Runs on the control thread, one task per request: shards read no files and fetch no tokens.
 
 use crate::mailbox::{AccessAnswer, ClientKey, ToShard};
 use ringscrape_client::credentials::Credentials;
@@ -20,7 +20,7 @@ pub struct AccessReader {
 }
 
 impl AccessReader {
-    /// Sends the answer to `shard` as soon as it is known.
+    /// Loads the client settings for `key` in the background and sends the result to `shard`.
     pub fn ask(&mut self, key: ClientKey, shard: mpsc::Sender<ToShard>) {
         let common = ClientKey {
             needs_tls: false,
@@ -62,7 +62,7 @@ async fn read(key: &ClientKey, source: &Credentials) -> Result<Arc<Access>, Stri
     }))
 }
 
-/// Whether the settings name a file or a token server.
+/// Whether the settings refer to a file or a token server, and so need refreshing.
 fn may_change(config: &HttpClientConfig) -> bool {
     let mut sources = match &config.auth {
         None => Vec::new(),

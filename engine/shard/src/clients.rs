@@ -1,8 +1,8 @@
 //! Caches the credentials and TLS settings that the control thread has read for a shard's jobs, and
 //! decides when to refresh them.
 //!
-//! A job that is scraped all the time asks once a second and never waits. One that is scraped
-//! seldom asks before each scrape, and costs nothing in between.
+//! A frequently scraped job refreshes once a second and never waits. A rarely scraped job refreshes
+//! before each scrape, and costs nothing in between.
 
 use crate::mailbox::{AccessAnswer, ClientKey};
 use ringscrape_fetch::Access;

@@ -1,4 +1,4 @@
-//! Takes a scrape that has begun, gets its credentials and addresses, and starts its fetch.
+//! Obtains the credentials and addresses for a running scrape, then starts its fetch.
 
 use crate::Fetcher;
 use crate::mailbox::{Addresses, FromShard, HostPort};

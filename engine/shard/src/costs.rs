@@ -1,4 +1,4 @@
-//! Takes the sample count of each scrape and reports the cost of each job and of the most expensive
+//! Tracks scrape cost in samples per second, and reports it for each job and for the most expensive
 //! targets.
 //!
 //! Costs are stored apart from the target table, so that a pass over all of them is fast.
@@ -12,7 +12,7 @@ const EXPENSIVE_MAX: usize = 2_000;
 /// A target is listed if it costs this many times the geometric mean.
 const EXPENSIVE_FACTOR: f32 = 2.0;
 
-/// What the targets of one shard cost.
+/// The scrape costs of one shard's targets.
 #[derive(Debug, Default)]
 pub(super) struct Costs {
     /// Indexed like the target table.

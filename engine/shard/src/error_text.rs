@@ -26,20 +26,21 @@ pub(super) fn fetch_error(error: &FetchError, stored: Option<&TargetUrl>) -> Str
         }
         FetchError::Tls(tls) | FetchError::ProxyTls(tls) => match *tls.0 {
             Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
-                "the certificate is for another name: set `server_name` in `tls_config`".to_owned()
+                "the certificate does not match the host name: set `server_name` in `tls_config`"
+                    .to_owned()
             }
             _ => error.to_string(),
         },
-        FetchError::ServerName(_) => "no certificate can have the host's name".to_owned(),
+        FetchError::ServerName(_) => "the host name is not a valid TLS server name".to_owned(),
         FetchError::Redirect(_) => "the server's redirect cannot be followed".to_owned(),
-        FetchError::ContentType { .. } => "the Content-Type is missing or none that is read, and \
-                                           there is no fallback_scrape_protocol"
+        FetchError::ContentType { .. } => "the Content-Type is missing or unsupported, and \
+                                           no fallback_scrape_protocol is set"
             .to_owned(),
         FetchError::Response { error, phase } if !error.is_early_close() => {
             format!("malformed HTTP response (while {phase})")
         }
         // The host name may come from a redirect.
-        FetchError::Resolve { .. } => "dial tcp: lookup of the host gave no address".to_owned(),
+        FetchError::Resolve { .. } => "dial tcp: the host lookup returned no address".to_owned(),
         FetchError::Network { .. }
         | FetchError::Connect { .. }
         | FetchError::Socket { .. }
@@ -75,20 +76,20 @@ fn without_address(error: &FetchError, url: &TargetUrl) -> String {
     }
 }
 
-/// The text of an error in a body.
+/// The text of an error in a response body; redacted if the configuration is a stored one.
 pub(super) fn scrape_error(error: &ScrapeError, is_stored: bool) -> String {
     if !is_stored {
         return error.to_string();
     }
     bounded(match error {
         ScrapeError::Parse { line, column, .. } => {
-            format!("line {line}, column {column}: the body does not follow its format")
+            format!("line {line}, column {column}: the response body is malformed")
         }
         ScrapeError::Protobuf { offset, .. } => {
-            format!("protobuf, from byte {offset} on: the body does not follow its format")
+            format!("protobuf, from byte {offset} on: the response body is malformed")
         }
-        ScrapeError::Histogram(_) => "a native histogram contradicts itself".to_owned(),
-        ScrapeError::Series(_) => "a series of the body has labels that are not valid".to_owned(),
+        ScrapeError::Histogram(_) => "a native histogram is inconsistent".to_owned(),
+        ScrapeError::Series(_) => "a series in the response has invalid labels".to_owned(),
         ScrapeError::LabelLimit(_) => "label_limit, label_name_length_limit or \
                                        label_value_length_limit exceeded"
             .to_owned(),

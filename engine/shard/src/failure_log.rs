@@ -1,6 +1,6 @@
-//! Takes failed scrapes and appends them to the `scrape_failure_log_file` of their job.
+//! Appends failed scrapes to the `scrape_failure_log_file` of their job.
 //!
-//! A shard never waits for the file: it hands lines to a thread, which starts with the first one.
+//! A shard never waits for the file: it hands lines to a thread, which is started on first use.
 //! Lines that do not fit in the queue, or cannot be written, are counted.
 
 use ringscrape_config::Config;
@@ -19,10 +19,10 @@ const QUEUE_LINES_MAX: usize = 4096;
 /// Longer error messages are truncated.
 const REASON_CHARS_MAX: usize = 2000;
 
-/// Creates the files that the jobs name. Blocks on the disk.
+/// Creates the `scrape_failure_log_file` of every job that has one. Blocks on the disk.
 ///
 /// # Errors
-/// One cannot be opened for writing.
+/// A file cannot be opened for writing.
 pub fn create_files(config: &Config) -> Result<(), String> {
     for job in &config.scrape_configs {
         if let Some(path) = &job.failure_log_file {

@@ -56,9 +56,9 @@ pub struct ShardFigures {
     pub body_bytes: u64,
     /// Connections opened.
     pub connections_opened: u64,
-    /// Scrapes that failed for `sample_limit`.
+    /// Scrapes that exceeded `sample_limit`.
     pub exceeded_sample_limit: u64,
-    /// Scrapes that failed for `body_size_limit`.
+    /// Scrapes that exceeded `body_size_limit`.
     pub exceeded_body_limit: u64,
     /// Samples whose series had already appeared in the same body.
     pub duplicates: u64,
@@ -80,11 +80,11 @@ pub struct ShardFigures {
     pub memory: BTreeMap<&'static str, u64>,
     /// Statistics of the write-ahead log.
     pub log: LogStats,
-    /// Gauge: how near each endpoint is to losing samples to a cap.
+    /// Gauge: how close each endpoint is to losing samples to the log's size or age limit.
     pub caps: Vec<CapUse>,
     /// Damaged ranges of the log that were skipped.
     pub damaged: u64,
-    /// Saves of cursors that failed.
+    /// Failed attempts to save the cursors.
     pub cursor_saves_failed: u64,
     /// Gauge: unreadable directories and files among the logs of an earlier shard count.
     pub former_unreadable: u64,
@@ -111,7 +111,7 @@ pub struct EndpointFigures {
     pub is_drained: bool,
     /// Number of the oldest segment that is not acknowledged.
     pub segment: u64,
-    /// What the targets that write to this endpoint produce.
+    /// The sample rate and newest scrape of the targets that write to this endpoint.
     pub inflow: Inflow,
     /// How fast the backlog shrinks, in samples per second.
     pub samples_fewer_per_s: f64,
@@ -127,10 +127,10 @@ pub struct EndpointFigures {
     pub refused: Vec<RefusedSeries>,
 }
 
-/// What a set of targets produces.
+/// The sample rate and newest scrape of a set of targets.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Inflow {
-    /// Samples per second, by each target's last scrape and its interval.
+    /// Samples per second, estimated from each target's last scrape and its interval.
     pub samples_per_s: f64,
     /// Timestamp of the newest scrape, milliseconds since the Unix epoch.
     pub newest_ms: i64,

@@ -1,5 +1,5 @@
-//! Holds the series that other nodes and previous runs hand to this shard, and queues those that it
-//! hands to other nodes.
+//! Holds the series that this shard inherits from other nodes and previous runs, and queues the
+//! series that it hands over to other nodes.
 
 use crate::mailbox::{FromShard, HANDOVERS_PER_MESSAGE_MAX, ShardIndex};
 use ringscrape_scrape::TargetState;

@@ -1,22 +1,22 @@
-//! Takes the actual time between two scrapes of a target and gives statistics by configured
-//! interval.
+//! Statistics of the actual time between two scrapes of a target, grouped by configured interval.
 
 use crate::latency::Latency;
 use std::collections::BTreeMap;
 
-/// Relabelling can give each target its own interval; those beyond this many are not measured.
+/// The most distinct intervals that are measured. Relabelling can give each target its own.
 const INTERVALS_MAX: usize = 32;
 
-/// Actual intervals, by the configured one in milliseconds.
+/// Actual intervals, keyed by the configured interval in milliseconds.
 #[derive(Debug, Clone, Default)]
 pub struct Intervals(pub BTreeMap<u64, ActualIntervals>);
 
 /// The actual intervals of all targets with one configured interval.
 #[derive(Debug, Clone, Default)]
 pub struct ActualIntervals {
-    /// Their sum, in microseconds.
+    /// The sum of the actual intervals, in microseconds.
     pub sum_us: u64,
-    /// By how much each was too long. Two digits of the interval itself would hide the jitter.
+    /// How far each interval exceeded the configured one. The histogram keeps two significant
+    /// digits, so recording the whole interval would hide the jitter.
     pub excess: Latency,
 }
 

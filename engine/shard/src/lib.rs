@@ -81,7 +81,8 @@ const TICK_MS: u64 = 4;
 const URGENT_MS: u64 = 3 * TICK_MS;
 /// How often the shard checks whether the log's recovery has finished.
 const RECOVERY_POLL_MS: u64 = 10;
-/// Older series of previous runs need no staleness marker, because receivers have expired them.
+/// Series of previous runs that are older than this need no staleness marker, because receivers
+/// have expired them.
 const RESTORE_AGE_MS_MAX: i64 = 10 * 60_000;
 /// How long shutdown waits for last scrapes to be read. The reading thread logs an error if its
 /// result is dropped.
@@ -125,7 +126,7 @@ struct Shard {
     busy_ms: u64,
     stop_deadline_ms: Option<i64>,
     sweep_at_ms: u64,
-    /// Freed since memory was last given back to the system.
+    /// Bytes freed since memory was last returned to the operating system.
     bytes_freed: usize,
     restored_until_ms: u64,
     /// When the next iteration should begin, on the monotonic clock.
@@ -135,7 +136,7 @@ struct Shard {
 }
 
 impl Shard {
-    /// Opens the shard's log and gets ready to take messages.
+    /// Opens the shard's log and prepares to receive messages.
     fn open(
         options: ShardOptions,
         messages: mpsc::Receiver<ToShard>,
@@ -333,7 +334,9 @@ fn sockets(io: Io) -> Result<Sockets, String> {
         match Uring::new() {
             Ok(driver) => return Ok(Sockets::Uring(Box::new(driver))),
             // Before Linux 6.1, io_uring works for files but lacks features that sockets need.
-            Err(error) => info!(%error, "scrapes go by epoll: io_uring lacks something for them"),
+            Err(error) => {
+                info!(%error, "io_uring lacks the socket features that scrapes need; using epoll");
+            }
         }
     }
     let epoll = Epoll::new();

@@ -1,5 +1,5 @@
-//! Takes removals, ends of assignments and pauses, and moves targets to their next [`Lifecycle`]
-//! state. This is where a target leaves for another node.
+//! Moves targets between [`Lifecycle`] states when they are removed, their assignment ends or
+//! scraping pauses. Handovers to other nodes start here.
 
 use crate::Fetcher;
 use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal};
@@ -157,8 +157,8 @@ impl Scrapes {
         }
     }
 
-    /// Takes the last scrapes that other nodes made of targets that move here. They tell the first
-    /// scrape on this node which series have vanished.
+    /// Accepts the previous owners' last scrapes of targets that move to this node. The first
+    /// scrape here uses them to detect vanished series.
     pub(super) fn receive_handovers(&mut self, scrapes: Vec<Arc<Scrape>>) {
         for scrape in scrapes {
             let key = scrape.target.key;

@@ -24,10 +24,10 @@ use tokio::sync::{mpsc, oneshot};
 /// Addresses of one host, in the resolver's order; not empty.
 pub type Addresses = Arc<[SocketAddr]>;
 
-/// Messages that fit into one mailbox.
+/// The capacity of a mailbox, in messages.
 pub const MAILBOX_MESSAGES_MAX: usize = 256;
 
-/// Targets in one message, so that a large change is spread over ticks.
+/// The most targets in one message, so that a large change is spread over several ticks.
 pub const TARGETS_PER_MESSAGE_MAX: usize = 500;
 
 /// The most targets in one `FromShard::HandOver`, and in one iteration of the shard's loop.
@@ -36,7 +36,7 @@ pub const HANDOVERS_PER_MESSAGE_MAX: usize = 64;
 /// Number of a shard, from 0.
 pub type ShardIndex = usize;
 
-/// What the control loop tells a shard.
+/// A message from the control loop to a shard.
 #[derive(Debug)]
 pub enum ToShard {
     /// Scrape these targets in the slots that this node owns. An assignment with a known key
@@ -76,7 +76,8 @@ pub enum ToShard {
     },
     /// Asks where the log ends.
     LogEnd(oneshot::Sender<Position>),
-    /// Asks which endpoints have unsent records before each position. There is one list per shard.
+    /// Asks, for each given log position, which endpoints have unsent records before it. The
+    /// positions come in one list per shard.
     Lacking(Arc<[Vec<Position>]>, oneshot::Sender<Vec<Vec<String>>>),
     /// Pause: start no scrape until `Resume`.
     Pause,
@@ -88,7 +89,7 @@ pub enum ToShard {
     Resolved(HostPort, Result<Addresses, String>),
     /// Answer to `FromShard::Access`.
     Access(AccessAnswer),
-    /// Asks for the figures of `/metrics`.
+    /// Asks for the shard's counters and gauges, for `/metrics`.
     Figures(oneshot::Sender<ShardFigures>),
     /// Asks for the state of all targets.
     Statuses(oneshot::Sender<Vec<TargetStatus>>),
@@ -100,9 +101,10 @@ pub enum ToShard {
     Costs(Arc<[u64]>, oneshot::Sender<CostReport>),
     /// Asks how many targets with an ending assignment are still being scraped or handed over.
     Remaining(oneshot::Sender<usize>),
-    /// Finish: flush until the deadline (milliseconds since the Unix epoch), then end.
+    /// Shut down: send pending samples until the deadline (milliseconds since the Unix epoch), then
+    /// exit.
     Stop {
-        /// When to give up sending; what is left stays in the log.
+        /// When to give up sending. Unsent samples stay in the log.
         deadline_ms: i64,
     },
 }
@@ -120,7 +122,7 @@ pub struct CostReport {
     pub expensive: Vec<(Arc<Target>, f32)>,
 }
 
-/// What a job's targets cost together.
+/// The total cost of a job's targets.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct JobCost {
     /// The job's id.
@@ -151,7 +153,7 @@ pub struct EndpointChannel {
     pub answers: mpsc::UnboundedReceiver<post::PosterReply>,
 }
 
-/// A target and where its samples go.
+/// A target assigned to a shard, with the endpoints that receive its samples.
 #[derive(Debug, Clone)]
 pub struct Assignment {
     /// The target to scrape.
@@ -178,18 +180,18 @@ pub struct ForcedError {
 pub struct Removal {
     /// The target's key.
     pub key: u64,
-    /// What becomes of its series.
+    /// Whether the target's series become stale or are continued elsewhere.
     pub series: Ending,
 }
 
-/// What a shard tells the control loop.
+/// A message from a shard to the control loop.
 #[derive(Debug)]
 pub enum FromShard {
     /// The shard has started.
     Ready,
-    /// A host name is to be resolved; the answer is `ToShard::Resolved`.
+    /// Asks the control loop to resolve a host name; the answer is `ToShard::Resolved`.
     Resolve(HostPort),
-    /// A job's credentials are to be read; the answer is `ToShard::Access`.
+    /// Asks the control loop to load a job's credentials; the answer is `ToShard::Access`.
     Access(ClientKey),
     /// The series of targets that move to another node, without values. Holds at most
     /// `HANDOVERS_PER_MESSAGE_MAX` targets.
@@ -212,35 +214,36 @@ pub enum FromShard {
     /// The shard stalled for longer than `standstill_ms`, so other nodes may have taken its
     /// targets. It starts no scrape until `ToShard::Resume`.
     Stalled,
-    /// The shard has ended; `Err` says why if it was not asked to.
+    /// The shard has exited. `Err` holds the reason for an unrequested exit.
     Stopped(Result<(), String>),
 }
 
-/// The HTTP client of one or more jobs.
+/// Identifies an HTTP client, which jobs with equal settings share.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClientKey {
     /// The client's settings.
     pub config: Arc<HttpClientConfig>,
     /// The networks that token requests may reach. `None` allows all.
     pub networks: Option<Arc<Networks>>,
-    /// Whether certificates are to be loaded.
+    /// Whether certificates must be loaded.
     pub needs_tls: bool,
 }
 
-/// What the control thread has read for a client.
+/// The credentials, TLS settings and proxies that the control thread has loaded for a client.
 #[derive(Debug)]
 pub struct AccessAnswer {
     /// The client that was asked for.
     pub key: ClientKey,
-    /// What to scrape with, or why scrapes fail.
+    /// The loaded settings, or the error with which scrapes fail.
     pub access: Result<Arc<Access>, String>,
     /// Whether the answer can never change, so that it needs no refresh.
     pub is_final: bool,
-    /// Only held by the shard, so that tokens and TLS settings live as long as their targets.
+    /// The shard only keeps this alive, so that cached tokens and TLS settings last as long as
+    /// their targets.
     pub source: Arc<Credentials>,
 }
 
-/// A host name, and the port that the addresses are to have.
+/// A host name to resolve, and the port for the resulting addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort {
     /// The name to resolve.

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Growth of the heap that is worth a trim: so many pages, and one part in so many.
+/// A trim is worthwhile once the heap has grown by `GROWTH_PAGES_MIN` pages and by 1/`GROWTH_SHARE`
+/// of its size.
 const GROWTH_PAGES_MIN: u64 = 256;
 const GROWTH_SHARE: u64 = 16;
 /// The process's anonymous pages after the last trim.
@@ -19,7 +20,7 @@ const TRIM_THRESHOLD_BYTES: i32 = 1 << 20;
 /// Makes glibc return large allocations when they are freed. Call it before starting threads.
 pub fn give_large_back() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: it takes numbers only.
+    // SAFETY: `mallopt` takes only integers.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
         libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES);
@@ -29,7 +30,7 @@ pub fn give_large_back() {
 /// Returns the free memory of all threads to the system. This can take milliseconds.
 pub fn trim() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: it takes a number and no memory of ours; glibc locks what it works on.
+    // SAFETY: `malloc_trim` takes only an integer, and glibc locks the arenas that it trims.
     unsafe {
         libc::malloc_trim(0);
     }
@@ -53,8 +54,8 @@ pub fn heap_bytes() -> Option<usize> {
     None
 }
 
-/// Whether resident memory has grown much since the last trim. Short-lived buffers wander through
-/// the holes of the heap and make them resident again, although nothing large was freed.
+/// Whether resident memory has grown significantly since the last trim. Short-lived buffers land in
+/// free gaps of the heap and make those pages resident again, even if nothing large was freed.
 pub(crate) fn has_grown() -> bool {
     let before = TRIMMED_PAGES.load(Relaxed);
     let bound = before + GROWTH_PAGES_MIN.max(before / GROWTH_SHARE);

@@ -1,4 +1,4 @@
-//! Takes the control loop's messages from a shard's mailbox and applies or answers each.
+//! Handles the messages that the control loop sends to a shard.
 
 use crate::mailbox::{EndpointLink, ToShard};
 use crate::{Shard, clock};

@@ -5,7 +5,7 @@ use crate::mailbox::{Addresses, FromShard, HostPort, ShardIndex};
 use std::collections::{HashMap, VecDeque};
 use tokio::sync::mpsc;
 
-/// Older addresses are refreshed in the background.
+/// Cached addresses older than this are refreshed in the background.
 const ADDRESS_AGE_MS_MAX: u64 = 30_000;
 /// How long addresses stay in use while refreshing fails.
 const ADDRESS_KEPT_MS_MAX: u64 = 5 * 60_000;

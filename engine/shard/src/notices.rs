@@ -1,4 +1,4 @@
-//! Takes the notices of all shards' queues and logs one line for each cause.
+//! Logs the remote write notices of all shards, rate-limited by endpoint and cause.
 
 use crate::clock;
 use ringscrape_config::Endpoint;
@@ -7,31 +7,33 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tracing::{info, warn};
 
-/// How long a cause that persists is not logged again.
+/// The interval at which a persistent cause is logged again.
 const REPEAT_MS: u64 = 10 * 60_000;
-/// How long after a recovery the next outage is not logged: a receiver may fail now and then.
+/// A new outage within this time after a recovery is not logged, so that a flapping receiver does
+/// not flood the log.
 const FLAPPING_MS: u64 = 60_000;
 const OUTAGE: &str = "outage";
 
-/// Shared by the shards, since each meets the same receiver. Locked only when there is a notice.
+/// Shared by all shards, because they send to the same receivers. Locked only when there is a
+/// notice.
 static LOGGED: Mutex<Logged> = Mutex::new(Logged(BTreeMap::new()));
 
-/// What was logged, by endpoint identity.
+/// The rate-limiting state, keyed by endpoint identity.
 struct Logged(BTreeMap<String, LoggedOfEndpoint>);
 
 #[derive(Default)]
 struct LoggedOfEndpoint {
-    /// By cause, on the monotonic clock.
+    /// For each cause, the monotonic time before which it is not logged again.
     quiet_until_ms: BTreeMap<&'static str, u64>,
-    /// An outage was logged and its end was not.
+    /// An outage has been logged, but no recovery yet.
     is_down: bool,
 }
 
 impl Logged {
-    /// Whether `notice` deserves a line; if so, it is recorded as logged.
+    /// Whether `notice` should be logged. If so, records it as logged.
     fn admit(&mut self, identity: &str, notice: &Notice, now_ms: u64) -> bool {
         if !self.0.contains_key(identity) {
-            // Endpoints of stored configurations come and go.
+            // Drop stale entries, because endpoints of stored configurations come and go.
             let is_recent = |until_ms: &u64| now_ms < until_ms + REPEAT_MS;
             self.0
                 .retain(|_, logged| logged.quiet_until_ms.values().any(is_recent));
@@ -60,7 +62,7 @@ impl Logged {
     }
 }
 
-/// Logs a queue's notice, unless its cause was logged lately.
+/// Logs a queue's notice, unless its cause was logged recently.
 pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
     if !logged.admit(&endpoint.identity, notice, clock::monotonic_ms()) {
@@ -76,24 +78,24 @@ pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
             url,
             code,
             reason,
-            "the receiver refuses our requests: check the URL, credentials and tenant of this \
-             remote_write; sending is tried again every 30 s and nothing is lost meanwhile"
+            "the receiver rejects our requests: check the URL, credentials and tenant of this \
+             remote_write; retrying every 30 s, and no samples are lost meanwhile"
         ),
         Notice::Retrying { answer } => warn!(
             endpoint = name,
             url,
             answer,
-            "the receiver takes no requests now; they are repeated, and what is logged meanwhile \
-             waits on disk"
+            "the receiver takes no requests at the moment; retrying, and buffering new samples on \
+             disk"
         ),
-        Notice::Recovered => info!(endpoint = name, url, "the receiver takes requests again"),
+        Notice::Recovered => info!(endpoint = name, url, "the receiver has recovered"),
         Notice::FellBack { answer } => warn!(
             endpoint = name,
             url,
             answer,
-            "the receiver does not take remote write 2.0: the same samples, and all further ones, \
-             are sent as 1.0 until a restart or new settings; set its protobuf_message to \
-             prometheus.WriteRequest, or see that it takes 2.0"
+            "the receiver does not take remote write 2.0; using 1.0 for these and later samples \
+             until a restart or a change of settings; set protobuf_message to \
+             prometheus.WriteRequest, or enable 2.0 on the receiver"
         ),
         Notice::NotWritten {
             samples,
@@ -105,7 +107,7 @@ pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
             samples,
             of,
             answer,
-            "the receiver says that it has not written all samples of a request"
+            "the receiver reports that it wrote only some of a request's samples"
         ),
         Notice::Dropped {
             cause,
@@ -119,7 +121,7 @@ pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
             samples,
             series,
             answer,
-            "samples were given up"
+            "dropped samples that cannot be delivered"
         ),
     }
 }

@@ -1,5 +1,5 @@
-//! Takes the logs written with an earlier shard count, has them sent before this run's log, and
-//! deletes them.
+//! Manages the logs written with an earlier shard count: they are sent before this run's log, then
+//! deleted.
 //!
 //! When the shard count changes, targets move between shards, and their old samples must arrive
 //! before their new ones. Each old directory is sent by one shard. An endpoint gets no live samples
@@ -57,9 +57,9 @@ pub(super) enum Stage {
 /// The retention limits that apply to old logs.
 #[derive(Debug, Clone, Copy)]
 struct Caps {
-    /// All logs of the process together, in bytes; 0 = no bound.
+    /// The size limit for all logs of the process together, in bytes; 0 = no limit.
     bytes_max: u64,
-    /// Age of samples in milliseconds; 0 = no bound.
+    /// The age limit for samples, in milliseconds; 0 = no limit.
     age_ms_max: u64,
 }
 
@@ -87,7 +87,8 @@ pub(super) struct OldShardLogs {
     /// The number of jobs running on the blocking thread.
     working: u32,
     maintain_at_ms: u64,
-    /// The skipped directories that an endpoint has read after all.
+    /// The (directory, endpoint) pairs for which a skipped directory became readable and was sent
+    /// late.
     read_late: BTreeSet<(usize, String)>,
 }
 
@@ -139,12 +140,12 @@ impl OldShardLogs {
         }
     }
 
-    /// Directories of this shard that are not sent yet.
+    /// The number of this shard's old directories that are not fully sent.
     pub(super) fn dirs_left(&self) -> u64 {
         self.dirs.iter().filter(|dir| !dir.is_done).count() as u64
     }
 
-    /// Directories, and files in them, that cannot be read.
+    /// The number of unreadable old directories and files.
     pub(super) fn unreadable(&self) -> u64 {
         let of_dir = |dir: &Dir| dir.unreadable + u64::from(dir.failing_since_ms.is_some());
         self.dirs.iter().map(of_dir).sum()
@@ -330,7 +331,7 @@ impl OldShardLogs {
         let dir = &mut self.dirs[index];
         match (maintained.error.take(), &maintained.log) {
             (Some(error), Some(_)) => {
-                warn!(%error, "cannot see to the log of a former number of shards; trying again");
+                warn!(%error, "cannot clean up the log of a previous shard count; retrying");
                 dir.retry_at_ms = now_ms + RETRY_MS;
             }
             (Some(error), None) => dir.failed(&error, now_ms),
@@ -342,12 +343,12 @@ impl OldShardLogs {
         }
         if maintained.is_done {
             let as_far = match maintained.log.as_ref().is_some_and(Backlog::lacks_segments) {
-                true => " as far as it can be read",
+                true => ", except for its unreadable segments",
                 false => "",
             };
             info!(
                 dir = %dir.path.display(),
-                "a log of a former number of shards is sent{as_far}"
+                "finished sending a log of a previous shard count{as_far}"
             );
         }
         dir.is_done = maintained.is_done;
@@ -364,7 +365,7 @@ impl OldShardLogs {
             if let Some(log) = dir.log.take()
                 && let Some(error) = maintenance::maintain(log, clock::now_ms(), None, None).error
             {
-                warn!(%error, "cannot save how far the log of a former number of shards is sent");
+                warn!(%error, "cannot save the cursors of the log of a previous shard count");
             }
         }
     }
@@ -427,9 +428,10 @@ pub(super) fn maintain(
     }
 }
 
-/// Configures the endpoints in `log` and returns its marks for each of them.
+/// Configures the endpoints' cursors in `log`. Returns each endpoint's previous identities and the
+/// end of its backfill.
 fn configure(log: &mut Backlog, endpoints: &[Identities]) -> HashMap<String, Marks> {
-    // Before the endpoints are known nothing may be deleted.
+    // Until the endpoints are known, nothing may be deleted.
     if !endpoints.is_empty() {
         let begin = log.begin();
         for endpoint in endpoints {

@@ -19,7 +19,7 @@ pub struct ShardOptions {
     pub core: Option<usize>,
     /// Logs of earlier shard counts, oldest first.
     pub former: Arc<[OldShardLog]>,
-    /// The storage folder.
+    /// The storage directory.
     pub storage_path: PathBuf,
     /// When the log is synced.
     pub sync: SyncPolicy,
@@ -27,7 +27,7 @@ pub struct ShardOptions {
     pub retention_bytes_max: u64,
     /// Cap on the age of unsent samples; 0 = none.
     pub retention_age_ms_max: u64,
-    /// Connections kept open at most.
+    /// The most connections that are kept open.
     pub connections_max: usize,
     /// If the loop runs this much later than planned, the shard pauses scraping until
     /// `ToShard::Resume`. 0 turns the check off.

@@ -1,4 +1,4 @@
-//! Takes the state of a shard's parts and gives the shard's counters and gauges.
+//! Collects a shard's counters and gauges from its components.
 
 use crate::figures::{Inflow, ShardFigures};
 use crate::{Shard, clock};

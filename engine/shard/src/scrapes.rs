@@ -22,7 +22,7 @@ use std::rc::Rc;
 use tokio::sync::mpsc;
 use tracing::error;
 
-/// The least time between two errors about a clock that was set back.
+/// The minimum interval between two error logs about a clock that was set back.
 const CLOCK_QUIET_NS: u64 = 60_000_000_000;
 /// All state that a scrape uses, except the fetcher, which calls back into it.
 pub(super) struct Scrapes {
@@ -127,14 +127,14 @@ impl Scrapes {
             self.clock_quiet_until_ns = self.now.monotonic_ns + CLOCK_QUIET_NS;
             error!(
                 ahead_s = ahead_ms / 1_000,
-                "the system clock was set back: no target is scraped twice for one time, so \
-                 scraping goes on when the clock has caught up; restart to scrape at once"
+                "the system clock was set back: scraping pauses until it catches up, so that no \
+                 timestamp is scraped twice; restart to resume scraping immediately"
             );
         }
         self.set_timer(index, next.at_ms);
     }
 
-    /// Sets the target's timer to a time of the wall clock.
+    /// Sets the target's timer to the wall-clock time `at_ms`.
     pub(super) fn set_timer(&mut self, index: usize, at_ms: i64) {
         // The wheel uses the monotonic clock, so that a wall clock step cannot stop it. Converting
         // in nanoseconds and rounding up gives all targets of one grid point the same wake-up, and

@@ -1,5 +1,5 @@
-//! Feeds one endpoint's queue from the old logs and then the live log, and passes its requests and
-//! responses on.
+//! Feeds one endpoint's queue from the old logs and then the live log, and exchanges its requests
+//! and responses with the network thread.
 
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
 use crate::mailbox::EndpointChannel;
@@ -87,7 +87,8 @@ impl Sender {
         progress::left(log.segments().iter(), low_water).and(old_logs.left(endpoint))
     }
 
-    /// Tells the reader which records belong to this endpoint. Each old log has its own marks.
+    /// Tells the reader which records belong to this endpoint. Each old log stores its own previous
+    /// identities and backfill end.
     pub(super) fn set_wanted(&mut self, old_logs: &OldShardLogs) {
         let mut identities = self.former.clone();
         let mut until = self.backfill_until;
@@ -227,8 +228,8 @@ impl Sender {
             old_logs.set_aside(dir, segment);
             error!(
                 endpoint = self.endpoint.identity, %error,
-                "cannot read a part of the log of a former number of shards: it is passed over \
-                 and counted, and its file goes to the quarantine folder"
+                "cannot read part of the log of a previous shard count: skipping it, counting it \
+                 as damaged and moving its file to the quarantine directory"
             );
         }
     }

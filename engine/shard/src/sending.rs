@@ -1,5 +1,5 @@
-//! Drives the queues of all endpoints: turns the shard's log into requests, and responses into
-//! cursors.
+//! Drives the queues of all endpoints: builds requests from the shard's log, and advances the
+//! cursors as responses arrive.
 
 use super::notices::report;
 use super::old_logs::{Identities, OldShardLogs, Stage};
@@ -140,7 +140,7 @@ impl Sending {
                     if let Some(form) = link.form {
                         queue.know_form(form);
                     }
-                    // While the queue still stands at its cursor in the live log.
+                    // Apply the holds now, while the queue is still at its cursor in the live log.
                     for (handover, (targets, from)) in &self.held_back {
                         queue.hold(*handover, targets, *from);
                     }
@@ -167,14 +167,14 @@ impl Sending {
             } else {
                 warn!(
                     endpoint = identity.as_str(),
-                    "the endpoint left the configuration before it had everything: what it lacks \
-                     is kept on disk for 24 h, should it come back"
+                    "the endpoint was removed from the configuration with samples still unsent; \
+                     they are kept on disk for 24 h in case it is added again"
                 );
             }
         }
     }
 
-    /// This shard's share of each endpoint's caps.
+    /// This shard's share of each endpoint's size and age limits.
     fn endpoint_caps(&self) -> Vec<EndpointCap> {
         let caps = self.queues.iter().map(|sender| {
             let queue = &sender.endpoint.queue;
@@ -191,7 +191,7 @@ impl Sending {
             .collect()
     }
 
-    /// Tells the queues which samples their caps have deleted.
+    /// Tells the queues about samples that were deleted by their size or age limits.
     fn take_losses(&mut self, log: &mut ShardLog) {
         for loss in log.take_losses() {
             let cause = match loss.cap {
@@ -247,7 +247,7 @@ impl Sending {
                 log.count_damage(std::slice::from_ref(&damage));
                 warn!(
                     dir = %dir.display(), segment = damage.segment, from = damage.from,
-                    to = damage.to, kind = ?damage.kind, "passed over a damaged place of the log"
+                    to = damage.to, kind = ?damage.kind, "skipped a damaged part of the log"
                 );
             }
             let error = sender.reader.take_error();
@@ -385,14 +385,14 @@ impl Sending {
         any
     }
 
-    /// Frees what the queues have derived from blocks that are gone.
+    /// Frees the queues' cached data for blocks that no longer exist.
     pub(crate) fn sweep(&mut self) {
         for sender in &mut self.queues {
             sender.queue.sweep_derived();
         }
     }
 
-    /// Bytes of memory of what the queues have derived from blocks and targets.
+    /// The memory, in bytes, of the data that the queues cache for blocks and targets.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.queues
             .iter()
@@ -443,7 +443,7 @@ fn rename_cursors(
         info!(
             endpoint = identity,
             before = &**found,
-            "the endpoint has another name: it goes on where it stood"
+            "the endpoint was renamed; resuming from its previous position in the log"
         );
         Some(found.clone())
     };

@@ -14,7 +14,7 @@ pub struct TargetStatus {
     pub last_error: String,
     /// Start of the last scrape, milliseconds since the Unix epoch.
     pub last_scrape_ms: Option<i64>,
-    /// Its duration in seconds.
+    /// Duration of the last scrape in seconds.
     pub last_duration_s: f64,
 }
 

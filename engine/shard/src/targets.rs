@@ -1,4 +1,4 @@
-//! Takes assignments and keeps the table of a shard's targets, with the lifecycle of each.
+//! The table of a shard's targets: applies assignments and tracks each target's lifecycle.
 
 use super::clients::{Client, Clients};
 use super::costs::Costs;
@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Removing fewer targets than this does not free enough memory to shrink the table.
+/// The table is shrunk only after more than this many removals; fewer would free too little memory.
 const SHRUNK_MIN: usize = 100;
 
 /// One target of the shard.
@@ -27,7 +27,7 @@ pub(super) struct TargetEntry {
     state: Option<Box<TargetState>>,
     pub(super) slots: Slots,
     pub(super) progress: SlotProgress,
-    /// The first slot time that is scraped here.
+    /// The time from which this shard owns the target's slots.
     pub(super) from_ms: i64,
     pub(super) lifecycle: Lifecycle,
     /// The last sign of life of a crashed previous owner. Cleared at the first scrape.
@@ -48,11 +48,11 @@ pub(super) struct TargetEntry {
     pub(super) last_duration_s: f64,
     /// Start of the last scrape on the monotonic clock; 0 before the first.
     pub(super) last_start_us: u64,
-    /// Series of the last scrape, the automatic ones included.
+    /// The number of series in the last scrape, including the automatic ones.
     pub(super) series: u32,
 }
 
-/// Where a target is in its life on this shard.
+/// A target's lifecycle state on this shard.
 ///
 /// ```text
 ///            last slot over, target moves          `until_ms` passes
@@ -109,9 +109,9 @@ impl Lifecycle {
     }
 }
 
-/// Where to connect to.
+/// The host that a scrape connects to.
 pub(super) enum Host {
-    /// The target's URL has an address.
+    /// The target's URL contains an IP address.
     Address(Addresses),
     /// The URL has a host name, which must be resolved.
     Name(HostPort),
@@ -119,9 +119,9 @@ pub(super) enum Host {
 
 /// A scrape that has started and is not yet logged.
 pub(super) struct RunningScrape {
-    /// Timestamp of its samples.
+    /// The timestamp of the scrape's samples.
     pub(super) timestamp_ms: i64,
-    /// When it was started, on the monotonic clock.
+    /// When the scrape started, on the monotonic clock.
     pub(super) started_us: u64,
     /// Reads the body. Set when the response head arrives.
     pub(super) reader: Option<ringscrape_scrape::BodyReader>,
@@ -137,7 +137,7 @@ impl TargetEntry {
         })
     }
 
-    /// `None` for a removed target.
+    /// The target's status for the API, or `None` if it has been removed.
     fn status(&self) -> Option<TargetStatus> {
         (!self.lifecycle.is_removed()).then(|| TargetStatus {
             target: self.target.clone(),
@@ -198,7 +198,8 @@ impl Targets {
         if let Lifecycle::Ending { replacement, .. } = &mut self.slab[index].lifecycle
             && let Some(due) = replacement.take_if(|next| next.slots.from_ms <= now_ms)
         {
-            // It is overdue, because the previous assignment's last scrape is still running.
+            // The pending replacement is overdue, because the previous assignment's last scrape is
+            // still running.
             let from_ms = due.slots.from_ms;
             self.replace(index, *due, from_ms);
         }
@@ -208,7 +209,7 @@ impl Targets {
                 *replacement = Some(Box::new(assignment));
                 return (index, false);
             }
-            // No slot is left whose end would apply a replacement, so apply it now.
+            // A replacement is applied after the last slot, which is already over, so apply it now.
             Lifecycle::Leaving { until_ms, .. } if *until_ms == from_ms => {
                 self.replace(index, assignment, from_ms)
             }
@@ -305,7 +306,8 @@ impl Targets {
         shrunk
     }
 
-    /// Leaves out targets of stored configurations: the API quotes nothing of their responses.
+    /// The metric metadata of all targets, except those of stored configurations, whose responses
+    /// the API never quotes.
     pub(super) fn metadata(&self) -> Vec<TargetMetadata> {
         let shown = self.slab.iter().filter_map(|(_, entry)| {
             let target = entry.status()?.target;
@@ -321,7 +323,7 @@ impl Targets {
         slots.filter_map(TargetEntry::status).collect()
     }
 
-    /// State of the targets with these keys, for the API; those not known are left out.
+    /// State of the targets with these keys, for the API. Unknown keys are ignored.
     pub(super) fn statuses_of(&self, keys: &[u64]) -> Vec<TargetStatus> {
         let slots = keys.iter().filter_map(|key| self.find(*key));
         slots
@@ -390,7 +392,7 @@ impl Targets {
 }
 
 impl Host {
-    /// An address needs no look-up.
+    /// Parses `host` as an IP address, which needs no lookup, or else keeps it as a name.
     pub(super) fn new(host: &str, port: u16) -> Host {
         match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(ip) => Host::Address([SocketAddr::new(ip, port)].into()),

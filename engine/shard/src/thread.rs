@@ -52,13 +52,13 @@ impl ShardThread {
         self.thread.io()
     }
 
-    /// Waits for the thread's end.
+    /// Waits for the thread to exit.
     pub fn join(self) {
         self.thread.join();
     }
 }
 
-/// Reports the shard's end, also when the executor dies before it has run anything.
+/// Reports the shard's exit, even if the executor dies before it has run anything.
 struct ExitReporter {
     shard: ShardIndex,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
@@ -80,7 +80,7 @@ impl ExitReporter {
 impl Drop for ExitReporter {
     fn drop(&mut self) {
         if !self.reported {
-            let reason = "its executor did not start; --io=epoll does without io_uring";
+            let reason = "its executor did not start; try --io=epoll to run without io_uring";
             self.report(Err(reason.to_owned()));
         }
     }
@@ -91,6 +91,6 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     format!(
         "BUG: {}",
-        text.unwrap_or_else(|| "panic without a text".to_owned())
+        text.unwrap_or_else(|| "panic without a message".to_owned())
     )
 }

@@ -17,7 +17,7 @@ const COALESCE_MS: u64 = 50;
 const SLEEP_MS_MAX: u64 = 1_000;
 
 impl Shard {
-    /// Sleeps until the next thing is due, a message or an answer comes, or the next tick.
+    /// Sleeps until the next deadline or tick, or until a message or an awaited response arrives.
     pub(super) async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
         let write_at = self.driver.poll(Instant::now());
         if self.driver.is_busy() || self.restoring.get() || self.old_logs.borrow().is_working() {
@@ -61,7 +61,7 @@ impl Shard {
     pub(super) fn sleep(&mut self, time: Duration) -> Result<(), String> {
         self.fetcher
             .wait(Some(time), false)
-            .map_err(|error| format!("cannot wait: {error}"))
+            .map_err(|error| format!("waiting for events failed: {error}"))
     }
 
     /// Whether a message or an awaited response is ready. If not, its arrival ends the next sleep.

@@ -1,12 +1,13 @@
-//! Takes the labels of a block and gives them compressed by snappy or zstd, and the reverse.
+//! Compresses and decompresses the labels of a block with snappy or zstd.
 
 use super::plain::{BlockEntry, BlockLabels, Hole};
 
-/// Smaller labels are compressed with snappy, which has no tables to build for each block (bytes).
+/// Blocks with fewer label bytes than this use snappy, which needs no per-block tables.
 const ZSTD_BYTES_MIN: usize = 64 << 10;
 
-/// The label bytes, followed by pairs of 32-bit numbers: for each series its length and its number
-/// of holes, then for each of these holes its offset in the series and its label.
+/// A block's labels in compressed form. The uncompressed data is the label bytes, followed by pairs
+/// of 32-bit numbers: for each series (length, hole count), then for each of its holes (offset in
+/// the series, target label index).
 #[derive(Debug)]
 pub(super) struct Compressed {
     pub(super) bytes: Box<[u8]>,

@@ -1,6 +1,6 @@
-//! Takes the labels of a block's series and gives them back, compressed in between on request.
+//! Stores the labels of a block's series, and compresses them on request.
 //!
-//! Labels are most of the memory of a series that no other target has.
+//! Labels take most of the memory of a series that is unique to one target.
 
 mod compressed;
 mod plain;
@@ -14,12 +14,12 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-/// Smaller labels are not worth a general compressor (bytes).
+/// Blocks with fewer label bytes than this are not worth a general-purpose compressor.
 const COMPRESS_BYTES_MIN: usize = 2 << 10;
-/// Labels that are decompressed more often stay decompressed until the next `compress`. This bounds
-/// the work, in whatever order blocks are read.
+/// Labels that are decompressed more than this many times stay decompressed until the next
+/// `compress`. This bounds the work, in whatever order blocks are read.
 const DECOMPRESSIONS_MAX: u8 = 3;
-/// A thread keeps so many bytes of the labels that it has decompressed last.
+/// The size of each thread's cache of recently decompressed labels, in bytes.
 const RECENT_BYTES_MAX: usize = 512 << 10;
 
 thread_local! {
@@ -39,9 +39,9 @@ pub struct StoredLabels {
 /// What matters most when labels are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prefer {
-    /// They are read for each request, so they become a table if that saves a third.
+    /// The labels are read for every request, so store them as a table if that saves a third.
     Speed,
-    /// They are seldom read.
+    /// The labels are rarely read, so make them as small as possible.
     Size,
 }
 
@@ -123,13 +123,14 @@ impl StoredLabels {
         }
     }
 
-    /// The labels, decompressed if need be.
+    /// The labels, decompressed if necessary.
     pub fn get(&self) -> Arc<BlockLabels> {
         self.get_for(0)
     }
 
-    /// The labels, for a reader of so many series. One that reads all of them does not come back
-    /// soon, so they are not cached, and the next block reuses memory that is in the CPU's cache.
+    /// Returns the labels for a caller that will read `series` of the series. A caller that reads
+    /// them all will not return soon, so the result is then not cached, and the next block can
+    /// reuse memory that is still in the CPU cache.
     pub fn get_for(&self, series: u32) -> Arc<BlockLabels> {
         let mut plain = self.lock();
         let decompressions = match &*plain {
@@ -193,7 +194,7 @@ impl StoredLabels {
         self.compressed.get().is_some()
     }
 
-    /// Bytes on the heap that the labels take now.
+    /// The labels' current heap usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let plain = match &*self.lock() {
             Plain::Kept(labels) => labels.memory_bytes(),
@@ -223,7 +224,7 @@ fn keep_recent(labels: Arc<BlockLabels>) {
 mod tests {
     use super::*;
 
-    /// Some of the series have no bytes, or no holes.
+    /// Test labels for `count` series, some of which have no bytes or no holes.
     fn labels(count: u32) -> BlockLabels {
         let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
         for n in 0..count {

@@ -1,11 +1,11 @@
-//! Holds the labels of a block's series uncompressed, and gives the bytes and holes of each.
+//! The uncompressed labels of a block's series, with access to each series' bytes and holes.
 
 /// The labels of a block's series, ready to be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockLabels {
     /// The constant label bytes of all entries, one entry after the other.
     pub bytes: Box<[u8]>,
-    /// One per series. `entries[i].bytes_end <= bytes.len()`, rising.
+    /// One entry per series. `bytes_end` is ascending and at most `bytes.len()`.
     pub entries: Box<[BlockEntry]>,
     /// The holes of all entries, one entry after the other, in label order.
     pub holes: Box<[Hole]>,

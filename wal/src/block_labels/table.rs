@@ -1,4 +1,4 @@
-//! Takes the labels of a block and gives a table with each distinct label once.
+//! Stores a block's labels as a table in which each distinct label appears once.
 //!
 //! Unlike compressed labels, a table is read in place, one series at a time.
 
@@ -6,12 +6,13 @@ use super::plain::{BlockEntry, BlockLabels, Hole};
 use ahash::AHashMap;
 use std::ops::Range;
 
-/// A reference with this bit stands for adjacent holes: their number is in the bits above
-/// `FIRST_BITS`, and the first one's target label below. Without it, it is the index of a label.
+/// A reference with this bit set stands for a run of adjacent holes: the low `FIRST_BITS` bits hold
+/// the first hole's target label index, and the bits above them the number of holes. Any other
+/// reference is the index of a label.
 const HOLES: u16 = 1 << 15;
 const FIRST_BITS: u32 = 9;
 const HOLES_MAX: usize = (HOLES >> FIRST_BITS) as usize - 1;
-/// Copying so many bytes and cutting off the excess is faster than a copy of variable length.
+/// Copying this fixed size and truncating the excess is faster than a variable-length copy.
 const COPY_BYTES: usize = 64;
 
 /// The series of a block as references to its distinct labels.
@@ -19,8 +20,8 @@ const COPY_BYTES: usize = 64;
 pub struct LabelTable {
     /// The distinct labels, one after the other.
     bytes: Box<[u8]>,
-    /// The bounds of each series in this array, the references of all series, and from
-    /// `label_bounds` on the bounds of each label in `bytes`. One array saves allocations.
+    /// Three arrays in one, to save allocations: each series' bounds within this array; the
+    /// references of all series; and, from index `label_bounds` on, each label's bounds in `bytes`.
     numbers: Box<[u16]>,
     label_bounds: u16,
     /// The lengths of `BlockLabels::bytes` and `holes`.
@@ -120,7 +121,7 @@ impl LabelTable {
         }
     }
 
-    /// The labels that the table was made of.
+    /// Rebuilds the plain labels from which the table was made.
     pub(super) fn expand(&self) -> BlockLabels {
         let mut bytes = Vec::with_capacity(self.plain_lens.0 as usize + COPY_BYTES);
         let mut holes = Vec::with_capacity(self.plain_lens.1 as usize);
@@ -164,7 +165,8 @@ fn label_len(bytes: &[u8]) -> usize {
     len.min(bytes.len())
 }
 
-/// Cuts a label before its last slash. Paths, images and container ids mostly differ after it.
+/// Splits a label before its last slash, because paths, images and container ids mostly differ only
+/// after it.
 fn split_path(label: &[u8]) -> impl Iterator<Item = &[u8]> {
     let slash = memchr::memrchr(b'/', label);
     let parts = <[_; 2]>::from(label.split_at(slash.unwrap_or(0)));
@@ -177,7 +179,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    /// Bytes, and the first label and the number of the holes after them.
+    /// Generates label bytes followed by a run of holes: (bytes, first target label, hole count).
     fn part() -> impl Strategy<Value = (Vec<u8>, u16, u16)> {
         let text = vec(prop_oneof![0..3_u8, Just(b'/'), any::<u8>()], 0..9);
         (text, 0..3_u16, prop_oneof![0..3_u16, 60..70_u16])

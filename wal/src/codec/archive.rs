@@ -1,11 +1,12 @@
 //! Defines the on-disk structs of frame payloads, which rkyv archives and validates.
 //!
-//! Names and order of fields are the format: a change here is a new version in FORMAT.md.
+//! The names and order of the fields define the format: any change needs a new version in
+//! FORMAT.md.
 
 use rkyv::rancor;
 use rkyv::{Archive, Serialize};
 
-/// Error of rkyv without text; the caller says where it happened.
+/// An rkyv error without a message; the caller adds the context.
 pub(crate) type Failure = rancor::Failure;
 
 #[derive(Archive, Serialize, Debug)]
@@ -57,11 +58,11 @@ pub(crate) struct RouteDisk {
 #[derive(Archive, Serialize, Debug, Default)]
 pub(crate) struct RecordDisk {
     pub(crate) timestamp_ms: i64,
-    /// Offsets of frames.
+    /// This and the next two fields are the offsets of the definitions' frames.
     pub(crate) target: u32,
     pub(crate) layout: u32,
     pub(crate) route: u32,
-    /// 0 if this record is a keyframe itself.
+    /// The offset of the keyframe's frame, or 0 if this record is itself a keyframe.
     pub(crate) keyframe: u32,
     pub(crate) values: u32,
     /// Sum of the stale runs' lengths.
@@ -110,7 +111,7 @@ pub(crate) struct IndexDisk {
     pub(crate) layouts: Vec<u32>,
     pub(crate) keyframes: Vec<u32>,
     pub(crate) routes: Vec<RouteIndexDisk>,
-    /// Target's frame, its last record's frame; sorted.
+    /// Sorted pairs of frame offsets: a target, and its last record.
     pub(crate) last_records: Vec<(u32, u32)>,
     pub(crate) timestamp_ms_min: i64,
     pub(crate) timestamp_ms_max: i64,
@@ -119,7 +120,7 @@ pub(crate) struct IndexDisk {
 #[derive(Archive, Serialize, Debug)]
 pub(crate) struct RouteIndexDisk {
     pub(crate) route: u32,
-    /// Offsets of its records, rising.
+    /// The offsets of the route's records, ascending.
     pub(crate) offsets: Vec<u32>,
     /// The sample count of each record.
     pub(crate) samples: Vec<u32>,

@@ -5,8 +5,8 @@
 
 use crate::error::DamageKind;
 
-/// The largest magnitude (exclusive) of values that are coded as differences: below it every
-/// integer is an `f64`.
+/// Only values below this magnitude are encoded as differences, because every integer below it is
+/// exactly representable as an `f64`.
 const INTEGER_LIMIT: i64 = 1 << 53;
 
 /// The columns of one record; reused from record to record.
@@ -29,7 +29,7 @@ pub(crate) trait ColumnSource {
 }
 
 impl Columns {
-    /// Codes `values` against `base` (zeros if `None`; same length otherwise).
+    /// Encodes `values` as differences from `base`, which has the same length. `None` means zeros.
     pub(crate) fn encode(&mut self, base: Option<&[f64]>, values: &[f64]) {
         self.codes.clear();
         self.diffs16.clear();
@@ -99,7 +99,7 @@ impl Columns {
 /// Reads `values.len()` values into `values`, which holds the base on entry.
 ///
 /// # Errors
-/// `Content`: columns that no writer produces. `values` is then of no use.
+/// `Content` if the columns are malformed. `values` is then unspecified.
 pub(crate) fn decode(
     codes: &[u8],
     columns: &impl ColumnSource,
@@ -168,7 +168,7 @@ fn exact_integer(value: f64) -> Option<i64> {
 /// The integer part of a value below 2^53 in magnitude. `as` would check the range a second time.
 #[inline]
 fn truncate(value: f64) -> Option<i64> {
-    // SAFETY: the comparison excludes NaN, the infinities and all that does not fit an `i64`.
+    // SAFETY: the comparison excludes NaN, the infinities and any value outside the `i64` range.
     (value.abs() < INTEGER_LIMIT as f64).then(|| unsafe { value.to_int_unchecked() })
 }
 

@@ -20,7 +20,7 @@ const ZSTD_BYTES_MIN: usize = 128;
 /// A zstd block of 128 KiB takes at least 4 bytes, so a higher claimed ratio means damage.
 const ZSTD_RATIO_MAX: u64 = 32 << 10;
 
-/// Archives and compresses; keeps its buffers.
+/// Serialises and compresses definitions, reusing its buffers.
 pub(crate) struct DefinitionEncoder {
     plain: Vec<u8>,
     packed: Vec<u8>,
@@ -38,7 +38,7 @@ impl DefinitionEncoder {
         Self {
             plain: Vec::new(),
             packed: Vec::new(),
-            // Without memory for a compressor, definitions are written as they are.
+            // If no compressor can be allocated, definitions are written uncompressed.
             zstd: zstd::bulk::Compressor::new(ZSTD_LEVEL).ok(),
         }
     }
@@ -81,10 +81,10 @@ impl DefinitionEncoder {
     }
 }
 
-/// The archive in a payload: in `bytes` itself, or decompressed into `scratch`.
+/// Returns a payload's uncompressed archive: `bytes` itself, or decompressed into `scratch`.
 ///
 /// # Errors
-/// `Content`: not what a writer produces.
+/// `Content` if the compressed data is malformed.
 pub(crate) fn plain_payload<'a>(
     flags: u8,
     bytes: &'a [u8],
@@ -152,7 +152,7 @@ pub(crate) fn read_route(bytes: &[u8]) -> Result<Route, DamageKind> {
     })
 }
 
-/// `block_at`: the frame of each run's block, in order.
+/// Serialises a layout. `block_at` holds the frame offset of each run's block, in order.
 pub(crate) fn archive_layout(layout: &Layout, block_at: &[u32], out: &mut Vec<u8>) -> bool {
     debug_assert_eq!(layout.runs.len(), block_at.len());
     let runs = layout.runs.iter().zip(block_at);
@@ -183,7 +183,7 @@ impl From<&super::archive::ArchivedRunDisk> for RunDisk {
     }
 }
 
-/// False if a series has more than 65,535 holes.
+/// Serialises a block. Returns false if a series has more than 65,535 holes.
 pub(crate) fn archive_block(block: &Block, out: &mut Vec<u8>) -> bool {
     let labels = block.labels.get_for(block.labels.count());
     let count = labels.entries.len();

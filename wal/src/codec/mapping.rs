@@ -8,10 +8,10 @@ pub(crate) struct Span {
     pub(crate) to: u32,
 }
 
-/// Fills `out` with one value per entry of `spans`: the one of the same (block, entry) in
-/// `known_spans`, whose values are `known_values`, else 0.0. Returns how many were found.
+/// Fills `out` with one value per entry of `spans`. An entry that also occurs in `known_spans` gets
+/// its value from `known_values`, and any other gets 0.0. Returns how many were found.
 ///
-/// No entry may occur twice in `known_spans`, and their lengths sum up to `known_values.len()`.
+/// No entry may occur twice in `known_spans`, whose lengths must sum to `known_values.len()`.
 pub(crate) fn map_base(
     known_spans: impl Iterator<Item = Span>,
     known_values: &[f64],

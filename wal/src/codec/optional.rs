@@ -92,7 +92,8 @@ pub(crate) fn read_sides(
     }
 }
 
-/// True if every column is sorted by index (rising strictly, but for exemplars) and below `values`.
+/// Whether every column's indexes are ascending and below `values`. Only exemplars may repeat an
+/// index.
 pub(crate) fn in_order(sides: &OptionalColumns, values: u32) -> bool {
     fn rising<T>(column: &[T], values: u32, strictly: bool, index: impl Fn(&T) -> u32) -> bool {
         column.last().is_none_or(|last| index(last) < values)

@@ -6,26 +6,26 @@ use super::optional::in_order;
 use crate::error::DamageKind;
 use crate::scrape::Scrape;
 
-/// Frames of the same segment that a record refers to.
+/// The offsets of the frames, in the same segment, that a record refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct References {
     pub(crate) target: u32,
     pub(crate) layout: u32,
     pub(crate) route: u32,
-    /// 0 if the record is a keyframe itself.
+    /// The keyframe's offset, or 0 if the record is itself a keyframe.
     pub(crate) keyframe: u32,
 }
 
-/// What an index says of a record.
+/// The facts about a record that a segment's index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecordSummary {
     pub(crate) references: References,
     pub(crate) timestamp_ms: i64,
-    /// Values and staleness markers.
+    /// The number of values plus staleness markers.
     pub(crate) samples: u32,
 }
 
-/// Codes records; keeps its buffers.
+/// Encodes records, reusing its buffers.
 #[derive(Debug, Default)]
 pub(crate) struct RecordEncoder {
     columns: Columns,
@@ -33,8 +33,9 @@ pub(crate) struct RecordEncoder {
 }
 
 impl RecordEncoder {
-    /// Appends the payload of `scrape` to `out`. `base`: what the values are coded against, zeros
-    /// for a keyframe. `stale_blocks`: the frame of each stale run's block, in order.
+    /// Appends the payload of `scrape` to `out`. Values are encoded as differences from `base`, or
+    /// from zeros for a keyframe. `stale_blocks` holds the frame offset of each stale run's block,
+    /// in order.
     pub(crate) fn archive(
         &mut self,
         scrape: &Scrape,
@@ -121,12 +122,13 @@ impl ArchivedRecordDisk {
         }
     }
 
-    /// Values coded in 16, 32 and 64 bits.
+    /// How many values are encoded in 16, 32 and 64 bits.
     pub(crate) fn column_lens(&self) -> [u64; 3] {
         self.lens().map(|len| len as u64)
     }
 
-    /// Turns `values` from base values into this record's. `values.len()` must be the layout's.
+    /// Decodes this record's values in place over the base values in `values`, whose length must
+    /// match the layout.
     pub(crate) fn decode_values(&self, values: &mut [f64]) -> Result<(), DamageKind> {
         if self.values.to_native() as usize != values.len() {
             return Err(DamageKind::Content);

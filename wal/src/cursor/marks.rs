@@ -44,7 +44,7 @@ impl CursorSet {
         former.map(Box::from).collect()
     }
 
-    /// Forgets the marks of an endpoint.
+    /// Drops an endpoint's backfill and previous identities.
     pub(super) fn end_marks(&mut self, endpoint: &str) {
         self.end_backfill(endpoint);
         let prefix = format!("{MARK}{endpoint}{MARK}");

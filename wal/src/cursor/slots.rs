@@ -5,7 +5,7 @@ use super::{Cursor, CursorSet};
 use crate::format::{CURSOR_MAGIC, CURSOR_SLOT_BYTES, CURSOR_SLOT_DOUBLINGS_MAX, VERSION};
 use crate::scrape::Position;
 
-/// Bytes of a slot before its cursors.
+/// The size of a slot's header, which precedes its cursors.
 const SLOT_HEADER_BYTES: usize = 32;
 
 /// One slot to write to the cursor file.
@@ -20,12 +20,12 @@ pub struct SlotWrite {
     changes: u64,
 }
 
-/// What a cursor file holds.
+/// The decoded content of a cursor file.
 #[derive(Debug, Clone, Default)]
 pub struct CursorFile {
     /// The cursors of the newest valid slot; empty if there is none.
     pub cursors: CursorSet,
-    /// Slots that hold something that cannot be read (0 to 2).
+    /// The number of slots that are in use but unreadable (0 to 2).
     pub slots_damaged: u32,
 }
 
@@ -191,7 +191,7 @@ fn slot_crc(slot: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// Endpoints whose cursors take some 150 kB each.
+    /// Grows `set` to `endpoints` cursors of about 150 kB each.
     fn grow(set: &mut CursorSet, endpoints: usize) {
         let long = "x".repeat(150_000);
         for index in set.iter().count()..endpoints {
@@ -209,7 +209,8 @@ mod tests {
         set.iter().cloned().collect()
     }
 
-    /// However a save is torn, a start finds its state or the previous one, also while slots grow.
+    /// Wherever a save is torn, a restart finds either the new or the previous state, even while
+    /// slots grow.
     #[test]
     fn slots_grow_and_a_torn_save_costs_nothing() {
         for small_saves in 0..4 {
@@ -243,7 +244,8 @@ mod tests {
                     write(&mut torn, &slot, part);
                     let read = decode(&torn);
                     assert_eq!(state(&read.cursors), before, "step {step}, {part} bytes");
-                    // The next start goes on from there, and saves a state that is then found.
+                    // The next run continues from that state, and its own save is read back
+                    // correctly.
                     let mut next = read.cursors;
                     grow(&mut next, endpoints);
                     let again = next.encode().expect("it fits");
@@ -259,7 +261,8 @@ mod tests {
         }
     }
 
-    /// A save that grows the slots reports failure but is on disk; then there are few endpoints.
+    /// A save that grows the slots reaches the disk but reports failure. The next save, with few
+    /// endpoints, must still win.
     #[test]
     fn a_larger_slot_that_was_not_known_to_be_saved_is_not_found_again() {
         for small_saves in 1..4 {

@@ -1,5 +1,4 @@
-//! Reads all files of a Prometheus agent's log and gives its scrapes in order, with a list of
-//! damage.
+//! Reads a Prometheus agent's whole log as a sequence of scrapes, and collects the damage it finds.
 
 use super::files::{PageReader, WalFiles};
 use super::pages::{Item, PageDamage};
@@ -11,7 +10,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A log being read from its beginning to its end.
+/// A reader that goes through an agent's log from beginning to end.
 #[derive(Debug)]
 pub struct AgentLog {
     storage: Arc<dyn Storage>,
@@ -25,10 +24,11 @@ pub struct AgentLog {
 }
 
 impl AgentLog {
-    /// Finds the log in `path`. Samples before what `since` says for their target are left out.
+    /// Opens the log in `path`. Samples older than the time that `since` returns for their target
+    /// are skipped.
     ///
     /// # Errors
-    /// There is none, or it cannot be listed.
+    /// `path` holds no log, or cannot be listed.
     pub fn open(storage: Arc<dyn Storage>, path: &Path, since: Since) -> Result<Self, ReadError> {
         let found = WalFiles::find(&*storage, path)?;
         Ok(Self {
@@ -78,12 +78,12 @@ impl AgentLog {
         self.bytes_total
     }
 
-    /// How much of it was read.
+    /// The number of bytes read so far.
     pub fn bytes_read(&self) -> u64 {
         self.bytes_read
     }
 
-    /// Numbers of segments that are missing between others: from, to (inclusive).
+    /// The gaps in the segment numbers, as inclusive ranges.
     pub fn missing(&self) -> &[(u64, u64)] {
         &self.missing
     }
@@ -93,12 +93,12 @@ impl AgentLog {
         &self.damage
     }
 
-    /// What was read so far.
+    /// Counts of the data read and skipped so far.
     pub fn counts(&self) -> Counts {
         self.scrapes.counts()
     }
 
-    /// `job` and `instance` pairs seen so far.
+    /// The number of distinct `job` and `instance` pairs seen so far.
     pub fn target_count(&self) -> usize {
         self.scrapes.target_count()
     }

@@ -45,7 +45,7 @@ impl<'a> Bytes<'a> {
         Some((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
-    /// A length and that many bytes of UTF-8.
+    /// Reads a length-prefixed UTF-8 string.
     pub(super) fn text(&mut self) -> Option<&'a str> {
         let len = usize::try_from(self.unsigned()?).ok()?;
         let (text, rest) = self.0.split_at_checked(len)?;
@@ -53,7 +53,7 @@ impl<'a> Bytes<'a> {
         std::str::from_utf8(text).ok()
     }
 
-    /// A number of labels, and their names and values.
+    /// Reads a label count, followed by each label's name and value.
     pub(super) fn labels(&mut self) -> Option<Vec<(&'a str, &'a str)>> {
         let count = self.unsigned()?;
         // The count is untrusted, so do not preallocate.

@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 pub struct WalFiles {
     /// Paths with sizes (bytes).
     pub files: Vec<(PathBuf, u64)>,
-    /// Segments that are missing between others: from, to (inclusive).
+    /// The gaps in the segment numbers, as inclusive ranges.
     pub missing: Vec<(u64, u64)>,
 }
 
 impl WalFiles {
-    /// Finds the log in `path`, or in its folder `wal`: the newest checkpoint, and the segments
+    /// Finds the log in `path` or its `wal` subdirectory: the newest checkpoint, and the segments
     /// after it.
     ///
     /// # Errors
-    /// The folder cannot be read, or has no log (`NotFound`).
+    /// The directory cannot be read, or holds no log (`NotFound`).
     pub fn find(storage: &dyn Storage, path: &Path) -> Result<Self, ReadError> {
         for dir in [path.join("wal"), path.to_path_buf()] {
             let found = Self::in_dir(storage, &dir)?;
@@ -30,8 +30,8 @@ impl WalFiles {
         }
         let source = io::Error::new(
             io::ErrorKind::NotFound,
-            "no folder `wal` with numbered files: give the --storage.agent.path of Prometheus, or \
-             the folder of a prometheus.remote_write component in Alloy's --storage.path",
+            "no `wal` directory with segment files; pass Prometheus' --storage.agent.path, or the \
+             directory of a prometheus.remote_write component under Alloy's --storage.path",
         );
         Err(ReadError::new("find the log of an agent in", path, source))
     }
@@ -100,7 +100,7 @@ impl PageReader {
     /// Opens a file.
     ///
     /// # Errors
-    /// It cannot be opened.
+    /// The file cannot be opened.
     pub fn open(storage: &dyn Storage, path: &Path) -> Result<Self, ReadError> {
         let file = storage
             .open(path)

@@ -1,15 +1,16 @@
 //! Converts a native histogram from a Prometheus log record to remote write 1.0, without its
 //! timestamp.
 //!
-//! Source of the target's field numbers: `types.proto` of
+//! Source of the output's field numbers: `types.proto` of
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec/>.
 
 use super::bytes::Bytes;
 
-/// Schema of histograms whose bounds are given one by one.
+/// The schema of native histograms with custom bucket bounds.
 const SCHEMA_CUSTOM: i64 = -53;
 
-/// Takes a histogram off `bytes` and appends it to `out`. `is_float`: its counts are floats.
+/// Reads a histogram from `bytes` and appends it to `out` as protobuf. `is_float` says whether its
+/// counts are floats.
 pub(super) fn take_histogram(
     bytes: &mut Bytes<'_>,
     is_float: bool,

@@ -1,15 +1,16 @@
-//! Takes the 32 KiB pages of a Prometheus log and gives uncompressed records and damaged ranges.
+//! Parses the 32 KiB pages of a Prometheus log into decompressed records, and reports damaged
+//! ranges.
 //!
-//! A page holds fragments: type, length (2 bytes) and CRC-32C (4 bytes) of what follows, the
-//! highest byte first. Type 0 ends the page; 1 is a whole record, 2, 3 and 4 are its first, further
-//! and last parts. Bit 3 of the type says that the record is compressed by snappy (block format),
-//! bit 4 by zstd. A record may go on in the next page, not in the next file.
+//! A page holds fragments, each with a big-endian header: type, length (2 bytes) and CRC-32C (4
+//! bytes) of the data. Type 0 ends the page; 1 is a whole record; 2, 3 and 4 are a record's first,
+//! middle and last parts. Bit 3 of the type marks snappy compression (block format), and bit 4
+//! zstd. A record may continue in the next page, but not in the next file.
 
 use std::io::Read;
 
 /// Size of a page; the last one of a file may be shorter.
 pub const PAGE_BYTES: usize = 32 << 10;
-/// Largest record when uncompressed.
+/// The size limit of a decompressed record.
 const RECORD_BYTES_MAX: usize = 128 << 20;
 const HEADER_BYTES: usize = 7;
 const TYPE_MASK: u8 = 7;
@@ -39,13 +40,13 @@ pub struct PageDamage {
 /// Why a range of a file cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageFault {
-    /// A fragment's header: an unknown type, or a length that leads out of the page.
+    /// A fragment's header has an unknown type, or a length that extends past the page.
     Header,
-    /// A fragment's checksum.
+    /// A fragment's checksum does not match.
     Checksum,
     /// A record without its beginning or its end.
     Incomplete,
-    /// A record that cannot be uncompressed, or is larger than 128 MiB.
+    /// A record that cannot be decompressed, or is larger than 128 MiB.
     Compression,
 }
 
@@ -64,9 +65,9 @@ impl PageFault {
 /// Reads the pages of one file in order.
 #[derive(Debug, Default)]
 pub struct Pages {
-    /// Parts of a record that is not complete.
+    /// The fragments of the unfinished record, concatenated.
     parts: Vec<u8>,
-    /// Where that record began.
+    /// The file offset at which the unfinished record began.
     begun: Option<u64>,
     /// Whether the rest of a damaged record is being skipped.
     skipping: bool,

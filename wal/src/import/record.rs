@@ -5,7 +5,7 @@ use super::histogram::take_histogram;
 
 /// Receives the contents of records in order.
 pub trait Visitor {
-    /// From now on this number stands for a series with these labels.
+    /// Declares a series: later samples with reference `number` have these labels.
     fn series(&mut self, number: u64, labels: &[(&str, &str)]);
     /// A float sample.
     fn sample(&mut self, sample: Sample);
@@ -24,29 +24,29 @@ pub struct Sample {
     pub timestamp_ms: i64,
     /// The sample's start timestamp, if known.
     pub start_ms: Option<i64>,
-    /// The value, with its bits.
+    /// The sample's value, bit for bit as logged.
     pub value: f64,
 }
 
-/// What kind of a record it was.
+/// The kind of a Prometheus log record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Labels of series.
     Series,
-    /// Float samples: all of one append.
+    /// The float samples of one append.
     Samples,
     /// Native histogram samples.
     Histograms,
     /// Exemplars of samples.
     Exemplars,
-    /// What is not sent: metadata, tombstones, marks of other files.
+    /// Records that are not imported, such as metadata, tombstones and mmap markers.
     Other,
 }
 
 /// Why a record was not read to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordFault {
-    /// Of a type that this release does not know.
+    /// The record's type is unknown to this release.
     Unknown(u8),
     /// The record is invalid. Its contents up to the error have been visited.
     Malformed,
@@ -55,7 +55,7 @@ pub enum RecordFault {
 /// Reads one record.
 ///
 /// # Errors
-/// It is of an unknown type, or malformed.
+/// The record is malformed or of an unknown type.
 pub fn read(record: &[u8], visitor: &mut dyn Visitor) -> Result<Kind, RecordFault> {
     let mut bytes = Bytes(record);
     let number = bytes.byte().ok_or(RecordFault::Malformed)?;
@@ -76,7 +76,7 @@ fn kind_of(number: u8) -> Option<Kind> {
         2 | 11 => Kind::Samples,
         4 => Kind::Exemplars,
         7..=10 | 12 | 13 => Kind::Histograms,
-        // Tombstones, marks of mapped chunks, metadata, the time of a truncation.
+        // Tombstones, mmap markers, metadata and truncation times.
         3 | 5 | 6 | 14 => Kind::Other,
         _ => return None,
     })
@@ -116,7 +116,8 @@ fn old_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Optio
     Some(())
 }
 
-/// Reads samples whose series is a delta from the previous one, and whose time from the first one.
+/// Reads samples whose series is a delta from the previous sample's, and whose time is a delta from
+/// the first sample's.
 fn new_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
     if bytes.is_empty() {
         return Some(());

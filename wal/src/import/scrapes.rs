@@ -11,36 +11,36 @@ use ahash::AHashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Series of one block at most.
+/// The most series in one block.
 const BLOCK_SERIES_MAX: usize = 1_000;
 
-/// What was read, and what was left out.
+/// Counts of the data that an import read and skipped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Series that the log declared.
     pub series: u64,
-    /// Float samples and histograms given out.
+    /// Float samples and histograms imported.
     pub samples: u64,
-    /// Of these, histograms.
+    /// How many of `samples` are histograms.
     pub histograms: u64,
-    /// Exemplars given out.
+    /// Exemplars imported.
     pub exemplars: u64,
-    /// Samples and histograms older than asked for.
+    /// Samples and histograms skipped because they predate the requested start time.
     pub too_old: u64,
     /// Samples, histograms and exemplars of series that no readable record declares.
     pub without_series: u64,
-    /// Exemplars whose sample was not beside them.
+    /// Exemplars skipped because the same scrape has no sample of their series.
     pub without_sample: u64,
     /// Series with labels that cannot be sent.
     pub series_malformed: u64,
-    /// Records that break the rules of their type.
+    /// Records that could not be decoded.
     pub records_malformed: u64,
     /// Records of unknown types.
     pub records_unknown: u64,
 }
 
-/// From which time on a target's samples are wanted, by `job` and `instance` (milliseconds since
-/// the Unix epoch).
+/// Maps a target's `job` and `instance` to the earliest timestamp to import (milliseconds since the
+/// Unix epoch).
 pub type Since = Box<dyn Fn(&str, &str) -> i64>;
 
 /// Assembles scrapes from records.
@@ -52,7 +52,7 @@ pub struct Scrapes {
     route: Arc<Route>,
     /// Series of the record that is being read: number, target, label bytes.
     declared: Vec<(u64, usize, Vec<u8>)>,
-    /// Which record of samples is being read.
+    /// Counts the sample records read so far, and so identifies the current append.
     append: u64,
     ready: VecDeque<Arc<Scrape>>,
     counts: Counts,
@@ -106,7 +106,7 @@ impl Scrapes {
         }
     }
 
-    /// Takes in one record.
+    /// Processes one record of the agent's log.
     pub fn record(&mut self, bytes: &[u8]) {
         if record::kind(bytes) == Some(Kind::Samples) {
             self.append += 1;
@@ -131,7 +131,7 @@ impl Scrapes {
         }
     }
 
-    /// What was read so far.
+    /// Counts of the data read and skipped so far.
     pub fn counts(&self) -> Counts {
         self.counts
     }
@@ -141,7 +141,7 @@ impl Scrapes {
         self.targets.len()
     }
 
-    /// Makes blocks of the series that a record has declared.
+    /// Groups the series declared by the last record into blocks.
     fn declare(&mut self) {
         let mut declared = std::mem::take(&mut self.declared);
         declared.sort_by_key(|(_, target, _)| *target);
@@ -289,7 +289,8 @@ fn layout_of(entries: &[(Arc<Block>, u32)]) -> Arc<Layout> {
     Layout::new(runs.into())
 }
 
-/// Labels in the wire form of remote write 1.0, sorted, those without a value left out.
+/// Encodes labels, sorted, in the wire form of remote write 1.0. Labels with empty values are
+/// omitted.
 fn label_bytes(labels: &[(&str, &str)]) -> Option<Vec<u8>> {
     let mut labels: Vec<_> = labels
         .iter()
@@ -319,7 +320,7 @@ impl Visitor for Scrapes {
             self.counts.series_malformed += 1;
             return;
         };
-        // A checkpoint and a restart declare it again.
+        // Checkpoints and restarts declare known series again.
         if let Some(known) = self.series.get(&number) {
             let labels = known.block.labels.get();
             let (range, _) = labels.entry(known.entry);

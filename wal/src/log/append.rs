@@ -65,7 +65,7 @@ impl ShardLog {
         }
     }
 
-    /// Begins a segment unless one is open; gives its number.
+    /// Returns the number of the open segment, starting a new one if none is open.
     fn open_segment(&mut self, now_ms: i64) -> u64 {
         if let Some(open) = &self.open {
             return open.segment;
@@ -125,9 +125,9 @@ impl ShardLog {
         }
     }
 
-    /// Drops the oldest records while the tail exceeds its cap. Written ones can be read from disk,
-    /// unwritable ones count as lost, and those being written stay. Old written records are dropped
-    /// too, so that a receiver's outage costs no memory.
+    /// Evicts the oldest records while the in-memory tail exceeds its size limit. Written records
+    /// can still be read from disk, unwritable ones count as lost, and those being written are
+    /// kept. Written records are also evicted by age, so that a receiver's outage costs no memory.
     pub(super) fn bound_tail(&mut self, now_ms: i64) {
         let oldest_ms = now_ms.saturating_sub(self.options.tail_age_ms_max);
         while self.tail.len() > 1 {

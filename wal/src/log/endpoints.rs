@@ -57,7 +57,7 @@ pub struct Cut {
     pub samples_max: u64,
 }
 
-/// What an endpoint has lost to a cap of its own.
+/// The samples that an endpoint lost by exceeding one of its own caps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     /// The endpoint's identity.
@@ -160,8 +160,9 @@ impl ShardLog {
         }
     }
 
-    /// Moves endpoints that exceed their caps past their oldest segments, and returns those. Count
-    /// the samples and report them with `lost` before any file is deleted.
+    /// Advances endpoints that exceed their caps past their oldest segments, and returns the
+    /// skipped segments. The caller must count their samples and report them with `lost` before any
+    /// file is deleted.
     pub fn cut(&mut self, now_ms: i64) -> Vec<Cut> {
         let mut cuts = Vec::new();
         for one in &self.capped.all {
@@ -244,7 +245,7 @@ impl ShardLog {
         }
     }
 
-    /// Closed segments that hold what an endpoint has not acknowledged, oldest first.
+    /// The closed segments that an endpoint has not fully acknowledged, oldest first.
     fn held_for(&self, cursor: &Cursor) -> impl Iterator<Item = &SegmentInfo> {
         let low_water = cursor.low_water;
         self.segments

@@ -1,5 +1,5 @@
-//! Takes a shard's scrapes, keeps the newest in memory and gives the bytes to write, without doing
-//! I/O.
+//! The live write-ahead log of a shard: encodes scrapes, keeps the newest in memory, and queues
+//! file writes for the driver. It does no I/O itself.
 //!
 //! A shard holds it as `Rc<RefCell<ShardLog>>`. The scraper appends, the driver calls `take_writes`
 //! and reports the results, and senders read with `tail_after`. No borrow may last across an await.
@@ -42,7 +42,8 @@ pub struct ShardLog {
     memory_only: Option<Position>,
     /// While writing is suspended, the first position that must be rewritten.
     rewrite_from: Option<Position>,
-    /// The range that new segments' headers declare replaced, until the given position is synced.
+    /// The range of positions that was rewritten after a disk failure. New segment headers record
+    /// it until the log is synced up to the given position.
     replaces: Option<(Replaced, Position)>,
     /// Bytes of rewritten records that are not yet written.
     rewriting_bytes: u64,
@@ -74,8 +75,9 @@ pub struct ShardLog {
 const BUFFERS_KEPT: usize = 4;
 
 impl ShardLog {
-    /// A log whose first segment is `next_segment`: `recovery::next_segment` of its directory, so
-    /// that nothing is appended to a previous run's segment. Older segments come with `adopt`.
+    /// Creates a log whose first segment is `next_segment`. Get that number from
+    /// `recovery::next_segment`, so that nothing is appended to a previous run's segment. Older
+    /// segments are added later by `adopt`.
     pub fn new(options: LogOptions, next_segment: u64) -> Self {
         let start = start_of(next_segment);
         let capped = endpoints::EndpointCaps::none(options.retention_bytes_max);
@@ -124,8 +126,8 @@ impl ShardLog {
         self.buffers.clear();
     }
 
-    /// Adds the segments and cursors that recovery found. Existing cursors win. Before this,
-    /// reading an older position gives `TailRead::Behind` and `DiskRead::NotYet`.
+    /// Adds the segments and cursors that recovery found. Existing cursors take precedence. Until
+    /// this is called, reading an older position returns `TailRead::Behind` and `DiskRead::NotYet`.
     pub fn adopt(&mut self, recovered: Recovered) {
         self.count_damage(&recovered.damage);
         let missing = recovered
@@ -139,7 +141,7 @@ impl ShardLog {
         self.cursors.adopt(recovered.cursors);
     }
 
-    /// True once `adopt` was called. Before, no cursor may be added or saved.
+    /// Whether `adopt` has been called. Until then, no cursor may be added or saved.
     pub fn adopted(&self) -> bool {
         self.segments.adopted()
     }
@@ -167,8 +169,8 @@ impl ShardLog {
         position
     }
 
-    /// Frees what is kept for a target that is no longer scraped (8 bytes per series). Optional:
-    /// the next segment forgets it anyway.
+    /// Frees the state kept for a target that is no longer scraped (8 bytes per series). This is
+    /// optional, because starting a new segment frees it anyway.
     pub fn forget_target(&mut self, target_id: Id) {
         if let Some(open) = &mut self.open {
             open.forget_target(target_id);
@@ -178,14 +180,15 @@ impl ShardLog {
 
     // Methods for senders.
 
-    /// The oldest readable position. New cursors start here: routes keep older records from a new
-    /// endpoint, and an endpoint whose cursor was lost misses nothing.
+    /// The oldest readable position, at which new cursors start. A new endpoint skips older records
+    /// because they are not routed to it, while an endpoint whose cursor was lost misses nothing.
     pub fn begin(&self) -> Position {
         let disk = self.segments.begin();
         disk.map_or(self.tail.start(), |begin| begin.min(self.tail.start()))
     }
 
-    /// A position after all records and not after the next one.
+    /// The end of the log: after every existing record, and at or before the next record to be
+    /// appended.
     pub fn end(&self) -> Position {
         match (&self.open, self.memory_only) {
             (Some(open), _) => Position::new(open.segment, open.end()),
@@ -199,7 +202,7 @@ impl ShardLog {
         self.tail.start()
     }
 
-    /// The first record at or after `from`. Continue at its `end`.
+    /// The first in-memory record at or after `from`. Continue reading at that record's `end`.
     pub fn tail_after(&self, from: Position) -> TailRead<'_> {
         let from = self.place_of(from);
         if from < self.tail.start() {
@@ -219,7 +222,7 @@ impl ShardLog {
         }
     }
 
-    /// The segments on disk: what to read when `tail_after` says `Behind`.
+    /// The segments on disk, which a sender reads when `tail_after` returns `Behind`.
     pub fn segments(&self) -> &Segments {
         &self.segments
     }
@@ -236,7 +239,7 @@ impl ShardLog {
 
     // Methods for the driver.
 
-    /// Bytes that `take_writes` would give.
+    /// The number of bytes that `take_writes` would return.
     pub fn pending_bytes(&self) -> u64 {
         self.outbox_bytes
             + self
@@ -286,7 +289,8 @@ impl ShardLog {
         }
     }
 
-    /// All bytes before `end` are in the file (page cache): readable, safe from a process crash.
+    /// Records that all bytes before `end` are written to the file (page cache), so they are
+    /// readable and survive a process crash.
     pub fn written(&mut self, end: Position) {
         while let Some((chunk_end, bytes)) = self.taken.front()
             && *chunk_end <= end
@@ -310,7 +314,7 @@ impl ShardLog {
         });
     }
 
-    /// All bytes before `end` are on disk.
+    /// Records that all bytes before `end` are synced to disk.
     pub fn synced(&mut self, end: Position) {
         self.synced = self.synced.max(end);
         if self.options.hold_until_synced {
@@ -405,8 +409,8 @@ impl ShardLog {
         self.cursors.place_of(position)
     }
 
-    /// Everything before `low_water` is acknowledged by every endpoint: drops it from the tail and
-    /// gives the closed segments that may be deleted.
+    /// Drops the records before `low_water`, which every endpoint has acknowledged, from the tail.
+    /// Returns the closed segments that may be deleted.
     pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
         self.low_water = self.low_water.max(low_water);
         self.tail.drop_before(low_water, &self.pool);
@@ -416,7 +420,8 @@ impl ShardLog {
         deletions
     }
 
-    /// Closes the open segment with its index; call at stop, then `take_writes` once more.
+    /// Writes the open segment's index and closes the segment. At shutdown, call this and then
+    /// `take_writes` once more.
     pub fn close(&mut self) {
         let Some(mut open) = self.open.take() else {
             return;

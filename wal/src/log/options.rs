@@ -3,39 +3,40 @@
 /// Sizes and ages that bound a shard's log. All can be left at their defaults.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// A segment is closed when it is larger (bytes). Default 128 MiB, at most 2 GiB.
+    /// A segment is closed when it reaches this size (bytes). Default 128 MiB, at most 2 GiB.
     pub segment_bytes_max: u32,
-    /// A segment is not closed by ratio while it is smaller (bytes). Default 8 MiB.
+    /// `definition_ratio` does not close segments smaller than this (bytes). Default 8 MiB.
     pub segment_bytes_min: u32,
     /// A segment is closed when its records reach this multiple of its fixed cost, which is its
     /// definitions and first keyframes. Default 8.
     pub definition_ratio: u32,
-    /// A segment is closed when its first record is older (milliseconds). Default 1 h.
+    /// A segment is closed when its first record reaches this age (milliseconds). Default 1 h.
     pub segment_age_ms_max: i64,
     /// A target writes a keyframe every this many records. Default 16, at least 1.
     pub keyframe_every: u32,
     /// Cap on the memory of records that endpoints have not read yet (bytes). Default 64 MiB.
     pub tail_bytes_max: u64,
-    /// Older records leave memory once they are on disk, even if unread. Default 2 s.
+    /// Records older than this leave memory once they are on disk, even if unread. Default 2 s.
     pub tail_age_ms_max: i64,
     /// This many bytes of records stay in memory at any age. At low rates, batches that wait for
     /// more samples then need no file reads. Default 512 KiB.
     pub tail_bytes_min: u64,
-    /// Cap on bytes encoded and not written yet; above it the disk counts as not keeping up and
-    /// records are kept in the tail only. Default 64 MiB.
+    /// The limit on encoded bytes that are not yet written. Above it the disk is considered too
+    /// slow, and records are kept in memory only. Default 64 MiB.
     pub pending_bytes_max: u64,
     /// Keeps records in memory until they are synced, up to twice `tail_bytes_max`, so that they
     /// can be rewritten after a failed sync. Default true. Set it to false if the log is never
     /// synced.
     pub hold_until_synced: bool,
-    /// Closed segments above this sum are deleted, read or not (bytes). Default none.
+    /// The size limit of the log (bytes). Above it the oldest closed segments are deleted, even if
+    /// unsent. Default none.
     pub retention_bytes_max: Option<u64>,
-    /// Closed segments older than this are deleted, read or not (milliseconds). Default none.
+    /// Closed segments older than this are deleted, even if unsent (milliseconds). Default none.
     pub retention_age_ms_max: Option<i64>,
-    /// Smaller segments are not thinned. Default 64 KiB.
+    /// Segments smaller than this are not thinned. Default 64 KiB.
     pub thin_bytes_min: u32,
-    /// Random number of this run: checksums are salted with it, so that no exposed text can pass
-    /// for a frame of the log.
+    /// A random number, chosen per run, that salts the checksums so that text exposed by a target
+    /// cannot be mistaken for a log frame.
     pub salt: u64,
 }
 
@@ -77,7 +78,7 @@ pub enum Write {
         /// The bytes to write.
         bytes: Vec<u8>,
     },
-    /// Nothing follows in this segment: sync and close its file.
+    /// The segment is complete: sync and close its file.
     Close {
         /// Sequence number of the segment.
         segment: u64,

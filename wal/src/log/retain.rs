@@ -36,8 +36,8 @@ impl ShardLog {
         uses
     }
 
-    /// Closed segments beyond the caps on bytes and age, acknowledged or not. Report what was lost
-    /// by `count_lost`.
+    /// Returns the closed segments to delete because they exceed the size or age limit, even if
+    /// unacknowledged. Report the lost samples with `count_lost`.
     pub fn retention(&mut self, now_ms: i64) -> Vec<Deletion> {
         let oldest_ms = self
             .options
@@ -59,7 +59,7 @@ impl ShardLog {
         deletions
     }
 
-    /// Counts the samples that a deletion took from some endpoint.
+    /// Counts samples that were deleted before every endpoint had acknowledged them.
     pub fn count_lost(&mut self, cause: DeletionCause, samples: u64) {
         match cause {
             DeletionCause::RetentionBytes => self.stats.samples_dropped_bytes += samples,

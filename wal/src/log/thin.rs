@@ -1,4 +1,4 @@
-//! Takes the endpoints' cursors and picks a closed segment that only stalled endpoints still need.
+//! Chooses segments to thin: closed segments that only stalled endpoints still need.
 
 use super::ShardLog;
 use crate::cursor::{Cursor, CursorSet};
@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The most segments examined per call.
 const SEGMENTS_PER_CALL: usize = 16;
 
-/// What earlier calls of `thinnable` observed.
+/// The state that `thinnable` keeps between calls.
 #[derive(Debug, Default)]
 pub(super) struct ThinningSearch {
     by_segment: BTreeMap<u64, Observation>,
@@ -28,9 +28,9 @@ struct Observation {
 }
 
 impl ShardLog {
-    /// A closed segment that some endpoints have acknowledged while the others have not moved since
-    /// it was last examined. It is returned once per set of waiting endpoints. Call this about once
-    /// a second.
+    /// Finds a closed segment that some endpoints have acknowledged, while the others have made no
+    /// progress since it was last examined. A segment is returned once per set of waiting
+    /// endpoints. Call this about once a second.
     pub fn thinnable(&mut self) -> Option<Thinnable> {
         if !self.adopted() || self.suspended() || self.replaces.is_some() {
             return None;
@@ -191,8 +191,8 @@ impl CursorSnapshot {
         }
     }
 
-    /// A hash of the endpoints that need a segment and their positions in it. `None` if none or all
-    /// do.
+    /// A hash of the endpoints that need a segment and of their positions in it. `None` if no
+    /// endpoint or every endpoint needs it.
     fn waiting(&self, begin: Position, end: Position) -> Option<u64> {
         let waiting = self.holding.partition_point(|(at, _)| *at < end);
         if waiting == 0 || waiting == self.count {

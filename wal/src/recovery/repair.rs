@@ -1,5 +1,5 @@
-//! Repairs a log directory after a crash: cuts torn tails, quarantines damage and deletes
-//! leftovers.
+//! Repairs a log directory after a crash: truncates torn tails, quarantines damage and deletes
+//! leftover temporary files.
 
 use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FRAMES_START, QUARANTINE_DIR, TRIAL_FILE};
@@ -83,7 +83,7 @@ impl Repair<'_> {
             // A thinned file is never truncated. Its replaced part is just not read.
             if !is_thinned {
                 let cut = self.storage.truncate(&path, u64::from(end));
-                self.note("cut what was written again of", &path, cut);
+                self.note("truncate the rewritten records of", &path, cut);
             }
             bytes = end;
         }
@@ -120,7 +120,7 @@ impl Repair<'_> {
                 self.quarantine(&file, place)?;
             } else if place.kind == DamageKind::TornTail {
                 let cut = self.storage.truncate(&path, u64::from(place.from));
-                self.note("cut the torn end of", &path, cut);
+                self.note("truncate the torn end of", &path, cut);
                 info.bytes = place.from;
                 info.written = place.from;
             } else if place.kind != DamageKind::Version {
@@ -135,7 +135,7 @@ impl Repair<'_> {
         Ok(Some(info))
     }
 
-    /// Deletes the copies of an interrupted thinning.
+    /// Deletes the temporary files left by an interrupted thinning.
     pub(super) fn remove_unfinished(&mut self) -> Result<(), ReadError> {
         let entries = list(self.storage, self.dir)?;
         let names = entries.iter().filter(|entry| !entry.is_dir);

@@ -2,8 +2,8 @@
 
 use ahash::AHashMap;
 
-/// A cache of two generations, of which the older is dropped whole. It holds at most twice the cap
-/// plus one value.
+/// A two-generation cache: when the young generation is full, the old one is dropped and the young
+/// one takes its place. It holds at most twice `cap_bytes` plus one value.
 #[derive(Debug)]
 pub(crate) struct Cache<T> {
     young: AHashMap<u32, (T, usize)>,

@@ -60,7 +60,7 @@ impl SegmentFile {
     /// Opens segment `segment` in `dir`.
     ///
     /// # Errors
-    /// `Damage(SegmentHeader)`: no valid header, or one of another segment.
+    /// `Damage(SegmentHeader)` if the header is invalid or belongs to another segment.
     pub(crate) fn open(
         storage: &dyn Storage,
         dir: &Path,
@@ -135,7 +135,7 @@ impl SegmentFile {
         Ok(u32::try_from(len).map_or(FILE_BYTES_LIMIT, |len| len.min(FILE_BYTES_LIMIT)))
     }
 
-    /// The frame at `offset`; all of it lies before `limit`.
+    /// Reads and verifies the frame at `offset`, which must end at or before `limit`.
     pub(crate) fn frame<'w>(
         &self,
         window: &'w mut Window,
@@ -233,7 +233,8 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// The header of the frame at `offset`, not verified; `None` if there cannot be one.
+    /// The unverified header of the frame at `offset`, or `None` if the bytes are not a frame
+    /// header.
     fn header_at(
         &self,
         window: &mut Window,
@@ -244,7 +245,8 @@ impl SegmentFile {
         Ok(bytes.and_then(|bytes| FrameHeader::decode(bytes.first_chunk()?)))
     }
 
-    /// `None` if `len` bytes from `offset` do not lie before `limit` and in the file.
+    /// Reads `len` bytes at `offset`. Returns `None` if they extend past `limit` or the end of the
+    /// file.
     fn bytes<'w>(
         &self,
         window: &'w mut Window,

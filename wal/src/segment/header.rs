@@ -7,14 +7,14 @@ use crate::format::{
 use crate::frame::{FrameHeader, append_frame, segment_seed};
 use crate::scrape::Position;
 
-/// What a segment file begins with.
+/// The header at the start of a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    /// Its sequence number, as in its file name.
+    /// The segment's sequence number, as in its file name.
     pub(crate) segment: u64,
-    /// Random number of the run that wrote it.
+    /// The checksum salt: a random number chosen by the run that wrote the segment.
     pub(crate) salt: u64,
-    /// Milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub(crate) created_ms: i64,
     /// Records of earlier segments that were rewritten and must not be read there.
     pub(crate) replaces: Option<Replaced>,
@@ -39,7 +39,7 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// A header without salt or time, for a segment that no log has written.
+    /// A header without salt or creation time, for segments outside a log, such as handovers.
     pub(crate) fn plain(segment: u64) -> Self {
         Self {
             segment,
@@ -55,7 +55,7 @@ impl SegmentHeader {
         segment_seed(self.segment, self.salt)
     }
 
-    /// Appends both copies.
+    /// Appends the header twice, so that it survives damage to one copy.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut copy = [0u8; SEGMENT_HEADER_BYTES];
         copy[0..8].copy_from_slice(&SEGMENT_MAGIC);
@@ -79,7 +79,7 @@ impl SegmentHeader {
         out.extend_from_slice(&copy);
     }
 
-    /// Reads the first valid copy.
+    /// Decodes the first valid one of the header's two copies.
     pub(crate) fn decode(bytes: &[u8; FRAMES_START as usize]) -> Result<Self, HeaderError> {
         let (first, second) = bytes.split_at(SEGMENT_HEADER_BYTES);
         decode_copy(first).or_else(|fault| match fault {
@@ -127,14 +127,14 @@ pub(crate) fn thinned_name(segment: u64) -> String {
     format!("{segment:020}{THINNED_SUFFIX}")
 }
 
-/// Whether `thinned_name` gives such names.
+/// Whether `name` is the temporary name of a thinned copy.
 pub(crate) fn is_thinned_name(name: &str) -> bool {
     name.ends_with(THINNED_SUFFIX)
 }
 
 const THINNED_SUFFIX: &str = ".thinned";
 
-/// The segment of a file's name.
+/// Parses the segment number from a file name.
 pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     if digits.len() != 20 || !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -143,7 +143,7 @@ pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
-/// Appends the trailer: where the index is.
+/// Appends the trailer frame, which holds the offset of the index.
 pub(crate) fn append_trailer(out: &mut Vec<u8>, seed: u32, seq: u32, index_offset: u32) {
     append_frame(out, seed, Kind::Trailer, VERSION, 0, seq, |out| {
         out.extend_from_slice(&index_offset.to_le_bytes());
@@ -153,7 +153,7 @@ pub(crate) fn append_trailer(out: &mut Vec<u8>, seed: u32, seq: u32, index_offse
     });
 }
 
-/// Reads a trailer: the index's offset.
+/// Decodes a trailer frame and returns the offset of the index.
 pub(crate) fn read_trailer(bytes: &[u8; TRAILER_FRAME_BYTES as usize], seed: u32) -> Option<u32> {
     let (head, payload) = bytes.split_at(16);
     let head: &[u8; 16] = head.try_into().ok()?;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The most records that memory is reserved for.
 const EXPECTED_MAX: u64 = 1 << 16;
 
-/// What a segment holds. All offsets are those of frames, rising.
+/// The index of a segment. All offsets are frame offsets, in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Index {
     /// The frames that define targets.
@@ -23,7 +23,7 @@ pub struct Index {
     pub keyframes: Vec<u32>,
     /// The records of each route, in the order of the routes' frames.
     pub routes: Vec<RouteIndex>,
-    /// Each target's frame and its last record, sorted.
+    /// Sorted pairs of frame offsets: a target's definition, and its last record.
     pub last_records: Vec<(u32, u32)>,
     /// Earliest time of a record, milliseconds since the Unix epoch; `i64::MAX` without records.
     pub timestamp_ms_min: i64,
@@ -34,11 +34,11 @@ pub struct Index {
 /// The records of one route in a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteIndex {
-    /// Frame of the route's definition.
+    /// The frame offset of the route's definition.
     pub route: u32,
-    /// Its records, rising.
+    /// The offsets of the route's records, ascending.
     pub offsets: Vec<u32>,
-    /// Samples (values and staleness markers) of each; same length.
+    /// The number of samples (values and staleness markers) in each record of `offsets`.
     pub samples: Vec<u32>,
 }
 
@@ -59,7 +59,7 @@ impl Index {
             .sum()
     }
 
-    /// Appends the archive to `out`.
+    /// Serialises the index and appends it to `out`.
     pub(crate) fn archive(&self, out: &mut Vec<u8>) -> bool {
         let disk = IndexDisk {
             targets: self.targets.clone(),
@@ -82,7 +82,7 @@ impl Index {
         archive_into!(&disk, out)
     }
 
-    /// Reads an archive.
+    /// Deserialises and validates an index.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, DamageKind> {
         let disk = access!(ArchivedIndexDisk, bytes)?;
         let list = |column: &[rkyv::rend::u32_le]| -> Result<Vec<u32>, DamageKind> {
@@ -126,7 +126,7 @@ impl Index {
 }
 
 impl RouteIndex {
-    /// Number of samples in its records that begin at or after `offset`.
+    /// The number of samples in the route's records that begin at or after `offset`.
     pub fn samples_from(&self, offset: u32) -> u64 {
         let first = self.offsets.partition_point(|record| *record < offset);
         self.samples[first..]
@@ -135,7 +135,7 @@ impl RouteIndex {
             .sum()
     }
 
-    /// Its first record at or after `offset`.
+    /// The offset of the route's first record at or after `offset`.
     pub fn next(&self, offset: u32) -> Option<u32> {
         let first = self.offsets.partition_point(|record| *record < offset);
         self.offsets.get(first).copied()

@@ -1,4 +1,5 @@
-//! Takes a target's keyframe, keeps it compactly, and gives the base values for later records.
+//! Keeps a target's keyframe compactly in memory, as the base values for encoding its later
+//! records.
 
 use crate::codec::mapping::{Span, map_base};
 use crate::definition::Layout;
@@ -6,18 +7,19 @@ use crate::scrape::Scrape;
 use std::sync::Arc;
 
 const VALUE_BYTES: usize = size_of::<f64>();
-/// The most bytes that two lengths of four bits can reach. So many zeros follow the last value.
+/// The most bytes that reading a pair of values can touch, given their 4-bit lengths. This many
+/// zero bytes pad the end of the buffer.
 const PAIR_WINDOW: usize = 2 * 15 + VALUE_BYTES;
 
-/// The values that a target's later records are coded against.
+/// The base values from which a target's later records store their differences.
 #[derive(Debug)]
 pub(super) struct Keyframe {
-    /// Where its frame begins.
+    /// The offset of the keyframe's record in the segment.
     pub(super) offset: u32,
     count: u32,
     series: Series,
-    /// Four bits for the length of each value, padding, then the values without their low zero
-    /// bytes. Most values are integers, which have several of those.
+    /// A 4-bit byte length for each value, padding, then the values without their low zero bytes.
+    /// Most values are integers, which have several such bytes.
     packed: Vec<u8>,
 }
 
@@ -25,7 +27,8 @@ pub(super) struct Keyframe {
 enum Series {
     /// The target still has this layout.
     Layout(Arc<Layout>),
-    /// A copy of its runs, which keeps no block of vanished series alive.
+    /// A copy of the runs of a replaced layout, so that blocks of vanished series are not kept
+    /// alive.
     Spans(Box<[Span]>),
 }
 
@@ -92,7 +95,7 @@ fn pack(values: &[f64], out: &mut Vec<u8>) {
     let mut end = values.len().div_ceil(2) + VALUE_BYTES + values.iter().map(len).sum::<usize>();
     let size = end + PAIR_WINDOW;
     if !(size..2 * size).contains(&out.capacity()) {
-        // With room to spare, because the next keyframe has other lengths.
+        // Leave spare capacity, because the next keyframe will differ slightly in size.
         *out = Vec::with_capacity(size + size / 32 + 16);
     }
     out.clear();
@@ -109,7 +112,7 @@ fn unpack(packed: &[u8], values: &mut [f64]) {
     let masks: [u64; 16] = std::array::from_fn(|len| !u64::MAX.unbounded_shr(8 * len as u32));
     let (lens, mut bytes) = packed.split_at(values.len().div_ceil(2));
     let mut next = |lens: u8| {
-        // Whole words are read, without a branch on the length, and with one bounds check a pair.
+        // Read whole words, with no branch on the length and only one bounds check per pair.
         let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().expect("BUG: no padding");
         let mut at = 0;
         let pair = [lens & 15, lens >> 4].map(|len| {

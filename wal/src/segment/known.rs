@@ -26,7 +26,7 @@ impl PreviousDefinitions {
         self.targets.insert(target.key, target);
     }
 
-    /// The equal known block, or else `read`.
+    /// Returns the previous segment's block if it equals `read`, or else `read`.
     pub(crate) fn block(&self, read: Block) -> Arc<Block> {
         let known = self
             .blocks
@@ -39,7 +39,7 @@ impl PreviousDefinitions {
         }
     }
 
-    /// The equal known target, or else `read`.
+    /// Returns the previous segment's target if it equals `read`, or else `read`.
     pub(crate) fn target(&self, read: Target) -> Arc<Target> {
         let known = self.targets.get(&read.key);
         match known.filter(|known| known.labels == read.labels) {

@@ -15,13 +15,13 @@ use crate::scrape::Scrape;
 use rkyv::util::AlignedVec;
 use std::sync::Arc;
 
-/// How much to read at once for a definition (bytes).
+/// The read-ahead size for definitions (bytes).
 const AHEAD_BYTES: usize = 16 << 10;
 /// Keyframes get the cache size divided by this. Readers cycle through all targets, so a partial
 /// keyframe cache is useless, and a keyframe is cheap to reload.
 const KEYFRAMES_PART: usize = 16;
 
-/// A layout with what its records need from it.
+/// A layout, with the derived data needed to decode and validate its records.
 #[derive(Debug)]
 struct LoadedLayout {
     layout: Arc<Layout>,
@@ -39,10 +39,10 @@ enum Loaded {
     Route(Arc<Route>),
 }
 
-/// A keyframe and the frame of its layout.
+/// A keyframe and the frame offset of its layout.
 type Keyframe = (Arc<Scrape>, u32);
 
-/// Loads from one segment at a time.
+/// Loads and caches definitions and keyframes, from one segment at a time.
 #[derive(Debug)]
 pub(crate) struct Loader {
     cache: Cache<Loaded>,

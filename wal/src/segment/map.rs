@@ -112,12 +112,12 @@ impl Map {
     }
 }
 
-/// Where the parts begin in the file.
+/// The file offset of the first kept range, after the header and both copies of the map.
 pub(crate) fn parts_at(map_bytes: u32) -> u64 {
     u64::from(FRAMES_START) + 2 * u64::from(map_bytes)
 }
 
-/// The frame of a map of these parts; `None`: it would be too large.
+/// Encodes the map frame for these kept ranges. Returns `None` if it would be too large.
 pub(crate) fn encode(parts: &[(u32, u32)], seed: u32) -> Option<Vec<u8>> {
     let disk = MapDisk {
         from: parts.iter().map(|part| part.0).collect(),
@@ -152,7 +152,7 @@ fn decode(frame: &[u8], seed: u32) -> Result<Vec<(u32, u32)>, DamageKind> {
         .collect())
 }
 
-/// The file of a thinned segment, at the offsets of the whole one.
+/// A thinned segment's file, read with the offsets of the original segment.
 #[derive(Debug)]
 pub(super) struct ThinnedFile {
     file: Box<dyn StorageFile>,
@@ -203,7 +203,7 @@ mod tests {
         storage.open(Path::new("/f")).unwrap()
     }
 
-    /// A file whose parts hold their own offsets in the segment, by 16 bytes.
+    /// Builds a thinned file in which every 16 bytes of a kept range hold their own segment offset.
     fn made(parts: &[(u32, u32)]) -> (Vec<u8>, u32) {
         let frame = encode(parts, SEED).unwrap();
         let mut bytes = vec![0x11; FRAMES_START as usize];

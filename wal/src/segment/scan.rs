@@ -10,7 +10,7 @@ use crate::format::{FRAMES_START, Kind};
 /// The read-ahead size.
 const AHEAD_BYTES: usize = 1 << 20;
 
-/// What a scan found.
+/// The result of scanning a segment.
 #[derive(Debug)]
 pub(crate) struct Scan {
     pub(crate) index: IndexBuilder,

@@ -33,24 +33,24 @@ impl Encoder {
     }
 }
 
-/// What the segment knows of a target.
+/// The writer's state for one target in the open segment.
 #[derive(Debug)]
 struct WrittenTarget {
-    /// Frame of its definition.
+    /// The frame offset of the target's definition.
     at: u32,
     /// The target's latest keyframe.
     keyframe: Option<Keyframe>,
-    /// Records since then, the keyframe included.
+    /// The number of records since the latest keyframe, including the keyframe itself.
     since_keyframe: u32,
 }
 
-/// Where a record was put.
+/// The location of an appended record in its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Appended {
     pub(crate) offset: u32,
     pub(crate) end: u32,
     pub(crate) keyframe: bool,
-    /// Bytes of the definitions written before it.
+    /// The size of the definitions that were written just before the record.
     pub(crate) definition_bytes: u32,
 }
 
@@ -102,7 +102,7 @@ impl SegmentWriter {
         self.buffer_start + self.buffer.len() as u32
     }
 
-    /// Bytes that `take` would give.
+    /// The number of bytes that `take` would return.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.buffer.len()
     }
@@ -203,8 +203,8 @@ impl SegmentWriter {
         })
     }
 
-    /// Appends index and trailer. Returns where the index begins; `None` if it is too large: the
-    /// segment then ends without one.
+    /// Appends the index and the trailer, and returns the index's offset. Returns `None` if the
+    /// index is too large, in which case the segment ends without one.
     pub(crate) fn finish(&mut self, encoder: &mut Encoder) -> Option<u32> {
         let index = std::mem::replace(&mut self.index, IndexBuilder::new()).finish();
         let offset = self.define(encoder, Kind::Index, |out| index.archive(out))?;
@@ -213,7 +213,8 @@ impl SegmentWriter {
         Some(offset)
     }
 
-    /// Writes the record frame; true if it is a keyframe.
+    /// Writes the record's frame and returns whether it is a keyframe, or `None` if it does not
+    /// fit.
     fn record(
         &mut self,
         encoder: &mut Encoder,
@@ -287,7 +288,8 @@ impl SegmentWriter {
         at
     }
 
-    /// Fills `at` with the frame of each run's block.
+    /// Fills `at` with the frame offset of each run's block, writing blocks that are not yet
+    /// defined.
     fn blocks_of(&mut self, encoder: &mut Encoder, runs: &[Run], at: &mut Vec<u32>) -> Option<()> {
         at.clear();
         for run in runs {

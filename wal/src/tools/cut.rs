@@ -17,21 +17,21 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-/// What a cut of one directory removes.
+/// The segments and records that a cut removes from one directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CutPlan {
     /// The numbers and file sizes of the segments to delete.
     pub segments: Vec<(u64, u64)>,
     /// Cursors before this position are moved to it.
     pub from: Option<Position>,
-    /// Everything that is cut off.
+    /// The totals of all removed records.
     pub removed: Sum,
     /// The removed records that each endpoint has not acknowledged.
     pub lost: BTreeMap<Box<str>, Sum>,
 }
 
 impl CutPlan {
-    /// Whether it changes nothing.
+    /// Whether applying the plan would change nothing.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty() && self.from.is_none()
     }
@@ -47,8 +47,8 @@ impl CutPlan {
     }
 }
 
-/// Plans to remove what was scraped before `before_ms` (milliseconds since the Unix epoch): up to
-/// the first record that is not older. Reads only.
+/// Plans the removal of all records up to the first one at or after `before_ms` (milliseconds since
+/// the Unix epoch). Read-only.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -88,7 +88,7 @@ pub fn plan_before(
     Ok(plan)
 }
 
-/// Plans to remove one segment, read or not. Reads only.
+/// Plans the removal of one segment, even if it is unsent or unreadable. Read-only.
 ///
 /// # Errors
 /// The directory cannot be read, or has no such segment (`NotFound`).
@@ -114,7 +114,7 @@ pub fn plan_segment(storage: &dyn Storage, dir: &Path, segment: u64) -> Result<C
 /// files are moved to `quarantine/` instead of being deleted.
 ///
 /// # Errors
-/// A file cannot be changed. Calling it again goes on.
+/// A file cannot be changed. Calling `apply` again resumes the cut.
 pub fn apply(
     storage: &dyn Storage,
     dir: &Path,

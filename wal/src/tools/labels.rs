@@ -2,8 +2,8 @@
 
 use crate::definition::{Block, Target};
 
-/// The labels of entry `index`, those of the target in their places; `None` if the bytes are not
-/// what FORMAT.md says, or the target lacks a label.
+/// The labels of entry `index`, with the target's labels filled into the holes. Returns `None` if
+/// the bytes do not follow FORMAT.md or the target lacks a label.
 pub fn series_labels<'a>(
     block: &'a Block,
     index: u32,
@@ -24,7 +24,7 @@ pub fn series_labels<'a>(
     Some(labels)
 }
 
-/// `0a len { 0a len name 12 len value }`, repeated.
+/// Parses protobuf labels of the form `0a len { 0a len name 12 len value }` into `labels`.
 fn take_labels<'a>(mut bytes: &'a [u8], labels: &mut Vec<(&'a str, &'a str)>) -> Option<()> {
     while !bytes.is_empty() {
         let mut label = take_field(&mut bytes, 0x0a)?;

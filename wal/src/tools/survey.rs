@@ -5,7 +5,7 @@ use crate::cursor::{Cursor, CursorSet};
 use crate::scrape::Position;
 use std::collections::BTreeMap;
 
-/// Resolution of samples by time (milliseconds).
+/// The time resolution of the sample counts (milliseconds).
 const SLOT_MS: i64 = 60_000;
 
 /// The totals of a set of records.
@@ -13,9 +13,9 @@ const SLOT_MS: i64 = 60_000;
 pub struct Sum {
     /// The number of records.
     pub records: u64,
-    /// Their values and staleness markers.
+    /// The number of values and staleness markers in the records.
     pub samples: u64,
-    /// Bytes of their frames; definitions and indexes are not in it.
+    /// The size of the records' frames, excluding definitions and indexes.
     pub bytes: u64,
     /// Earliest time of a record, milliseconds since the Unix epoch; `i64::MAX` without records.
     pub oldest_ms: i64,
@@ -60,29 +60,29 @@ impl Sum {
 /// The totals of one target.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TargetSum {
-    /// Its `job` label, or nothing.
+    /// The target's `job` label, or empty.
     pub job: String,
-    /// Its `instance` label, or nothing.
+    /// The target's `instance` label, or empty.
     pub instance: String,
-    /// The totals of its records.
+    /// The totals of the target's records.
     pub sum: Sum,
-    /// Series in its newest record.
+    /// The number of series in the target's newest record.
     pub series: u32,
 }
 
 /// The backlog of one endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EndpointSum {
-    /// What it has not acknowledged yet, of all directories.
+    /// The records that the endpoint has not acknowledged, across all directories.
     pub unsent: Sum,
-    /// The part of `unsent` that was put in a request before the cursors were saved: a crash makes
-    /// it be sent again.
+    /// The part of `unsent` that was already in a request when the cursors were saved. It is sent
+    /// again after a crash.
     pub sent_unacknowledged: Sum,
     /// The endpoint's cursors, by directory name.
     pub cursors: BTreeMap<String, Cursor>,
 }
 
-/// Totals of some directories.
+/// Record totals over one or more log directories.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     /// The totals of all records.
@@ -91,13 +91,13 @@ pub struct Survey {
     pub targets: BTreeMap<u64, TargetSum>,
     /// The backlogs by identity, for all endpoints with a cursor or with records.
     pub endpoints: BTreeMap<Box<str>, EndpointSum>,
-    /// Samples by minute, by the minute's begin (milliseconds since the Unix epoch).
+    /// Sample counts, keyed by the start of each minute (milliseconds since the Unix epoch).
     minutes: BTreeMap<i64, u64>,
     dir: String,
 }
 
 impl Survey {
-    /// Starts the records of another directory, with its cursors.
+    /// Switches to another directory, whose cursors apply to the records added next.
     pub fn begin_dir(&mut self, name: &str, cursors: &CursorSet) {
         name.clone_into(&mut self.dir);
         for cursor in cursors.iter() {

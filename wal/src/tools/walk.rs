@@ -16,34 +16,35 @@ const CACHE_BYTES: usize = 16 << 20;
 /// A record without its values.
 #[derive(Debug, Clone)]
 pub struct RecordHead {
-    /// Where it begins.
+    /// Where the record begins.
     pub position: Position,
-    /// Where it ends.
+    /// Where the record ends.
     pub end: Position,
     /// The scrape's timestamp in Unix milliseconds.
     pub timestamp_ms: i64,
     /// The number of values.
     pub values: u32,
-    /// Values and staleness markers.
+    /// The number of values and staleness markers.
     pub samples: u32,
-    /// Bytes of its frame.
+    /// The size of the record's frame.
     pub bytes: u32,
     /// The scraped target.
     pub target: Arc<Target>,
-    /// Which endpoints get it.
+    /// The endpoints that receive the record.
     pub route: Arc<Route>,
 }
 
-/// What a walk through a segment found beside the records.
+/// The facts about a segment that `walk` collects in addition to its records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Walked {
     /// Size of the file when it was opened (bytes); more may have been written since.
     pub bytes: u64,
     /// End of the last valid frame before an index, a trailer or a torn tail (bytes).
     pub data_end: u32,
-    /// When it was begun, milliseconds since the Unix epoch; `None` without a valid header.
+    /// When the segment was created, in milliseconds since the Unix epoch; `None` without a valid
+    /// header.
     pub created_ms: Option<i64>,
-    /// Whether it was closed cleanly and so ends with an index.
+    /// Whether the segment was closed cleanly and so ends with an index.
     pub closed: bool,
     /// The damaged ranges.
     pub damage: Vec<Damage>,
@@ -53,8 +54,8 @@ pub struct Walked {
 /// appended during the walk are not read.
 ///
 /// # Errors
-/// The file cannot be opened or read. One that is gone is `NotFound`: a running process deletes
-/// what is acknowledged.
+/// The file cannot be opened or read. `NotFound` is to be expected beside a running process, which
+/// deletes acknowledged segments.
 pub fn walk(
     storage: &dyn Storage,
     dir: &Path,

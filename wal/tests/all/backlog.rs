@@ -118,7 +118,7 @@ fn a_segment_that_cannot_be_read_stays_for_a_later_start() {
     assert!(!folder.dir.exists());
 }
 
-/// The process ends when the endpoint is past a segment that could not be read.
+/// The process exits after the endpoint has advanced past an unreadable segment.
 #[test]
 fn no_saved_cursor_passes_over_what_could_not_be_read() {
     let folder = Folder::new();
@@ -136,7 +136,7 @@ fn no_saved_cursor_passes_over_what_could_not_be_read() {
     assert_eq!(folder.read(&backlog, from), left);
 }
 
-/// An endpoint had a part of that segment before it could not be read any more.
+/// The endpoint acknowledged part of a segment before it became unreadable.
 #[test]
 fn cursors_stay_with_what_could_not_be_read() {
     let folder = Folder::new();

@@ -166,7 +166,7 @@ pub struct Step {
     pub values: Vec<f64>,
     pub stale: Vec<(usize, u32, u32)>,
     pub sides: bool,
-    /// Write what is pending after this one.
+    /// Whether to write the pending bytes after this append.
     pub flush: bool,
 }
 
@@ -218,7 +218,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         )
 }
 
-/// A log, the disk it writes to, and all that was appended.
+/// A test log, its in-memory disk, and every scrape appended to it.
 pub struct Bench {
     pub world: World,
     pub log: ShardLog,
@@ -319,7 +319,7 @@ impl Bench {
         }
     }
 
-    /// The records on disk that are for an endpoint, none of which may be damaged.
+    /// Reads an endpoint's records from disk and asserts that none is damaged.
     pub fn read_for(&self, segments: &Segments, endpoint: &str, from: Position) -> Vec<Entry> {
         let mut reader = self.reader();
         let entries = read_wanted(&mut reader, segments, from, |route| is_for(route, endpoint));
@@ -373,7 +373,7 @@ fn same_block(a: &Block, b: &Block) -> bool {
     a.labels == b.labels && a.families == b.families
 }
 
-/// Equal bit for bit, but for the ids.
+/// Asserts that two scrapes are equal bit for bit, apart from their ids.
 #[track_caller]
 pub fn assert_same(read: &Scrape, written: &Scrape) {
     let bits = |s: &Scrape| s.values.iter().map(|v| v.to_bits()).collect::<Vec<_>>();
@@ -385,7 +385,7 @@ pub fn assert_same(read: &Scrape, written: &Scrape) {
     assert_eq!(read.layout.len, written.layout.len);
     assert!(same_runs(&read.layout.runs, &written.layout.runs));
     assert!(same_runs(&read.stale, &written.stale));
-    // NaN in exemplars: compare their text.
+    // Exemplars contain NaN, so compare their debug output.
     assert_eq!(format!("{:?}", read.sides), format!("{:?}", written.sides));
 }
 

@@ -66,14 +66,14 @@ fn a_tail_torn_at_any_byte_costs_the_last_records_only() {
     let ends: Vec<u32> = all.iter().map(|e| e.end.offset).collect();
     let from = bench.appended[6].0.offset as usize;
     for len in from..bytes.len() {
-        // The size was set and the bytes were not written, or the file is short.
+        // The file either has its full size with zeros at the end, or is truncated.
         for zeros in [false, true] {
             let mut torn = bytes[..len].to_vec();
             if zeros {
                 torn.resize(bytes.len(), 0);
             }
             let (records, kinds, storage) = recovered(torn.clone());
-            // Zeros in place of zeros are no loss, and padding is not needed to read a record.
+            // Zeros that replace zeros lose nothing, and a record can be read without its padding.
             let same = torn.iter().zip(&bytes).take_while(|(t, b)| t == b).count();
             let whole = ends.iter().filter(|end| **end as usize <= same).count();
             let in_padding = ends
@@ -199,7 +199,7 @@ proptest! {
 fn a_damaged_frame_in_the_middle_is_skipped_quarantined_and_counted() {
     let bench = bench(&steps(20, &[1]), false);
     let mut bytes = bench.file(1);
-    // A keyframe in the middle, each of whose dependants is then lost too.
+    // Damage a keyframe in the middle; the records that depend on it are lost too.
     let report = verify(bench.shared(), dir(), 1).unwrap();
     assert_eq!(report.damage, []);
     let victim = bench.appended[9].0.offset;
@@ -208,12 +208,12 @@ fn a_damaged_frame_in_the_middle_is_skipped_quarantined_and_counted() {
     assert_eq!(kinds[0], DamageKind::Frame);
     let lost = 20 - records.len();
     assert!((1..=3).contains(&lost), "{lost}");
-    // Once by recovery, once for the frame and once per dependant by the reader.
+    // Recovery reports the frame once. The reader reports it again, and each dependent record.
     assert_eq!(kinds.len(), 1 + lost);
     let name = format!("quarantine/{:020}-{victim:010}.bytes", 1);
     let quarantined = storage.get(&dir().join(name)).unwrap();
     assert_eq!(quarantined, bytes[victim as usize..][..quarantined.len()]);
-    // The file itself stays as it is.
+    // The segment file itself is unchanged.
     assert_eq!(storage.get(&segment_path(1)), Some(bytes));
 }
 
@@ -226,7 +226,7 @@ fn text_of_a_target_never_passes_for_a_frame() {
         salt: 100,
         ..LogOptions::default()
     });
-    // A histogram's bytes are stored as they are; 16 of them at every alignment.
+    // Histogram bytes are stored verbatim, so embed another segment's frames in them.
     let mut hostile = vec![0; 16];
     hostile.extend_from_slice(&frames[FRAMES_START as usize..]);
     let mut scrape = (*bench.world.scrape(&steps(1, &[2])[0])).clone();

@@ -9,7 +9,8 @@ use ringscrape_wal::share::samples_for;
 
 const CAP_BYTES: u64 = 8_000;
 
-/// Endpoint `b` gets most and has it at once, `a` gets little and is down.
+/// Two endpoints: `b` gets most records and acknowledges them at once, while `a` gets few and is
+/// down.
 struct Pair {
     bench: Bench,
     now_ms: i64,
@@ -38,7 +39,7 @@ impl Pair {
         }
     }
 
-    /// One scrape for `a`, ten for `b`, and what the driver does each second.
+    /// Simulates one second: a scrape for `a`, ten for `b`, and the driver's housekeeping.
     fn second(&mut self) {
         self.now_ms += 1_000;
         for number in 0..11 {
@@ -113,7 +114,7 @@ fn only_its_own_samples_count_and_what_goes_is_counted() {
     };
     assert!((0.8..1.0).contains(&ratio), "announced at {ratio}");
 
-    // From now on it loses samples as fast as they arrive.
+    // From here on, `a` loses samples as fast as they arrive.
     for _ in 0..50 {
         pair.second();
     }

@@ -1,4 +1,4 @@
-//! Tests the import on intact and damaged Prometheus logs, written by the published format.
+//! Tests the import on intact and damaged Prometheus logs, generated from the published format.
 
 use crate::common::cases;
 use proptest::prelude::*;
@@ -41,7 +41,7 @@ fn series_record(series: &[(u64, Vec<(&str, &str)>)]) -> Vec<u8> {
     out
 }
 
-/// Samples in the old form, or with start times in the new one.
+/// Encodes a samples record: type 2, or with `is_new` type 11, which has start timestamps.
 fn samples_record(samples: &[(u64, i64, f64)], is_new: bool) -> Vec<u8> {
     let mut out = vec![if is_new { 11 } else { 2 }];
     let (first_number, first_ms, _) = samples[0];
@@ -80,7 +80,7 @@ fn samples_record(samples: &[(u64, i64, f64)], is_new: bool) -> Vec<u8> {
     out
 }
 
-/// Records as a segment's pages. `compression`: 0 none, 1 snappy, 2 zstd.
+/// Encodes records as a segment's pages. `compression`: 0 none, 1 snappy, 2 zstd.
 fn segment(records: &[(Vec<u8>, u8)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (record, compression) in records {
@@ -140,7 +140,7 @@ fn take_in(found: &mut Found, scrape: &Scrape) {
     assert_eq!(at, scrape.layout.len);
 }
 
-/// Reads files of `/agent/wal` through to the end.
+/// Imports these files as `/agent/wal` and returns all their samples.
 fn read(files: &[(&str, Vec<u8>)], since_ms: i64) -> (Found, AgentLog) {
     let storage = MemoryStorage::new();
     for (name, bytes) in files {
@@ -158,7 +158,7 @@ fn read(files: &[(&str, Vec<u8>)], since_ms: i64) -> (Found, AgentLog) {
 
 const NAMES: [&str; 5] = ["up", "load", "mem", "disk", "a_rather_long_metric_name"];
 
-/// `count` appends of `width` series, with what must be found.
+/// Generates the records of `count` appends of `width` series, and the samples expected from them.
 fn appends(count: u32, width: u64, is_new: bool, compression: u8) -> (Vec<(Vec<u8>, u8)>, Found) {
     let mut records = Vec::new();
     let mut found = Found::new();
@@ -175,7 +175,7 @@ fn appends(count: u32, width: u64, is_new: bool, compression: u8) -> (Vec<(Vec<u
     for append in 0..count {
         let samples: Vec<_> = (0..width)
             .map(|n| {
-                // Each series has a time of its own now and then.
+                // Some series get a timestamp that differs from the rest of the scrape.
                 let own = i64::from(n % 7 == 3);
                 let ms = 1_000 * i64::from(append) + own;
                 let value = match append % 5 {
@@ -220,13 +220,13 @@ proptest! {
         let mut lost = 0;
         for (series, samples) in &wanted {
             let got = found.get(series).cloned().unwrap_or_default();
-            // A subsequence of what was written.
+            // The imported samples must be a subsequence of the written ones.
             let mut rest = samples.iter();
             prop_assert!(got.iter().all(|one| rest.any(|have| have == one)), "{series}");
             lost += samples.len() - got.len();
         }
         let counts = log.counts();
-        // A bit that says how a record is compressed makes it one of an unknown type.
+        // Flipping a compression flag makes the record look like one of an unknown type.
         let counted = counts.without_series > 0 || counts.records_unknown > 0;
         prop_assert!(lost == 0 || named || counted);
         if at >= 64 << 10 {
@@ -281,7 +281,7 @@ fn the_newest_checkpoint_comes_first_and_replaces_what_is_before_it() {
     assert_eq!(found.len(), 2);
     assert_eq!(log.missing(), [(6, 7)]);
     assert_eq!(log.counts().too_old, 1);
-    // Declared again with the same labels: the same series.
+    // A series declared again with the same labels counts once.
     assert_eq!(log.counts().series, 2);
 }
 
@@ -359,11 +359,12 @@ fn damage_is_named_by_kind_and_place() {
         found
     };
     assert_eq!(damage(&whole), []);
-    // Cut where its process was killed.
+    // The file is truncated, as if its writer had been killed.
     let cut = &whole[..5 * PAGE_BYTES + 3];
     let found = damage(cut);
     assert_eq!(found[0], (5 * PAGE_BYTES as u64, PageFault::Header));
-    // A page of zeros: the record that went on in it has no end, the next no beginning.
+    // A zeroed page: the record that ran into it has no end, and the one that ran out of it has no
+    // beginning.
     let mut holed = whole.clone();
     holed[2 * PAGE_BYTES..3 * PAGE_BYTES].fill(0);
     let kinds: Vec<PageFault> = damage(&holed).into_iter().map(|one| one.1).collect();
@@ -372,7 +373,7 @@ fn damage_is_named_by_kind_and_place() {
     let mut odd = whole.clone();
     odd[PAGE_BYTES] = 0x27;
     assert_eq!(damage(&odd)[0], (PAGE_BYTES as u64, PageFault::Header));
-    // Bytes that say they are compressed.
+    // Uncompressed bytes that are flagged as compressed.
     let mut bad = segment(&[(vec![3; 40], 0)]);
     bad[0] |= 8;
     assert_eq!(damage(&bad), [(0, PageFault::Compression)]);

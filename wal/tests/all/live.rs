@@ -27,7 +27,7 @@ fn append(bench: &mut Bench, numbers: Range<i64>) {
 /// The samples of one `numbered` scrape.
 const SAMPLES: u64 = 19;
 
-/// Reads on from `from` as a sender does: the tail, or the disk when behind.
+/// Reads from `from` to the end as a sender does: from memory, or from disk while it lags.
 fn follow(bench: &Bench, reader: &mut LogReader, mut from: Position) -> (Vec<i64>, Position) {
     let mut times = Vec::new();
     loop {
@@ -136,7 +136,7 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
     };
     let mut bench = Bench::new(options.clone());
     append(&mut bench, 0..100);
-    // Not written: not deleted, though it is acknowledged.
+    // Unwritten segments are not deleted, even if they are acknowledged.
     let end = bench.log.end();
     assert_eq!(bench.log.release(end), []);
     assert_eq!(bench.log.stats().tail_records, 0);
@@ -154,7 +154,7 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
     );
     assert_eq!(deleted.len() as u64, middle.segment - 1);
     assert_follows(&bench2, middle, 60..100);
-    // The end of a closed segment releases it; the open one stays.
+    // Acknowledging everything releases the closed segments, but not the open one.
     assert_eq!(bench.log.release(end).len(), count - 1);
     assert_eq!(bench.log.segments().count(), 1);
 }
@@ -172,7 +172,7 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
         bench.append(&numbered(number));
         bench.flush();
     }
-    // One endpoint stands in the middle of the second segment.
+    // One endpoint's cursor is in the middle of the second segment.
     let (index, low_water) = bench
         .appended
         .iter()
@@ -200,7 +200,7 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
         .count();
     assert!(gone > 10);
     assert_eq!(lost, gone as u64 * SAMPLES);
-    // The reader goes on behind the gap.
+    // The reader continues after the gap.
     assert_follows(&bench, low_water, (index + gone) as i64..100);
 }
 

@@ -90,7 +90,7 @@ proptest! {
             if let Some(written) = written {
                 prop_assert_eq!(&written, &rebuilt);
             }
-            // A disk with this segment only.
+            // Verify the segment on a disk that holds no other segment.
             let alone = ringscrape_wal::storage::MemoryStorage::new();
             alone.set(&segment_path(segment), bench.file(segment));
             let report = verify(std::sync::Arc::new(alone), dir(), segment).unwrap();

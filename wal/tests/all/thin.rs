@@ -70,7 +70,7 @@ fn thin_all(bench: &mut Bench) -> usize {
     count
 }
 
-/// What an endpoint would have read without thinning.
+/// The records that an endpoint would have read without thinning.
 fn expected(bench: &Bench, name: &str, from: Position) -> Vec<(Position, Arc<Scrape>)> {
     let written = bench.log.written_end();
     let appended = bench.appended.iter();
@@ -118,7 +118,7 @@ fn assert_all_read_what_they_would(bench: &Bench) {
 #[derive(Debug, Clone)]
 enum Act {
     Append(Step, usize),
-    /// An endpoint has everything before this record, or all of it.
+    /// An endpoint acknowledges everything before this record, or the whole log if `None`.
     Acknowledge(usize, Option<prop::sample::Index>),
     Thin,
     Release,
@@ -287,7 +287,7 @@ fn a_new_backfill_cancels_thinning() {
     bench.log.cursors_mut().begin_backfill("new", end);
     assert!(!bench.log.hold_segment(found.segment));
     assert_eq!(thin_all(&mut bench), 0);
-    // Once it has that segment, it does not matter any more.
+    // Once the backfill has passed the segment, it no longer prevents thinning.
     let behind = Position::new(found.segment + 1, 0);
     bench.log.cursors_mut().advance("new", behind, behind);
     assert!(bench.log.hold_segment(found.segment));
@@ -341,7 +341,7 @@ fn an_unfinished_copy_is_discarded() {
 #[test]
 fn a_damaged_segment_stays_as_it_is() {
     let mut bench = lagging();
-    // A record that is kept.
+    // Damage a record that thinning would keep.
     let at = bench.appended[0].0.offset as usize;
     let mut bytes = bench.file(1);
     bytes[at + 40] ^= 1;

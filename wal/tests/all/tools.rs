@@ -35,7 +35,7 @@ pub fn filled(count: u32, salt: u64) -> Bench {
     bench
 }
 
-/// What the endpoint is sent after a start, as the engine does it.
+/// The timestamps of the records that the engine would send to the endpoint after a restart.
 fn sent_to(bench: &Bench, endpoint: &str) -> Vec<i64> {
     let recovered = bench.recover();
     let cursor = recovered.cursors.get(endpoint);
@@ -160,7 +160,7 @@ fn damage_is_named_and_the_rest_counted() {
     assert_eq!(walked.damage[0].from, first.offset);
     assert_eq!(walked.damage[0].kind, DamageKind::Frame);
     assert!(records > 2);
-    // A file that is all damage has its size, and no record.
+    // For an entirely damaged file, `walk` reports the size but no records.
     bench
         .storage
         .set(&segment_path(last.segment), vec![9; 4096]);
@@ -196,7 +196,7 @@ fn a_cap_is_announced_before_it_takes_anything() {
         segment_bytes_max: 6_000,
         segment_bytes_min: 3_000,
         definition_ratio: 2,
-        // What is in memory still is not lost.
+        // Keep the tail small, because records still in memory do not count as lost.
         tail_bytes_max: 3_000,
         retention_bytes_max: Some(60_000),
         retention_age_ms_max: Some(3_600_000),

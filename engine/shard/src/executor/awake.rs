@@ -1,4 +1,4 @@
-//! Takes the main future of a glommio executor and gives one that is woken from outside.
+//! Works around a glommio bug by periodically waking each executor's main task from another thread.
 //!
 //! If the kernel deschedules glommio 0.9 between setting its preemption timer and running a task,
 //! it sleeps although tasks are ready (`run_task_queues`), possibly for ever. Any wake-up from
@@ -15,21 +15,22 @@ use std::time::Duration;
 
 /// How often a task that waits is woken.
 const WAKE_INTERVAL: Duration = Duration::from_millis(200);
-/// After so many wake-ups without a poll, the pauses between them double. glommio panics once a
-/// task has 32,767 that it has not handled.
+/// After this many wake-ups without a poll, the pauses between them start to double. glommio panics
+/// once a task has 32,767 unhandled wake-ups.
 const STEADY_WAKES_MAX: u64 = 1_000;
 
-/// The state of a main task, as its executor shares it with the waking thread.
+/// The state of a main task, shared between its executor and the waking thread.
 #[derive(Default)]
 pub(super) struct MainTask {
     /// Registered on every poll.
     waker: AtomicWaker,
-    /// One poll of an idle shard can last for hours, and handles no wake-up.
+    /// Whether the task is being polled. One poll of an idle shard can last for hours, and wake-ups
+    /// are not handled meanwhile.
     is_in_poll: AtomicBool,
 }
 
 impl MainTask {
-    /// A task that is woken from its first poll until it is dropped.
+    /// Creates a task that is woken periodically from its first poll until it is dropped.
     ///
     /// # Errors
     /// The waking thread cannot be created.
@@ -43,7 +44,7 @@ impl MainTask {
 
     /// Runs `main` as this task.
     pub(super) async fn run(&self, main: impl Future<Output = ()>) {
-        // glommio may use freed memory if another thread drops a task's last waker, so one stays.
+        // Leak one waker: glommio may use freed memory if another thread drops a task's last waker.
         std::mem::forget(poll_fn(|context| Poll::Ready(context.waker().clone())).await);
         let mut main = pin!(main);
         poll_fn(|context| {
@@ -72,7 +73,7 @@ fn start_waking() -> Result<mpsc::Sender<Watch>, String> {
     Ok(sender)
 }
 
-/// What the waking thread knows of a task.
+/// The waking thread's state for one task.
 struct Watch {
     task: Weak<MainTask>,
     waker: Waker,
@@ -122,7 +123,8 @@ mod tests {
         }
     }
 
-    /// Polls a task once, for `during` ticks, and lets it wait for `after`. Counts the wake-ups.
+    /// Polls a task once, taking `during` ticks, then leaves it pending for `after` ticks. Returns
+    /// the number of wake-ups.
     fn wakes(during: u64, after: u64) -> u64 {
         let (task, wakes) = (Arc::<MainTask>::default(), Arc::<Wakes>::default());
         let mut watch = Watch::of(&task);

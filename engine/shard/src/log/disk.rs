@@ -43,7 +43,7 @@ pub trait Disk: Debug + 'static {
 
     /// Creates a file that must not exist.
     fn create_new(&self, path: &Path) -> impl Future<Output = Result<Self::File, Failed>>;
-    /// Opens a file for writing; creates it if need be.
+    /// Opens a file for writing, creating it if necessary.
     fn open_or_create(&self, path: &Path) -> impl Future<Output = Result<Self::File, Failed>>;
     /// Writes a prefix of `bytes` and returns its length.
     fn write_at(

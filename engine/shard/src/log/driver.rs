@@ -1,4 +1,4 @@
-//! Takes the pending bytes of a shard's log, writes them to segment files and syncs them.
+//! Writes the pending bytes of a shard's log to segment files and syncs them.
 //!
 //! Writing, syncing and thinning are separate tasks, so that a slow sync does not delay writes to
 //! the page cache. The shard's loop wakes them through [`Driver::poll`], so they need no wake-ups
@@ -60,7 +60,7 @@ struct Shared<D: Disk> {
     options: DriverOptions,
     /// The segment that is being written.
     current: RefCell<Option<OpenFile<D::File>>>,
-    /// Segments that get no more bytes, to be synced and closed.
+    /// Finished segments that wait to be synced and closed.
     closing: RefCell<VecDeque<OpenFile<D::File>>>,
     stop: Cell<bool>,
     writing: Gate,
@@ -70,9 +70,9 @@ struct Shared<D: Disk> {
     pace: RefCell<Pace>,
     /// Housekeeping is due.
     housekeeping_due: Cell<bool>,
-    /// Warnings about the caps.
+    /// Tracks which endpoints have been warned about as being close to a size or age limit.
     cap_alarms: RefCell<CapAlarms>,
-    /// The cursor file, once cursors were saved.
+    /// The cursor file, opened by the first save.
     cursor_file: RefCell<Option<Rc<D::File>>>,
     /// After a failure, the time of the next attempt and the current backoff.
     retry: Cell<Option<(Instant, Duration)>>,
@@ -109,7 +109,7 @@ impl<D: Disk> Clone for Driver<D> {
 }
 
 impl Driver {
-    /// A driver for `log`, which was made with the same `first_segment`.
+    /// Creates a driver for `log`, which must have been created with the same `first_segment`.
     pub fn new(log: Rc<RefCell<ShardLog>>, options: DriverOptions) -> Self {
         Self::over(FileSystem, log, options)
     }
@@ -151,8 +151,8 @@ impl<D: Disk> Driver<D> {
         self.0.active.get() > 0 || gates.iter().any(|gate| gate.is_open())
     }
 
-    /// Lets `run` finish: it closes the segment, writes and syncs everything, saves the cursors.
-    /// Call it when nobody appends or sends any more.
+    /// Tells `run` to close the segment, write and sync everything, save the cursors and return.
+    /// Call it once appending and sending have stopped.
     pub fn stop(&self) {
         self.0.stop.set(true);
         self.0.writing.open();
@@ -196,18 +196,18 @@ impl<D: Disk> Shared<D> {
                     for (first, last) in &recovered.missing {
                         warn!(
                             dir = %self.dir().display(), first, last,
-                            "segments are missing: deleted by somebody, or never written because \
-                             the disk failed"
+                            "log segments are missing: they were deleted externally, or never \
+                             written because the disk failed"
                         );
                     }
                     for error in &recovered.unrepaired {
-                        warn!(%error, "the log is read as it is, without this repair");
+                        warn!(%error, "cannot repair the log; reading it unrepaired");
                     }
                     if recovered.cursor_slots_damaged > 0 {
                         warn!(
                             dir = %self.dir().display(),
                             slots = recovered.cursor_slots_damaged,
-                            "cursor file damaged: what its endpoints had acknowledged may be sent again"
+                            "cursor file damaged: acknowledged samples may be sent again"
                         );
                     }
                     info!(
@@ -313,8 +313,8 @@ impl<D: Disk> Shared<D> {
             error!(
                 dir = %self.dir().display(),
                 records = stats.tail_records,
-                "stopped while the log could not be written: of the scrapes held in memory, those \
-                 not sent are lost"
+                "shutting down while the log cannot be written: unsent scrapes that are only in \
+                 memory are lost"
             );
         }
         self.close_files().await;
@@ -460,11 +460,11 @@ fn report_damage(dir: &Path, damage: &[Damage]) {
     for place in damage {
         let what = match place.kind {
             DamageKind::Version => {
-                "written by a newer ringscrape: not read, and left as it is; start that one to \
-                 have it sent"
+                "skipped a segment written by a newer ringscrape version; run that version to \
+                 send it"
             }
-            DamageKind::TornTail => "the end of a segment was not written whole: cut",
-            _ => "damaged bytes in the log: skipped, and copied to the quarantine folder",
+            DamageKind::TornTail => "a segment ends in an incomplete write, which is discarded",
+            _ => "skipped damaged bytes in the log and copied them to the quarantine directory",
         };
         warn!(
             dir = %dir.display(),

@@ -24,7 +24,7 @@ impl Gate {
         self.open.get()
     }
 
-    /// Waits until it is open and closes it.
+    /// Waits until the gate is open, then closes it again.
     pub(super) async fn passed(&self) {
         poll_fn(|context| {
             if self.open.take() {

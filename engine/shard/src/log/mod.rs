@@ -50,7 +50,7 @@ impl FromStr for SyncPolicy {
                 Ok(Self::Every(Duration::from_millis(count * unit_ms)))
             }
             _ => Err(format!(
-                "{text:?} is neither always, never nor a time between 10ms and 60s, as in 1s"
+                "expected always, never or a duration from 10ms to 60s (such as 1s), got {text:?}"
             )),
         }
     }
@@ -65,7 +65,7 @@ pub fn shard_dir(storage_path: &Path, shard: usize) -> PathBuf {
 /// to list the directory and read the cursor file.
 ///
 /// # Errors
-/// The directory cannot be created, listed or synced, or the cursor file not read.
+/// The directory cannot be created, listed or synced, or the cursor file cannot be read.
 pub fn prepare(dir: &Path) -> Result<u64, ReadError> {
     prepare_in(&FsStorage, dir)
 }

@@ -1,5 +1,4 @@
-//! Takes the state of a log and the time, and decides whether a write, a sync or housekeeping is
-//! due.
+//! Decides when the log's next write, sync and housekeeping round are due.
 //!
 //! Each write costs several wake-ups. Writes are therefore rare while all endpoints keep up: an
 //! acknowledged record need not survive a crash.
@@ -14,10 +13,10 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_INTERVAL_LAGGING: Duration = Duration::from_millis(250);
 /// The write interval with `SyncPolicy::Always`.
 const WRITE_INTERVAL_SYNCED: Duration = Duration::from_millis(50);
-/// This many pending bytes are written at once.
+/// With this many bytes pending, a write starts immediately.
 const WRITE_BYTES: u64 = 1 << 20;
-/// How often lag is checked. An endpoint lags if it has not reached the log's end of the previous
-/// check.
+/// How often lag is checked. An endpoint lags if it has not yet acknowledged everything that was in
+/// the log at the previous check.
 const LAG: Duration = Duration::from_millis(500);
 /// How often cursors are saved and segments deleted.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,7 +88,7 @@ impl Pace {
             write: is_due(write_at),
             sync: is_due(sync_at),
             housekeep: view.adopted && keep_at <= now,
-            // Expiring segments are not worth a wake-up.
+            // Do not wake up merely to delete expired segments.
             next: [write_at, sync_at, view.cursors_moved.then_some(keep_at)]
                 .into_iter()
                 .flatten()

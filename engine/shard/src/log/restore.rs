@@ -10,7 +10,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// How many scrapes are read at once.
+/// How many scrapes are read per batch.
 const BATCH: usize = 64;
 
 /// Calls `each` with every target's last record of previous runs, unless it is older than

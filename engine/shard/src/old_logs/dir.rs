@@ -83,9 +83,9 @@ impl Dir {
             self.failing_since_ms = Some(now_ms);
             error!(
                 %error, dir = %self.path.display(),
-                "cannot read the log of a former number of shards: what is in it is not sent, and \
-                 what is scraped now waits for it, {} s at most; let this process read and write \
-                 the folder and all in it",
+                "cannot read the log of a previous shard count: its samples cannot be sent, and \
+                 new samples are held back for up to {} s; give this process read and write \
+                 access to the directory and its files",
                 UNREADABLE_WAIT_MS / 1_000
             );
             return;
@@ -94,10 +94,9 @@ impl Dir {
             self.is_skipped = true;
             error!(
                 %error, dir = %self.path.display(),
-                "still cannot read the log of a former number of shards: what is scraped now is \
-                 sent without it; nothing is deleted, and it is sent as soon as it can be read, \
-                 now or after a restart, though a receiver that wants samples in order may refuse \
-                 them then"
+                "still cannot read the log of a previous shard count; sending new samples without \
+                 waiting for it. The old log is kept and will be sent once it is readable, even \
+                 after a restart, but the receiver may then reject its samples as out of order"
             );
         }
     }
@@ -114,8 +113,8 @@ impl Dir {
             for error in unreadable {
                 error!(
                     %error, dir = %self.path.display(),
-                    "the log of a former number of shards is sent without this file, which stays \
-                     where it is; let this process read and write it, and start anew"
+                    "skipping an unreadable file in the log of a previous shard count; the file \
+                     is kept: give this process read and write access to it, and restart"
                 );
             }
         }

@@ -53,7 +53,7 @@ pub(super) fn open_dir(
     });
     info!(
         dir = %path.display(), bytes = segments.bytes(),
-        "the log of a former number of shards is sent before what is scraped now"
+        "sending the log of a previous shard count before any new samples"
     );
     let damage = backlog.take_damage();
     report_damage(path, &damage);
@@ -95,7 +95,7 @@ fn report_damage(dir: &Path, damage: &[Damage]) {
     for place in damage {
         warn!(
             dir = %dir.display(), segment = place.segment, from = place.from, to = place.to,
-            kind = ?place.kind, "damaged bytes in the log of a former number of shards: passed over"
+            kind = ?place.kind, "skipped damaged bytes in the log of a previous shard count"
         );
     }
 }

@@ -31,7 +31,7 @@ fn old_logs_in(dir: &Path, shard: usize, shard_count: usize, generations: &[u64]
     OldShardLogs::new(shard, shard_count, &logs, caps, reports)
 }
 
-/// A record for `e`.
+/// A record routed to endpoint `e`.
 fn record() -> Arc<Scrape> {
     Arc::new(Scrape {
         target: Target::new(1, [].into()),
@@ -44,7 +44,7 @@ fn record() -> Arc<Scrape> {
     })
 }
 
-/// A directory with a record for `e`.
+/// Creates a log in `dir` with one record for endpoint `e`.
 fn log_in(dir: &Path) {
     std::fs::create_dir_all(dir).unwrap();
     let mut log = ShardLog::new(LogOptions::default(), 1);

@@ -1,4 +1,4 @@
-//! Takes the phases and intervals of targets and decides which scrape is due when.
+//! Decides when each target is scraped, from its phase and interval.
 //!
 //! [`wheel`] holds a shard's timers. [`slots`] chooses a target's next slot and its timestamp.
 //! [`window`] limits the slots to those that this node owns. None of them reads a clock.

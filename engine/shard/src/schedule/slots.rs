@@ -1,5 +1,4 @@
-//! Takes a target's slot times and the current time, and gives its next scrape and that scrape's
-//! timestamp.
+//! Chooses the slot and the timestamp of a target's next scrape.
 //!
 //! - The slot number only rises, even if the wall clock steps back.
 //! - Scrapes of one target never overlap. Slots that pass during a scrape count as overrun, unless
@@ -8,7 +7,8 @@
 
 use ringscrape_cluster::slot::Slots;
 
-/// A scrape is stamped with its slot's time if it started within this part of the interval.
+/// A scrape is stamped with its slot's time if it starts late by at most the interval divided by
+/// this.
 const STAMP_TOLERANCE_DIVISOR: i64 = 10;
 
 /// A target's progress through its slots.
@@ -25,7 +25,7 @@ pub struct Next {
     pub number: i64,
     /// When to begin, in ms since the Unix epoch; may be the present or the past.
     pub at_ms: i64,
-    /// Slots dropped because the scrape before took longer than the interval.
+    /// Slots dropped because the previous scrape took longer than the interval.
     pub overrun: u64,
 }
 
@@ -34,26 +34,26 @@ pub struct Next {
 pub struct Begun {
     /// The slot number.
     pub number: i64,
-    /// Its time, in ms since the Unix epoch.
+    /// The slot's time, in ms since the Unix epoch.
     pub slot_ms: i64,
-    /// What to stamp the scrape with, in ms since the Unix epoch: `slot_ms` if it is on time.
+    /// The scrape's timestamp, in ms since the Unix epoch: `slot_ms` if it starts on time.
     pub timestamp_ms: i64,
-    /// How late it is, in ms.
+    /// How late the scrape starts, in ms.
     pub late_ms: u64,
-    /// Slots missed since the last one because nothing started them in time.
+    /// Slots missed since the previous scrape because they were not started in time.
     pub missed: u64,
 }
 
 impl SlotProgress {
-    /// A target that is scraped from its first slot at or after `now_ms`.
+    /// Starts at the first slot at or after `now_ms`.
     pub fn starting_at(slots: &Slots, now_ms: i64) -> SlotProgress {
         SlotProgress {
             last: slots.number_from(now_ms).saturating_sub(1),
         }
     }
 
-    /// Continues after a scrape with timestamp `last_ms`, also with a changed interval. The slots
-    /// since then count as missed.
+    /// Continues after a scrape with timestamp `last_ms`, even if the interval has changed. The
+    /// slots since then count as missed.
     pub fn after(slots: &Slots, last_ms: i64) -> SlotProgress {
         SlotProgress {
             last: slots.number_at(last_ms),
@@ -158,7 +158,7 @@ mod tests {
         let mut back = progress.no_earlier_than(&slots, false, 165_000);
         assert_eq!(back.next(&slots, 165_000).at_ms, 170_000);
         assert_eq!(back.begin(&slots, 170_000).unwrap().missed, 0);
-        // Back at once, it does not repeat its last slot.
+        // A target that returns immediately does not repeat its last slot.
         let at_once = progress.no_earlier_than(&slots, false, 100_000);
         assert_eq!(at_once.next(&slots, 100_000).at_ms, 110_000);
     }
@@ -170,7 +170,7 @@ mod tests {
         let next = progress.next(&slots, 95_000);
         assert_eq!((next.number, next.at_ms), (10, 100_000));
         assert_eq!(progress.begin(&slots, 99_999), None);
-        // The time of the wake-up, then the fields of `Begun`.
+        // Each row is the wake-up time, followed by the expected fields of `Begun`.
         for (now_ms, number, timestamp_ms, late_ms, missed) in [
             (100_001, 10, 100_000, 1, 0),
             (111_000, 11, 110_000, 1_000, 0),

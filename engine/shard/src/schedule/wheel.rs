@@ -1,9 +1,10 @@
 //! Stores timers in a hierarchical wheel and returns the expired ones in order.
 //!
-//! Levels of 64 slots, the lowest with 1 ms per slot, each next one with 64 times as much; a timer
-//! stands on the level of the highest bit group in which its deadline differs from the present
-//! time, and moves down as that time comes. Insert, cancel and the search for the next deadline
-//! cost a few instructions whatever the number of timers; a timer moves at most once per level.
+//! Each level has 64 slots. A slot covers 1 ms on the lowest level, and 64 times more on each
+//! higher one. A timer is stored on the level of the highest 6-bit group in which its deadline
+//! differs from the current time, and moves down as the deadline approaches. Inserting, cancelling
+//! and finding the next deadline take a few instructions, however many timers there are. A timer
+//! moves at most once per level.
 //!
 //! Source: G. Varghese, T. Lauck, Hashed and Hierarchical Timing Wheels (SOSP 1987), scheme 7.
 
@@ -13,7 +14,7 @@ use std::cell::Cell;
 const LEVEL_BITS: u32 = 6;
 /// Slots of a level.
 const SLOTS: usize = 1 << LEVEL_BITS;
-/// Levels: enough for any u64.
+/// The number of levels, enough for any u64 deadline.
 const LEVELS: usize = 11;
 const _: () = assert!(LEVELS as u32 * LEVEL_BITS >= u64::BITS);
 /// The most timers scanned to find the earliest one.
@@ -39,14 +40,14 @@ pub struct Due {
     pub timer: Timer,
 }
 
-/// One timer, in the list of its slot, or free.
+/// A timer in its slot's linked list, or an unused node in the free list.
 #[derive(Debug, Clone, Copy)]
 struct Node {
     deadline_ms: u64,
     id: u32,
-    /// Raised when the timer fires or is cancelled.
+    /// Incremented when the timer fires or is cancelled, which invalidates its handle.
     generation: u32,
-    /// Neighbours in the list; a free node has the next free one in `next`.
+    /// The neighbours in the slot's list. In a free node, `next` links the free list.
     next: u32,
     previous: u32,
     /// `level * SLOTS + slot`; `u16::MAX` if free.
@@ -75,8 +76,8 @@ pub struct Wheel {
     lists: Box<[List]>,
     /// Per level, a bit for each slot that holds a timer.
     occupied: [u64; LEVELS],
-    /// The cached result of [`Wheel::next_deadline`]. Changes to later timers keep it: each scrape
-    /// sets and cancels some, and a search may walk a long list.
+    /// The cached result of [`Wheel::next_deadline`]. Changes to later timers do not invalidate it,
+    /// because every scrape sets and cancels timers and a search may walk a long list.
     found_ms: Cell<Option<u64>>,
 }
 
@@ -104,7 +105,7 @@ impl Wheel {
         self.len == 0
     }
 
-    /// Sets a timer of `id`; one id may have several. A deadline that has passed fires at the next
+    /// Sets a timer for `id`; one id may have several. A deadline that has passed fires at the next
     /// [`Wheel::advance`].
     ///
     /// # Panics
@@ -287,11 +288,11 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// The plain model of a wheel.
+    /// A simple reference implementation to compare the wheel with.
     #[derive(Default)]
     struct Model {
         now_ms: u64,
-        /// Id and deadline, by the time of firing and the order of setting.
+        /// Each timer's id and deadline, keyed by firing time and then by creation order.
         pending: BTreeMap<(u64, usize), (u32, u64)>,
         /// The key of every timer ever set.
         keys: Vec<(u64, usize)>,
@@ -398,7 +399,7 @@ mod tests {
                     (next, earliest) => prop_assert!(false, "{:?} {:?}", next, earliest),
                 }
             }
-            // Following next_deadline alone ends, and fires everything.
+            // Advancing to each `next_deadline` in turn terminates and fires every timer.
             let mut steps = 0;
             while let Some(next) = wheel.next_deadline() {
                 let mut due = Vec::new();

@@ -107,8 +107,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whenever a target moves and whenever its nodes hear of it: no slot is scraped twice,
-        /// and each is scraped or counted once, by the node that owns it.
+        /// No matter when a target moves or when the nodes learn of it, no slot is scraped twice,
+        /// and each slot is either scraped or counted as missed by the node that owns it.
         #[test]
         fn each_slot_has_one_owner(
             key in any::<u64>(),

@@ -26,7 +26,7 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
     let mut reader = bench.reader();
     let all = follow(&bench, &mut reader, Position::default()).0;
     assert_eq!(all, (0..25).collect::<Vec<_>>());
-    // What was in memory only is on disk, in its place.
+    // The records that were only in memory have reached the disk, in order.
     let disk = bench.read_from(&mut reader, Position::default());
     assert_eq!(times(&disk), all);
     assert_eq!(bench.log.stats().records_rewritten, 10);
@@ -34,8 +34,8 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
     let read = read_from(&mut bench.reader(), &recovered, Position::default());
     assert_eq!(times(&read), all);
 
-    // Above the tail's cap what is on disk goes first and is read there; what is only in memory
-    // is lost, and counted.
+    // Above the tail's size limit, written records are evicted first and can be read from disk.
+    // Records that are only in memory are lost, and counted.
     bench.log.write_failed(WriteFailure::NoSpace);
     for number in 25..200 {
         bench.append(&numbered(number));
@@ -50,8 +50,8 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
     assert_eq!(all, (0..25).chain(kept).collect::<Vec<_>>());
 }
 
-/// An endpoint in the middle of rewritten records continues by its old positions, from memory or
-/// disk.
+/// An endpoint whose cursor lies among rewritten records can continue from its old position, both
+/// from memory and from disk.
 #[test]
 fn readers_and_cursors_follow_records_that_are_written_again() {
     let mut bench = Bench::new(LogOptions::default());
@@ -106,7 +106,7 @@ fn a_disk_that_does_not_keep_up_is_given_up() {
     let mut number = 0;
     while !bench.log.suspended() {
         bench.append(&numbered(number));
-        // Taken, and never reported as written.
+        // Take the writes but never report them as written, like a disk that hangs.
         bench.log.take_writes(0);
         number += 1;
         assert!(number < 200);

@@ -1,4 +1,4 @@
-//! Deletes the segments that are acknowledged or beyond a cap, and saves the cursors.
+//! Deletes segments that are acknowledged or exceed a size or age limit, and saves the cursors.
 
 use super::Shared;
 use crate::log::SyncPolicy;
@@ -15,7 +15,7 @@ use tracing::{error, info, warn};
 
 /// A failure that repeats every second is logged once per this many repetitions.
 const FAILURES_PER_LINE: u64 = 60;
-/// The most segments whose samples are counted by endpoint in one round.
+/// The most segments for which per-endpoint sample counts are computed in one round.
 const COUNTS_PER_TURN_MAX: usize = 16;
 
 impl<D: Disk> Shared<D> {
@@ -143,9 +143,9 @@ impl<D: Disk> Shared<D> {
             if failures % FAILURES_PER_LINE == 1 {
                 error!(
                     dir = %self.dir().display(),
-                    "too many endpoints for the cursor file: it stays as it is, and what they \
-                     get from now on they get again after a restart; see that there are fewer \
-                     endpoints, or that their names are shorter"
+                    "too many endpoints for the cursor file: progress is not saved, so samples \
+                     will be sent again after a restart; use fewer endpoints or shorter endpoint \
+                     names"
                 );
             }
             return;
@@ -190,7 +190,7 @@ impl<D: Disk> Shared<D> {
     }
 }
 
-/// Logs that an endpoint is close to a cap, or no longer is.
+/// Logs that an endpoint's backlog is close to a size or age limit, or has fallen well below it.
 fn announce(alarm: &CapAlarm) {
     let endpoint = &*alarm.used.endpoint;
     let setting = setting(alarm.used.cap);
@@ -200,17 +200,17 @@ fn announce(alarm: &CapAlarm) {
             endpoint,
             setting,
             percent,
-            "what the endpoint has not got is near the cap: at 100 % its oldest samples are \
-             deleted; let it take more, or raise the setting"
+            "the endpoint's backlog is near the cap: at 100 % its oldest samples are deleted; \
+             increase the endpoint's throughput or raise the setting"
         ),
         false => info!(
             endpoint,
-            setting, percent, "what the endpoint has not got is well below the cap again"
+            setting, percent, "the endpoint's backlog is well below the cap again"
         ),
     }
 }
 
-/// The flag or key that sets a cap.
+/// The flag or configuration key that sets a limit.
 fn setting(cap: Cap) -> &'static str {
     match cap {
         Cap::Bytes => "--storage.retention-bytes",

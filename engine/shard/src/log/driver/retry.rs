@@ -25,7 +25,7 @@ impl<D: Disk> Shared<D> {
         self.log.borrow_mut().write_failed(failed.failure);
         self.close_current();
         if failed.failure == WriteFailure::Sync {
-            // It is unknown which pages reached the disk, and a second sync would not tell.
+            // It is unknown which pages reached the disk, and a second sync would not reveal it.
             self.closing.borrow_mut().clear();
         }
         let pause = match self.retry.get() {
@@ -48,7 +48,8 @@ impl<D: Disk> Shared<D> {
         }
     }
 
-    /// Probes the disk once the pause is over, or `at_once`. Returns whether writing has resumed.
+    /// Probes the disk once the backoff is over, or immediately if `at_once` is set. Returns
+    /// whether writing has resumed.
     pub(super) async fn resume(&self, at_once: bool) -> bool {
         match self.retry.get() {
             Some((at, _)) if self.disk.now() < at && !at_once => return false,
@@ -70,7 +71,7 @@ impl<D: Disk> Shared<D> {
         warn!(
             dir = %self.dir().display(),
             records = self.log.borrow().stats().tail_records,
-            "writing the log again, to a new segment, with what was in memory only"
+            "resumed writing the log in a new segment, starting with the records held in memory"
         );
         true
     }

@@ -45,7 +45,7 @@ impl ThinningTask {
 }
 
 impl<D: Disk> Shared<D> {
-    /// Starts thinning a segment, if one is worth it.
+    /// Starts thinning a segment, if any would shrink enough.
     pub(super) fn find_thinnable(&self) {
         let now = self.disk.now();
         let waits = self.thin.retry_at.get().is_some_and(|at| now < at);
@@ -119,14 +119,14 @@ impl<D: Disk> Shared<D> {
                 dir = %self.dir().display(),
                 segment = thinned.segment,
                 bytes = thinned.bytes,
-                "a segment holds only what some endpoints wait for"
+                "rewrote a log segment without its acknowledged records"
             ),
             Err(error) => self.fail(thinning, &error).await,
         }
     }
 
     async fn fail(&self, thinning: Thinning, error: &ReadError) {
-        warn!(%error, "cannot make a segment of the log smaller: it stays as it is");
+        warn!(%error, "cannot compact a log segment; leaving it unchanged");
         let at = self.disk.now() + PAUSE_FAILED;
         self.thin.retry_at.set(Some(at));
         let segment = thinning.segment();
@@ -137,7 +137,7 @@ impl<D: Disk> Shared<D> {
     async fn discard(&self, thinning: Thinning) {
         let discard = move |storage: &dyn Storage| thinning.discard(storage);
         if let Err(error) = self.disk.blocking(discard).await {
-            warn!(%error, "cannot delete a file that is of no use; the next start does");
+            warn!(%error, "cannot delete a temporary log file; the next start will delete it");
         }
     }
 }

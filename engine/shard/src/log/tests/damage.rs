@@ -50,11 +50,11 @@ struct Row {
     start: &'static [DamageKind],
     slots: u32,
     missing: &'static [(u64, u64)],
-    /// The damage that verification reports, apart from lost references.
+    /// The damage that verification reports, ignoring `DamageKind::Reference`.
     tools: &'static [DamageKind],
     /// The number of damaged ranges that the reader skips.
     passed_over: usize,
-    /// Records that are gone.
+    /// Whether the record with a given number is expected to be lost.
     lost: fn(u32) -> bool,
     /// The file expected in quarantine.
     kept: Option<&'static str>,

@@ -90,7 +90,7 @@ impl TestDisk {
         Some(state.files.get(inode)?.seen.clone())
     }
 
-    /// Makes a file hold these bytes, on disk.
+    /// Replaces a file's content with `bytes`, already synced.
     pub(super) fn set(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = self.state();
         for dir in path.ancestors().skip(1) {
@@ -117,7 +117,7 @@ impl TestDisk {
         copy
     }
 
-    /// What a process finds after a power cut.
+    /// The disk as a new process finds it after a power cut.
     pub(super) fn after_power_cut(&self) -> Self {
         let mut state = self.state();
         let (random, files, names) = state.left();

@@ -52,7 +52,7 @@ fn after_a_failed_sync_records_are_written_again_and_none_is_synced_twice() {
             (15, 15)
         );
         run.crash(&mut model);
-        // The pages that the failed sync dropped are not on disk; what was written again is.
+        // The pages that the failed sync dropped are not on disk, but the rewritten records are.
         assert_whole(&disk.after_power_cut(), &mut model);
     }
 }

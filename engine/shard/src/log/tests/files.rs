@@ -49,7 +49,7 @@ impl Source {
         }
     }
 
-    /// Values that do not compress, so that sizes are known.
+    /// Builds a scrape whose values do not compress, so that record sizes are predictable.
     pub(super) fn scrape(&self, number: u32) -> Arc<Scrape> {
         Arc::new(Scrape {
             target: self.target.clone(),
@@ -296,7 +296,7 @@ fn a_full_disk_is_survived_on(io: Io) {
         run.until("given up", |log| log.stats().failures_no_space > 0)
             .await;
         assert!(run.log.borrow().suspended());
-        // Nothing is lost to a reader of the tail, and scraping goes on.
+        // A reader of the tail still sees every record, and appending continues.
         run.log.borrow_mut().append(source.scrape(30), now_ms());
         let mut from = Position::default();
         let mut seen = Vec::new();

@@ -10,7 +10,7 @@ const SECTOR_BYTES: usize = 512;
 /// The inode of every directory.
 pub(super) const DIRECTORY: usize = usize::MAX;
 
-/// Numbers from a seed. Source: xorshift64*, Vigna 2016.
+/// A seeded random number generator. Source: xorshift64*, Vigna 2016.
 #[derive(Debug, Clone)]
 pub(super) struct Random(u64);
 
@@ -35,7 +35,7 @@ impl Random {
         self.next() % limit.max(1)
     }
 
-    /// True once in `count` times.
+    /// Returns true with probability 1/`count`.
     pub(super) fn one_in(&mut self, count: u64) -> bool {
         self.below(count) == 0
     }
@@ -46,9 +46,9 @@ impl Random {
 pub(super) struct Faults {
     pub(super) write_fails_in: u64,
     pub(super) sync_fails_in: u64,
-    /// No file can be made, changed or removed.
+    /// No file can be created, changed or removed.
     pub(super) read_only: bool,
-    /// Bytes that all files may hold together.
+    /// The disk's capacity in bytes, for all files together.
     pub(super) space_bytes: Option<u64>,
 }
 
@@ -117,7 +117,7 @@ impl Content {
         }
     }
 
-    /// What a power cut leaves.
+    /// The file's content after a power cut, with a random part of the unsynced changes.
     fn left(&self, random: &mut Random) -> Vec<u8> {
         let mut bytes = self.durable.clone();
         let keeps = random.below(4);
@@ -162,7 +162,7 @@ fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 impl State {
-    /// What a power cut leaves.
+    /// The files and directory entries that survive a power cut, and a new random generator.
     pub(super) fn left(&mut self) -> (Random, Vec<Content>, BTreeMap<PathBuf, usize>) {
         let mut random = Random::new(self.random.next());
         let mut names = self.durable_names.clone();

@@ -1,8 +1,8 @@
 //! Cuts the power at every operation of the driver, and checks that no synced record is lost,
 //! invented or reordered.
 //!
-//! `RINGSCRAPE_POWER_CASES` says how many cases to run (each is cut at all of its operations),
-//! `RINGSCRAPE_POWER_CASE=CASE:CUT` runs one that failed, as its message says.
+//! `RINGSCRAPE_POWER_CASES` sets the number of cases; each is repeated with a cut at every one of
+//! its operations. `RINGSCRAPE_POWER_CASE=CASE:CUT` reruns one case, as printed by a failure.
 
 use super::disk::TestDisk;
 use super::image::{Faults, Random};
@@ -13,10 +13,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Cases that are run unless told otherwise; about a hundred power cuts each.
+/// The default number of cases. Each has about a hundred power cuts.
 const CASES: u64 = 60;
 
-/// The counts of all cases.
+/// Counters summed over all cases.
 #[derive(Debug, Default)]
 struct Totals {
     cuts: AtomicU64,

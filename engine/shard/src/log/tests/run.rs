@@ -29,7 +29,7 @@ pub(super) fn dir() -> PathBuf {
     shard_dir(Path::new("/data"), 0)
 }
 
-/// What was appended, synced and received over all runs of a log.
+/// Tracks the records that were appended, synced and received over all runs of a log.
 pub(super) struct Model {
     sources: Vec<Source>,
     /// Sources of records for a second endpoint, which acknowledges at once.
@@ -38,7 +38,7 @@ pub(super) struct Model {
     pub(super) others_share: u32,
     /// How many records were appended; each is named by its number.
     pub(super) appended: u32,
-    /// Records that the log said are on disk.
+    /// Records that the log reported as synced.
     promised: BTreeSet<u32>,
     pub(super) received: BTreeSet<u32>,
     /// Records received more than once.
@@ -88,10 +88,10 @@ pub(super) struct Run {
     running: Pin<Box<dyn Future<Output = ()>>>,
     ended: bool,
     reader: EndpointReader,
-    /// Where the reader stands, once cursors are known.
+    /// The reader's position, once the cursors are loaded.
     from: Option<Position>,
     last_received: Option<u32>,
-    /// The reader has read all there is.
+    /// The reader has reached the end of the log.
     at_end: bool,
     /// Numbers and positions of this run's records.
     places: Vec<(u32, Position)>,
@@ -208,7 +208,7 @@ impl Run {
         self.from = Some(from);
     }
 
-    /// Lets time pass and the driver work.
+    /// Advances the clock by `time` and polls the driver `polls` times.
     pub(super) fn turn(&mut self, time: Duration, polls: u64) {
         self.disk.advance(time);
         self.driver.poll(crate::log::disk::Disk::now(&self.disk));
@@ -322,7 +322,7 @@ pub(super) fn live(
     run.disk.set_faults(Faults::default());
 }
 
-/// Runs without faults until the endpoint has everything.
+/// Runs without faults until the endpoint has received every record.
 pub(super) fn drain(disk: &TestDisk, model: &mut Model, sync: SyncPolicy) {
     disk.set_faults(Faults::default());
     let mut run = Run::recovered(disk, sync, LogOptions::default());
