@@ -1,6 +1,7 @@
-//! Takes scrapes from another source and sends them to one endpoint until all are acknowledged.
+//! Imports scrapes from another source: sends them to one endpoint until all are acknowledged.
 //!
-//! It uses the ordinary remote-write queue. Nothing is logged, since the caller still has the data.
+//! It uses the ordinary remote-write queue but no write-ahead log, since the caller still has the
+//! data.
 
 use crate::config::Endpoint;
 use crate::remote_write::post::{PostError, Poster, PosterReply, ShardRequest};
@@ -15,51 +16,51 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Requests that may wait for the network side.
+/// Capacity of the channel to the task that posts requests.
 const REQUESTS_WAITING_MAX: usize = 16;
 /// The longest time between two progress reports.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
-/// Requests per second with which refused batches are taken apart.
+/// Rate limit for the requests that split a rejected batch to find the bad series.
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
-/// Scrapes that get positions in one segment, as if they were in a log.
+/// How many scrapes share one segment number in the simulated log positions.
 const SCRAPES_PER_SEGMENT: u64 = 1 << 20;
 
-/// Why scrapes were not sent to the end.
+/// Why an import did not finish.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The endpoint's settings cannot be used.
     #[error(transparent)]
     Endpoint(#[from] PostError),
-    /// What was to be sent cannot be read.
+    /// The source cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// No thread or timer for the network.
-    #[error("cannot start the network side: {0}")]
+    /// The async runtime could not be started.
+    #[error("cannot start the async runtime: {0}")]
     Start(#[source] std::io::Error),
-    /// The network side has ended without being told to.
-    #[error("BUG: the network side has ended")]
+    /// The task that posts requests ended unexpectedly.
+    #[error("BUG: the task that posts requests has ended")]
     Ended,
 }
 
-/// Gives scrapes; `None` at the end. Those of one target are sent in the order given.
+/// A source of scrapes to import. The scrapes of each target are sent in the order supplied.
 pub trait Supply {
-    /// The next scrape.
+    /// The next scrape, or `None` at the end.
     ///
     /// # Errors
     /// The source cannot be read, which ends the import.
     fn next_scrape(&mut self) -> Result<Option<Arc<Scrape>>, ReadError>;
-    /// How far sending is, several times a second, and what an operator should know.
+    /// Called several times a second with the progress so far and any notices for the operator.
     fn watch(&mut self, stats: &QueueStats, notices: &[Notice]);
 }
 
-/// Sends all that `supply` gives; returns when it is acknowledged, or given up as `QueueStats`
-/// says. Retries for as long as the receiver takes nothing. Blocking.
+/// Sends all scrapes from `supply`, blocking until each is acknowledged or dropped (see the
+/// returned `QueueStats`). Retries for as long as the receiver is unavailable.
 ///
-/// A receiver that says a sample is out of order, a duplicate or too old has it already, as far as
-/// can be known: that counts as `samples_resent`, and is not searched for.
+/// Samples rejected as out of order, duplicate or too old are assumed to have arrived before. They
+/// count as `samples_resent`, and their batch is not split to find them.
 ///
 /// # Errors
-/// The endpoint cannot be used, or what is to be sent cannot be read.
+/// The endpoint's settings are unusable, or the source cannot be read.
 pub fn send(endpoint: &Arc<Endpoint>, supply: &mut dyn Supply) -> Result<QueueStats, ImportError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -76,7 +77,7 @@ async fn send_all(
     let (requests, received) = mpsc::channel(REQUESTS_WAITING_MAX);
     let (answers, mut answered) = mpsc::unbounded_channel();
     let network = task::spawn(poster.run(received, vec![answers]));
-    // Behind any scrape that there can be.
+    // A position after every possible scrape.
     let everything = Position {
         segment: u64::MAX / 2,
         offset: 0,
@@ -84,7 +85,7 @@ async fn send_all(
     let options = QueueOptions {
         endpoint: endpoint.clone(),
         low_water: Position::default(),
-        // Any of it may have arrived before.
+        // Any scrape may have reached the receiver before.
         highest_sent: everything,
         run_start: everything,
         isolation_requests_per_s: ISOLATION_REQUESTS_PER_S,
@@ -121,7 +122,7 @@ async fn send_all(
             flushing = true;
             queue.flush();
         } else if polled.more && free > 0 {
-            // The network side runs on the same thread.
+            // Yield, because the task that posts requests runs on the same thread.
             tokio::task::yield_now().await;
         } else {
             let _ = tokio::time::timeout(wait(polled.wake_at_ms), async {

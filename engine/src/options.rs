@@ -1,4 +1,4 @@
-//! Defines the options that the engine is started with, and the errors that it ends with.
+//! The engine's startup options and fatal errors.
 
 use crate::config::{Config, ConfigError, Features};
 use crate::gossip::ClusterOptions;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Open files that are left for the API, remote write, discovery and the log.
+/// File descriptors reserved for the API, remote write, discovery and the log.
 pub(crate) const FILES_RESERVED: u64 = 192;
 
 /// The command line options of `ringscrape run`.
@@ -19,7 +19,7 @@ pub(crate) const FILES_RESERVED: u64 = 192;
 pub struct RunOptions {
     /// Configuration file.
     pub config_file: PathBuf,
-    /// Folder of the log.
+    /// The directory of the write-ahead log.
     pub storage_path: PathBuf,
     /// Cap on the log's bytes; 0 = none.
     pub retention_bytes_max: u64,
@@ -29,19 +29,19 @@ pub struct RunOptions {
     pub sync: SyncPolicy,
     /// Where the API listens.
     pub listen_address: SocketAddr,
-    /// How the API listens: TLS, users; `None` = plain HTTP for everybody.
+    /// The web configuration file (TLS, users); `None` means plain HTTP without authentication.
     pub web_config_file: Option<PathBuf>,
     /// Whether `/-/reload` is served.
     pub lifecycle: bool,
     /// Whether the texts of stored configurations can be read through the API.
     pub reads_configs: bool,
-    /// Who may use the API of stored configurations: a file of tokens.
+    /// The tokens file that controls access to the configuration API.
     pub config_tokens_file: Option<PathBuf>,
-    /// How long to go on sending at stop.
+    /// How long to keep sending the backlog at shutdown.
     pub flush_deadline_ms: u64,
-    /// Data plane threads; `None` = one per usable core.
+    /// The number of shard threads; `None` means one per usable core.
     pub shards: Option<usize>,
-    /// The part in a cluster; `None` = this node scrapes all targets.
+    /// The cluster options; `None` means that this node scrapes all targets.
     pub cluster: Option<ClusterOptions>,
 }
 
@@ -56,21 +56,22 @@ pub struct MoreOptions {
     pub mount: Mount,
     /// Whether to refuse keys that only a Prometheus server acts on.
     pub strict: bool,
-    /// What `--enable-feature` has turned on.
+    /// The features turned on by `--enable-feature`.
     pub features: Features,
     /// How often to check the configuration files for changes; `None` turns that off.
     pub reload_interval_ms: Option<u64>,
-    /// How long a minority of a cluster waits before it takes over the targets of silent members;
-    /// 0 = until an operator says so. `None`: 45 s.
+    /// How long a minority of a cluster waits before it takes over the targets of unresponsive
+    /// members. 0 waits for an operator's command; `None` means 45 s.
     pub forget_after_ms: Option<u64>,
-    /// Whether a stop ends before the flush deadline if only receivers that are down lack samples.
+    /// Whether shutdown skips the rest of the flush if all unsent samples are for receivers that
+    /// are down.
     pub stops_early: bool,
-    /// Values of the command line by flag name, for the page `/flags`.
+    /// Command-line values by flag name, for the `/flags` page.
     pub flags: std::collections::BTreeMap<String, String>,
 }
 
 impl RunOptions {
-    /// Reads the configuration file. What the command line says wins.
+    /// Reads the configuration file and applies the command line's overrides.
     pub(crate) fn load_config(&self, more: &MoreOptions) -> Result<Config, ConfigError> {
         let mut config = Config::load_with(&self.config_file, more.features)?;
         if more.strict {
@@ -87,16 +88,16 @@ impl RunOptions {
     }
 }
 
-/// Why the process could not start, or ended by itself.
+/// Why the process could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The configuration file is wrong.
+    /// The configuration file is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The storage folder cannot be used.
+    /// The storage directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The web configuration, or what it names, is wrong.
+    /// The web configuration, or a file that it names, is invalid.
     #[error("{reason}")]
     WebConfig {
         /// The problem and its file.
@@ -115,16 +116,16 @@ pub enum RunError {
     Start {
         /// The component that did not start.
         what: String,
-        /// Why, and what to do.
+        /// The cause, and what to do about it.
         reason: String,
     },
     /// This node cannot take part in its cluster.
     #[error("cannot take part in the cluster: {reason}")]
     Cluster {
-        /// Why, and what to do.
+        /// The cause, and what to do about it.
         reason: String,
     },
-    /// A shard ended although nobody asked it to.
+    /// A shard ended unexpectedly.
     #[error("shard {shard} has ended: {reason}")]
     Shard {
         /// The shard's index.
@@ -132,10 +133,10 @@ pub enum RunError {
         /// The error that it ended with.
         reason: String,
     },
-    /// Shards did not finish after they were told to.
+    /// Some shards did not stop in time at shutdown.
     #[error(
-        "{running} shards did not stop in time: what their logs had written is complete, the last \
-         scrapes may be missing; look for a disk that does not answer"
+        "{running} shards did not stop in time; data already in their logs is intact, but the last \
+         scrapes may be missing; check for an unresponsive disk"
     )]
     Stop {
         /// The number of shards that are still running.

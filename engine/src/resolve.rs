@@ -1,4 +1,4 @@
-//! Takes the host names that shards ask for and gives their addresses, from the system's resolver.
+//! Resolves host names for the shards with the system's resolver.
 
 use crate::task;
 use ringscrape_shard::mailbox::{Addresses, HostPort, ShardIndex, ToShard};
@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 /// How long one look-up may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Look-ups under way at once; more wait.
+/// Maximum number of concurrent look-ups; further ones wait.
 const LOOKUPS_MAX: usize = 64;
 
-/// Answers the shards' questions for addresses. One look-up serves all shards that ask meanwhile.
+/// Resolves host names for the shards. Concurrent requests for a name share one look-up.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     shards: Vec<mpsc::Sender<ToShard>>,
@@ -25,8 +25,8 @@ pub(crate) struct Resolver {
 pub(crate) type Answer = (HostPort, Result<Addresses, String>);
 
 impl Resolver {
-    /// A resolver for the shards whose mailboxes are given, and where its answers arrive. At most
-    /// one answer per name asked for is in that channel.
+    /// Returns a resolver for these shards and the channel on which finished look-ups arrive. The
+    /// channel holds at most one result per requested name.
     pub(crate) fn new(
         shards: Vec<mpsc::Sender<ToShard>>,
     ) -> (Self, mpsc::UnboundedReceiver<Answer>) {
@@ -81,7 +81,7 @@ async fn look_up(name: &HostPort) -> Result<Addresses, String> {
         Ok(Ok(addresses)) => {
             let addresses: Addresses = addresses.collect();
             if addresses.is_empty() {
-                return Err(format!("lookup of {host} gave no address"));
+                return Err(format!("lookup of {host} returned no address"));
             }
             Ok(addresses)
         }

@@ -1,4 +1,4 @@
-//! Takes `--storage.path` and gives the locked folder, or an error that says who holds it.
+//! Locks and prepares the `--storage.path` directory, and reads and writes small state files.
 
 use ringscrape_shard::OldShardLog;
 use serde::de::DeserializeOwned;
@@ -7,34 +7,34 @@ use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
-/// More shards than any machine has cores.
+/// Sanity limit on the saved shard count: more than any machine has cores.
 const SHARDS_MAX: usize = 4096;
 /// The version of `shard_of`. Raise it when that changes, so that older logs are sent first.
 const SHARING: u32 = 2;
-/// The prefix of folders that hold the logs of a run with another number of shards.
+/// The name prefix of directories that hold the logs of a run with a different shard count.
 const GENERATION_PREFIX: &str = "former-";
 
-/// The locked storage folder. The lock ends with the process, however it ends.
+/// The locked storage directory. The lock is released when the process ends, even by a crash.
 #[derive(Debug)]
 pub struct Storage {
     path: PathBuf,
     _lock: File,
 }
 
-/// Why the storage folder cannot be used.
+/// Why the storage directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// The file or folder concerned.
+        /// The file or directory concerned.
         path: PathBuf,
         /// Why it failed.
         source: std::io::Error,
     },
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
         "storage path {path} is in use, locked by another ringscrape{holder}: stop it, or give this one \
          its own --storage.path"
@@ -45,10 +45,10 @@ pub enum StorageError {
         /// ` (process N)`, if known.
         holder: String,
     },
-    /// The folder belongs to a Prometheus agent.
+    /// The directory belongs to a Prometheus agent.
     #[error(
         "storage path {path} holds the log of a Prometheus agent: give ringscrape a folder of its own, \
-         and send what the agent has not sent with `ringscrape wal import {path}`"
+         and send the agent's unsent samples with `ringscrape wal import {path}`"
     )]
     OfAgent {
         /// The storage path.
@@ -56,7 +56,7 @@ pub enum StorageError {
     },
 }
 
-/// Whether there are segments of Prometheus' log: files called by eight digits.
+/// Whether `path` holds a Prometheus WAL, whose segment files have eight-digit names.
 fn is_of_agent(path: &Path) -> bool {
     let entries = std::fs::read_dir(path.join("wal")).into_iter().flatten();
     let mut files = entries.flatten().filter(|entry| entry.path().is_file());
@@ -68,10 +68,10 @@ fn is_of_agent(path: &Path) -> bool {
 }
 
 impl Storage {
-    /// Creates the folder if need be and locks it.
+    /// Creates the directory if necessary and locks it.
     ///
     /// # Errors
-    /// The folder cannot be created or written, or another process holds it.
+    /// The directory cannot be created or written, or another process has locked it.
     pub fn lock(path: &Path) -> Result<Self, StorageError> {
         if is_of_agent(path) {
             let path = path.to_owned();
@@ -83,8 +83,8 @@ impl Storage {
             && let Some(parent) = path.canonicalize().ok().as_deref().and_then(Path::parent)
             && let Err(error) = File::open(parent).and_then(|parent| parent.sync_all())
         {
-            // A power cut soon after might take the whole folder.
-            warn!(path = %parent.display(), %error, "cannot sync the folder of the storage path");
+            // Without the sync, a power cut soon after could lose the whole directory.
+            warn!(path = %parent.display(), %error, "cannot sync the parent of the storage path");
         }
         let file = path.join("lock");
         let mut lock = OpenOptions::new()
@@ -117,15 +117,15 @@ impl Storage {
         })
     }
 
-    /// Makes the folder ready for `shard_count` shards, and gives the logs that another number of
-    /// shards has written, oldest first.
+    /// Prepares the directory for `shard_count` shards, and returns the logs that were written with
+    /// a different shard count, oldest first.
     ///
-    /// A target's records are in the log of its shard, and its samples must be sent in order: with
-    /// another number of shards a target could go on in one log before its other one is sent. So
-    /// the directories of another number are set aside whole, to be sent before the new ones.
+    /// A target's records are in its shard's log, and its samples must be sent in order. When the
+    /// shard count changes, a target may move to another log while its old one is still unsent. So
+    /// the old directories are set aside, to be sent before the new ones.
     ///
     /// # Errors
-    /// The number cannot be read or written, or a directory not be set aside.
+    /// The saved shard count cannot be read or written, or a directory cannot be moved.
     pub(crate) fn former_logs(&self, shard_count: usize) -> Result<Vec<OldShardLog>, StorageError> {
         let wal = self.path.join("wal");
         let file = wal.join("shards");
@@ -140,10 +140,10 @@ impl Storage {
                 }
                 _ => {
                     let error = std::io::Error::other(format!(
-                        "{text:?} is no number of shards; write into it how many shard-NNN folders \
-                         there are beside it"
+                        "{text:?} is not a shard count; set the file's content to the number of \
+                         shard-NNN directories next to it"
                     ));
-                    return Err(io("understand", &file)(error));
+                    return Err(io("parse", &file)(error));
                 }
             },
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -156,8 +156,8 @@ impl Storage {
                     shards = shard_count,
                     before,
                     former = %generation.display(),
-                    "the number of shards, or which targets each has, is another one: what the \
-                     former ones have logged is sent first, then their logs are deleted"
+                    "the number of shards or the mapping of targets to shards has changed; the old \
+                     logs are sent first and then deleted"
                 );
             }
             // Written last and atomically: after a crash the next start finishes the move.
@@ -192,7 +192,7 @@ impl Storage {
     }
 }
 
-/// Reads a small state file. A missing or damaged one gives the default.
+/// Reads a small JSON state file. Returns the default if the file is missing or damaged.
 pub(crate) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> T {
     serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
 }
@@ -214,7 +214,7 @@ fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Stora
     }
 }
 
-/// Moves all shard directories to a new folder that sorts after the existing ones.
+/// Moves all shard directories into a new directory that sorts after the existing ones.
 fn set_aside(wal: &Path) -> Result<PathBuf, StorageError> {
     let inside = folders(wal)?;
     let generations = inside
@@ -238,7 +238,7 @@ fn set_aside(wal: &Path) -> Result<PathBuf, StorageError> {
     Ok(generation)
 }
 
-/// Names and paths of the folders in a folder.
+/// The names and paths of the subdirectories of `path`.
 fn folders(path: &Path) -> Result<Vec<(String, PathBuf)>, StorageError> {
     let mut folders = Vec::new();
     for entry in std::fs::read_dir(path).map_err(io("list", path))? {
@@ -304,21 +304,21 @@ mod tests {
         assert!(!wal.join("shard-000").exists());
         make(3);
         assert_eq!(former(3), [log(1, 0), log(1, 1)]);
-        // Power went when some were set aside, and the number was not written.
+        // Simulate a power cut halfway through the move, before the count was written.
         std::fs::create_dir(wal.join("former-000002")).unwrap();
         std::fs::rename(wal.join("shard-001"), wal.join("former-000002/shard-001")).unwrap();
         assert_eq!(
             former(1),
             [log(1, 0), log(1, 1), log(2, 1), log(3, 0), log(3, 2)]
         );
-        // The same number, but the targets were given to shards another way.
+        // The same shard count, but a different mapping of targets to shards.
         make(1);
         assert_eq!(former(1).len(), 5);
         std::fs::write(folder.path().join("wal/shards"), "1\n").unwrap();
         assert_eq!(former(1).last(), Some(&log(4, 0)));
         std::fs::write(folder.path().join("wal/shards"), "x").unwrap();
         let error = storage.former_logs(8).unwrap_err().to_string();
-        assert!(error.contains("no number of shards"), "{error}");
+        assert!(error.contains("not a shard count"), "{error}");
     }
 
     #[test]

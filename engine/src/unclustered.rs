@@ -1,15 +1,15 @@
-//! Takes the scraping service settings of a node without `--cluster.enabled`, and refuses to start
-//! it if they ask for a cluster and another such node already uses the store.
+//! Refuses to start an unclustered node whose settings ask for a cluster, if another such node
+//! already uses the store.
 //!
-//! To Grafana Agent, `lifecycler.ring` means a cluster. One node alone may run such a file as it
-//! is. Several would each scrape every target.
+//! In Grafana Agent, `lifecycler.ring` enables clustering. A single node can run such a file
+//! without `--cluster.enabled`, but several would each scrape every target.
 
 use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_runtime::task;
 use std::time::Duration;
 use tracing::{error, warn};
 
-/// How long the start waits for another node to answer.
+/// How long startup waits to find out whether another node uses the store.
 const WAIT: Duration = Duration::from_secs(2);
 const DUPLICATE: &str = "`lifecycler.ring` asks for a cluster, and another node already scrapes \
     all targets of this store: start every node with --cluster.enabled and \
@@ -23,7 +23,7 @@ pub(crate) async fn check(settings: &ServiceSettings) -> Result<(), String> {
         if tokio::time::timeout(WAIT, &mut earlier_node).await.is_ok() {
             return Err(DUPLICATE.to_owned());
         }
-        // The store may be down now. A node that already scrapes is not stopped.
+        // The store may be down. Keep checking, but only log: this node is scraping by then.
         task::spawn(async {
             earlier_node.await;
             error!("{DUPLICATE}");

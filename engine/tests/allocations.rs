@@ -1,7 +1,7 @@
 //! Sends bodies through the scrape path and the log, and counts the allocations and their bytes.
 //!
-//! What it cannot see: the sockets before it, the requests after it, and what the executor takes
-//! for each write to a file.
+//! Not covered: the sockets, the remote-write requests, and the executor's allocations for each
+//! file write.
 
 use ringscrape_config::Config;
 use ringscrape_engine::config::model::ScrapeRules;
@@ -19,7 +19,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Counts what a thread asks of the system's allocator.
+/// A global allocator that counts each thread's allocations and live bytes.
 struct Counting;
 
 thread_local! {
@@ -32,11 +32,11 @@ fn count(bytes: isize) {
     ALLOCATIONS.with(|count| count.set(count.get() + 1));
 }
 
-// SAFETY: every call goes to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
-        // SAFETY: the caller's promises are those that `System` wants.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
@@ -56,11 +56,11 @@ static ALLOCATOR: Counting = Counting;
 
 const SERIES: usize = 1_000;
 const TARGETS: usize = 4;
-/// Targets that share a body differ in this many values from scrape to scrape.
+/// The number of bodies that scrapes cycle through; they differ only in their values.
 const BODIES: usize = 7;
-/// Bytes that arrive at once.
+/// How many bytes of a body are fed to the parser at a time.
 const WINDOW_BYTES: usize = 16 << 10;
-/// Scrapes between two visits of the one who writes the files, and of the reader.
+/// The number of scrapes between two calls of `Shard::visit`.
 const VISIT_EVERY: usize = 40;
 
 /// A body as node_exporter writes them: families with comments, integers, decimals, `%g` numbers.
@@ -82,7 +82,7 @@ fn body(scrape: usize) -> String {
     body
 }
 
-/// What a shard has of the path from bodies to endpoints.
+/// The parts of a shard that lie on the path from response bodies to endpoints.
 struct Shard {
     tables: Tables,
     targets: Vec<(Arc<Target>, TargetState)>,
@@ -155,7 +155,8 @@ impl Shard {
         outcome.stats.matched
     }
 
-    /// The driver writes, an endpoint reads and acknowledges.
+    /// Simulates the log driver writing files, and an endpoint reading and acknowledging the
+    /// records.
     fn visit(&mut self) {
         self.log.take_writes_into(self.now_ms, &mut self.writes);
         for write in self.writes.drain(..) {

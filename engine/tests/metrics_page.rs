@@ -3,7 +3,7 @@
 use ringscrape_engine::metrics::table;
 use std::fmt::Write;
 
-/// Run with `UPDATE_DOCS=1` to write the page anew.
+/// Run with `UPDATE_DOCS=1` to regenerate the page.
 #[test]
 fn metrics_page_is_current() {
     let mut page = String::from(
@@ -33,7 +33,7 @@ fn metrics_page_is_current() {
     );
 }
 
-/// Run with `UPDATE_DOCS=1` to write the page anew.
+/// Run with `UPDATE_DOCS=1` to regenerate the page.
 #[test]
 fn page_of_discovery_kinds_is_current() {
     ringscrape_engine::discovery::register_kinds();

@@ -1,4 +1,4 @@
-//! Takes `GET /api/v1/discovery`, and gives the state of each source of targets.
+//! Serves `GET /api/v1/discovery`: the state of each discovery source.
 
 use super::{Context, Query, ask};
 use axum::Json;

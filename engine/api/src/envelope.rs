@@ -1,4 +1,4 @@
-//! Takes a handler's data or error and gives the JSON response that Prometheus' API would.
+//! Wraps a handler's data or error in the JSON envelope of Prometheus' API.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};

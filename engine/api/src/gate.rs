@@ -1,5 +1,4 @@
-//! Takes each request, checks its user and password, and adds the configured headers to its
-//! response.
+//! Middleware that checks basic authentication and adds the configured response headers.
 
 use super::{Context, Query, ask};
 use axum::extract::{Request, State};
@@ -12,10 +11,11 @@ use base64::engine::general_purpose::STANDARD;
 use ringscrape_server::{Peer, Site, Verdict};
 use std::net::IpAddr;
 
-/// Prefix of the paths that have roles of their own. A client with a role needs no password.
+/// Prefix of the paths that use the tokens file's roles. There, a client with a role needs no
+/// password.
 const WITH_ROLES: &str = "/agent/api/v1/";
 
-/// The name of the user whose password a request has. An extension of the request.
+/// Request extension that holds the name of the authenticated user.
 #[derive(Debug, Clone)]
 pub(super) struct User(pub(super) String);
 
@@ -39,7 +39,7 @@ async fn admit(context: &Context, site: &Site, parts: &mut Parts) -> Result<(), 
     }
     let field = parts.headers.get(header::AUTHORIZATION);
     if let Some((name, password)) = field.and_then(|field| basic(field.as_bytes())) {
-        // All requests that come over a connection have one.
+        // Every request that arrives over a connection has a `Peer`.
         let peer = parts.extensions.get::<Peer>();
         let from = peer.map_or(IpAddr::from([0; 4]), |peer| peer.address.ip());
         match context.sites.check(from, site, &name, &password).await {
@@ -49,7 +49,7 @@ async fn admit(context: &Context, site: &Site, parts: &mut Parts) -> Result<(), 
             }
             Verdict::Wrong => Err(unauthorized()),
             Verdict::Busy => {
-                let text = "too many passwords are being looked at\n";
+                let text = "too many password checks in progress; retry later\n";
                 let answer = (
                     StatusCode::SERVICE_UNAVAILABLE,
                     [(header::RETRY_AFTER, "1")],

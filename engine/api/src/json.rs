@@ -1,4 +1,4 @@
-//! Takes the state of jobs and targets and gives the JSON of Prometheus' `/api/v1/targets`.
+//! Renders jobs and targets as the JSON of Prometheus' `/api/v1/targets`.
 
 use super::{Health, JobView, TargetStatus};
 use ringscrape_config::format_duration;
@@ -10,17 +10,17 @@ use std::time::{Duration, UNIX_EPOCH};
 pub(crate) enum StateFilter {
     /// Targets that are scraped.
     Active,
-    /// Those that relabelling dropped.
+    /// Targets that relabelling dropped.
     Dropped,
     /// Active and dropped targets.
     #[default]
     Any,
-    /// Neither: an unknown word.
+    /// No targets; the result of an unrecognised value.
     Neither,
 }
 
 impl StateFilter {
-    /// Reads the parameter as Prometheus does: in any case; empty is `any`.
+    /// Parses the parameter as Prometheus does: case-insensitively, with empty meaning `any`.
     pub(crate) fn parse(text: &str) -> Self {
         match text.to_ascii_lowercase().as_str() {
             "active" => Self::Active,
@@ -33,7 +33,7 @@ impl StateFilter {
 
 /// The `data` of `/api/v1/targets`.
 ///
-/// Shape after Prometheus docs/querying/api.md, "Targets".
+/// The format follows Prometheus' docs/querying/api.md, "Targets".
 pub(crate) fn targets(
     statuses: &[TargetStatus],
     jobs: &[JobView],

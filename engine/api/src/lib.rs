@@ -1,4 +1,4 @@
-//! Takes HTTP requests, queries the control loop and gives the responses.
+//! The HTTP API and web UI of a node.
 //!
 //! Runs on the network thread. It holds no state of its own: every answer comes from the control
 //! loop, over bounded channels.
@@ -32,12 +32,12 @@ use ringscrape_target::{Discovered, TargetGroup};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// What the API asks the control loop.
+/// A request from the API to the control loop.
 #[derive(Debug)]
 pub enum Query {
     /// All targets, for `/api/v1/targets`.
     Targets(oneshot::Sender<TargetsView>),
-    /// All jobs with what discovery found for them, in the order of the configuration.
+    /// All jobs with their discovered targets, in configuration order.
     Jobs(oneshot::Sender<Vec<DiscoveredJob>>),
     /// The metric metadata of this node's targets.
     Metadata(oneshot::Sender<Vec<TargetMetadata>>),
@@ -47,7 +47,7 @@ pub enum Query {
     Metrics(oneshot::Sender<String>),
     /// Whether all shards are running.
     Ready(oneshot::Sender<Readiness>),
-    /// The cluster's members, without counts of targets, and what these are counted from.
+    /// The cluster's members without target counts, and the snapshot to compute those counts from.
     Cluster(oneshot::Sender<(ClusterView, Fleet)>),
     /// All targets that discovery knows, and who owns them.
     Fleet(oneshot::Sender<Fleet>),
@@ -65,22 +65,22 @@ pub enum Query {
         /// Receives the result.
         answer: oneshot::Sender<NodeConfigs>,
     },
-    /// Where this node's logs ended when it sent the handovers with these ids.
+    /// The end positions of this node's logs when it sent the handovers with these ids.
     Marks(Vec<u64>, oneshot::Sender<Vec<Mark>>),
-    /// Which endpoints lack something from before each of these marks.
+    /// For each mark, the endpoints that have not yet acknowledged all data before it.
     Lacking {
-        /// As `Marks` gave them.
+        /// Log positions returned by a `Marks` query.
         marks: Vec<Mark>,
         /// Receives the result.
         answer: oneshot::Sender<Vec<Vec<String>>>,
     },
     /// The sources of targets, for `/api/v1/discovery`.
     Discovery(oneshot::Sender<ringscrape_discovery::Status>),
-    /// How this process is doing.
+    /// This process's statistics, for `/api/v1/overview`.
     Overview(oneshot::Sender<OverviewView>),
-    /// Give all targets to other nodes, or take some again; the error says why not.
+    /// Hand all targets over to other nodes, or undo that. The error says why it was refused.
     Drain {
-        /// Whether to own nothing.
+        /// `true` to drain, `false` to own targets again.
         is_drained: bool,
         /// Receives the result.
         answer: oneshot::Sender<Result<(), String>>,
@@ -94,7 +94,7 @@ pub enum Query {
     },
     /// The scraping service; `None`: it is off.
     Service(oneshot::Sender<Option<configs::Service>>),
-    /// Read the configuration again; the answer is the error's text.
+    /// Reload the configuration; the reply carries the error message on failure.
     Reload(oneshot::Sender<Result<(), String>>),
 }
 
@@ -105,7 +105,7 @@ pub enum Readiness {
     Starting,
     /// The node scrapes its targets.
     Ready,
-    /// It scrapes its targets, but reaches less than half of its cluster.
+    /// The node scrapes its targets, but can reach fewer than half of the cluster's members.
     Isolated,
 }
 
@@ -138,13 +138,13 @@ pub struct DiscoveredJob {
     pub config: Arc<ScrapeConfig>,
     /// The stored configuration that defines it; `None` if the file does.
     pub stored_in: Option<Arc<str>>,
-    /// What its sources found.
+    /// The target groups from the job's discovery sources.
     pub groups: Vec<Arc<TargetGroup>>,
     /// How many targets it has on all nodes; the replicas of a target count once.
     pub active: usize,
-    /// How many relabelling dropped.
+    /// How many targets relabelling dropped.
     pub dropped: u64,
-    /// How many have labels that make no valid target.
+    /// How many targets have invalid labels.
     pub invalid: u64,
 }
 
@@ -157,15 +157,15 @@ pub struct ApiOptions {
     pub reads_configs: bool,
 }
 
-/// What handlers need.
+/// State shared by all handlers.
 #[derive(Clone)]
 struct Context {
-    /// To the control loop.
+    /// Channel to the control loop.
     queries: mpsc::Sender<Query>,
     options: ApiOptions,
-    /// What requests about stored configurations share.
+    /// State shared by requests to the configuration API.
     configs: Arc<configs::Shared>,
-    /// Who is let in.
+    /// The web configuration, with the users who may log in.
     sites: Arc<Sites>,
 }
 

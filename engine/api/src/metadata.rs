@@ -1,5 +1,5 @@
-//! Takes the HELP, TYPE and UNIT lines of this node's targets and gives Prometheus'
-//! `/api/v1/metadata` and `/api/v1/targets/metadata`.
+//! Serves Prometheus' `/api/v1/metadata` and `/api/v1/targets/metadata` from the HELP, TYPE and
+//! UNIT lines of this node's targets.
 
 use crate::cluster::Selector;
 use crate::envelope::{bad_data, run_blocking, success};
@@ -12,7 +12,7 @@ use ringscrape_wal::definition::{Family, FamilyKind};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
 
-/// All families of 10,000 targets would take gigabytes.
+/// Maximum entries in a response; listing all families of 10,000 targets would take gigabytes.
 const ENTRIES_MAX: usize = 50_000;
 
 pub(crate) async fn by_metric(
@@ -84,7 +84,7 @@ fn list_by_target(targets: &[TargetMetadata], parameters: &Parameters) -> Result
         );
         if found.len() > ENTRIES_MAX {
             return Err(format!(
-                "more than {ENTRIES_MAX} entries: give match_target, metric or limit"
+                "more than {ENTRIES_MAX} entries; set match_target, metric or limit"
             ));
         }
     }
@@ -99,7 +99,7 @@ fn list_by_target(targets: &[TargetMetadata], parameters: &Parameters) -> Result
     Ok(entries.collect())
 }
 
-/// As in Prometheus, a negative limit is none.
+/// Parses a limit parameter. As in Prometheus, a negative value means no limit.
 fn limit(parameters: &Parameters, name: &str) -> Result<usize, String> {
     match parameter(parameters, name).map(str::parse::<i64>) {
         Some(Ok(..0)) => Ok(usize::MAX),

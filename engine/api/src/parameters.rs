@@ -1,4 +1,4 @@
-//! Takes the query parameters of a request and gives their values; an empty one counts as absent.
+//! Helpers for reading query parameters. An empty value counts as absent.
 
 use std::collections::HashMap;
 
@@ -19,15 +19,15 @@ pub(crate) fn number(
 ) -> Result<usize, String> {
     parameter(parameters, name).map_or(Ok(default), |text| {
         text.parse()
-            .map_err(|_| format!("{name}={text:?} is no number"))
+            .map_err(|_| format!("{name}={text:?} must be a non-negative integer"))
     })
 }
 
-/// Whether `scope` says that other nodes are to be asked too.
+/// Whether the `scope` parameter asks for data from the other nodes too.
 pub(crate) fn asks_all(parameters: &HashMap<String, String>) -> Result<bool, String> {
     match parameter(parameters, "scope") {
         None | Some("self") => Ok(false),
         Some("all") => Ok(true),
-        Some(other) => Err(format!("scope={other:?} is none of self, all")),
+        Some(other) => Err(format!("scope={other:?} must be self or all")),
     }
 }

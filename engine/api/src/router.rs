@@ -1,5 +1,5 @@
-//! Takes a request's path and method and gives its handler. A new route is a handler and one line
-//! in [`router`].
+//! Maps request paths and methods to handlers. To add a route, write a handler and add one line to
+//! [`router`].
 
 use super::gate::gate;
 use super::{ApiOptions, Context, Query, StateFilter, ask, cluster, configs, json};
@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The routes. `queries` leads to the control loop.
+/// Builds the API's router. `queries` is the channel to the control loop.
 pub fn router(
     queries: mpsc::Sender<Query>,
     options: ApiOptions,
@@ -60,7 +60,7 @@ async fn version() -> impl IntoResponse {
     axum::Json(serde_json::json!({ "version": env!("CARGO_PKG_VERSION") }))
 }
 
-/// A page of another site must not be able to change our state through a visitor's browser.
+/// Guards against CSRF: refuses state-changing requests that come from another site's page.
 async fn refuse_foreign_origin(request: Request, next: Next) -> Response {
     let changes = !matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS");
     if changes && is_foreign(request.headers()) {
@@ -93,7 +93,8 @@ async fn metrics(State(context): State<Context>) -> Result<impl IntoResponse, Re
 
 async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     use crate::Readiness::{Isolated, Ready, Starting};
-    // Still 200: a load balancer must keep the survivors reachable, not least for `forget`.
+    // Still 200, so that a load balancer keeps the surviving nodes reachable, for example for
+    // `forget`.
     let isolated = "ringscrape is ready, but most of its cluster does not answer: targets may be \
                     unscraped; see `ringscrape cluster status`.\n";
     Ok(match ask(&context, Query::Ready).await? {
@@ -103,7 +104,8 @@ async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     })
 }
 
-/// The answer to a request for `action` that is not allowed; `signal` does the same.
+/// The error response if a lifecycle request is not allowed. It suggests `signal` as the
+/// alternative.
 fn refusal(context: &Context, request: &Request, action: &str, signal: &str) -> Option<Response> {
     if !matches!(request.method().as_str(), "POST" | "PUT") {
         return Some((StatusCode::METHOD_NOT_ALLOWED, "use POST or PUT\n").into_response());
@@ -115,12 +117,12 @@ fn refusal(context: &Context, request: &Request, action: &str, signal: &str) -> 
 
 async fn quit(context: State<Context>, request: Request) -> Response {
     refusal(&context, &request, "stopping", "SIGTERM").unwrap_or_else(|| {
-        // In a task of its own, which runs when the answer has been written.
+        // Raise the signal in a separate task, which runs after the response has been written.
         ringscrape_runtime::task::spawn(async {
             // SAFETY: a signal to this process, which the control loop handles.
             unsafe { libc::raise(libc::SIGTERM) };
         });
-        "ringscrape stops.\n".into_response()
+        "ringscrape is stopping.\n".into_response()
     })
 }
 

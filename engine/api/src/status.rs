@@ -1,4 +1,4 @@
-//! Takes the process's flags, files and reload state and gives Prometheus' `/api/v1/status/*`.
+//! Serves Prometheus' `/api/v1/status/*`: build information, flags, configuration and reload state.
 
 use crate::configs::without_secrets;
 use crate::envelope::{run_blocking, success};
@@ -19,11 +19,11 @@ pub struct ProcessStatus {
     pub host: Arc<str>,
     /// Values by flag name.
     pub flags: BTreeMap<String, String>,
-    /// The configuration files in force, the main one first.
+    /// The loaded configuration files, the main one first.
     pub files: Vec<(PathBuf, Arc<Secret>)>,
     /// When the process started.
     pub started_ms: i64,
-    /// When the files in force were loaded.
+    /// When the configuration was last loaded successfully.
     pub loaded_ms: i64,
     /// Why the last reload failed, if it did.
     pub reload_error: Option<String>,
@@ -58,7 +58,7 @@ pub(crate) async fn config(State(context): State<Context>) -> Result<Response, R
     let status = ask(&context, Query::Status).await?;
     run_blocking(move || {
         let mut files = status.files.iter().map(|(path, text)| {
-            // A file in force is valid YAML.
+            // A file that was loaded is always valid YAML.
             let yaml = without_secrets(text.expose()).unwrap_or_default();
             json!({"path": path.to_string_lossy(), "yaml": yaml})
         });

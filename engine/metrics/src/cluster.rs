@@ -10,56 +10,57 @@ pub struct ClusterView {
     pub enabled: bool,
     /// `--cluster.name`.
     pub name: String,
-    /// The node that answers.
+    /// The name of the responding node.
     pub this_node: String,
     /// The answering node's time, Unix ms.
     pub now_ms: i64,
     /// When the cluster was founded; `None`: not joined yet.
     pub founded_ms: Option<i64>,
-    /// Random number that tells founders of one moment apart, in hexadecimal.
+    /// A random hexadecimal id that distinguishes clusters founded at the same time.
     pub founder_id: String,
-    /// This node sees less than half of the members of the last hour: it keeps its share, accuses
-    /// nobody and agrees to no change.
+    /// Whether this node reaches fewer than half of the members seen in the last hour. It then
+    /// keeps its targets, declares no node dead and agrees to no change.
     pub is_isolated: bool,
-    /// This node stood still for so long that others may have its targets: it scrapes nothing
-    /// until a peer answers.
+    /// Whether this node stalled for so long that others may have taken its targets. It then
+    /// scrapes nothing until a peer responds.
     pub is_standing_still: bool,
-    /// Whether it may scrape: a cluster is found and has the size waited for, or waiting is over.
+    /// Whether this node has joined a cluster of the minimum size, or has given up waiting.
     pub is_ready: bool,
-    /// What this node waits for before it scrapes, in words; empty: nothing.
+    /// A description of what this node is waiting for before it scrapes; empty if it is not
+    /// waiting.
     pub waits_for: String,
     /// `--cluster.wait-for-size`.
     pub minimum_size: u32,
-    /// Sorted by name.
+    /// The cluster's members, sorted by name.
     pub members: Vec<MemberView>,
     /// Targets that this node's discovery knows.
     pub targets: u64,
-    /// Of these, how many nobody scrapes.
+    /// How many discovered targets have no owner.
     pub targets_unowned: u64,
-    /// Of those, how many because no member has room for them.
+    /// How many targets are unowned because no member has capacity for them.
     pub targets_refused: u64,
-    /// The unowned targets, and those whose owner does not answer this node.
+    /// How many targets are unowned, or owned by a member that does not respond to this node.
     pub targets_unscraped: u64,
-    /// Changes of the last hour, newest first.
+    /// Ownership changes of the last hour, newest first.
     pub moves: Vec<MoveView>,
     /// Jobs whose settings differ between members.
     pub drift: Vec<DriftView>,
-    /// What went wrong while other nodes were asked.
+    /// Problems that occurred while querying other nodes.
     pub warnings: Vec<String>,
 }
 
-/// What a member is doing; the first, second and fourth word are Alloy's.
+/// The state of a member. The names `viewer`, `participant` and `terminating` come from Alloy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// Member, and owns nothing yet: discovery has not answered, or its join is not agreed.
+    /// Owns no targets yet, because discovery has no results or its join is not agreed.
     #[default]
     Viewer,
     /// Owns targets.
     Participant,
     /// Owns targets until an agreed time.
     Draining,
-    /// Owns nothing any more; it is going, or was drained.
+    /// Owns no targets any more, because it is shutting down or was drained.
     Terminating,
     /// Does not answer, but is not yet declared dead.
     Suspect,
@@ -83,7 +84,7 @@ impl MemberState {
         matches!(self, Self::Viewer | Self::Participant | Self::Draining)
     }
 
-    /// As in JSON.
+    /// The state's name, as it appears in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -112,15 +113,15 @@ impl MemberState {
 pub struct MemberView {
     /// `--cluster.node-name`.
     pub name: String,
-    /// The node that answers.
+    /// Whether this is the responding node.
     pub is_self: bool,
-    /// What it is doing.
+    /// The member's state.
     pub state: MemberState,
-    /// Where it takes gossip and streams.
+    /// The address on which it accepts gossip packets and streams.
     pub gossip_address: String,
-    /// Where its API is.
+    /// The address of its HTTP API.
     pub http_address: String,
-    /// Rises with each start, and when the member was wrongly declared dead.
+    /// Increases with each restart, and whenever the member was wrongly declared dead.
     pub incarnation: u64,
     /// `--cluster.zone`.
     pub zone: String,
@@ -128,23 +129,23 @@ pub struct MemberView {
     pub weight: u32,
     /// `--cluster.samples-per-second-max`.
     pub samples_per_second_max: Option<u32>,
-    /// The number of heavy targets that it publishes.
+    /// The number of expensive targets whose cost it reports to the cluster.
     pub heavy_targets: u64,
     /// The version of the program.
     pub software: String,
-    /// Which part of the ring is its own, 0 to 1.
+    /// The fraction of the hash ring that it owns, 0 to 1.
     pub ring_share: f64,
-    /// Targets that it owns, of those that this node's discovery knows.
+    /// How many of the targets discovered by this node it owns.
     pub targets: u64,
-    /// What it logs; `None`: not asked, or it did not answer.
+    /// The rate at which it logs samples; `None` if it was not asked or did not answer.
     pub samples_per_second: Option<f64>,
     /// The change that it plans.
     pub next_change: Option<NextChange>,
     /// When this node last heard from it.
     pub last_contact_ms: Option<i64>,
-    /// Its clock less this node's, as measured; `None`: not measured.
+    /// Its measured clock minus this node's; `None` if not measured.
     pub clock_skew_ms: Option<i64>,
-    /// Since when it is dead.
+    /// The time from which it counts as dead, Unix ms.
     pub dead_since_ms: Option<i64>,
     /// The node that declared it dead.
     pub accused_by: String,
@@ -154,7 +155,7 @@ pub struct MemberView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NextChange {
-    /// The first slot time that it holds for.
+    /// The slot time from which the change applies, Unix ms.
     pub at_ms: i64,
     /// `join`, `leave`, `weight`, `jobs` or `heavy`, joined by `, `.
     pub what: String,
@@ -162,19 +163,19 @@ pub struct NextChange {
     pub is_agreed: bool,
 }
 
-/// A change of who is active, and what it moved.
+/// A membership change and the targets that it moved.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MoveView {
-    /// From which slot time on.
+    /// The slot time from which the change applied, Unix ms.
     pub at_ms: i64,
     /// `join`, `leave`, `crash`, `weight`, `jobs` or `heavy`, joined by `, `.
     pub cause: String,
     /// The nodes that changed.
     pub nodes: Vec<String>,
-    /// Targets with another owner than before.
+    /// How many targets changed owner.
     pub targets: u64,
-    /// The same by both owners, most first.
+    /// The moved targets per pair of old and new owner, largest count first.
     pub flows: Vec<Flow>,
 }
 
@@ -194,20 +195,21 @@ pub struct Flow {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DriftView {
-    /// Its name; its number in hexadecimal if this node does not have the job.
+    /// The job's name, or its hexadecimal id if this node does not have the job.
     pub job: String,
-    /// The settings in use, by most members; the others own nothing of the job.
+    /// The versions of the job's settings, the one in force first. Members with another version own
+    /// none of the job's targets.
     pub versions: Vec<DriftVersion>,
 }
 
-/// Members with equal settings of a job.
+/// A group of members that have the same settings for a job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DriftVersion {
-    /// Hash of the settings, in hexadecimal; empty: they do not have the job.
+    /// Hexadecimal hash of the settings; empty if these members do not have the job.
     pub config_hash: String,
-    /// Whether these are the settings that count.
+    /// Whether this is the version that the cluster has agreed on.
     pub is_in_force: bool,
-    /// Who has them.
+    /// The members that have this version.
     pub nodes: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Takes the state of discovery, and writes its `prometheus_sd_*` metrics.
+//! Writes the `prometheus_sd_*` metrics of service discovery.
 
 use crate::exposition::Exposition;
 use crate::table::{Kind, Metric};
@@ -6,7 +6,8 @@ use ringscrape_discovery::Status;
 use ringscrape_discovery::metrics::MetricType;
 
 impl Exposition {
-    /// Adds the metrics of discovery. They are not in the table, since each kind brings its own.
+    /// Adds the discovery metrics. They are not in the table, since each discovery kind defines its
+    /// own.
     pub fn discovery(&mut self, status: &Status) {
         for sample in status.samples() {
             let metric = Metric {

@@ -1,5 +1,4 @@
-//! Takes each shard's figures of the remote write endpoints and gives one set of metrics for each
-//! endpoint.
+//! Aggregates the shards' remote-write statistics into one set of metrics per endpoint.
 
 use crate::table::*;
 use crate::{EndpointFigures, Exposition, ShardFigures};
@@ -8,12 +7,12 @@ use ringscrape_remote_write::stats::LATENCY_BUCKETS_S;
 use ringscrape_remote_write::{Compression, DropCause, LastAnswer, Message};
 use std::collections::BTreeMap;
 
-/// The share of its backlog that an endpoint should take each second, as in Prometheus.
+/// The fraction of its backlog that an endpoint should clear each second, as in Prometheus.
 const CATCH_UP_PER_S: f64 = 0.05;
-/// Request time over which an endpoint's speed is averaged at least.
+/// Minimum total request time over which an endpoint's speed is averaged.
 const SPEED_WINDOW_US: u64 = 5_000_000;
 
-/// The figures of one endpoint, from at least one shard.
+/// One endpoint's statistics, with an entry per shard. Never empty.
 #[derive(Debug, Default)]
 pub struct EndpointParts<'a>(pub Vec<&'a EndpointFigures>);
 
@@ -56,7 +55,7 @@ impl EndpointParts<'_> {
     }
 }
 
-/// Earlier readings of each endpoint, from which its recent speed follows.
+/// Earlier readings for each endpoint, used to compute its recent speed.
 #[derive(Debug, Default)]
 pub struct Speeds(BTreeMap<String, Speed>);
 
@@ -181,7 +180,8 @@ fn breakdowns(out: &mut Exposition, [name, url]: [(&str, &str); 2], parts: &Endp
     }
 }
 
-/// An endpoint whose write relabelling drops the newest scrapes must not seem to be behind.
+/// The newest timestamp queued for the endpoint. With nothing pending it is the newest one sent, so
+/// that samples dropped by write relabelling do not look like lag.
 fn highest_queued_ms(part: &EndpointFigures) -> i64 {
     let sent_ms = part.stats.timestamp_ms_highest_sent;
     match part
@@ -194,7 +194,8 @@ fn highest_queued_ms(part: &EndpointFigures) -> i64 {
     }
 }
 
-/// By Little's law: the rate of samples times the request time that each takes.
+/// The number of concurrent requests needed, by Little's law: sample rate times request time per
+/// sample.
 fn desired_requests(parts: &EndpointParts<'_>, speed: &mut Speed) -> f64 {
     let finished =
         parts.sum(&|p| p.stats.samples_sent + p.stats.samples_dropped.iter().sum::<u64>());

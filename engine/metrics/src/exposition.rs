@@ -1,4 +1,4 @@
-//! Takes metric values in any order and gives Prometheus text 0.0.4, grouped by family.
+//! Builds a Prometheus text 0.0.4 exposition from samples added in any order, grouped by family.
 
 use super::table::{Kind, Metric};
 use std::collections::BTreeMap;
@@ -39,8 +39,8 @@ impl Exposition {
         self.totals(metric, labels, sum_us as f64 / 1e6, histogram.len());
     }
 
-    /// Adds the buckets, sum and count of a histogram. `counts[i]`: values up to `bounds[i]` and
-    /// above the bound before; the last is beyond all bounds.
+    /// Adds the buckets, sum and count of a histogram. `counts` is not cumulative: `counts[i]` is
+    /// the bucket that ends at `bounds[i]`, and the last entry is the `+Inf` bucket.
     pub fn histogram(
         &mut self,
         metric: &'static Metric,
@@ -110,7 +110,7 @@ impl Exposition {
         if !labels.is_empty() {
             text.push('}');
         }
-        // Rust writes `inf`.
+        // Rust formats infinity as `inf`, but Prometheus expects `+Inf`.
         let _ = match value == f64::INFINITY {
             true => writeln!(text, " +Inf"),
             false => writeln!(text, " {value}"),

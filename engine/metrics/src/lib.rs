@@ -1,5 +1,5 @@
-//! Takes the counters of all threads and gives the text of `/metrics`. A new metric is one entry in
-//! [`table`] and one line that writes its value, in any order.
+//! Renders the process's own `/metrics` from the counters of all threads. To add a metric, add an
+//! entry to [`table`] and a line that writes its value.
 
 pub mod cluster;
 mod discovery;

@@ -1,4 +1,4 @@
-//! Takes the figures of all shards and gives the metrics of scraping and of the log.
+//! Aggregates the shards' counters into the scrape and write-ahead log metrics.
 
 use crate::table::*;
 use crate::{Exposition, Latency, ShardFigures};
@@ -73,7 +73,7 @@ static SUMS: &[Sum] = &[
     (&WAL_SEGMENT, "", |s| s.segment),
 ];
 
-/// Writes all metrics of shards but those of endpoints.
+/// Writes all shard metrics except the per-endpoint ones.
 pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
     let sum = |value: &dyn Fn(&ShardFigures) -> u64| shards.iter().map(value).sum::<u64>() as f64;
     for (metric, label, value) in SUMS {
@@ -147,7 +147,7 @@ fn intervals(out: &mut Exposition, shards: &[ShardFigures]) {
     }
 }
 
-/// A duration as Prometheus writes it in this label, such as `1m0s`.
+/// Formats a duration as Prometheus does in the `interval` label, such as `1m0s`.
 fn go_duration(ms: u64) -> String {
     let (hours, minutes, seconds) = (ms / 3_600_000, ms / 60_000 % 60, (ms % 60_000) as f64 / 1e3);
     match ms {
@@ -158,7 +158,8 @@ fn go_duration(ms: u64) -> String {
     }
 }
 
-/// The shard that is nearest to each cap.
+/// Writes how close each endpoint's backlog is to each limit, taking the highest ratio of any
+/// shard.
 fn caps(out: &mut Exposition, shards: &[ShardFigures]) {
     let mut nearest: BTreeMap<(&str, &str), f64> = BTreeMap::new();
     for used in shards.iter().flat_map(|shard| &shard.caps) {

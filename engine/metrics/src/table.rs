@@ -1,6 +1,6 @@
 //! Every metric of the process in one table: name, kind, labels, meaning.
 //!
-//! Names that Prometheus users alert on are kept; our own begin with `ringscrape_`.
+//! Metrics that Prometheus users alert on keep their names; our own begin with `ringscrape_`.
 
 /// One metric family of our own exposition.
 #[derive(Debug)]
@@ -60,9 +60,9 @@ metrics! {
     SHARDS = Gauge "ringscrape_shards" []
         "Data plane threads, each pinned to a core.";
     IO_INFO = Gauge "ringscrape_io_info" ["io"]
-        "1, labelled with how shards reach the kernel: uring, or epoll where io_uring is refused.";
+        "1, labelled with the I/O backend of the shards: uring, or epoll where io_uring is unavailable.";
     START_TIME = Gauge "process_start_time_seconds" []
-        "Start of the process, seconds since the Unix epoch.";
+        "Start time of the process, in seconds since the Unix epoch.";
     CPU_SECONDS = Counter "process_cpu_seconds_total" []
         "User and system CPU time of the process, in seconds.";
     RESIDENT_BYTES = Gauge "process_resident_memory_bytes" []
@@ -70,12 +70,12 @@ metrics! {
     OPEN_FDS = Gauge "process_open_fds" []
         "Open file descriptors.";
     MAX_FDS = Gauge "process_max_fds" []
-        "Limit of open file descriptors; each target being scraped holds one.";
+        "Maximum number of open file descriptors. Each target being scraped uses one.";
 
     CONFIG_SUCCESSFUL = Gauge "prometheus_config_last_reload_successful" []
-        "1 if the last read of the configuration file succeeded, 0 if the old one is kept.";
+        "1 if the last configuration reload succeeded, 0 if it failed and the old configuration is still in use.";
     CONFIG_SUCCESS_TIME = Gauge "prometheus_config_last_reload_success_timestamp_seconds" []
-        "When the configuration in force was read, seconds since the Unix epoch.";
+        "Time of the last successful configuration load, in seconds since the Unix epoch.";
 
     CONFIGS_CREATED = Counter "agent_metrics_ha_configs_created_total" []
         "Configurations of the scraping service that were created through this node's API.";
@@ -85,76 +85,76 @@ metrics! {
         "Configurations of the scraping service that were deleted through this node's API.";
 
     CONFIG_STORE_UP = Gauge "ringscrape_config_store_up" ["store"]
-        "1 while the store of configurations answers (gossip: a majority of the members is there), 0 while what is known stays in force. Like all of the store, only with scraping_service.";
+        "1 while the configuration store is reachable (for gossip: a majority of members is), 0 while cached configurations are used. All store metrics exist only with scraping_service.";
     CONFIG_STORE_FROM_DISK = Gauge "ringscrape_config_store_from_disk" []
-        "1 while the configurations in force are those that this node's disk held at the start, because the store has not answered since.";
+        "1 while this node runs the configurations cached on its disk, because the store has not responded since startup.";
     CONFIG_STORE_LAST_SUCCESS = Gauge "ringscrape_config_store_last_success_timestamp_seconds" []
-        "When the store last answered, seconds since the Unix epoch; none if it has not since the start.";
+        "Time of the store's last response, in seconds since the Unix epoch. Absent until the first response.";
     CONFIG_STORE_ENTRIES = Gauge "ringscrape_config_store_entries" []
-        "Stored configurations, as known here.";
+        "Number of stored configurations known to this node.";
     CONFIG_STORE_BYTES = Gauge "ringscrape_config_store_bytes" []
-        "Bytes of their names and texts.";
+        "Total size of the names and texts of stored configurations, in bytes.";
     CONFIG_STORE_REVISION = Gauge "ringscrape_config_store_revision" []
-        "The store's revision, as known here; rises with each change.";
+        "The latest store revision known to this node. It increases with each change.";
     CONFIG_STORE_OPERATIONS = Counter "ringscrape_config_store_operations_total" ["operation", "result"]
-        "Questions to the store by operation (read: all that it holds; apply: a batch of changes) and result: ok, not_connected, unconfirmed (it may still appear), conflict (a condition does not hold), missing (what was to be deleted), refused.";
+        "Store requests by operation (read: fetch all configurations; apply: write a batch) and result: ok, not_connected, unconfirmed (the change may still be applied), conflict (a precondition failed), missing (nothing to delete), refused.";
 
     WEB_CONNECTIONS = Gauge "ringscrape_web_connections" []
-        "Open connections of the web server, of 128 at most.";
+        "Open connections to the web server. The limit is 128.";
     WEB_EVICTED = Counter "ringscrape_web_connections_evicted_total" []
-        "Connections without a request that were closed to make room for others.";
+        "Idle connections that were closed to make room for new ones.";
     WEB_CONFIG_SUCCESSFUL = Gauge "ringscrape_web_config_last_reload_successful" []
-        "1 if the web configuration and its certificates could be used when they were read last, 0 if the old ones are kept.";
+        "1 if the last load of the web configuration and its certificates succeeded, 0 if the old ones are still in use.";
     WEB_CONFIG_TIME = Gauge "ringscrape_web_config_last_reload_success_timestamp_seconds" []
-        "When the web configuration in force was read, seconds since the Unix epoch.";
+        "Time of the last successful load of the web configuration, in seconds since the Unix epoch.";
     WEB_CERTIFICATE_EXPIRY = Gauge "ringscrape_web_certificate_expiry_timestamp_seconds" []
-        "When the web server's certificate ends, seconds since the Unix epoch.";
+        "Expiry time of the web server's certificate, in seconds since the Unix epoch.";
     WEB_HANDSHAKES = Counter "ringscrape_web_handshakes_total" ["result"]
-        "TLS handshakes of the web server: ok; refused, for a certificate or what else the log says; timeout; plain, for clients without TLS.";
+        "TLS handshakes of the web server by result: ok, refused (such as a bad certificate; the log says why), timeout, plain (the client did not use TLS).";
     WEB_UNAUTHORIZED = Counter "ringscrape_web_unauthorized_total" ["cause"]
-        "Requests that were not answered: wrong, without a password or with a wrong one; busy, too many passwords at once.";
+        "Requests rejected by basic authentication, by cause: wrong (missing or wrong password), busy (too many password checks at once).";
 
     SD_FILE_ERRORS = Counter "prometheus_sd_file_read_errors_total" []
-        "Files of file_sd_configs that could not be read; their last good list stays in force.";
+        "Failed reads of file_sd_configs files. The last good target list stays in use.";
     SD_HTTP_FAILURES = Counter "prometheus_sd_http_failures_total" []
-        "Failed requests of http_sd_configs; the last good list stays in force.";
+        "Failed requests of http_sd_configs. The last good target list stays in use.";
     POOL_TARGETS = Gauge "prometheus_target_scrape_pool_targets" ["scrape_job"]
         "Active targets of the job.";
     POOL_EXCEEDED_LIMIT = Gauge "ringscrape_scrape_pool_exceeded_target_limit" ["scrape_job"]
-        "1 while the job has more targets than target_limit: all of them fail.";
+        "1 while the job has more targets than target_limit, which makes all its scrapes fail.";
     POOL_DROPPED = Gauge "ringscrape_scrape_pool_dropped_targets" ["scrape_job"]
         "Targets that relabel_configs dropped.";
     POOL_FAILED = Gauge "ringscrape_scrape_pool_failed_targets" ["scrape_job"]
-        "Discovered targets that no valid target could be built from; the log says why.";
+        "Discovered targets that are invalid; the log says why.";
 
     SYNC_LENGTH = Summary "prometheus_target_sync_length_seconds" ["scrape_job"]
         "Time spent building the job's targets after a change of discovery or settings, in seconds.";
     SYNC_FAILED = Counter "prometheus_target_sync_failed_total" ["scrape_job"]
-        "Invalid targets, counted at each such change.";
+        "Invalid targets, counted each time the job's targets are rebuilt.";
     EXCEEDED_TARGET_LIMIT = Counter "prometheus_target_scrape_pool_exceeded_target_limit_total" []
-        "Scrapes that failed for target_limit. Prometheus counts updates of discovery instead.";
+        "Scrapes that failed because of target_limit. Prometheus counts discovery updates instead.";
     EXCEEDED_LABEL_LIMITS = Counter "prometheus_target_scrape_pool_exceeded_label_limits_total" []
-        "Scrapes that failed for a limit on labels.";
+        "Scrapes that failed because they exceeded a label limit.";
     INTERVAL_LENGTH = Summary "prometheus_target_interval_length_seconds" ["interval"]
         "Actual time between two scrapes of a target, in seconds, for the first 32 configured intervals. Quantiles are never below the configured interval.";
     ACTIVE_SERIES = Gauge "prometheus_agent_active_series" []
-        "Series in the last scrape of this node's targets, the automatic ones included.";
+        "Series in the last scrape of this node's targets, including up and scrape_*.";
     SCRAPES = Counter "ringscrape_scrapes_total" ["result"]
         "Finished scrapes by result: ok, or the cause of the failure.";
     SCRAPE_DURATION = Summary "ringscrape_scrape_duration_seconds" []
-        "From the start of a scrape to the arrival of its last byte, in seconds.";
+        "Time from the start of a scrape to the arrival of its last byte, in seconds.";
     SLOT_LATENESS = Summary "ringscrape_slot_lateness_seconds" []
-        "How long after its slot a scrape was started, in seconds.";
+        "Delay between the scheduled and the actual start of a scrape, in seconds.";
     SLOTS_MISSED = Counter "ringscrape_slots_missed_total" ["cause"]
-        "Slots in which a target was not scraped, by cause: overrun (the scrape before was still running), late (the process was), held (the node had stood still and had to ask what is its own).";
+        "Scheduled scrapes that were skipped, by cause: overrun (the previous scrape was still running), late (the process fell behind), held (the node had stalled and was confirming which targets it still owns).";
     TAKEOVER_MISSED = Counter "ringscrape_takeover_missed_slots_total" []
-        "Slots in which no node scraped a target, between the crash of its owner and its takeover here.";
+        "Scheduled scrapes that no node made, between the crash of a target's owner and this node taking it over.";
     TAKEOVER_SECONDS = Summary "ringscrape_takeover_seconds" []
-        "Time from the last sign of life of a target's crashed owner to the first scrape here, in seconds.";
+        "Time from the last contact with a target's crashed owner to its first scrape by this node, in seconds.";
     HANDOVER_TARGETS = Counter "ringscrape_handover_targets_total" ["result"]
-        "Targets that moved with what is known of their series, by result: sent (to another node), used (came in time), late (came after the first scrape: series that ended meanwhile get no staleness markers), unused (never scraped here).";
+        "Targets whose series state was handed over between nodes, by result: sent (to another node), failed (could not be sent), used (received in time), late (received after the first scrape, so series that ended in between get no staleness markers), unused (never scraped here).";
     SAMPLES = Counter "ringscrape_samples_total" []
-        "Samples written to the log, the automatic series included.";
+        "Samples written to the log, including up and scrape_*.";
     STALE_MARKERS = Counter "ringscrape_stale_markers_total" []
         "Staleness markers written to the log.";
     MATCH_SAMPLES = Counter "ringscrape_match_samples_total" ["path"]
@@ -162,17 +162,17 @@ metrics! {
     SCRAPE_BYTES = Counter "ringscrape_scrape_bytes_total" ["kind"]
         "Bytes of responses: wire (as received) and body (after decompression).";
     CONNECTIONS_OPENED = Counter "ringscrape_connections_opened_total" []
-        "Connections opened to targets; the others were reused.";
+        "New connections opened to targets. Reused connections are not counted.";
     SAMPLES_DROPPED = Counter "ringscrape_samples_dropped_total" ["cause"]
-        "Exposed samples that were not logged, by cause.";
+        "Scraped samples that were not written to the log, by cause.";
     FAILURE_LOG_LINES_LOST = Counter "ringscrape_scrape_failure_log_lines_lost_total" []
-        "Failed scrapes that a scrape_failure_log_file lacks: it was too slow or not writable.";
+        "Failed scrapes missing from a scrape_failure_log_file because the file was too slow or not writable.";
     EXCEEDED_SAMPLE_LIMIT = Counter "prometheus_target_scrapes_exceeded_sample_limit_total" []
-        "Scrapes that failed for sample_limit.";
+        "Scrapes that failed because they exceeded sample_limit.";
     EXCEEDED_BODY_LIMIT = Counter "prometheus_target_scrapes_exceeded_body_size_limit_total" []
-        "Scrapes that failed for body_size_limit.";
+        "Scrapes that failed because they exceeded body_size_limit.";
     DUPLICATES = Counter "prometheus_target_scrapes_sample_duplicate_timestamp_total" []
-        "Samples of a series that the same body had already; the first one is kept.";
+        "Samples dropped because their series appeared earlier in the same response. The first sample is kept.";
     OUT_OF_ORDER = Counter "prometheus_target_scrapes_sample_out_of_order_total" []
         "Samples whose explicit timestamp is not newer than the last one of the series.";
     OUT_OF_BOUNDS = Counter "prometheus_target_scrapes_sample_out_of_bounds_total" []
@@ -193,33 +193,33 @@ metrics! {
     WAL_DISK_BYTES = Gauge "ringscrape_wal_disk_bytes" []
         "Bytes of all segments on disk.";
     WAL_THINNED = Counter "ringscrape_wal_thinned_segments_total" []
-        "Segments of the log made smaller: more than half of each was for endpoints that have it, while others are behind.";
+        "Log segments that were compacted because more than half of their data was only for endpoints that had already acknowledged it.";
     WAL_THINNED_BYTES = Counter "ringscrape_wal_thinned_bytes_total" []
-        "Bytes of disk that this gave back.";
+        "Disk space freed by compacting log segments, in bytes.";
     WAL_FORMER = Gauge "ringscrape_wal_former_directories" []
-        "Directories of logs that a former number of shards has written and that are not sent whole yet.";
+        "Log directories that were written with a different number of shards and are not fully sent yet.";
     WAL_FORMER_UNREADABLE = Gauge "ringscrape_wal_former_unreadable" []
-        "Of ringscrape_wal_former_directories, those that cannot be read, and files that cannot be read in others. Sending waits two minutes for them and then goes on without; nothing of them is deleted.";
+        "Unreadable directories among ringscrape_wal_former_directories, plus unreadable files in the readable ones. Sending waits two minutes for them, then continues without them. They are not deleted.";
     WAL_CURSOR_FAILURES = Counter "ringscrape_wal_cursor_save_failures_total" []
-        "Saves of the places up to which endpoints have acknowledged the log, that failed. What endpoints got since the last good one they get again after a restart; nothing is lost.";
+        "Failures to save how far endpoints have acknowledged the log. After a restart, data sent since the last successful save is sent again; nothing is lost.";
     WAL_TAIL_BYTES = Gauge "ringscrape_wal_tail_bytes" []
         "Unsent part of the log that is held in memory, in bytes.";
     WAL_WRITE_ERRORS = Counter "ringscrape_wal_write_errors_total" ["cause"]
-        "Failed writes and syncs of log files. Scraping and sending go on; see ringscrape_wal_not_durable_records_total.";
+        "Failed writes and syncs of log files. Scraping and sending continue; see ringscrape_wal_not_durable_records_total.";
     WAL_NOT_DURABLE = Counter "ringscrape_wal_not_durable_records_total" []
-        "Scrapes that were not on disk when writing failed, or came while it did; they are sent from memory.";
+        "Scrapes held only in memory because writes to the log were failing. They are sent from memory.";
     WAL_REWRITTEN = Counter "ringscrape_wal_rewritten_records_total" []
-        "Of ringscrape_wal_not_durable_records_total, those that were written once the disk took them again.";
+        "Scrapes counted in ringscrape_wal_not_durable_records_total that were written after the disk recovered.";
     WAL_LOST = Counter "ringscrape_wal_lost_samples_total" ["cause"]
-        "Samples deleted from the log before every endpoint had them, by cause.";
+        "Samples deleted from the log before every endpoint had acknowledged them, by cause.";
     WAL_CAP_RATIO = Gauge "ringscrape_wal_cap_ratio" ["remote_name", "cause"]
-        "What the endpoint has not acknowledged, of what a cap allows, in the shard where that is most: --storage.retention-bytes (cause retention_bytes), --storage.retention-hours (retention_age), or max_disk_usage and sample_age_limit of its queue_config. Above 1 the oldest samples are deleted, and counted: for the first two in ringscrape_wal_lost_samples_total, for the endpoint's own in prometheus_remote_storage_samples_dropped_total; from 0.8 on the log warns. Only with such a cap.";
+        "The endpoint's backlog as a fraction of a configured limit, in the shard where it is highest. The cause names the limit: retention_bytes (--storage.retention-bytes), retention_age (--storage.retention-hours), or max_disk_usage and sample_age_limit from queue_config. A warning is logged from 0.8. Above 1 the oldest samples are deleted and counted in ringscrape_wal_lost_samples_total (retention limits) or prometheus_remote_storage_samples_dropped_total (queue_config limits). Absent if no limit is set.";
     WAL_SYNC_SECONDS = Counter "ringscrape_wal_sync_seconds_total" []
         "Time spent waiting for syncs, in seconds.";
     WAL_SYNCS = Counter "ringscrape_wal_syncs_total" []
         "Syncs of log files.";
     WAL_DAMAGE_BY_CAUSE = Counter "ringscrape_wal_damage_total" ["cause"]
-        "Damage found in the log, by cause: places of segments that were cut or skipped, cursor slots, missing segments, repairs that failed.";
+        "Damage found in the log, by cause: truncated or skipped parts of segments, damaged cursor slots, missing segments, failed repairs.";
     WAL_DAMAGE = Counter "ringscrape_wal_damaged_frames_total" []
         "Frames that were found damaged and skipped.";
 
@@ -234,73 +234,73 @@ metrics! {
     RW_METADATA_FAILED = Counter "prometheus_remote_storage_metadata_failed_total" ["remote_name", "url"]
         "Metadata entries in requests that failed; they are sent again in the next round.";
     RW_FAILED = Counter "prometheus_remote_storage_samples_failed_total" ["remote_name", "url"]
-        "Samples that the receiver refused for good.";
+        "Samples that the receiver rejected permanently.";
     RW_REFUSED = Counter "ringscrape_remote_storage_samples_refused_total" ["remote_name", "url", "cause"]
-        "The same by cause.";
+        "Samples that the receiver rejected permanently, by cause.";
     RW_SERIES_REFUSED = Gauge "ringscrape_remote_storage_series_refused" ["remote_name", "url"]
-        "Series that are left out because the receiver refuses them; each is tried again within a quarter of an hour.";
+        "Series that are withheld because the receiver rejects them. Each is retried within 15 minutes.";
     RW_ANSWER = Gauge "ringscrape_remote_storage_last_answer" ["remote_name", "url"]
-        "HTTP status of the latest answer; 0: there was none.";
+        "HTTP status of the endpoint's latest response, or 0 if the request got no response.";
     RW_DROPPED = Counter "prometheus_remote_storage_samples_dropped_total" ["remote_name", "url", "cause"]
-        "Samples that were not to be sent, by cause: write relabelling, sample_age_limit, max_disk_usage, histograms with custom buckets in remote write 1.0.";
+        "Samples deliberately not sent, by cause: write relabelling, sample_age_limit, max_disk_usage, histograms with custom buckets in remote write 1.0.";
     RW_RETRIED = Counter "prometheus_remote_storage_samples_retried_total" ["remote_name", "url"]
-        "Samples of requests that had to be repeated.";
+        "Samples in requests that were retried.";
     RW_RESENT = Counter "ringscrape_remote_storage_samples_resent_total" ["remote_name", "url"]
-        "Samples sent again after a start that the receiver had already.";
+        "Samples sent again after a restart although the receiver already had them.";
     RW_BYTES = Counter "prometheus_remote_storage_bytes_total" ["remote_name", "url"]
-        "Compressed bytes of requests, repeated ones included.";
+        "Compressed bytes of requests, including retries.";
     RW_REQUESTS = Counter "ringscrape_remote_storage_requests_total" ["remote_name", "url", "result"]
-        "Finished requests by result: status class or network.";
+        "Finished requests by result: the HTTP status class, or network for a network error.";
     RW_LATENCY = Histogram "prometheus_remote_storage_sent_batch_duration_seconds" ["remote_name", "url"]
-        "Time from sending a request to its answer, in seconds.";
+        "Time from sending a request to receiving its response, in seconds.";
     RW_PENDING = Gauge "prometheus_remote_storage_samples_pending" ["remote_name", "url"]
         "Samples logged and read for sending but not acknowledged.";
     RW_IN_FLIGHT = Gauge "ringscrape_remote_storage_requests_in_flight" ["remote_name", "url"]
-        "Requests being answered.";
+        "Requests that are waiting for a response.";
     RW_HIGHEST = Gauge "prometheus_remote_storage_queue_highest_timestamp_seconds" ["remote_name", "url"]
-        "Timestamp of the newest scrape for the endpoint, or of the newest acknowledged sample if none waits; seconds since the Unix epoch.";
+        "Timestamp of the newest scrape queued for the endpoint, or of the newest acknowledged sample if none is pending, in seconds since the Unix epoch.";
     RW_HIGHEST_SENT = Gauge "prometheus_remote_storage_queue_highest_sent_timestamp_seconds" ["remote_name", "url"]
         "Timestamp of the newest acknowledged sample, seconds since the Unix epoch.";
     RW_LAG = Gauge "ringscrape_remote_storage_lag_seconds" ["remote_name", "url"]
         "Age of the oldest sample that the endpoint has not acknowledged, in seconds.";
     RW_COMPRESSION = Gauge "ringscrape_remote_storage_compression" ["remote_name", "url", "compression"]
-        "Shards that compress requests this way; zstd where the endpoint takes it.";
+        "Number of shards that use this compression. zstd is used if the endpoint accepts it.";
     RW_MESSAGE = Gauge "ringscrape_remote_storage_message" ["remote_name", "url", "message"]
-        "Shards that send this message: remote write 1.0, or 2.0 where it is configured and the endpoint takes it.";
+        "Number of shards that use this remote-write version: 1.0, or 2.0 if it is configured and the endpoint accepts it.";
     RW_SHARDS = Gauge "prometheus_remote_storage_shards" ["remote_name", "url"]
-        "Requests that may be on their way to the endpoint now, of all shards together: follows its answers.";
+        "Current limit on concurrent requests to the endpoint, over all shards. It adapts to the endpoint's responses.";
     RW_SHARDS_MIN = Gauge "prometheus_remote_storage_shards_min" ["remote_name", "url"]
-        "Lower bound of the same: `min_shards`.";
+        "Lower bound of the limit on concurrent requests: `min_shards`.";
     RW_SHARDS_MAX = Gauge "prometheus_remote_storage_shards_max" ["remote_name", "url"]
-        "Upper bound of the same: `max_shards`.";
+        "Upper bound of the limit on concurrent requests: `max_shards`.";
     RW_SHARDS_DESIRED = Gauge "prometheus_remote_storage_shards_desired" ["remote_name", "url"]
-        "Requests in flight that would carry the incoming samples and 5% of the backlog each second, at the endpoint's recent speed.";
+        "Concurrent requests needed to send the incoming samples and 5% of the backlog each second, at the endpoint's recent speed.";
     RW_CAPACITY = Gauge "prometheus_remote_storage_shard_capacity" ["remote_name", "url"]
-        "Samples that one request holds at most.";
+        "Maximum number of samples in one request.";
     RW_ENQUEUE_RETRIES = Counter "prometheus_remote_storage_enqueue_retries_total" ["remote_name", "url"]
-        "Always 0: the queue is the log on disk, which never makes a sample wait.";
+        "Always 0: the queue is the log on disk, so enqueueing never blocks.";
     RW_LEFT_BYTES = Gauge "ringscrape_remote_storage_left_bytes" ["remote_name", "url"]
-        "Bytes of the log that the endpoint has not acknowledged, about: definitions and records for other endpoints are counted too.";
+        "Approximate bytes of the log that the endpoint has not acknowledged, including series definitions and records for other endpoints.";
     RW_LEFT_SAMPLES = Gauge "ringscrape_remote_storage_left_samples" ["remote_name", "url"]
-        "Samples of the log that the endpoint has not acknowledged, about.";
+        "Approximate number of logged samples that the endpoint has not acknowledged.";
     RW_LEFT_SECONDS = Gauge "ringscrape_remote_storage_left_seconds" ["remote_name", "url"]
-        "Seconds until the endpoint has everything, going by the last half minute; 0 while it lags less than 10 s, +Inf while what is left grows.";
+        "Estimated seconds until the endpoint catches up, based on the last 30 s. 0 while it lags by less than 10 s, +Inf while the backlog grows.";
     CLUSTER_INFO = Gauge "cluster_node_info" ["cluster_name", "state"]
         "1, labelled with the state of this node: viewer, participant, draining, terminating, suspect or dead.";
     CLUSTER_PEERS = Gauge "cluster_node_peers" ["cluster_name", "state"]
-        "Members of the cluster by state, this node among them, as this node knows them.";
+        "Cluster members known to this node, including itself, by state.";
     CLUSTER_ALIVE = Gauge "cluster_node_gossip_alive_peers" ["cluster_name"]
-        "Members that are not dead, have not left and answer, this node among them.";
+        "Members that respond and have not left, including this node.";
     CLUSTER_READY = Gauge "cluster_ready_for_traffic" ["cluster_name"]
-        "1 once the cluster is found and has the size waited for, or waiting is over.";
+        "1 once this node has joined a cluster of the minimum size, or has given up waiting.";
     CLUSTER_MINIMUM = Gauge "cluster_minimum_size" ["cluster_name"]
-        "How many members this node waits for before it scrapes; 0 = any number.";
+        "Number of members that this node waits for before it scrapes; 0 means no minimum.";
     CLUSTER_RX_PACKETS = Counter "cluster_transport_rx_packets_total" []
-        "Gossip packets received, whatever they were.";
+        "Gossip packets received, including invalid ones.";
     CLUSTER_TX_PACKETS = Counter "cluster_transport_tx_packets_total" []
         "Gossip packets sent.";
     CLUSTER_TX_FAILED = Counter "cluster_transport_tx_packets_failed_total" []
-        "Gossip packets that the system did not take.";
+        "Gossip packets that the operating system failed to send.";
     CLUSTER_RX_BYTES = Counter "cluster_transport_rx_bytes_total" []
         "Bytes of gossip packets received.";
     CLUSTER_TX_BYTES = Counter "cluster_transport_tx_bytes_total" []
@@ -310,38 +310,37 @@ metrics! {
     CLUSTER_OWNED = Gauge "ringscrape_cluster_owned_targets" []
         "Targets that this node owns.";
     CLUSTER_UNSCRAPED = Gauge "ringscrape_cluster_unscraped_targets" []
-        "Targets that nobody scrapes as far as this node can tell: the unowned ones, and those of members that do not answer it.";
+        "Targets that no node scrapes, as far as this node can tell: unowned targets and targets of unresponsive members.";
     CLUSTER_UNOWNED = Gauge "ringscrape_cluster_unowned_targets" []
-        "Targets known to this node that nobody scrapes: no active member has their job, or room, or \
-         they are replicas that there are not as many members for.";
+        "Targets known to this node that have no owner: no active member has their job or enough capacity, or they have more replicas than there are members.";
     CLUSTER_REFUSED_TARGETS = Gauge "ringscrape_cluster_refused_targets" ["cause"]
-        "Of these, how many because of the members' limits: budget (--cluster.samples-per-second-max).";
+        "Targets left unowned because of members' limits, by cause: budget (--cluster.samples-per-second-max).";
     CLUSTER_HEAVY = Gauge "ringscrape_cluster_heavy_targets" []
-        "Targets that cost much, as this node tells the others: they are placed by their cost.";
+        "Expensive targets that this node reports to the cluster, so that they are placed by their cost.";
     CLUSTER_SHARE = Gauge "ringscrape_cluster_ring_share" []
-        "Part of the ring that is this node's, 0 to 1.";
+        "Fraction of the hash ring that this node owns, 0 to 1.";
     CLUSTER_MOVED = Counter "ringscrape_cluster_targets_moved_total" ["cause"]
-        "Targets of the fleet that got another owner, by what changed: join, leave, crash, weight, jobs, heavy (what targets cost).";
+        "Targets in the cluster that changed owner, by cause: join, leave, crash, weight, jobs, heavy (target costs changed).";
     CLUSTER_ISOLATED = Gauge "ringscrape_cluster_isolated" []
-        "1 while this node reaches less than half of the members of the last hour: it takes over nothing until the others are forgotten.";
+        "1 while this node reaches fewer than half of the members seen in the last hour. It takes over no targets until the unreachable members are forgotten.";
     CLUSTER_STANDING_STILL = Gauge "ringscrape_cluster_standing_still" []
-        "1 while this node scrapes nothing because it stood still and no peer has answered since.";
+        "1 while this node has stopped scraping because it stalled and no peer has responded since.";
     CLUSTER_STANDSTILLS = Counter "ringscrape_cluster_standstills_total" []
-        "How often this node stood still for longer than the detection time.";
+        "Times that this node stalled for longer than the failure detection time.";
     CLUSTER_DEATHS = Counter "ringscrape_cluster_deaths_total" []
-        "How often others took this node for dead while it ran; it joined again.";
+        "Times that other members declared this node dead while it was running, so that it had to rejoin.";
     CLUSTER_REFUSED = Counter "ringscrape_cluster_packets_refused_total" ["cause"]
-        "Packets and frames of streams that were not taken, by cause.";
+        "Rejected gossip packets and stream frames, by cause.";
     CLUSTER_EXCHANGES = Counter "ringscrape_cluster_streams_total" ["result"]
-        "Streams between this node and others by result: done, failed, turned_away (there were too many).";
+        "Streams between this node and others by result: done, failed, turned_away (too many were open).";
     CLUSTER_JOINS_FAILED = Counter "ringscrape_cluster_join_rounds_failed_total" []
-        "Rounds over the join addresses in which none answered.";
+        "Attempts to join the cluster in which no join address responded.";
     CLUSTER_SKEW = Gauge "ringscrape_cluster_clock_skew_seconds" ["node"]
-        "Clock of another node less this node's, in seconds, as measured in the last exchange.";
+        "Another node's clock minus this node's, in seconds, as measured in the last exchange.";
     CLUSTER_CONTACT = Gauge "ringscrape_cluster_last_contact_seconds" ["node"]
-        "Time since another node, not dead and not gone, was last heard of, in seconds.";
+        "Time since another node was last heard from, in seconds. Omits nodes that are dead or have left.";
     CLUSTER_DRIFT = Gauge "ringscrape_cluster_drifted_jobs" []
-        "Jobs whose settings are not the same on all active members.";
+        "Jobs whose settings differ between active members.";
 
     HIGHEST_TIMESTAMP = Gauge "prometheus_remote_storage_highest_timestamp_in_seconds" []
         "Timestamp of the newest logged sample, seconds since the Unix epoch.";

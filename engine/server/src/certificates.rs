@@ -1,6 +1,6 @@
-//! Takes `tls_server_config` and the content of its files, and gives the server's TLS settings.
+//! Builds the server's rustls configuration from `tls_server_config` and the files that it names.
 //!
-//! Sessions are not resumed: each connection is checked by the settings in force.
+//! Session resumption is disabled, so every connection is checked against the current settings.
 
 use super::identity::Identity;
 use ringscrape_client::{pem, tls};
@@ -16,7 +16,7 @@ use tokio_rustls::rustls::{
     SignatureScheme, SupportedProtocolVersion,
 };
 
-/// What the files of `tls_server_config` hold.
+/// The contents of the PEM files named in `tls_server_config`.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct PemFiles {
     pub(super) certificate: Vec<u8>,
@@ -24,14 +24,14 @@ pub(super) struct PemFiles {
     pub(super) client_authorities: Option<Vec<u8>>,
 }
 
-/// Gives the settings for rustls, and the identity in the server's certificate.
+/// Returns the rustls configuration and the identity in the server's certificate.
 pub(super) fn server_config(
     settings: &TlsSettings,
     pem_files: &PemFiles,
 ) -> Result<(ServerConfig, Identity), String> {
     let mut provider = (*tls::provider()).clone();
     if !settings.cipher_suites.is_empty() {
-        // Those of TLS 1.3 cannot be chosen, as in Go.
+        // As in Go, TLS 1.3 cipher suites are not configurable.
         provider.cipher_suites.retain(|suite| {
             suite.version() == &TLS13 || settings.cipher_suites.contains(&suite.suite())
         });
@@ -58,7 +58,7 @@ pub(super) fn server_config(
     let provider = Arc::new(provider);
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&versions)
-        .map_err(|error| format!("the versions and cipher suites do not fit: {error}"))?;
+        .map_err(|error| format!("incompatible TLS versions and cipher suites: {error}"))?;
     let builder = match &pem_files.client_authorities {
         Some(pem) if settings.client_auth != ClientAuth::None => {
             let roots = pem::roots(pem).map_err(|reason| format!("client_ca: {reason}"))?;
@@ -78,7 +78,7 @@ pub(super) fn server_config(
     let chain =
         pem::certificates(&pem_files.certificate).map_err(|reason| format!("cert: {reason}"))?;
     let own = chain.first().map(|own| Identity::read(own));
-    let own = own.unwrap_or_else(|| Err("cert: there is none".to_owned()))?;
+    let own = own.unwrap_or_else(|| Err("cert: no certificate found".to_owned()))?;
     let key = pem::private_key(&pem_files.key).map_err(|reason| format!("key: {reason}"))?;
     let mut config = builder
         .with_single_cert(chain, key)

@@ -1,4 +1,4 @@
-//! Takes password checks with the network that each comes from, and gives the next one to run.
+//! A queue of password checks that is fair between client networks.
 //!
 //! A network with many failed or waiting checks comes last, and is evicted first from a full queue.
 //! A semaphore would serve in order of arrival, and so let one guessing client lock out all users.
@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 pub(super) const WAITING_MAX: usize = 16;
-/// The most networks whose failures are counted.
+/// Maximum number of networks whose failures are counted.
 const NETWORKS_MAX: usize = 1_024;
 
-/// An IPv4 address, or the /64 prefix of an IPv6 address, which one host may have for itself.
+/// An IPv4 address, or the /64 prefix of an IPv6 address, since one host may own a whole /64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Network(u64);
 
@@ -26,13 +26,13 @@ impl Network {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission {
     Queued,
-    /// The check has evicted another one.
+    /// The check was queued by evicting another.
     Replaced,
     Full,
 }
 
 pub(super) struct FairQueue<T> {
-    /// The oldest first.
+    /// The waiting checks, oldest first.
     waiting: Vec<(Network, T)>,
     /// Failures of each network since its last success.
     wrong: HashMap<Network, usize>,

@@ -1,4 +1,4 @@
-//! Counts connections, handshakes and refused requests, and gives the counts for `/metrics`.
+//! Counters of the web server's connections, handshakes and refused requests, for `/metrics`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
@@ -28,11 +28,11 @@ pub struct FiguresNow {
     pub handshakes: [(&'static str, u64); 4],
     /// Refused requests by cause.
     pub unauthorized: [(&'static str, u64); 2],
-    /// Whether the file could be used the last time; `None`: there is none.
+    /// Whether the last load of the web configuration succeeded; `None` if there is no such file.
     pub is_loaded: Option<bool>,
     /// When the configuration in use was loaded.
     pub loaded_ms: i64,
-    /// When the server's certificate ends; `None`: there is none.
+    /// When the server's certificate expires, in Unix seconds; `None` without TLS.
     pub certificate_expires_s: Option<i64>,
 }
 

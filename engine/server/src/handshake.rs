@@ -1,4 +1,4 @@
-//! Takes an accepted connection, and gives a TLS stream with the client's identity.
+//! Performs the TLS handshake on an accepted connection and extracts the client's identity.
 
 use super::figures::Figures;
 use super::identity::Identity;
@@ -17,9 +17,9 @@ use tracing::{debug, warn};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the request of a plain HTTP client is drained, so that it can read the answer.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// What TLS begins with: a record of a handshake (RFC 8446, 5.1).
+/// The first byte of a TLS connection: the handshake record type (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 22;
-/// At most one refused handshake in this time is a warning.
+/// Minimum time between warnings about failed handshakes.
 const WARN_EVERY_MS: u64 = 10_000;
 
 const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
@@ -87,11 +87,11 @@ pub(super) async fn accept(
         }
         Err(_) => {
             Figures::add(&figures.handshakes_timed_out);
-            format!("not done within {HANDSHAKE_TIMEOUT:?}")
+            format!("timed out after {HANDSHAKE_TIMEOUT:?}")
         }
     };
     if is_worth_a_warning() {
-        warn!(from = %address.ip(), reason, "a TLS handshake failed; more are not told for 10 s");
+        warn!(from = %address.ip(), reason, "a TLS handshake failed; muting this warning for 10 s");
     } else {
         debug!(from = %address.ip(), reason, "a TLS handshake failed");
     }

@@ -1,4 +1,4 @@
-//! Takes a certificate, and gives its subject, alternative names and expiry.
+//! Extracts the subject, alternative names and expiry from an X.509 certificate.
 
 use core::net::IpAddr;
 use x509_cert::Certificate;
@@ -6,22 +6,22 @@ use x509_cert::der::Decode;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-/// The names in a certificate. Reading them verifies nothing.
+/// The names and expiry of a certificate. Parsing does not verify the certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Its subject, as RFC 4514 writes names: `CN=ci,O=Example`.
+    /// The subject in RFC 4514 format, such as `CN=ci,O=Example`.
     pub subject: String,
     /// Its alternative names: DNS names, mail addresses, URIs and IP addresses.
     pub sans: Vec<String>,
-    /// When it ends, seconds since the Unix epoch.
+    /// The expiry time, in seconds since the Unix epoch.
     pub expires_s: i64,
 }
 
 impl Identity {
-    /// Reads a certificate in DER.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
-    /// The bytes are no certificate.
+    /// The bytes are not a valid certificate.
     pub fn read(der: &[u8]) -> Result<Self, String> {
         let read = || -> Result<Self, x509_cert::der::Error> {
             let certificate = Certificate::from_der(der)?;
@@ -39,7 +39,7 @@ impl Identity {
     }
 }
 
-/// Gives `None` for kinds of names that identify no client.
+/// Formats a subject alternative name; `None` for kinds that cannot identify a client.
 fn alternative(name: &GeneralName) -> Option<String> {
     match name {
         GeneralName::DnsName(text)

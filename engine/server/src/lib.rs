@@ -1,5 +1,5 @@
-//! Takes HTTP and HTTPS connections, and passes their requests to a router with the client's
-//! identity.
+//! The web server: accepts HTTP and HTTPS connections and passes each request, with the client's
+//! identity, to a router.
 //!
 //! It runs on the network thread. `--web.config.file` and the files that it names are reloaded when
 //! they change. If they are invalid, the previous settings stay.
@@ -28,7 +28,7 @@ pub use sites::{Site, Sites};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Who is at the other end of a connection. Each request has it as an extension.
+/// The client of a connection. Attached to each request as an extension.
 #[derive(Debug, Clone)]
 pub struct Peer {
     /// The client's socket address.

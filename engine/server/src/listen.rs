@@ -1,4 +1,4 @@
-//! Takes a listening socket and a router, and serves HTTP over a bounded number of connections.
+//! The accept loop: serves HTTP over a bounded number of connections.
 //!
 //! At the limit, a new connection evicts the one that has been idle longest.
 
@@ -25,15 +25,16 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
-/// These count towards the file descriptors that are not given to scrapes.
+/// Maximum open connections. They come out of the file descriptors reserved for uses other than
+/// scrapes.
 pub(super) const CONNECTIONS_MAX: usize = 128;
-/// How long a connection may wait for a request, or be about to send its head. Longer than the
-/// usual intervals of scrapes, so that scrapers keep their connections.
+/// How long a connection may stay idle or take to send its request headers. Longer than usual
+/// scrape intervals, so that scrapers keep their connections.
 const IDLE: Duration = Duration::from_secs(120);
 /// How long a running request may go on after its connection's TLS settings or certificate became
 /// invalid.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
-/// After a failure to accept that is not about one connection, such as too many open files.
+/// Pause after an accept error that affects more than one connection, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accepts and serves connections for ever.
@@ -57,7 +58,7 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
             Err(error) => {
                 let of_one = [ConnectionAborted, ConnectionRefused, ConnectionReset];
                 if !of_one.contains(&error.kind()) {
-                    warn!(%error, "cannot take a connection of the API; trying again");
+                    warn!(%error, "cannot accept an API connection; retrying");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -75,7 +76,7 @@ struct Connections {
 /// Whether a connection is busy, or since when it is idle.
 struct Activity {
     requests: AtomicU64,
-    /// When its last request ended, else when it began.
+    /// When the last request ended, or when the connection opened if there was none.
     idle_since_ms: AtomicU64,
     freed: Arc<Notify>,
 }
@@ -89,14 +90,14 @@ impl Activity {
         }
     }
 
-    /// `None`: it is busy.
+    /// When the connection became idle; `None` while it is busy.
     fn idle_since_ms(&self) -> Option<u64> {
         let is_idle = self.requests.load(Ordering::Relaxed) == 0;
         is_idle.then(|| self.idle_since_ms.load(Ordering::Relaxed))
     }
 }
 
-/// A request under way.
+/// A guard that marks a connection as busy while a request runs.
 struct Busy(Arc<Activity>);
 
 impl Busy {
@@ -137,7 +138,7 @@ impl Connections {
     }
 }
 
-/// Counts a connection as long as it lives.
+/// A guard that decrements the count of open connections when dropped.
 struct Open<'a>(&'a AtomicU64, &'a Notify);
 
 impl Drop for Open<'_> {
@@ -156,7 +157,7 @@ async fn connection(
 ) {
     Figures::add(&sites.figures.connections);
     let _open = Open(&sites.figures.connections, &activity.freed);
-    // A failure only costs latency.
+    // Failing to set `TCP_NODELAY` only costs latency.
     let _ = socket.set_nodelay(true);
     let mut changes = sites.watch();
     let site = changes.borrow_and_update().clone();
@@ -174,7 +175,7 @@ async fn connection(
     serve_requests(stream, peer, router, &activity, changes, GRACE_PERIOD).await;
 }
 
-/// Bytes of a client, plain or decrypted: one type, so that HTTP is compiled once.
+/// A plain or TLS client stream. A trait object, so that the HTTP code is compiled only once.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
@@ -211,7 +212,7 @@ async fn serve_requests(
         }
     };
     tokio::select! {
-        // How a connection ends is up to the client.
+        // Connection errors are the client's concern and are ignored.
         _ = serving.as_mut() => return,
         () = ended => {}
     }

@@ -1,4 +1,4 @@
-//! Takes `--web.external-url` and `--web.route-prefix`, and serves the routes under that path.
+//! Serves the routes under the path prefix set by `--web.external-url` and `--web.route-prefix`.
 
 use axum::Router;
 use axum::extract::Request;
@@ -8,10 +8,11 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use url::Url;
 
-/// Where API and pages are, as requests arrive and as browsers see it. The default is `/`.
+/// The path prefix of the API and UI, both in incoming requests and as browsers see it. Defaults to
+/// `/`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mount {
-    /// What paths of requests begin with; without a last `/`.
+    /// The path prefix of incoming requests, without a trailing `/`.
     route_prefix: String,
     /// The prefix that browsers see in front of a proxy.
     external_path: String,
@@ -20,18 +21,18 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// As in Prometheus, the prefix is the URL's path unless it is given, and the URL may be a
-    /// path alone.
+    /// Builds the mount from the two flags. As in Prometheus, the route prefix defaults to the
+    /// external URL's path, and the URL may be just a path.
     ///
     /// # Errors
-    /// The URL is none; the text says what one looks like.
+    /// `external_url` is not a valid URL.
     pub fn new(external_url: Option<&str>, route_prefix: Option<&str>) -> Result<Self, String> {
         let (external_origin, external_path) = match external_url {
             None | Some("") => (None, None),
             Some(path) if !path.contains([':', '"', '\'']) => (None, Some(normalised(path))),
             Some(text) => {
                 let url = Url::parse(text).ok().filter(Url::has_host).ok_or_else(|| {
-                    format!("--web.external-url: {text:?} is no URL such as https://host/agent")
+                    format!("--web.external-url: {text:?} is not a URL like https://host/agent")
                 })?;
                 let origin = url.origin().ascii_serialization();
                 (
@@ -71,7 +72,8 @@ impl Mount {
         let mut response = match rest.and_then(|rest| rest.parse().ok()) {
             Some(rest) => {
                 *request.uri_mut() = rest;
-                // Pages served by the proxy are our own, whatever `Host` it passes on.
+                // The external origin is our own, whatever `Host` the proxy sends: skip the CSRF
+                // check.
                 let origin = request.headers().get(header::ORIGIN);
                 if origin
                     .zip(self.external_origin)
@@ -86,7 +88,7 @@ impl Mount {
                 (StatusCode::FOUND, [(header::LOCATION, "/")]).into_response()
             }
             None => {
-                let text = format!("all paths begin with {}/ here\n", self.route_prefix);
+                let text = format!("all paths begin with {}/ on this server\n", self.route_prefix);
                 (StatusCode::NOT_FOUND, text).into_response()
             }
         };
@@ -101,7 +103,7 @@ impl Mount {
     }
 }
 
-/// With a first `/` and no last one; empty for the root.
+/// Normalises a path to have a leading `/` and no trailing one. The root becomes empty.
 fn normalised(path: &str) -> String {
     match path.trim_matches('/') {
         "" => String::new(),

@@ -1,4 +1,4 @@
-//! Takes a user's name and password, and gives whether they are correct.
+//! Verifies basic-authentication passwords against their bcrypt hashes.
 //!
 //! bcrypt is slow by design. It runs on one thread of the lowest priority, behind a short fair
 //! queue, and correct passwords are cached. So guessing delays neither scrapes nor users.
@@ -21,7 +21,7 @@ const CACHED_LOGINS_MAX: usize = 128;
 pub enum Verdict {
     /// The password is the user's.
     Right,
-    /// The user is unknown, or has another password.
+    /// The user is unknown or the password is wrong.
     Wrong,
     /// Too many checks are waiting.
     Busy,
@@ -30,7 +30,8 @@ pub enum Verdict {
 struct Check {
     password: Vec<u8>,
     hash: String,
-    /// If false, another user's hash is checked so that the answer takes as long.
+    /// Whether the user exists. If not, another user's hash is checked so that the timing is the
+    /// same.
     is_user: bool,
     answer: oneshot::Sender<bool>,
 }
@@ -53,14 +54,14 @@ impl Passwords {
     pub(super) fn start() -> Result<Self, String> {
         let mut secret = [0; 32];
         let filled = SysRng.try_fill_bytes(&mut secret);
-        filled.map_err(|error| format!("no random bytes: {error}"))?;
+        filled.map_err(|error| format!("cannot get random bytes: {error}"))?;
         let (calls, called) = channel();
         let queue = Arc::<Mutex<FairQueue<Check>>>::default();
         let for_thread = queue.clone();
         let started = std::thread::Builder::new()
             .name("passwords".to_owned())
             .spawn(move || verify_all(&called, &for_thread));
-        started.map_err(|error| format!("cannot start the thread for passwords: {error}"))?;
+        started.map_err(|error| format!("cannot start the password-checking thread: {error}"))?;
         Ok(Self {
             queue,
             calls,
@@ -94,9 +95,9 @@ impl Passwords {
             answer,
         };
         match locked(&self.queue).enter(Network::of(from), check) {
-            // If the thread has ended, no answer comes.
+            // A failed send means that the thread has ended; the check is then never answered.
             Admission::Queued => drop(self.calls.send(())),
-            // The message of the evicted check serves this one.
+            // The wake-up message sent for the evicted check is used for this one.
             Admission::Replaced => {}
             Admission::Full => return Verdict::Busy,
         }
@@ -111,7 +112,7 @@ impl Passwords {
         }
     }
 
-    /// The key includes the hash, so a changed password invalidates it.
+    /// The cache key of a login. It includes the hash, so changing the password invalidates it.
     fn key(&self, hash: &str, password: &[u8]) -> [u8; 32] {
         let mut digest = Sha256::new();
         digest.update(self.secret);
@@ -126,8 +127,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The hash of the highest cost. Using it for unknown names keeps timing from proving that a name
-/// does not exist.
+/// The hash with the highest bcrypt cost. Unknown names are checked against it, so that timing does
+/// not reveal that they do not exist.
 fn slowest(users: &BTreeMap<String, String>) -> Option<&String> {
     users.values().max_by_key(|hash| cost(hash).unwrap_or(0))
 }
@@ -144,7 +145,7 @@ impl LoginCache {
 }
 
 fn verify_all(called: &Receiver<()>, queue: &Mutex<FairQueue<Check>>) {
-    // SAFETY: a plain system call; 0 is the calling thread. Without it only latency suffers.
+    // SAFETY: a plain system call; 0 is the calling thread. If it fails, only latency suffers.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
     while called.recv().is_ok() {
         let Some((from, check)) = locked(queue).next() else {
@@ -189,7 +190,7 @@ mod tests {
             ("eve", "one", Verdict::Wrong),
             ("", "", Verdict::Wrong),
         ] {
-            // Twice: the second time a right one is known.
+            // Check twice: the second time, a correct password comes from the cache.
             for _ in 0..2 {
                 let found = passwords
                     .check(NEAR, &users, name, password.as_bytes())
@@ -218,7 +219,7 @@ mod tests {
             passwords.check(NEAR, &users, "ann", b"one").await,
             Verdict::Right
         );
-        // One that takes long, and more than the queue takes.
+        // Send more guesses than the queue holds, against a slow hash.
         let slow = bcrypt::hash_with_salt("x", 12, [7; 16]).unwrap();
         users.insert("slow".to_owned(), slow.to_string());
         let guesses = (0..2 * WAITING_MAX).map(|n| {
@@ -251,7 +252,7 @@ mod tests {
                 verdict
             }
         };
-        // More than the queue takes, all there before the user is.
+        // More guesses than the queue holds, all sent before the user's login.
         let guesses = futures_util::future::join_all((0..2 * WAITING_MAX).map(guess));
         let login = async {
             let verdict = passwords.check(NEAR, &users, "ann", b"one").await;

@@ -1,5 +1,4 @@
-//! Takes `--web.config.file`, reloads it when it changes, and gives the current TLS settings,
-//! headers and users.
+//! Loads and hot-reloads `--web.config.file`, which sets TLS, response headers and users.
 
 use super::certificates::{self, PemFiles};
 use super::figures::{Figures, FiguresNow};
@@ -19,8 +18,8 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tracing::{error, info, warn};
 
-/// A change applies when two polls in a row find it, because a certificate and its key may be
-/// replaced one after the other.
+/// How often the files are polled. A change applies only when two polls in a row see it, because a
+/// certificate and its key may be replaced one after the other.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One loaded web configuration.
@@ -28,21 +27,21 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Site {
     /// `None` for plain HTTP.
     pub(super) tls: Option<TlsAcceptor>,
-    /// Added to each answer.
+    /// Headers added to every response.
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// Names with the hashes of their passwords; empty: nobody is asked for one.
+    /// Password hashes by user name. If empty, no password is required.
     pub users: BTreeMap<String, String>,
     certificate_expires_s: Option<i64>,
 }
 
 /// The current web configuration, and the state for reloading it.
 pub struct Sites {
-    /// `None`: plain HTTP for everybody.
+    /// The web configuration file. Without one, the server uses plain HTTP and no authentication.
     path: Option<PathBuf>,
     current: watch::Sender<Arc<Site>>,
     polls: Mutex<PollState>,
     pub(super) figures: Figures,
-    /// `None`: there is no file that could have users.
+    /// The password checker; `None` without a web configuration file.
     passwords: Option<Passwords>,
 }
 
@@ -57,14 +56,15 @@ struct PollState {
     seen: Fingerprint,
 }
 
-/// The file and what it names.
+/// The parsed web configuration and the PEM files that it names.
 struct WebFiles {
     settings: WebSettings,
     pem_files: Option<PemFiles>,
 }
 
 impl WebFiles {
-    /// Blocks on the disk. An error has a fingerprint too, so that it is logged once.
+    /// Reads the files, with blocking I/O. An error is fingerprinted too, so that it is logged only
+    /// once.
     fn new(path: &Path) -> (Result<Self, String>, Fingerprint) {
         let mut digest = Sha256::new();
         let files = Self::read(path, &mut digest).inspect_err(|reason| digest.update(reason));
@@ -137,7 +137,7 @@ impl Site {
 
     fn warn(&self) {
         if !self.users.is_empty() && !self.has_tls() {
-            warn!("basic_auth_users without tls_server_config: passwords can be read on their way");
+            warn!("basic_auth_users without tls_server_config: passwords are sent in clear text");
         }
         if self
             .certificate_expires_s
@@ -149,7 +149,7 @@ impl Site {
 }
 
 impl Sites {
-    /// Reads the file, if there is one. Blocks on the disk.
+    /// Loads the web configuration file, if there is one. Does blocking I/O.
     ///
     /// # Errors
     /// The file, or one that it names, cannot be used.
@@ -199,7 +199,7 @@ impl Sites {
         verdict
     }
 
-    /// Counts a request that is not answered for lack of a password.
+    /// Counts a request rejected for a missing or wrong password.
     pub fn note_unauthorized(&self) {
         Figures::add(&self.figures.passwords_wrong);
     }
@@ -212,10 +212,10 @@ impl Sites {
         now
     }
 
-    /// Reads the files again, as the operator asks for it. Blocks on the disk.
+    /// Reloads the files at the operator's request. Does blocking I/O.
     ///
     /// # Errors
-    /// They cannot be used: the former stay in force.
+    /// The files are unreadable or invalid. The previous configuration stays in use.
     pub fn reload(&self) -> Result<(), String> {
         self.reload_if_changed(true)
     }
@@ -228,13 +228,14 @@ impl Sites {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let sites = self.clone();
-            // The result has been logged, and is kept.
+            // The result is already logged and stored in `polls`.
             let _ =
                 ringscrape_runtime::task::blocking(move || sites.reload_if_changed(false)).await;
         }
     }
 
-    /// With `is_asked`, a change applies at once, and a known error is logged again.
+    /// Reloads the files if they changed. With `is_asked` (an explicit reload), a change applies at
+    /// once and a known error is logged again.
     fn reload_if_changed(&self, is_asked: bool) -> Result<(), String> {
         let Some(path) = &self.path else {
             return Ok(());
@@ -269,10 +270,10 @@ impl Sites {
     }
 }
 
-/// Reads a file for `--web.config.file` and all that it names; the answer says what it has.
+/// Validates a `--web.config.file` and the files that it names, and returns a one-line summary.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A file is unreadable or invalid.
 pub fn check_web_config(path: &Path) -> Result<String, String> {
     let site = WebFiles::new(path).0?.into_site()?;
     let tls = if site.has_tls() { "TLS" } else { "no TLS" };

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 
-/// Made with `openssl req -x509`, for a hundred years.
+/// Made with `openssl req -x509`; valid for a hundred years.
 const CERTIFICATE: &str = include_str!("test_certificate.pem");
 
 fn read(text: &str) -> Result<WebSettings, String> {
@@ -143,7 +143,7 @@ async fn a_new_connection_evicts_the_oldest_idle_one() {
         answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("here"),
         "{answer}"
     );
-    // The oldest has gone, the newest is still there.
+    // The oldest connection was closed; the newest is still open.
     let mut byte = [0];
     assert_eq!(silent[0].read(&mut byte).await.unwrap_or(0), 0);
     let newest = silent.last_mut().unwrap();

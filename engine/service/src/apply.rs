@@ -1,4 +1,4 @@
-//! Takes the store's content and decides which configurations run, and why the others do not.
+//! Decides which stored configurations run, and records why the others do not.
 //!
 //! Only changed texts are parsed again, and unchanged jobs keep their `Arc`s.
 
@@ -9,7 +9,7 @@ use ringscrape_store::{Configs, StoredConfig};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// All stored configurations, read by the node's rules.
+/// All stored configurations, parsed according to this node's rules.
 #[derive(Debug)]
 pub struct Catalog {
     reader: Arc<Reader>,
@@ -28,7 +28,7 @@ pub struct CatalogEntry {
     pub stored: Arc<StoredConfig>,
     /// The parsed configuration, or its errors.
     pub read: Read,
-    /// Why it does not run although it is valid.
+    /// The job name conflict that keeps this valid configuration from running, if any.
     pub conflict: Option<String>,
 }
 
@@ -41,7 +41,7 @@ impl CatalogEntry {
         }
     }
 
-    /// Why it does not run; empty: it does.
+    /// The reasons why the configuration does not run; empty if it runs.
     pub fn refusals(&self) -> Vec<String> {
         let errors = self.read.as_ref().err().map_or(&[][..], |errors| errors);
         errors.iter().chain(&self.conflict).cloned().collect()
@@ -54,7 +54,7 @@ impl CatalogEntry {
 }
 
 impl Catalog {
-    /// Nothing is stored yet.
+    /// Creates an empty catalog.
     pub fn new(rules: InstanceRules) -> Self {
         Self {
             reader: Arc::new(Reader::new(rules)),
@@ -65,12 +65,12 @@ impl Catalog {
         }
     }
 
-    /// The parser for the current rules; the `Arc` changes only with them.
+    /// The parser for the current rules. The `Arc` changes only when the rules do.
     pub fn reader(&self) -> &Arc<Reader> {
         &self.reader
     }
 
-    /// The revision of the store that was taken last.
+    /// The store revision that was last applied.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -95,8 +95,8 @@ impl Catalog {
         self.settle();
     }
 
-    /// Takes over what is stored now. Returns the names of configurations that are new, changed or
-    /// gone, or begin or cease to run.
+    /// Updates the catalog to match `configs`. Returns the names of configurations that were added,
+    /// changed or removed, or that started or stopped running.
     pub fn take(&mut self, configs: &Configs) -> Vec<Arc<str>> {
         self.revision = configs.revision;
         let is_same = |known: &CatalogEntry, stored: &_| Arc::ptr_eq(&known.stored, stored);
@@ -158,8 +158,8 @@ impl Catalog {
     }
 }
 
-/// The configurations that lose a job name, with the reason. The one stored first wins, then the
-/// lower name, so all nodes decide alike.
+/// Returns the configurations that lose a job name conflict, with the reason. The lower revision
+/// wins, then the lower name, so all nodes reach the same result.
 fn conflicts<'a>(
     all: impl Iterator<Item = (&'a Arc<str>, &'a CatalogEntry)>,
 ) -> HashMap<Arc<str>, String> {
@@ -238,7 +238,7 @@ mod tests {
         assert!(catalog.take(&first).is_empty());
         let jobs = |catalog: &Catalog, name: &str| catalog.known()[name].running().cloned();
         let before = jobs(&catalog, "a").unwrap();
-        // Read from the store anew: equal texts, other `Arc`s.
+        // As if re-read from the store: equal texts in different `Arc`s.
         let second = configs(&[a.clone(), ("c", 3, text(&["l"]))]);
         assert_eq!(names(&catalog.take(&second)), ["b", "c"]);
         assert!(Arc::ptr_eq(&before, &jobs(&catalog, "a").unwrap()));

@@ -1,4 +1,4 @@
-//! Takes the job names of stored configurations and says which are used more than once.
+//! Tracks which stored configurations define each job name, to detect conflicts.
 //!
 //! An update costs time in proportion to the change, not to the number of configurations.
 
@@ -6,12 +6,12 @@ use ringscrape_store::StoredConfig;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Which configurations have which jobs.
+/// Maps job names to the configurations that define them.
 #[derive(Debug, Default)]
 pub struct Claims {
-    /// Names of configurations by job; never empty.
+    /// Configuration names by job name. No set is empty.
     by_job: HashMap<String, BTreeSet<Arc<str>>>,
-    /// The jobs that more than one has.
+    /// Job names that more than one configuration defines.
     contested: HashSet<String>,
 }
 
@@ -47,7 +47,7 @@ impl Claims {
         }
     }
 
-    /// The configurations that have the job, by name.
+    /// The names of the configurations that define `job`.
     pub fn holders(&self, job: &str) -> impl Iterator<Item = &Arc<str>> {
         self.by_job.get(job).into_iter().flatten()
     }
@@ -59,7 +59,7 @@ impl Claims {
     }
 }
 
-/// What is stored now, compared with what is known of it.
+/// The changes between the previously known configurations and those stored now.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Difference<'a> {
     /// Names of deleted configurations, sorted.

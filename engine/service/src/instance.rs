@@ -1,11 +1,11 @@
-//! Takes a stored configuration's text and the node's rules, and gives its jobs and endpoints.
+//! Parses and validates a stored configuration into jobs and endpoints, under the node's rules.
 //!
 //! Dry runs, changes and texts found in the store all get the same checks.
 //!
-//! An endpoint equal to one in the node's file is that endpoint. Any other is identified by its
-//! URL, without credentials and query, and a hash of its settings. Equal settings therefore share a
-//! cursor, and different settings never do. After a change the old endpoint goes on sending its
-//! backlog for a while.
+//! An endpoint with the same settings as one in the node's file is treated as that endpoint. Any
+//! other is identified by its URL, without credentials and query, and a hash of its settings. Equal
+//! settings therefore share a cursor, and different settings never do. After a change the old
+//! endpoint keeps sending its backlog for a while.
 
 use ringscrape_client::reach;
 use ringscrape_cluster::TargetKey;
@@ -20,7 +20,7 @@ use std::fmt;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What a node's file says of all stored configurations.
+/// The limits and defaults that the node's configuration file sets for all stored configurations.
 #[derive(Clone, PartialEq, Eq)]
 pub struct InstanceRules {
     limits: InstanceLimits,
@@ -41,17 +41,18 @@ impl fmt::Debug for InstanceRules {
     }
 }
 
-/// A stored configuration that can be used.
+/// A parsed and validated stored configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
     /// Its jobs; names are unique.
     pub scrape_configs: Vec<Arc<ScrapeConfig>>,
-    /// Where their samples go; identities are unique.
+    /// The remote-write endpoints for its samples; identities are unique.
     pub endpoints: Vec<Arc<Endpoint>>,
 }
 
 impl InstanceRules {
-    /// `secrets`: the texts of the files that the settings name.
+    /// Derives the rules from the node's file. `secrets` holds the contents of the secret files
+    /// that `settings` names.
     pub fn new(
         config: &Config,
         settings: &ServiceSettings,
@@ -68,7 +69,7 @@ impl InstanceRules {
         }
     }
 
-    /// What one configuration may have.
+    /// The limits on each stored configuration.
     pub fn limits(&self) -> &InstanceLimits {
         &self.limits
     }
@@ -81,10 +82,10 @@ impl InstanceRules {
 }
 
 impl Instance {
-    /// Reads the configuration called `name`.
+    /// Parses and validates the configuration called `name`.
     ///
     /// # Errors
-    /// All problems, with line and column where they have a place. They quote no secret.
+    /// All problems found, with line and column where known. The messages contain no secrets.
     pub fn parse(name: &str, text: &str, rules: &InstanceRules) -> Result<Self, Vec<String>> {
         let limits = &rules.limits;
         if exceeds(limits.config_bytes_max, text.len()) {
@@ -115,7 +116,7 @@ impl Instance {
         let mut jobs = Vec::<Arc<ScrapeConfig>>::with_capacity(config.scrape_configs.len());
         for job in &config.scrape_configs {
             let mut job = bounded(job, rules, placement);
-            // Jobs that treat samples equally share what is derived from them.
+            // Jobs with equal rules share one `Arc`, and so share the data derived from the rules.
             if let Some(same) = jobs.iter().find(|have| have.rules == job.rules) {
                 job.rules = same.rules.clone();
             }
@@ -138,7 +139,7 @@ fn ring_key(name: &str) -> TargetKey {
     TargetKey(xxh3_64(name.as_bytes()))
 }
 
-/// Whether there are more than a limit allows; 0 = no limit.
+/// Whether `count` exceeds `limit`; a limit of 0 means none.
 fn exceeds(limit: u64, count: usize) -> bool {
     limit > 0 && count as u64 > limit
 }
@@ -179,7 +180,7 @@ fn short_intervals(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
         for (key, ms) in own.into_iter().chain(sources) {
             if ms < least_ms {
                 problems.push(format!(
-                    "job {:?}: `{key}` of {} is too short; stored configurations may have {} or \
+                    "job {:?}: `{key}` of {} is too short; stored configurations must use {} or \
                      more (`limits.scrape_interval`)",
                     job.job_name,
                     format_duration(ms),
@@ -191,7 +192,8 @@ fn short_intervals(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
     problems
 }
 
-/// URLs that hold an address which may not be reached; names are checked when they are resolved.
+/// Errors for URLs whose IP address is outside the allowed networks. Host names are checked when
+/// they are resolved.
 fn out_of_reach(config: &InstanceConfig, networks: &Networks) -> Vec<String> {
     let mut urls = Vec::new();
     for job in &config.scrape_configs {

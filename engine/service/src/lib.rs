@@ -1,4 +1,4 @@
-//! Takes the scrape configurations of the shared store and gives their jobs and endpoints.
+//! The scraping service: turns the configurations in the shared store into jobs and endpoints.
 
 pub mod apply;
 pub mod claims;

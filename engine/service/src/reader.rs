@@ -1,4 +1,4 @@
-//! Takes texts of stored configurations and gives them parsed, from a cache where it can.
+//! A caching parser for stored configurations.
 //!
 //! The API parses a text before it is stored, and the control loop needs it again afterwards.
 
@@ -14,10 +14,10 @@ thread_local! {
     pub static READ_HERE: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// What a text holds, or what is wrong with it.
+/// A parsed configuration, or its errors.
 pub type Read = Result<Arc<Instance>, Arc<[String]>>;
 
-/// Reads texts by the rules of one file.
+/// Parses and caches configurations under one set of rules.
 #[derive(Debug)]
 pub struct Reader {
     rules: InstanceRules,
@@ -27,7 +27,7 @@ pub struct Reader {
 
 #[derive(Debug, Default)]
 struct Remembered {
-    /// The text that was read last, by name.
+    /// The most recently parsed text of each configuration, by name.
     by_name: HashMap<Arc<str>, Entry>,
     /// Bytes of cached texts that were not seen in the store.
     loose_bytes: usize,
@@ -41,7 +41,7 @@ struct Entry {
 }
 
 impl Reader {
-    /// Nothing is read yet.
+    /// Creates a reader with an empty cache.
     pub fn new(rules: InstanceRules) -> Self {
         Self {
             rules,
@@ -64,7 +64,7 @@ impl Reader {
         self.read(name, text, true)
     }
 
-    /// The configuration is not stored any more.
+    /// Drops a deleted configuration from the cache.
     pub fn forget(&self, name: &str) {
         self.remembered().remove(name);
     }
@@ -151,7 +151,7 @@ mod tests {
     fn a_text_is_read_once_whoever_asks() {
         let (reader, name) = (reader(), Arc::from("a"));
         let first = reader.try_out(&name, &job("j")).unwrap();
-        // Come back from a store: an equal text, another `Arc`.
+        // As if read back from a store: an equal text in a different `Arc`.
         let stored = reader.take(&name, &job("j")).unwrap();
         assert!(Arc::ptr_eq(&first, &stored));
         let other = reader.try_out(&name, &job("k")).unwrap();

@@ -1,4 +1,4 @@
-//! Takes each node's report on the stored configurations and gives their status in the cluster.
+//! Merges each node's report on the stored configurations into a cluster-wide status.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -6,38 +6,38 @@ use std::collections::BTreeMap;
 /// One node's status of stored configurations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeConfigs {
-    /// Whether its store answers.
+    /// Whether the node can reach the store.
     pub is_connected: bool,
-    /// The store's last error, if it does not answer.
+    /// The store's last error, while it is unreachable.
     pub store_error: String,
-    /// The store's revision that it has taken over.
+    /// The store revision that the node has applied.
     pub revision: u64,
     /// The requested configurations that the node knows, by name.
     pub configs: BTreeMap<String, NodeConfig>,
 }
 
-/// One configuration, as one node has it.
+/// The status of one configuration on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeConfig {
-    /// The revision of the text that it has taken over.
+    /// The revision of the configuration that the node has applied.
     pub revision: u64,
-    /// Why it does not run; empty: it does.
+    /// The reasons why the configuration does not run; empty if it runs.
     pub refusals: Vec<String>,
-    /// Since when this text runs, in ms since the Unix epoch.
+    /// When this version of the configuration started running, Unix ms.
     pub since_ms: Option<i64>,
     /// The names of its jobs.
     pub jobs: Vec<String>,
     /// URLs of its endpoints, without credentials.
     pub endpoints: Vec<String>,
-    /// Its targets that this node scrapes.
+    /// How many of its targets this node scrapes.
     pub targets: u64,
-    /// Of them, those whose last scrape succeeded.
+    /// How many of those targets are up.
     pub up: u64,
-    /// Of them, those whose last scrape failed.
+    /// How many of those targets are down.
     pub down: u64,
-    /// The error of the latest scrape that failed, of the targets that are down.
+    /// The most recent scrape error among the targets that are down.
     pub last_error: String,
-    /// When that scrape began.
+    /// When the scrape that caused `last_error` began, Unix ms.
     pub last_error_ms: Option<i64>,
 }
 
@@ -50,34 +50,34 @@ pub struct ConfigStatus {
     pub is_running: bool,
     /// Why nodes do not run it.
     pub refusals: Vec<String>,
-    /// Since when its text has been running, on the node that has had it for the longest time.
+    /// The earliest time at which a node started running this version, Unix ms.
     pub since_ms: Option<i64>,
     /// The names of its jobs.
     pub jobs: Vec<String>,
     /// URLs of its endpoints, without credentials.
     pub endpoints: Vec<String>,
-    /// Targets that are scraped.
+    /// How many of its targets are scraped, on all nodes.
     pub targets: u64,
-    /// Of them, those whose last scrape succeeded.
+    /// How many of the scraped targets are up.
     pub up: u64,
-    /// Of them, those whose last scrape failed.
+    /// How many of the scraped targets are down.
     pub down: u64,
     /// The error of the latest scrape that failed.
     pub last_error: String,
-    /// When that scrape began.
+    /// When the scrape that caused `last_error` began, Unix ms.
     pub last_error_ms: Option<i64>,
-    /// The nodes that scrape targets of it, with how many.
+    /// How many of its targets each node scrapes, by node name.
     pub owners: BTreeMap<String, u64>,
-    /// By node: what it has taken over.
+    /// The revision that each node has applied, by node name.
     pub applied: BTreeMap<String, Applied>,
 }
 
-/// What a node has taken over of a configuration.
+/// Which revision of a configuration one node has applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Applied {
-    /// The revision of the text; `None`: it does not know the configuration, or gave no answer.
+    /// The applied revision; `None` if the node does not know the configuration or did not answer.
     pub revision: Option<u64>,
-    /// Why there is no answer, or why its store has none.
+    /// Why the node did not answer or cannot reach its store; empty otherwise.
     pub error: String,
 }
 

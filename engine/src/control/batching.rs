@@ -1,4 +1,4 @@
-//! Takes the assignment changes of many jobs and merges them into few messages for the shards.
+//! Merges the assignment changes of many jobs into a few messages for the shards.
 //!
 //! A shard's mailbox is small and is read once per tick. One message for each of 10,000 jobs would
 //! block the control loop for a second.

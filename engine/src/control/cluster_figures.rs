@@ -1,5 +1,4 @@
-//! Takes this node's view of the cluster and its gossip counters and gives their part of
-//! `/metrics`.
+//! Writes the cluster metrics from this node's view of the cluster and its gossip counters.
 
 use crate::gossip::StreamCounters;
 use crate::metrics::Exposition;
@@ -8,7 +7,7 @@ use crate::metrics::table::*;
 use ringscrape_cluster::node::Counters;
 use std::collections::BTreeMap;
 
-/// All that the metrics of a cluster are made of.
+/// The inputs of the cluster metrics.
 #[derive(Debug)]
 pub(super) struct ClusterFigures {
     pub(super) view: ClusterView,
@@ -16,20 +15,20 @@ pub(super) struct ClusterFigures {
     pub(super) moved: BTreeMap<String, u64>,
     pub(super) packets: Counters,
     pub(super) streams: StreamCounters,
-    /// What happened to this node.
+    /// Counts of this node's stalls and of the times it was declared dead.
     pub(super) events: EventCounts,
 }
 
 /// Events of this node since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EventCounts {
-    /// The process was paused for longer than the detection time.
+    /// How often the process was paused for longer than the failure detection time.
     pub(super) standstills: u64,
-    /// Other nodes declared it dead.
+    /// How often other nodes declared this node dead.
     pub(super) deaths: u64,
 }
 
-/// Adds the families of the cluster.
+/// Adds the cluster metrics to the exposition.
 pub(super) fn render(out: &mut Exposition, figures: &ClusterFigures) {
     let view = &figures.view;
     let name = [("cluster_name", view.name.as_str())];
@@ -156,7 +155,7 @@ mod tests {
             !text.contains("last_contact_seconds{node=\"d\"}"),
             "d is dead"
         );
-        // Families in one piece: each HELP stands once.
+        // Each family is contiguous, so each HELP line appears once.
         let heads: Vec<&str> = text
             .lines()
             .filter(|line| line.starts_with("# HELP"))

@@ -1,5 +1,5 @@
-//! Takes the gossip thread's messages and gives the jobs their timeline; takes the jobs and this
-//! node's role and gives the cluster the desired state.
+//! Connects the control loop to the cluster: applies the gossip thread's timelines to the jobs, and
+//! proposes this node's desired state.
 
 mod cost_watch;
 mod gossip;
@@ -38,17 +38,19 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::{debug, error};
 
-/// The default of `--cluster.forget-after`: a survivor has all targets within a minute.
+/// The default of `--cluster.forget-after`, chosen so that a surviving node has all targets within
+/// a minute.
 const FORGET_AFTER_MS: u64 = 45_000;
 
-/// This node's part in its cluster.
+/// The control loop's state for this node's cluster membership.
 pub(super) struct Clustering {
     pub(super) gossip: Gossip,
-    /// Has no members until this node has found its cluster.
+    /// The ownership timeline. It has no members until this node has found its cluster.
     timeline: Arc<Timeline>,
-    /// When the jobs next need the timeline: at once if it is new, else when a view begins.
+    /// When to apply the timeline to the jobs next: at once if it is new, else when its next view
+    /// begins.
     apply_at_ms: Option<i64>,
-    /// The desired state that the gossip thread has.
+    /// The desired state that was last sent to the gossip thread.
     proposed: Option<DesiredState>,
     joining: Joining,
     is_drained: bool,
@@ -90,14 +92,15 @@ impl Clustering {
         }
     }
 
-    /// Must be called before the shards get their endpoints.
+    /// Configures gossip and resumes saved handover waits. Call before the shards get their
+    /// endpoints.
     pub(super) async fn start(&mut self, forget_after_ms: Option<u64>) {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
         self.predecessors.resume().await;
     }
 
-    /// Waits for the next event; for ever without a cluster. Cancel safe.
+    /// Waits for the next event; never completes without a cluster. Cancel safe.
     pub(super) async fn next(clustering: &mut Option<Self>) -> ClusterEvent {
         let Some(this) = clustering else {
             return std::future::pending().await;
@@ -174,7 +177,7 @@ impl Clustering {
                 bytes,
                 answer,
             } => {
-                debug!(node = %from, "another node asks");
+                debug!(node = %from, "received a query from another node");
                 let queries = queries.clone();
                 task::spawn(async move {
                     let _ = answer.send(Ok(peers::answer(&queries, &bytes).await));
@@ -187,14 +190,15 @@ impl Clustering {
 
     pub(super) async fn handle_shard(&mut self, report: ForCluster) {
         match report {
-            // If the whole process was paused, others may have its targets by now. The gossip
-            // thread knows, and its permission to resume arrives after the new timeline.
+            // If the whole process was paused, other nodes may own its targets by now. The gossip
+            // thread decides, and allows resuming only after it has sent the new timeline.
             ForCluster::Paused(shard) => self.gossip.send(ToGossip::ShardPaused(shard)).await,
             ForCluster::HandOver(to, scrapes) => self.outgoing.send(to, scrapes),
         }
     }
 
-    /// Gives the shards the last scrapes of targets that move here. Takes milliseconds.
+    /// Decodes a handover and passes the last scrapes of the incoming targets to the shards. Takes
+    /// milliseconds.
     async fn receive_handover(
         &mut self,
         from: &Arc<str>,
@@ -207,7 +211,7 @@ impl Clustering {
         let messages = match crate::task::blocking(decode).await {
             Ok(Ok(messages)) => messages,
             Ok(Err(error)) => {
-                error!(node = %from, %error, "what another node handed over cannot be read");
+                error!(node = %from, %error, "cannot decode a handover from another node");
                 return Err(error.to_string());
             }
             Err(_) => return Err("this node is stopping".to_owned()),
@@ -248,11 +252,11 @@ impl Clustering {
         }
     }
 
-    /// Gives all targets to other nodes, or takes a share again.
+    /// Drains this node, or undoes that. Draining fails if no other node is active.
     pub(super) fn drain(&mut self, is_drained: bool) -> Result<(), String> {
         let members = self.timeline.view_at(clock::now_ms()).members();
         if is_drained && members.iter().all(|one| one.name == *self.timeline.me()) {
-            let text = "no other node of the cluster scrapes: nobody would take the targets";
+            let text = "cannot drain: no other active node could take over the targets";
             return Err(text.to_owned());
         }
         self.is_drained = is_drained;
@@ -305,7 +309,7 @@ impl Clustering {
         }
     }
 
-    /// The members, without their counts of targets, and the gossip counters. Gives `None` if the
+    /// Fetches the members, without target counts, and the gossip counters. Returns `None` if the
     /// gossip thread does not answer.
     pub(super) fn figures(
         &self,

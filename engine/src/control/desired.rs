@@ -1,5 +1,5 @@
-//! Takes the configuration file and the stored configurations, and gives the jobs and endpoints
-//! that should run.
+//! Computes the jobs and endpoints that should run, from the configuration file and the stored
+//! configurations.
 
 use super::jobs::Configured;
 use super::routes::Routes;
@@ -20,7 +20,7 @@ pub(super) struct Desired {
 }
 
 impl Desired {
-    /// The jobs of the file and of all that is stored.
+    /// The jobs of the file and of all running stored configurations.
     pub(super) fn of(config: &Config, catalog: Option<&Catalog>, routes: &mut Routes) -> Self {
         let mut desired = Self::default();
         let route = routes.of(&config.remote_write);
@@ -80,13 +80,13 @@ mod tests {
     const JOBS: [&str; 5] = ["p", "q", "r", "s", "t"];
     const TARGETS_MAX: u64 = 4;
 
-    /// What happens to a node.
+    /// One event in the property test.
     #[derive(Debug, Clone)]
     enum Step {
-        /// A configuration gets these jobs, an interval and a tenant; without jobs it goes.
+        /// Stores a configuration with these jobs, interval and tenant; without jobs, deletes it.
         Put(usize, Vec<usize>, u64, u64),
         Discovered(usize, usize),
-        /// There are so many nodes, from some time on.
+        /// The cluster changes to this many nodes, shortly afterwards.
         Nodes(usize),
     }
 
@@ -120,7 +120,7 @@ mod tests {
         StoredConfig::new(&format!("c{name}"), &text, revision)
     }
 
-    /// What the shards are told, in no order.
+    /// The messages to the shards, as sorted strings for comparison.
     fn messages(changes: Vec<Change>) -> Vec<String> {
         let mut messages = Vec::new();
         for (removed, added) in changes.into_iter().flatten() {

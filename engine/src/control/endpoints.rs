@@ -1,4 +1,4 @@
-//! Takes the configured remote write endpoints and gives each shard its links to them.
+//! Starts a poster task for each remote-write endpoint, and builds each shard's channels to them.
 
 use super::forms::Forms;
 use crate::config::Endpoint;
@@ -14,7 +14,7 @@ use tracing::error;
 /// The capacity of the channel from all shards to one endpoint's poster.
 const REQUESTS_WAITING_MAX: usize = 16;
 
-/// How long an endpoint goes on sending its backlog and staleness markers after the last stored
+/// How long an endpoint keeps sending its backlog and staleness markers after the last stored
 /// configuration has stopped using it.
 const LINGER_MS: i64 = 10 * 60_000;
 
@@ -24,13 +24,13 @@ pub(super) struct Endpoints {
     in_force: Vec<Arc<Endpoint>>,
     /// The endpoints of stored configurations by identity, with an expiry if they are unused.
     stored: HashMap<String, (Arc<Endpoint>, Option<i64>)>,
-    /// Whether the shards have had their first links.
+    /// Whether links have been sent to the shards at least once.
     has_sent_links: bool,
     forms: Forms,
 }
 
 impl Endpoints {
-    /// The protocol that each endpoint accepts is saved in `storage_path`.
+    /// Creates an empty set. The protocol that each endpoint accepts is saved in `storage_path`.
     pub(super) fn new(storage_path: &Path) -> Self {
         Self {
             forms: Forms::open(storage_path),
@@ -71,7 +71,7 @@ impl Endpoints {
         for endpoint in kept {
             match poster(endpoint) {
                 Ok(poster) => wanted.push((endpoint.clone(), poster)),
-                Err(error) => error!(%error, "an endpoint of a stored configuration is left out"),
+                Err(error) => error!(%error, "skipping an unusable stored endpoint"),
             }
         }
         let is_same = wanted.iter().all(|(_, poster)| poster.is_none());

@@ -1,4 +1,4 @@
-//! Takes the figures of the control loop and of all shards and gives the text of `/metrics`.
+//! Collects the statistics of the control loop and all shards into the text of `/metrics`.
 
 use super::jobs::JobFigures;
 use super::shards::collect;
@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
-/// What the control loop itself counts.
+/// The control loop's own statistics.
 #[derive(Debug)]
 pub(super) struct ControlFigures {
     pub(super) started_ms: i64,
@@ -44,7 +44,7 @@ impl ControlFigures {
         }
     }
 
-    /// Whether this many targets have not been warned about yet; a tenth more is worth a new line.
+    /// Whether to warn about too many targets: the first time, and after each growth by a tenth.
     pub(super) fn first_time_too_many(&mut self, targets: u64) -> bool {
         let new = targets > self.targets_warned_of + self.targets_warned_of / 10;
         if new {

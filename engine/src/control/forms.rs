@@ -1,7 +1,7 @@
-//! Keeps in a file which message and compression each endpoint takes, so that after a restart no
-//! receiver is offered what it has refused.
+//! Saves the remote-write version and compression that each endpoint accepts, so that a restart
+//! does not retry a protocol that the receiver has rejected.
 //!
-//! **Runs on**: control; the file is written on the runtime's blocking threads.
+//! Runs on the control thread; the file is written on the runtime's blocking threads.
 
 use crate::config::Endpoint;
 use crate::remote_write::post::Poster;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 use tracing::warn;
 
-/// The file's name in the storage folder.
+/// The file's name in the storage directory.
 const FILE: &str = "endpoints.json";
 /// After this time the protocol is negotiated again, in case the receiver was upgraded.
 const KEPT_MS: i64 = 30 * 24 * 3_600_000;
@@ -32,7 +32,7 @@ struct Accepted {
 /// The content of the file, by [`key`].
 type Saved = BTreeMap<String, Accepted>;
 
-/// What is known of all endpoints.
+/// The negotiated protocol of every endpoint.
 #[derive(Debug, Default)]
 pub(super) struct Forms {
     known: Saved,
@@ -77,7 +77,7 @@ impl Forms {
     }
 }
 
-/// The settings that affect the negotiation, without credentials.
+/// An endpoint's key in the file: the settings that affect negotiation, without credentials.
 fn key(endpoint: &Endpoint) -> String {
     let (message, compression) = (endpoint.protobuf_message, endpoint.compression);
     let (identity, url) = (&endpoint.identity, endpoint.display_url());
@@ -96,12 +96,12 @@ async fn save_updates(
             since_ms: clock::now_ms(),
         };
         all.insert(key, accepted);
-        // A map of texts is always JSON.
+        // Serialising a map with string keys cannot fail.
         let text = serde_json::to_vec_pretty(&all).unwrap_or_default();
         if let Err(error) = replace_file(path.clone(), text).await {
             warn!(
                 %error,
-                "cannot keep what endpoints take: after a restart they are asked again"
+                "cannot save the endpoints' protocols; they will be negotiated again on restart"
             );
         }
     }

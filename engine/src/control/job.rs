@@ -1,5 +1,5 @@
-//! Takes one job's settings, groups and ownership, and gives the assignments and removals that the
-//! shards have not had yet.
+//! The state of one job: builds its targets and computes the assignments and removals to send to
+//! the shards.
 
 use super::version::{Version, same};
 use crate::config::ScrapeConfig;
@@ -23,9 +23,9 @@ pub(super) type Change = Vec<(Vec<Removal>, Vec<Assignment>)>;
 #[derive(Debug, Clone)]
 pub(super) struct Configured {
     pub(super) config: Arc<ScrapeConfig>,
-    /// Where its samples go; the same `Arc` as long as the endpoints are the same.
+    /// The endpoints for its samples. It stays the same `Arc` as long as they do not change.
     pub(super) route: Arc<Route>,
-    /// The stored configuration that it comes from; `None`: the file.
+    /// The stored configuration that defines the job; `None` if the file does.
     pub(super) stored_in: Option<Arc<str>>,
     /// Its position in its stored configuration or in the file; jobs are shown in this order.
     pub(super) nth: usize,
@@ -36,15 +36,15 @@ pub(super) struct Job {
     pub(super) name: String,
     pub(super) id: JobId,
     pub(super) groups: Vec<Arc<TargetGroup>>,
-    /// Each source of the job has answered once.
+    /// Whether every discovery source of the job has answered at least once.
     pub(super) has_answered: bool,
-    /// Oldest first, at least one. The last is that of the configuration; the others are in force
-    /// until the cluster switches.
+    /// Versions of the job's settings, oldest first and never empty. The last is the configured
+    /// one; older ones stay in use until the cluster switches over.
     pub(super) versions: Vec<Version>,
     pub(super) is_removed: bool,
     /// The assignments that the shards have, by target key.
     pub(super) sent: AHashMap<u64, SentAssignment>,
-    /// The stored configuration that it comes from; `None`: the file.
+    /// The stored configuration that defines the job; `None` if the file does.
     pub(super) stored_in: Option<Arc<str>>,
     /// Its position in its stored configuration or in the file.
     pub(super) nth: usize,
@@ -53,7 +53,7 @@ pub(super) struct Job {
     /// The route or `limit_error` has changed, so all assignments must be sent again.
     pub(super) resends_all: bool,
     route: Arc<Route>,
-    /// Targets by the settings of a reload that is not in force yet.
+    /// Targets relabelled in advance for a reload that has not been applied yet.
     upcoming: TargetCache,
     /// Counts the calls of `reconcile`.
     pass: u64,
@@ -67,7 +67,7 @@ pub(super) struct Job {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Syncs {
     pub(super) count: u64,
-    /// Includes the relabelling ahead of a build.
+    /// Total build time, including relabelling done in advance.
     pub(super) time: Duration,
     /// Targets that were invalid.
     pub(super) failed: u64,
@@ -76,7 +76,7 @@ pub(super) struct Syncs {
 /// The last assignment of a target that was sent to its shard.
 pub(super) struct SentAssignment {
     target: Arc<Target>,
-    /// With `until`, a compact form of [`OwnSlots`]: most have no end.
+    /// Together with `until`, a compact form of [`OwnSlots`]; most assignments have no end.
     from_ms: i64,
     until: Option<Box<Until>>,
     /// The assignment that follows when these slots end.
@@ -124,7 +124,8 @@ impl Job {
             && self.stored_in == wanted.stored_in
     }
 
-    /// The version that this node announces to the cluster; `None` if the job is not shared.
+    /// The version that this node announces to the cluster; `None` if the job is removed or not
+    /// clustered.
     pub(super) fn shared_version(&self) -> Option<JobVersion> {
         let newest = self.versions.last()?;
         (!self.is_removed && newest.config.is_clustered).then_some(JobVersion {
@@ -184,7 +185,7 @@ impl Job {
         caches.find(|known| known.holds_for(config))
     }
 
-    /// Makes these settings the newest ones.
+    /// Makes `fresh` the job's newest version, reusing cached targets where possible.
     pub(super) fn take(&mut self, mut fresh: Version) {
         let upcoming = std::mem::take(&mut self.upcoming);
         let same = |version: &Version| version.hash == fresh.hash;
@@ -204,7 +205,7 @@ impl Job {
         self.versions.push(known);
     }
 
-    /// Builds the targets by all settings that are in force or will be.
+    /// Builds the targets for every version of the job's settings.
     pub(super) fn build(&mut self) {
         let started = Instant::now();
         let newest = self.versions.len() - 1;
@@ -217,8 +218,8 @@ impl Job {
         self.may_be_loopback = !self.has_warned_loopback;
     }
 
-    /// Adds to `change` the difference between the sent assignments and those that `ownership` asks
-    /// for.
+    /// Appends to `change` the additions and removals that bring the shards in line with
+    /// `ownership`.
     pub(super) fn reconcile(&mut self, ownership: Ownership<'_>, change: &mut Change) {
         let id = self.id;
         let timeline = ownership.timeline.map(|timeline| timeline.of_job(id));
@@ -260,7 +261,7 @@ impl Job {
         self.sent = sent;
     }
 
-    /// `of_job` holds the job's current timeline and its previous one.
+    /// Bundles the job's versions with `of_job`: its current timeline and its previous one.
     fn versions<'a>(
         &'a self,
         of_job: [Option<&'a JobTimeline<'a>>; 2],
@@ -310,7 +311,7 @@ impl Job {
         };
         let known = sent.get_mut(&first.target.key.0);
         let known_next = known.as_ref().and_then(|known| known.next.as_deref());
-        // A new first assignment makes the shard forget the second.
+        // A shard drops a target's second assignment when it gets a new first one.
         let sends_first = known.as_ref().is_none_or(|known| {
             !unchanged(&first, &known.target, &known.slots())
                 || (second.is_none() && known_next.is_some())
@@ -400,7 +401,8 @@ impl Job {
         }
     }
 
-    /// A loopback address means another process on each node.
+    /// Warns once if a clustered job has a loopback target, which is a different process on each
+    /// node.
     fn warn_of_loopback(&mut self, ownership: Ownership<'_>) {
         let Some(timeline) = ownership.timeline else {
             return;
@@ -418,8 +420,8 @@ impl Job {
             warn!(
                 job = self.name,
                 target = target.scrape_url,
-                "a loopback address is another process on each node of the cluster, and one node \
-                 scrapes it; set `clustering: {{enabled: false}}` in the job for each node to \
+                "a loopback address refers to a different process on each node, but only one node \
+                 scrapes it; set `clustering: {{enabled: false}}` in the job to make each node \
                  scrape its own"
             );
         }

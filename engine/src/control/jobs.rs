@@ -1,5 +1,5 @@
-//! Takes the discovered groups of all jobs and the cluster's timeline, and gives the targets that
-//! each shard has to add and remove.
+//! The set of all jobs: turns discovered groups and the cluster's timeline into the targets that
+//! each shard must add and remove.
 
 pub(super) use super::job::{Change, Configured};
 use super::job::{Job, Syncs};
@@ -22,15 +22,15 @@ pub(super) struct Jobs {
     jobs: Vec<Job>,
     /// The position in `jobs` of each job name.
     index: HashMap<String, usize>,
-    /// The jobs of stored configurations, by the configurations' names; never empty.
+    /// Indexes into `jobs` by stored configuration name. No set is empty.
     of_config: HashMap<Arc<str>, BTreeSet<usize>>,
-    /// Targets that one stored configuration may have; 0 = no limit.
+    /// Maximum number of targets per stored configuration; 0 means no limit.
     targets_max: u64,
-    /// `None`: this node scrapes everything.
+    /// The cluster's timeline; `None` if this node scrapes everything.
     timeline: Option<Arc<Timeline>>,
     /// The cached result of `job_versions`.
     versions: Arc<[JobVersion]>,
-    /// `kubernetes_monitors` has not given its jobs yet.
+    /// Whether `kubernetes_monitors` has yet to report its jobs.
     pub(super) awaits_monitors: bool,
 }
 
@@ -79,8 +79,8 @@ impl Jobs {
         self.replace(before, configured, configs, now_ms)
     }
 
-    /// As [`Jobs::apply`], but replaces only the jobs of these stored configurations. Other jobs
-    /// add nothing to its cost.
+    /// Like [`Jobs::apply`], but replaces only the jobs of the stored configurations `configs`. Its
+    /// cost does not depend on the other jobs.
     pub(super) fn apply_stored(
         &mut self,
         configs: &[Arc<str>],
@@ -169,9 +169,9 @@ impl Jobs {
     }
 
     /// Builds a job's targets from an update, and returns the jobs to `reconcile`. That is a
-    /// separate call because building takes time, and it needs the time afterwards.
+    /// separate call because building is slow, and `reconcile` needs the current time.
     pub(super) fn find_targets(&mut self, update: JobUpdate) -> Vec<usize> {
-        // It may be of a job that a reload has just removed.
+        // The update may be for a job that a reload has just removed.
         let Some(&index) = self.index.get(&update.job_name) else {
             return Vec::new();
         };
@@ -279,7 +279,7 @@ impl Jobs {
         changes
     }
 
-    /// The settings that this node has of the jobs that it shares, sorted by job.
+    /// The versions of this node's clustered jobs, sorted by job.
     pub(super) fn job_versions(&self) -> Arc<[JobVersion]> {
         self.versions.clone()
     }
@@ -296,8 +296,8 @@ impl Jobs {
         self.versions = versions.into();
     }
 
-    /// The sorted names of shared jobs with a source that has not answered yet. Jobs of stored
-    /// configurations count only if `with_stored`.
+    /// The sorted names of clustered jobs with a discovery source that has not answered yet. Jobs
+    /// of stored configurations count only if `with_stored`.
     pub(super) fn unanswered(&self, with_stored: bool) -> Vec<&str> {
         let open = self.open(with_stored);
         let mut names: Vec<&str> = open.map(|job| job.name.as_str()).collect();
@@ -342,8 +342,7 @@ impl Jobs {
         targets.cloned().collect()
     }
 
-    /// How many targets the shared jobs have, by job, zone and index of the replica, whoever
-    /// scrapes them.
+    /// Cluster-wide target counts of the clustered jobs, by job, zone and replica index.
     pub(super) fn counts(&self) -> BTreeMap<(JobId, ZoneId, u8), u64> {
         let shared = self.configured().filter_map(|job| {
             let newest = job.versions.last()?;
@@ -356,7 +355,7 @@ impl Jobs {
         counts.collect()
     }
 
-    /// Whether a job of the configuration has a target with this position on the ring.
+    /// Whether the job `id` has a target at ring position `place`.
     pub(super) fn has_place(&self, id: JobId, place: u64) -> bool {
         let mut jobs = self.configured().filter(|job| job.id == id);
         jobs.any(|job| {
@@ -365,13 +364,13 @@ impl Jobs {
         })
     }
 
-    /// Names of the jobs of the configuration, in its order.
+    /// Names of all configured jobs, in configuration order.
     pub(super) fn names(&self) -> Vec<String> {
         let configured = self.in_order().into_iter().filter(|job| !job.is_removed);
         configured.map(|job| job.name.clone()).collect()
     }
 
-    /// Names of the jobs that are not shared in a cluster.
+    /// Names of the jobs that have clustering disabled.
     pub(super) fn local_names(&self) -> BTreeSet<String> {
         let newest = self.configured().filter_map(|job| job.versions.last());
         let local = newest.filter(|version| !version.config.is_clustered);
@@ -439,7 +438,7 @@ impl Jobs {
         self.reconcile_after(None, touched, now_ms)
     }
 
-    /// `before` is the timeline that has just been replaced, if any.
+    /// Reconciles the `touched` jobs. `before` is the timeline that has just been replaced, if any.
     fn reconcile_after(
         &mut self,
         before: Option<&Timeline>,

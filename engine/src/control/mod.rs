@@ -1,4 +1,4 @@
-//! Takes configurations, discovered targets, the cluster's timeline, signals and API queries, and
+//! The control loop: reacts to configuration, discovery, the cluster, signals and API queries, and
 //! gives the shards their targets and endpoints.
 //!
 //! The loop runs on the control thread. It waits for an [`Event`], passes it to the component that
@@ -64,16 +64,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info};
 
-/// API queries that may wait for the loop.
+/// Capacity of the channel for API queries.
 const QUERIES_MAX: usize = 64;
 
-/// Discovery updates that may wait for the loop.
+/// Capacity of the channel for discovery updates.
 const UPDATES_MAX: usize = 64;
 
 /// The threads that the control loop gives work to.
 pub(crate) struct Threads {
-    /// Serves the API, posts remote write requests and talks to the store of configurations, so
-    /// that none of them waits while the control loop goes through many targets.
+    /// Serves the API, posts remote-write requests and talks to the configuration store, so that
+    /// none of these is blocked while the control loop processes many targets.
     pub(crate) network: Background,
     pub(crate) shards: Shards,
     /// `None` without a cluster.
@@ -117,7 +117,7 @@ enum Event {
     /// Targets wait to be relabelled, and other tasks have had their turn.
     Relabel,
     Stored(StoreUpdate),
-    /// `kubernetes_monitors` has found other jobs.
+    /// The jobs found by `kubernetes_monitors` have changed.
     Monitors,
     Query(Query),
     Hangup,
@@ -162,9 +162,9 @@ impl Control {
         }
     }
 
-    /// Serves until a signal asks to stop. `Ok`: all shards have stopped as asked.
+    /// Runs the loop until a signal stops it. Returns `Ok` if all shards stopped cleanly.
     pub(crate) async fn run(mut self, listeners: Vec<TcpListener>) -> Result<(), RunError> {
-        // Install the handlers first: whoever sees the API alive may send a signal.
+        // Install the handlers first: a signal may arrive as soon as the API responds.
         let signal_error = |error| RunError::start("signal handling", &error);
         let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
@@ -210,7 +210,7 @@ impl Control {
                 Err(error) => break Err(error),
             };
             if let Err(error) = self.reconcile(changed).await {
-                error!(%error, "BUG: the endpoints in force cannot be used");
+                error!(%error, "BUG: the configured endpoints cannot be used");
             }
         };
         servers.iter().for_each(|task| task.abort());
@@ -224,7 +224,7 @@ impl Control {
         outcome.and(self.shards.stop(flush_ms, self.more.stops_early).await)
     }
 
-    /// Restores what was kept on disk, and applies the first configuration.
+    /// Restores the state saved on disk, and applies the first configuration.
     async fn start(&mut self) -> Result<(), RunError> {
         let known = Service::first(&mut self.service).await;
         if let (Some(service), Some(known)) = (&mut self.service, known) {
@@ -273,7 +273,7 @@ impl Control {
             Event::Relabel => return Ok(Continue(Changed::Relabelling)),
             Event::Stored(stored) => {
                 let names = self.service.as_mut().map(|service| service.take(&stored));
-                // A periodic listing, even a failed one, is the time to drop unused endpoints.
+                // After a periodic listing, even a failed one, rebuild to drop unused endpoints.
                 return Ok(Continue(match stored.is_of_listing {
                     true => Changed::Everything,
                     false => Changed::Stored(names.unwrap_or_default()),
@@ -290,13 +290,13 @@ impl Control {
                 if !clustering.is_some_and(|one| one.begin_leave(flush_ms, stops_early)) {
                     info!(
                         signal,
-                        "stopping: sending what is logged, the rest stays in the log"
+                        "stopping: flushing the log; unsent samples stay on disk"
                     );
                     return Ok(Break(()));
                 }
                 info!(
                     signal,
-                    "stopping: other nodes take the targets over; a second signal does not wait"
+                    "stopping: handing targets over to other nodes; signal again to stop at once"
                 );
             }
         }

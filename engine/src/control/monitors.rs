@@ -1,14 +1,14 @@
-//! Takes the jobs that `kubernetes_monitors` has found, and adds them to those that are to run.
+//! Adds the jobs found by `kubernetes_monitors` to the desired state.
 
 use super::desired::Desired;
 use super::jobs::Configured;
 use crate::config::Config;
 use ringscrape_kubernetes::MonitorJobs;
 
-/// They send to the file's endpoints. A job of the file or of the store wins over one of the same
-/// name.
+/// Adds the monitors' jobs to `desired`; they send to the file's endpoints. A job of the same name
+/// in the file or the store takes precedence.
 ///
-/// Returns whether the objects are still to be read.
+/// Returns whether the Kubernetes objects have yet to be read.
 pub(super) fn add_jobs(desired: &mut Desired, config: &Config, monitors: &MonitorJobs) -> bool {
     let found = monitors.configure(config);
     let is_pending = found.is_none() && config.kubernetes_monitors.is_some();

@@ -1,5 +1,5 @@
-//! Takes each shard's report that it has sent its part of a log written with another shard count,
-//! and says when all have.
+//! Tracks when all shards have finished sending a log that was written with a different shard
+//! count.
 
 use ringscrape_shard::mailbox::ShardIndex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Takes the shards' figures at a stop and says whether waiting for the receivers is futile.
+//! Cuts the final flush short at shutdown if the only unsent samples are for receivers that are
+//! down.
 
 use crate::metrics::ShardFigures;
 use crate::metrics::endpoints::by_identity;
@@ -14,7 +15,7 @@ const DOWN_AFTER_MS: i64 = 2_000;
 const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Moves the deadline of stopping shards to now, once only receivers that are down lack samples.
+/// Waits until all unsent samples are for receivers that are down, then stops the shards at once.
 pub(super) async fn cut_flush_short(shards: Vec<mpsc::Sender<ToShard>>) {
     while !is_waiting_futile(&shards).await {
         sleep(POLL).await;

@@ -1,4 +1,4 @@
-//! Takes the queries of the pages and answers them from the control loop's and the shards' state.
+//! Answers the web UI's queries from the state of the control loop and the shards.
 
 use super::Control;
 use super::rate::Rate;
@@ -17,7 +17,7 @@ use ringscrape_shard::mailbox::ToShard;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
-/// What pages need beside the figures.
+/// State that only the web UI's queries need.
 #[derive(Debug)]
 pub(super) struct Pages {
     /// This node's name if it runs without a cluster.
@@ -34,7 +34,7 @@ impl Pages {
     }
 }
 
-/// The host's name; `localhost` if the system does not tell.
+/// The host name, or `localhost` if it cannot be read.
 fn host_name() -> Arc<str> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     match name.trim() {
@@ -59,7 +59,8 @@ impl Control {
         }
     }
 
-    /// The members, without counts of targets, and what these are counted from.
+    /// Replies with the members, without target counts, and the snapshot to compute those counts
+    /// from.
     pub(super) fn cluster(&self, answer: oneshot::Sender<(ClusterView, Fleet)>) {
         let fleet = self.fleet();
         let Some(clustering) = &self.clustering else {

@@ -1,4 +1,4 @@
-//! Takes a query of the API and answers it from the control loop's components.
+//! Dispatches API queries to the control loop's components.
 //!
 //! An answer that needs the shards or the gossip thread is completed in a task. If they do not
 //! reply, the sender is dropped, and the API reports that.
@@ -52,7 +52,7 @@ impl Control {
             Query::Drain { is_drained, answer } => {
                 let _ = answer.send(match &mut self.clustering {
                     Some(clustering) => clustering.drain(is_drained),
-                    None if is_drained => Err(no_cluster("nobody would take its targets")),
+                    None if is_drained => Err(no_cluster("no other node could take its targets")),
                     None => Err(no_cluster("it was not drained")),
                 });
             }

@@ -1,16 +1,16 @@
-//! Takes readings of a counter and gives its recent rate per second.
+//! Computes a counter's recent rate per second from occasional readings.
 
 use std::collections::VecDeque;
 
-/// How far back readings count.
+/// The window over which the rate is computed.
 const WINDOW_MS: i64 = 60_000;
-/// Readings closer together than this replace each other.
+/// Minimum time between stored readings.
 const STEP_MS: i64 = 1_000;
 
-/// The last minute of one counter.
+/// The last minute of readings of one counter.
 #[derive(Debug)]
 pub(super) struct Rate {
-    /// Time and value, oldest first; the first is older than the window if there is such a one.
+    /// Times and values, oldest first. The first may predate the window, as its baseline.
     readings: VecDeque<(i64, u64)>,
 }
 
@@ -22,10 +22,10 @@ impl Rate {
         }
     }
 
-    /// Takes a reading; the counter's rise per second since the oldest reading of the last minute,
-    /// or since the last one that is older.
+    /// Records a reading and returns the rate per second over about the last minute, or since the
+    /// previous reading if that is older.
     pub(super) fn reading(&mut self, now_ms: i64, total: u64) -> f64 {
-        // A clock that stepped back makes all readings useless.
+        // If the clock stepped back, discard the readings that are now in the future.
         self.readings
             .retain(|(time_ms, value)| *time_ms <= now_ms && *value <= total);
         while self.readings.len() > 1 && self.readings[1].0 <= now_ms - WINDOW_MS {

@@ -1,5 +1,5 @@
-//! Takes the desired state (configurations, discovered targets, the cluster's timeline) and sends
-//! what differs from the present state to the shards, to discovery and to the cluster.
+//! Compares the desired state (configurations, discovered targets, the cluster's timeline) with the
+//! present one, and sends the differences to the shards, discovery and the cluster.
 //!
 //! [`Control::reconcile`] runs after every event. No other code assigns targets or proposes
 //! changes.
@@ -22,7 +22,7 @@ use tracing::warn;
 /// The part of the desired state that an event has changed. Only that part is compared, since a
 /// node may have 10,000 jobs and a million targets.
 pub(super) enum Changed {
-    /// At most the timeline or this node's role, which are always checked.
+    /// Nothing, except perhaps the timeline or this node's role, which are always checked.
     Nothing,
     /// Discovery updates or reloads wait to be relabelled and applied.
     Relabelling,
@@ -36,7 +36,7 @@ impl Control {
     /// Brings the present state in line with the desired one.
     ///
     /// # Errors
-    /// An endpoint of the configuration in force cannot be used.
+    /// An endpoint of the current configuration cannot be used.
     pub(super) async fn reconcile(&mut self, changed: Changed) -> Result<(), PostError> {
         if let Some(clustering) = &mut self.clustering {
             let changes = clustering.apply_timeline(&mut self.jobs);
@@ -92,14 +92,15 @@ impl Control {
         let before = std::mem::replace(&mut self.config, config);
         if let Err(error) = self.apply_all().await {
             self.config = before;
-            // These settings were in force until now, so they cannot be refused.
+            // Restoring the previous settings cannot fail, since they were just in use.
             let _ = ReloadedService::apply(former, self.service.as_mut());
             return Err(error.to_string());
         }
         Ok(())
     }
 
-    /// Applies the jobs of some stored configurations; everything, if they bring new endpoints.
+    /// Applies the jobs of the named stored configurations. Falls back to `apply_all` if they have
+    /// new endpoints.
     async fn apply_stored(&mut self, names: &[Arc<str>]) -> Result<(), PostError> {
         let Some(service) = self.service.as_ref().filter(|_| !names.is_empty()) else {
             return Ok(());
@@ -121,7 +122,7 @@ impl Control {
         Ok(())
     }
 
-    /// Applies all jobs and endpoints. Those that are unchanged keep running.
+    /// Applies all jobs and endpoints. Unchanged ones keep running.
     async fn apply_all(&mut self) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
         let catalog = self.service.as_ref().map(|service| &service.catalog);

@@ -1,5 +1,4 @@
-//! Takes updates of discovery and reloaded configurations, and gives them back once their targets
-//! are relabelled.
+//! Relabels the targets of discovery updates and reloads incrementally, before they are applied.
 //!
 //! Relabelling a million targets takes seconds. It is done in slices between the other events of
 //! the control loop, into each job's cache, while the former targets stay in force. Applying the
@@ -12,23 +11,23 @@ use crate::target::Progress;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// How long updates, and then a reload, are worked on before other events get their turn.
+/// How long to relabel for updates, and again for a reload, before other events get their turn.
 const SLICE: Duration = Duration::from_millis(5);
 
-/// What waits for its targets to be relabelled.
+/// The discovery updates and reloads that are waiting to be relabelled.
 #[derive(Default)]
 pub(super) struct Relabelling {
-    /// At most one for each job. They take turns, so a large job holds up no small one.
+    /// At most one update per job. They take turns, so a large job does not delay a small one.
     updates: VecDeque<Update>,
-    /// In the order in which they were read.
+    /// Pending reloads, in the order in which they were read.
     reloads: VecDeque<Reload>,
 }
 
 struct Update {
     update: JobUpdate,
     progress: Progress,
-    /// The latest of those that came meanwhile. If it replaced `update`, a job that changes faster
-    /// than it is relabelled would never get its targets.
+    /// The latest update that arrived in the meantime. If it replaced `update`, a job that changes
+    /// faster than it is relabelled would never get its targets.
     next: Option<JobUpdate>,
 }
 
@@ -59,7 +58,7 @@ impl Relabelling {
         });
     }
 
-    /// Completes when the next slice is due; never while nothing waits.
+    /// Completes after yielding if there is relabelling to do; otherwise never completes.
     pub(super) async fn turn(&self) {
         match self.updates.is_empty() && self.reloads.is_empty() {
             true => std::future::pending().await,
@@ -84,7 +83,8 @@ impl Relabelling {
             ready.push(one.update);
             if let Some(next) = one.next {
                 self.add_update(next);
-                // Applying the former one would evict from the cache what is done for this one.
+                // Stop here: applying the older update would evict work done for the newer from the
+                // cache.
                 break;
             }
         }
@@ -111,7 +111,7 @@ impl Relabelling {
     }
 }
 
-/// Starts a time slice. The result says whether it still lasts.
+/// Starts a time slice. The returned closure tells whether there is time left.
 pub(super) fn slice() -> impl Fn() -> bool {
     let end = Instant::now() + SLICE;
     move || Instant::now() < end

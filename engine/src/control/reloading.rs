@@ -1,4 +1,4 @@
-//! Takes requests to reload, reads the files on a blocking thread, and gives the new configuration.
+//! Handles reload requests by reading the configuration files on a blocking thread.
 
 use super::service::{ReloadedService, Service, Texts};
 use crate::config::{Config, ScrapeConfig};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info};
 
-/// How long the files of the web configuration may take to be read.
+/// Timeout for reading the files of the web configuration.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Answer = oneshot::Sender<Result<(), String>>;
@@ -18,11 +18,11 @@ type Answer = oneshot::Sender<Result<(), String>>;
 /// A request to reload.
 struct ReloadRequest {
     texts: Option<Texts>,
-    /// `None` for a signal, which gets only a log line.
+    /// Receives the result; `None` for a signal, where the result is only logged.
     answer: Option<Answer>,
 }
 
-/// The control loop's handle of the task that reads the files.
+/// The control loop's handle to the task that reads the files.
 pub(super) struct Reloader {
     /// Unbounded, because the loop must not wait for a task that waits for the loop.
     requests: mpsc::UnboundedSender<ReloadRequest>,
@@ -37,13 +37,13 @@ pub(super) struct Loaded {
 
 /// The requests that wait until a reload is applied.
 pub(super) struct Reply {
-    /// Whether the web configuration was reloaded.
+    /// The result of reloading the web configuration.
     web: Result<(), String>,
     answers: Vec<Answer>,
 }
 
 impl Loaded {
-    /// The jobs of the file; none if it is wrong.
+    /// The jobs of the reloaded file; empty if it is invalid.
     pub(super) fn jobs(&self) -> &[Arc<ScrapeConfig>] {
         match &self.config {
             Ok((config, _)) => &config.scrape_configs,
@@ -52,7 +52,7 @@ impl Loaded {
     }
 }
 
-/// Serves requests to reload. Those that wait together share one reading.
+/// Serves reload requests. Requests that are queued together share one read of the files.
 async fn read_all(
     options: (RunOptions, MoreOptions),
     sites: Arc<Sites>,
@@ -79,13 +79,14 @@ async fn read_all(
     }
 }
 
-/// Has a timeout, because the periodic poll may hold the lock while it waits for a stuck disk.
+/// Reloads the web configuration, with a timeout because the periodic poll may hold the lock while
+/// it waits for a stuck disk.
 async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
     let sites = sites.clone();
     let reading = crate::task::blocking(move || sites.reload());
     let Ok(read) = tokio::time::timeout(DISK_TIMEOUT, reading).await else {
         let reason = format!("the web configuration was not read within {DISK_TIMEOUT:?}");
-        error!(reason, "it is in force as soon as it is read");
+        error!(reason, "the web configuration will apply once it can be read");
         return Err(reason);
     };
     read.unwrap_or_else(|error| Err(error.to_string()))
@@ -112,7 +113,7 @@ impl Reloader {
         Self { requests, loaded }
     }
 
-    /// Has all files read again.
+    /// Requests a reload of all configuration files.
     pub(super) fn request(&self, service: Option<&Service>, answer: Option<Answer>) {
         let texts = service.map(Service::texts);
         // The task is gone only while the process stops; the dropped answer tells the caller.

@@ -1,4 +1,4 @@
-//! Takes the endpoints of a configuration and gives its route; equal sets of endpoints share one.
+//! Interns routes, so that configurations with the same set of endpoints share one route.
 
 use crate::config::Endpoint;
 use ringscrape_wal::definition::{Id, Route, next_id};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     by_endpoints: HashMap<Box<[Box<str>]>, Arc<Route>>,
-    /// The ids of the routes whose endpoints the shards have.
+    /// The ids of the routes whose endpoints have been sent to the shards.
     linked: HashSet<Id>,
 }
 

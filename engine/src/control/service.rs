@@ -1,4 +1,5 @@
-//! Takes the store's changes, and gives the stored jobs and endpoints that run and their status.
+//! The control loop's side of the scraping service: applies the store's changes and reports the
+//! status of stored configurations.
 
 use super::Control;
 use super::shards::reply_with;
@@ -27,7 +28,8 @@ mod watcher;
 pub(super) use reloaded::{ReloadedService, Texts};
 pub(super) use watcher::StoreUpdate;
 
-/// Refused configurations that are logged one by one after a change; the rest is counted.
+/// How many refused configurations are logged individually after a change; the rest are only
+/// counted.
 const REFUSED_LOGGED_MAX: usize = 5;
 
 /// The scraping service, as the control loop sees it.
@@ -78,12 +80,12 @@ impl Service {
         changed
     }
 
-    /// Whether the store has said what it holds since the start.
+    /// Whether the store has answered at least once since startup.
     pub(super) fn has_answered(&self) -> bool {
         self.has_answered
     }
 
-    /// What the API needs of it.
+    /// The view of the service that the API uses.
     pub(super) fn for_api(&self) -> configs::Service {
         configs::Service {
             store: self.store.clone(),
@@ -99,7 +101,7 @@ impl Service {
         }
     }
 
-    /// Restarts `since_ms` of the changed configurations, and logs those that are refused.
+    /// Resets `since_ms` of the changed configurations, and logs any that are refused.
     fn note(&mut self, changed: &[Arc<str>]) {
         for name in changed {
             self.since_ms.remove(name);
@@ -159,7 +161,7 @@ impl Service {
     }
 }
 
-/// Reads the tokens file, if there is one. Blocks on the disk.
+/// Reads the tokens file, if there is one. Does blocking I/O.
 fn access(settings: &ServiceSettings) -> Result<Access, String> {
     let file = settings.tokens_file.as_ref();
     file.map_or_else(|| Ok(Access::default()), |file| Access::load(file))
@@ -169,7 +171,8 @@ fn interval(settings: &ServiceSettings) -> Duration {
     Duration::from_millis(settings.reshard_interval_ms.max(1_000))
 }
 
-/// The rules of a file. Blocks on the disk for secrets.
+/// Builds the rules for stored configurations from the node's file. Reads secrets with blocking
+/// I/O.
 fn rules(config: &Config, settings: &ServiceSettings) -> Result<InstanceRules, String> {
     let mut secrets = BTreeMap::new();
     for (name, file) in &settings.secrets {
@@ -185,7 +188,7 @@ fn rules(config: &Config, settings: &ServiceSettings) -> Result<InstanceRules, S
 }
 
 impl Control {
-    /// Targets that one stored configuration may have; 0 = no limit.
+    /// Maximum number of targets per stored configuration; 0 means no limit.
     pub(super) fn config_targets_max(&self) -> u64 {
         let service = self.service.as_ref();
         service.map_or(0, |service| service.settings.limits.targets_max)

@@ -1,4 +1,5 @@
-//! Takes assignments and questions for the shard threads, and gives their answers and reports.
+//! The control loop's handle to the shard threads: sends them assignments and queries, and handles
+//! their reports.
 
 use super::batching::merged;
 use super::jobs::Change;
@@ -121,8 +122,8 @@ impl Shards {
             }
             FromShard::Stopped(result) => {
                 self.running -= 1;
-                let reason = result.err().unwrap_or_else(|| "not asked to".to_owned());
-                error!(shard, reason, "a shard has ended; the process stops");
+                let reason = result.err().unwrap_or_else(|| "it stopped unexpectedly".to_owned());
+                error!(shard, reason, "a shard has ended; stopping the process");
                 return Err(RunError::Shard { shard, reason });
             }
         }
@@ -130,7 +131,7 @@ impl Shards {
     }
 
     pub(super) async fn send(&self, shard: ShardIndex, message: ToShard) {
-        // A shard that has ended reports that itself.
+        // Ignore the error: a shard that has ended reports that itself.
         let _ = self.threads[shard].mailbox.send(message).await;
     }
 
@@ -192,7 +193,8 @@ impl Shards {
         groups.filter(|(_, group)| !group.is_empty())
     }
 
-    /// Lets all shards go on with newer samples once all have sent their part of an old log.
+    /// Records that a shard has sent its part of an old log. Once all have, lets them send newer
+    /// samples.
     async fn old_log_sent(&mut self, shard: ShardIndex, endpoint: String, generation: u64) {
         let log = (endpoint.clone(), generation);
         if self.old_logs.sent(log, shard, self.threads.len()) {
@@ -257,7 +259,7 @@ impl Shards {
     }
 }
 
-/// Waits for the answers of all shards. Gives `None` if one is missing, because a partial sum
+/// Waits for the answers of all shards. Returns `None` if any is missing, because a partial sum
 /// would look like a counter reset.
 pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T>> {
     let mut answers = Vec::with_capacity(asked.len());
@@ -275,15 +277,15 @@ pub(super) async fn ask_each<T>(
     let mut asked = Vec::with_capacity(mailboxes.len());
     for mailbox in mailboxes {
         let (answer, answered) = oneshot::channel();
-        // A shard that has ended reports that itself.
+        // Ignore the error: a shard that has ended reports that itself.
         let _ = mailbox.send(question(answer)).await;
         asked.push(answered);
     }
     asked
 }
 
-/// Collects the shards' answers in a task, and sends what `combine` makes of them. If a shard does
-/// not answer, `reply` is dropped.
+/// Collects the shards' answers in a task, merges them with `combine` and sends the result to
+/// `reply`. If a shard does not answer, `reply` is dropped.
 pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
     asked: Vec<oneshot::Receiver<T>>,
     reply: oneshot::Sender<R>,

@@ -1,10 +1,10 @@
-//! Takes the figures of the store of configurations and gives their part of `/metrics`.
+//! Writes the metrics of the configuration store.
 
 use crate::metrics::Exposition;
 use crate::metrics::table::*;
 use crate::service::store::StoreFigures;
 
-/// Adds the families of the store.
+/// Adds the store's metrics to the exposition.
 pub(super) fn render(out: &mut Exposition, store: &StoreFigures) {
     let labels = [("store", store.kind)];
     out.sample(&CONFIG_STORE_UP, &labels, store.is_connected.into());

@@ -19,12 +19,13 @@ mod replicas;
 
 const SHARDS: usize = 2;
 const TARGETS: usize = 30;
-/// How long before it takes effect a change is known.
+/// How long in advance a change is known.
 const LEAD_MS: i64 = 3_000;
-/// How long after that the nodes apply the timeline again.
+/// How long after a change takes effect the nodes apply the timeline again.
 const LATE_MS: i64 = 7;
 
-/// The settings of the only job. 1: another interval, and some targets less; 2: one label more.
+/// Versions of the only job. 0: defaults; 1: another interval and fewer targets; 2: an extra label;
+/// 3: not clustered; 4: two replicas.
 fn config(version: usize) -> Config {
     let more = [
         "",
@@ -57,7 +58,7 @@ fn view(members: &[(&str, &[JobVersion])]) -> Arc<View> {
     Arc::new(View::new(members.iter().map(active).collect()))
 }
 
-/// A node, and what its shards would scrape.
+/// A test node, with a model of the assignments that its shards hold.
 struct Node {
     name: &'static str,
     jobs: Jobs,
@@ -152,7 +153,7 @@ impl Node {
         }
     }
 
-    /// The settings by which a target's slot is scraped here.
+    /// The settings hashes of this node's assignments that cover the target's slot at `slot_ms`.
     fn scrapes(&self, key: u64, slot_ms: i64) -> Vec<u64> {
         let Some((first, second)) = self.assigned.get(&key) else {
             return Vec::new();
@@ -189,14 +190,14 @@ fn keys(version: usize) -> BTreeSet<u64> {
     built.targets.iter().map(|target| target.key.0).collect()
 }
 
-/// What one node does at a change: whether it is active, and its settings from then on.
+/// One node's part in a change: whether it is active, and its version of the settings from then on.
 type Act = (bool, usize);
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
-    /// Nodes join, leave and change the job's settings at agreed times: at each slot time one node
-    /// scrapes a target, the one that the view names, by the settings that it names.
+    /// Nodes join, leave and change the job's settings at agreed times. In each slot, only the
+    /// owner in the view scrapes a target, with the agreed settings.
     #[test]
     fn each_slot_is_scraped_once_by_the_settings_agreed_on(
         acts in prop::collection::vec(
@@ -211,7 +212,7 @@ proptest! {
         }
         let mut now_ms = start_ms;
         for acts in acts {
-            // Some reload first; all agree on a time; all look again after it.
+            // Nodes reload, agree on a switch time, and apply the timeline again after it.
             now_ms += 4_000;
             let acts: [Act; 3] = acts;
             for (node, (_, version)) in nodes.iter_mut().zip(acts) {
@@ -256,7 +257,7 @@ proptest! {
                 }
             }
             now_ms = switch_ms + 4_000;
-            // Nothing is told twice.
+            // Repeating the same inputs sends no new messages.
             for node in &mut nodes {
                 node.messages.clear();
                 node.timeline(views.clone(), now_ms);
@@ -267,7 +268,7 @@ proptest! {
     }
 }
 
-/// Two nodes that share the job, and the views they were told.
+/// Two nodes that share the job, and the views that they were given.
 fn two_nodes() -> (Node, Node, Vec<(i64, Arc<View>)>) {
     let (mut a, mut b) = (Node::new("a", 0, 1_000), Node::new("b", 0, 1_000));
     let views = vec![(0, view(&[("a", &a.versions()), ("b", &b.versions())]))];
@@ -331,7 +332,7 @@ fn a_crash_is_taken_over_from_where_it_was() {
     a.configure(0, 54_000);
     assert_eq!(a.messages.len(), TARGETS);
     assert!(a.sent_slots().all(|slots| !slots.after_crash));
-    // A node that has just come takes its share from now on: it cannot tell what was missed.
+    // A node that has just started scrapes from now on, since it cannot tell what was missed.
     let mut fresh = Node::new("a", 0, 60_000);
     fresh.timeline(views, 60_000);
     for (first, _) in fresh.assigned.values() {
@@ -426,7 +427,7 @@ fn a_job_that_is_not_shared_is_each_nodes_own() {
     let mut a = Node::new("a", 3, 1_000);
     assert!(a.versions().is_empty());
     assert_eq!(a.assigned.len(), TARGETS);
-    // Sharing it begins when the cluster has agreed on it, without a gap.
+    // The job becomes clustered when the cluster has agreed, without a gap in scraping.
     a.configure(0, 2_000);
     let views = vec![(0, view(&[])), (6_000, view(&[("a", &a.versions())]))];
     assert_eq!(a.assigned.len(), TARGETS);

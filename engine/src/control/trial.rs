@@ -1,5 +1,4 @@
-//! Takes a number of stored configurations and applies them as the control loop does, for
-//! benchmarks.
+//! Benchmark harness that applies many stored configurations as the control loop does.
 //!
 //! A put covers everything from validation to the shards' messages, except HTTP and the store's
 //! I/O. A change of members covers the control loop's work when it is agreed and when it takes
@@ -32,14 +31,14 @@ const FILE: &str = "scraping_service: {enabled: true, kvstore: {store: local}}
 remote_write: [{url: 'http://receiver/'}]
 ";
 const SHARDS: usize = 4;
-/// How long before a change of the members all agree on it.
+/// How long before it takes effect a membership change is agreed.
 const AHEAD_MS: i64 = 700;
-/// Tenants, each an endpoint.
+/// The number of tenants; each has its own endpoint.
 const TENANTS: usize = 100;
 
-/// A node with stored configurations, each a job with targets and an endpoint.
+/// A simulated node whose stored configurations each have one job and one endpoint.
 pub struct ConfigTrial {
-    /// For discovery's tasks, none of which gets to run.
+    /// Needed to spawn discovery's tasks, which are never run.
     runtime: Runtime,
     config: Config,
     configs: Arc<Configs>,
@@ -86,7 +85,7 @@ impl ConfigTrial {
     /// A node that has parsed the configurations but not applied them.
     ///
     /// # Panics
-    /// BUG: the texts are no configurations.
+    /// Only on a bug: the built-in configuration is invalid, or the runtime cannot be built.
     #[allow(clippy::expect_used)]
     pub fn stored(configs: usize) -> Self {
         let config = Config::parse(Path::new("/r.yml"), FILE, &|_| None).expect("BUG: the file");
@@ -135,7 +134,7 @@ impl ConfigTrial {
     /// Replaces one configuration. Returns the number of changed targets.
     ///
     /// # Panics
-    /// BUG: it is refused.
+    /// Only on a bug: the generated configuration is rejected.
     #[allow(clippy::expect_used)]
     pub fn put(&mut self, index: usize) -> usize {
         let _entered = self.runtime.enter();
@@ -160,18 +159,18 @@ impl ConfigTrial {
         changed_targets(changes)
     }
 
-    /// The answer with the names of all configurations, in bytes.
+    /// Builds the response that lists all names, and returns its size in bytes.
     pub fn list(&self) -> u64 {
         trial::list(&self.configs)
     }
 
-    /// The answer with the first `limit` and what is known of each, in bytes.
+    /// Builds a detailed page of the first `limit` configurations, and returns its size in bytes.
     pub fn page(&self, limit: usize, has_contents: bool) -> u64 {
         trial::page(&self.configs, limit, has_contents)
     }
 
-    /// Changes the number of nodes. Returns the control loop's time when the change is agreed,
-    /// and when it takes effect.
+    /// Changes the number of nodes. Returns the time that the control loop spends when the change
+    /// is agreed, and when it takes effect.
     pub fn reshard(&mut self, nodes: usize) -> [Duration; 2] {
         let view = view_of(nodes, &self.jobs);
         let before = std::mem::replace(&mut self.view, view.clone());
@@ -217,7 +216,7 @@ fn name(index: usize) -> String {
     format!("config-{index}")
 }
 
-/// Its `change`-th text: another interval and tenant.
+/// The text of configuration `index`. Each value of `change` gives another interval and tenant.
 fn text(index: usize, change: u64) -> String {
     format!(
         "scrape_configs: [{{job_name: job-{index}, scrape_interval: {}s}}]

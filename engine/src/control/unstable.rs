@@ -1,6 +1,6 @@
-//! Takes a job's targets before and after an update, and finds a label whose value keeps changing.
+//! Detects a target label whose value keeps changing between discovery updates.
 //!
-//! Pure. In a cluster such a target gets another owner each time.
+//! In a cluster, each such change can move the target to another owner. Pure.
 
 use crate::target::Target;
 use ahash::AHashMap;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 /// A label is reported after this many changes; one or two are probably deliberate.
 const CHANGES_MIN: u32 = 3;
-/// The most new targets that are examined in one update.
+/// Maximum number of new targets examined in one update.
 const EXAMINED_MAX: usize = 1_000;
 
-/// What was seen of one job.
+/// Counts the label changes in one job's targets.
 #[derive(Debug, Default)]
 pub(super) struct Unstable {
     /// The number of changes, by label name.
@@ -20,7 +20,7 @@ pub(super) struct Unstable {
 }
 
 impl Unstable {
-    /// Records an update. Returns each unstable label once.
+    /// Records an update. Returns a label's name once, when it reaches `CHANGES_MIN` changes.
     pub(super) fn observe(
         &mut self,
         before: &AHashMap<u64, Arc<Target>>,
@@ -126,7 +126,7 @@ mod tests {
         assert!(reported("", &steps[..3]).is_empty());
         assert!(reported("exclude_labels: [revision]", &steps).is_empty());
         assert!(reported("key_labels: [instance, zone]", &steps).is_empty());
-        // Two at once: another target.
+        // If two labels change at once, it counts as a different target.
         let both = [("1", "a"), ("2", "b"), ("3", "c"), ("4", "d"), ("5", "e")];
         assert!(reported("", &both).is_empty());
     }

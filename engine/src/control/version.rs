@@ -1,4 +1,4 @@
-//! Takes one version of a job's settings and its discovered groups, and gives the targets.
+//! One version of a job's settings, and the targets built from it.
 
 use super::unstable::Unstable;
 use crate::config::{ScrapeConfig, settings_hash};
@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tracing::{info, warn};
 
-/// A job's settings, and what they make of its groups.
+/// A job's settings and its relabelled targets.
 pub(super) struct Version {
     pub(super) config: Arc<ScrapeConfig>,
     /// The hash of the settings. Nodes with equal hashes share the job's targets.
     pub(super) hash: u64,
-    /// Since when this node has them, in ms since the Unix epoch.
+    /// When this node got these settings, Unix ms.
     pub(super) since_ms: i64,
     /// All discovered targets, whoever scrapes them, by key.
     pub(super) found: AHashMap<u64, Arc<Target>>,
@@ -32,9 +32,9 @@ pub(super) struct Version {
     pub(super) dropped_count: u64,
     pub(super) failed_count: u64,
     pub(super) limit_exceeded: bool,
-    /// How many targets there are, by zone and index of the replica.
+    /// Target counts by zone and replica index.
     pub(super) zones: BTreeMap<(ZoneId, u8), u64>,
-    /// How many have a position on the ring that is not their key, by position.
+    /// Target counts by ring position, for targets whose position differs from their key.
     places: AHashMap<u64, u32>,
     /// The number of targets that share their ring position with another.
     merged: u64,
@@ -71,8 +71,8 @@ impl Version {
         self.labels.get_or_init(|| all().collect()).contains(labels)
     }
 
-    /// Builds the targets from the groups. Targets that stay the same keep their `Arc`.
-    /// `is_newest`: what became of the discovered targets is logged.
+    /// Builds the targets from the groups. Unchanged targets keep their `Arc`. Changes and problems
+    /// are logged only if `is_newest`.
     pub(super) fn build(&mut self, groups: &[Arc<TargetGroup>], is_newest: bool) {
         let built = self.cache.targets(&self.config, groups);
         self.report(&built, is_newest);
@@ -101,9 +101,9 @@ impl Version {
             warn!(
                 job = self.config.job_name,
                 label,
-                "a label of targets keeps changing while all else stays: each time the target gets \
-                 another owner in the cluster; name it in the job's `clustering: \
-                 {{exclude_labels: […]}}`, or those that last in `key_labels`"
+                "a target label keeps changing, which moves the target to another node each time; \
+                 add it to the job's `clustering: {{exclude_labels: […]}}`, or list the stable \
+                 labels in `key_labels`"
             );
         }
         self.labels = OnceCell::new();
@@ -123,8 +123,8 @@ impl Version {
             warn!(
                 job = self.config.job_name,
                 targets = merged,
-                "targets have equal values in all labels that decide who scrapes them: those go to \
-                 one node together; all are scraped"
+                "some targets have the same values in all labels that decide their owner, so they \
+                 go to the same node; all are scraped"
             );
         }
         self.merged = merged;
@@ -136,7 +136,7 @@ impl Version {
         found.is_some_and(|target| target.spot.key.0 == place) || self.places.contains_key(&place)
     }
 
-    /// Why each scrape of a target fails.
+    /// The error with which every scrape of the target must fail, if any.
     pub(super) fn forced_error(&self, target: &Target) -> Option<ForcedError> {
         let blocked = target.blocked.as_deref().map(|reason| ForcedError {
             cause: "blocked",
@@ -145,7 +145,7 @@ impl Version {
         self.forced.clone().or(blocked)
     }
 
-    /// Remembers and logs what became of the discovered targets.
+    /// Stores the dropped and failed counts of a build, and logs changes if `is_newest`.
     fn report(&mut self, built: &JobTargets, is_newest: bool) {
         let name = &self.config.job_name;
         if is_newest && built.failed_count > self.failed_count {
@@ -200,7 +200,7 @@ impl SettingsVersion for Version {
     }
 }
 
-/// Whether two targets with the same key also agree in what the key does not cover.
+/// Whether two targets with the same key are also equal in the fields that the key does not cover.
 pub(super) fn same(known: &Arc<Target>, target: &Arc<Target>) -> bool {
     Arc::ptr_eq(known, target)
         || (Arc::ptr_eq(&known.scrape_config, &target.scrape_config)

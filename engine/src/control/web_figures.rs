@@ -1,10 +1,10 @@
-//! Takes the figures of the web server and gives their part of `/metrics`.
+//! Writes the metrics of the web server.
 
 use crate::metrics::Exposition;
 use crate::metrics::table::*;
 use crate::server::FiguresNow;
 
-/// The metrics of the web configuration exist only if there is one.
+/// Adds the web server's metrics. TLS, login and reload metrics need a web configuration file.
 pub(super) fn write(out: &mut Exposition, web: &FiguresNow) {
     out.sample(&WEB_CONNECTIONS, &[], web.connections as f64);
     out.sample(&WEB_EVICTED, &[], web.evicted as f64);

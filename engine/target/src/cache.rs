@@ -1,7 +1,7 @@
-//! Takes a job's groups and gives its targets, building only those that are new.
+//! A cache of relabelling results, so that only a job's new targets are built.
 //!
-//! Discovery gives all groups again whenever one of them changes, and building a target costs
-//! hundreds of times what comparing its labels does.
+//! Discovery reports all groups again whenever one changes, and building a target costs hundreds of
+//! times more than comparing its labels.
 
 mod list;
 mod prefilter;
@@ -15,22 +15,23 @@ use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
 use std::sync::Arc;
 
-/// How many dropped targets of an [`crate::ObjectList`] are kept to be shown, unless
-/// `keep_dropped_targets` is set. All of a large cluster would be gigabytes of JSON.
+/// How many dropped targets of an [`crate::ObjectList`] are kept for display, unless
+/// `keep_dropped_targets` is set. Keeping all for a large cluster would make gigabytes of JSON.
 const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
 
 /// The results of relabelling a job's discovered targets.
 #[derive(Debug, Default, Clone)]
 pub struct TargetCache {
-    /// The settings as they were last given, and as the targets have them: without their sources.
+    /// The job's settings as last given, and a copy without discovery sources that the targets
+    /// share.
     configs: Option<(Arc<ScrapeConfig>, Arc<ScrapeConfig>)>,
-    /// By the labels of the target and of its group.
+    /// Relabelling results, keyed by the target's own labels and its group's labels.
     outcomes: AHashMap<(Labels, Labels), Outcome>,
-    /// By the id of the list.
+    /// Relabelling results of object lists, keyed by list id.
     lists: AHashMap<u64, ListCache>,
 }
 
-/// How far a pass over the targets of some groups has come.
+/// The position reached in an incremental pass over the targets of some groups.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     group: usize,
@@ -38,8 +39,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Relabels the next target into each cache ahead of [`TargetCache::targets`], and more while
-    /// `has_time`. Returns whether all are done.
+    /// Fills the caches ahead of [`TargetCache::targets`]: relabels at least one target, and
+    /// continues while `has_time`. Returns whether all are done.
     pub fn advance(
         &mut self,
         groups: &[Arc<TargetGroup>],
@@ -78,7 +79,7 @@ impl Progress {
     }
 }
 
-/// Removes the sources, which have no effect on relabelling.
+/// A copy of `config` without its discovery sources, which have no effect on relabelling.
 fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
     ScrapeConfig {
         static_configs: Vec::new(),
@@ -111,8 +112,8 @@ impl TargetCache {
         of_targets
     }
 
-    /// Builds the targets of a job from all its groups. Those that were among the last ones, too,
-    /// are the same `Arc`s, unless the settings have changed.
+    /// Builds the targets of a job from all its groups. Targets that the previous call also
+    /// returned keep their `Arc`s, unless the settings have changed.
     pub fn targets(
         &mut self,
         config: &Arc<ScrapeConfig>,
@@ -228,7 +229,7 @@ mod tests {
     use crate::{LabelWriter, Object, ObjectList};
     use proptest::prelude::*;
 
-    /// One of them drops some targets and another one fails.
+    /// Job settings for the tests; some drop targets, and one makes targets invalid.
     const JOBS: [&str; 4] = [
         "",
         "  relabel_configs: [{source_labels: [l], regex: b, action: drop}]\n",
@@ -257,7 +258,7 @@ mod tests {
         assert!(!Arc::ptr_eq(&before, &first("  sample_limit: 1\n")));
     }
 
-    /// The first label is common to all targets, which are numbered by the second.
+    /// A fake pod: its id, which is a label common to all its targets, and its number of ports.
     struct Pod(u8, usize);
 
     impl Object for Pod {
@@ -318,7 +319,7 @@ mod tests {
                 let mut positions = 0..;
                 list.retain(&mut |_| positions.next() != Some(removed));
                 list.push(Arc::new(Pod(pod, ports)));
-                // The next list is prepared while the former one is still in force.
+                // The next list is prepared while the previous one is still in use.
                 let [next, _] = both_forms(&list, &config);
                 Progress::default().advance(&next, &|| has_time, &mut [(&mut cache, &config)]);
                 let found = summary(cache.targets(&config, &lazy));

@@ -1,4 +1,4 @@
-//! Takes a discovered target and its job's settings, and gives its labels before relabelling.
+//! A discovered target, and its label set before relabelling.
 
 use super::{Histograms, INTERVAL, METRICS_PATH, PARAM_PREFIX, SCHEME, TIMEOUT};
 use crate::objects::{LabelWriter, Object, ObjectTarget};
@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 pub struct Discovered {
     /// The target's own labels.
     pub own: Labels,
-    /// The group's labels, which count where the target has none of that name.
+    /// The group's labels; the target's own labels take precedence.
     pub group: Labels,
     /// Set for a target of one of the group's `objects`; the two label sets are then empty.
     pub object: Option<Arc<ObjectTarget>>,

@@ -1,4 +1,4 @@
-//! Takes one discovered target and gives what each relabelling rule does to it.
+//! Traces what each relabelling rule does to a discovered target.
 
 use crate::{Discovered, Outcome, TargetGroup, populate};
 use ringscrape_cluster::TargetKey;
@@ -12,14 +12,14 @@ use std::sync::Arc;
 pub struct Step {
     /// The rule as configured.
     pub rule: RuleConfig,
-    /// All labels after it.
+    /// The target's labels after the rule.
     pub output: Labels,
-    /// False if it dropped the target.
+    /// False if the rule dropped the target.
     pub keeps: bool,
 }
 
 impl Discovered {
-    /// The rules in order, up to the one that drops the target.
+    /// Applies the rules in order and records each result, up to a rule that drops the target.
     pub fn steps(&self, config: &ScrapeConfig) -> Vec<Step> {
         let mut steps = Vec::new();
         let rules = &config.relabel_configs;
@@ -33,10 +33,10 @@ impl Discovered {
         steps
     }
 
-    /// The common key of the target that it becomes, or `None` if it is dropped.
+    /// The `common_key` of the relabelled target, or `None` if it is dropped.
     ///
     /// # Errors
-    /// Its labels make no valid target.
+    /// The relabelled target is invalid.
     pub fn key(&self, config: &Arc<ScrapeConfig>) -> Result<Option<TargetKey>, String> {
         match populate(config, self) {
             Outcome::Target(target) => Ok(Some(target.common_key)),

@@ -1,4 +1,4 @@
-//! Takes a list of target groups in JSON or YAML, and gives the groups.
+//! Parses lists of target groups in JSON or YAML, as file and HTTP discovery provide them.
 //!
 //! Source: Prometheus discovery/targetgroup/targetgroup.go: a list of `{targets: [..], labels:
 //! {..}}`; other keys are errors.
@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Targets that came from one place, with what they have in common.
+/// Targets from one source, with their shared labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TargetGroup {
-    /// Where it came from: the index of a static group, else file or URL and index.
+    /// The group's origin: the index of a static group, or else the file or URL with an index.
     pub source: String,
     /// Labels of each target; `__address__` among them.
     pub targets: Vec<Labels>,
-    /// Labels of all of them, where a target has none of that name.
+    /// Labels for all of `targets`; a target's own labels take precedence.
     pub labels: Labels,
     /// More targets, whose labels are made on demand. `labels` does not apply to them.
     pub objects: Option<Arc<ObjectList>>,
@@ -42,11 +42,11 @@ pub struct ParsedGroups {
 }
 
 impl ParsedGroups {
-    /// Parses a text with `read`, unless it is unchanged. Label sets that `before` has too share
-    /// their memory with it.
+    /// Parses a text with `read`, unless it is the same as for `before`. Label sets that `before`
+    /// also has are shared with it, to save memory.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// The error returned by `read`.
     pub fn read(
         text: &mut [u8],
         before: Option<&ParsedGroups>,
@@ -71,7 +71,7 @@ impl ParsedGroups {
     }
 }
 
-/// A group as it is written. An address or a value may be null, which is an empty text.
+/// A group as written in the input. A null address or label value means the empty string.
 #[derive(Default)]
 struct Group {
     targets: Option<Vec<Option<String>>>,
@@ -93,7 +93,7 @@ impl<'de> Visitor<'de> for Group {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some(key) = map.next_key::<String>()? {
-            // Prometheus reads keys of JSON in any letter case.
+            // Prometheus matches JSON keys case-insensitively.
             if key.eq_ignore_ascii_case("targets") {
                 self.targets = map.next_value()?;
             } else if key.eq_ignore_ascii_case("labels") {
@@ -110,18 +110,18 @@ fn unknown_key(key: &str) -> String {
     format!("unknown key `{key}`; allowed: targets, labels")
 }
 
-/// Reads JSON. `origin` names groups `origin:index`, and `extra` is a label that each gets,
-/// whatever its own says.
+/// Parses target groups from JSON. Each group's source is `origin:index`. The label `extra` is set
+/// on every group, overriding any of the same name.
 ///
 /// # Errors
-/// What is wrong, and where; nothing is taken from a list with an error.
+/// The text is invalid; the message says where. One error rejects the whole list.
 pub fn from_json(
     body: &mut [u8],
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
     let mut copy = text::decode(body)?.into_bytes();
-    // An empty text is no JSON and would be taken for one by its first byte.
+    // Report an empty text clearly instead of as a JSON syntax error.
     if copy.iter().all(u8::is_ascii_whitespace) {
         return Err("not a list of target groups: empty".into());
     }
@@ -145,7 +145,7 @@ fn json_error(error: &serde_json::Error) -> String {
     format!("not a list of target groups in JSON: line {line}, column {column}: {cause}")
 }
 
-/// Reads YAML, as [`from_json`].
+/// Parses target groups from YAML; otherwise like [`from_json`].
 pub fn from_yaml(
     text: &str,
     origin: &str,
@@ -264,7 +264,7 @@ mod tests {
             });
             Ok(text.collect::<Vec<_>>().join("; "))
         };
-        // JSON is YAML, so both readers must say the same.
+        // JSON is also YAML, so both parsers must agree.
         let results: [Result<String, String>; 2] = [
             show(from_json(&mut json.as_bytes().to_vec(), "o", EXTRA)),
             show(from_yaml(json, "o", EXTRA)),

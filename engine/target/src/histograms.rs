@@ -1,4 +1,4 @@
-//! Takes a target's labels after relabelling and gives how its histograms are scraped.
+//! Per-target histogram settings: the job's values, overridden by labels after relabelling.
 
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::settings::ScrapeRules;
@@ -25,7 +25,7 @@ impl Histograms {
         }
     }
 
-    /// The settings as `relabel_configs` see them.
+    /// The settings as the labels that `relabel_configs` see.
     pub(super) fn labels(self) -> [(&'static str, &'static str); 3] {
         [
             (CONVERT, self.convert),
@@ -35,7 +35,7 @@ impl Histograms {
         .map(|(name, flag)| (name, if flag { "true" } else { "false" }))
     }
 
-    /// Takes the spellings of Go's `strconv.ParseBool`, and refuses any other.
+    /// Applies the overrides in `labels`. Accepts only the spellings of Go's `strconv.ParseBool`.
     pub(super) fn overridden_by(self, labels: &LabelsBuilder) -> Result<Self, String> {
         let flag = |name, default| match labels.text(name) {
             "" => Ok(default),

@@ -1,5 +1,5 @@
-//! Takes discovered target groups and a job's settings, and gives the targets to scrape, the
-//! dropped ones and the invalid ones.
+//! Relabels a job's discovered target groups into the targets to scrape, and reports the dropped
+//! and invalid ones.
 //!
 //! Source: Prometheus scrape/target.go, `PopulateLabels`, `TargetsFromGroup` and `Target.URL`;
 //! scrape/scrape.go, `scrapePool.Sync`. The order of steps is the same, as rules depend on it.
@@ -35,12 +35,12 @@ pub struct Target {
     pub key: TargetKey,
     /// The key without the replica label. All replicas share it, and it determines their slots.
     pub common_key: TargetKey,
-    /// Its job's number in a cluster.
+    /// The id of its job in the cluster.
     pub job: JobId,
     /// The placement key, which decides the owner in a cluster. It is based on `common_key`, on the
     /// labels that the job selects, or on [`ScrapeConfig::unit`].
     pub spot: PlacementKey,
-    /// The name of the zone that it is in; empty = none.
+    /// The name of the target's zone; empty if it has none.
     pub zone_name: Box<str>,
     /// The job's settings, without the sources of its targets.
     pub scrape_config: Arc<ScrapeConfig>,
@@ -58,8 +58,8 @@ pub struct Target {
     pub interval_ms: u64,
     /// Time that a scrape may take; at least 1, at most the interval.
     pub timeout_ms: u64,
-    /// If set, the target can't be asked: each of its scrapes fails with this reason, without a
-    /// connection, so that `up` is 0 as with any other failure.
+    /// If set, the target cannot be scraped: each scrape fails with this reason without connecting,
+    /// so that `up` is 0 as with any other failure.
     pub blocked: Option<String>,
 }
 
@@ -74,12 +74,12 @@ impl Target {
         self.discovered.labels(&self.scrape_config)
     }
 
-    /// The rules of its job, with what its labels override.
+    /// The job's scrape rules, with the overrides from this target's labels.
     pub fn rules(&self) -> Arc<ScrapeRules> {
         self.histograms.apply(&self.scrape_config.rules)
     }
 
-    /// When it is scraped.
+    /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
         Slots::of_replica(self.common_key, self.interval_ms, self.spot.replica)
     }
@@ -107,13 +107,14 @@ impl Target {
 pub struct JobTargets {
     /// In the order of the groups, all replicas of a target together; keys are unique.
     pub targets: Vec<Arc<Target>>,
-    /// What `relabel_configs` dropped, at most `keep_dropped_targets` of them (0 = all).
+    /// The targets that `relabel_configs` dropped, at most `keep_dropped_targets` of them (0 =
+    /// all).
     pub dropped: Vec<Discovered>,
     /// How many were dropped.
     pub dropped_count: u64,
     /// Invalid targets, at most [`FAILED_KEPT_MAX`] of them.
     pub failed: Vec<FailedTarget>,
-    /// How many failed.
+    /// How many targets are invalid.
     pub failed_count: u64,
     /// How many were left out because another one has the same final labels and URL.
     pub duplicate_count: u64,
@@ -128,11 +129,11 @@ pub struct FailedTarget {
     pub source: String,
     /// Labels before `relabel_configs`.
     pub discovered: Labels,
-    /// What is wrong.
+    /// Why the target is invalid.
     pub reason: String,
 }
 
-/// Failed targets of a job that are kept to be shown.
+/// Maximum number of invalid targets per job that are kept for display.
 pub const FAILED_KEPT_MAX: usize = 1000;
 
 const ADDRESS: &str = "__address__";
@@ -143,7 +144,7 @@ const SCHEME: &str = "__scheme__";
 const PARAM_PREFIX: &str = "__param_";
 const META_PREFIX: &str = "__meta_";
 const RESERVED_PREFIX: &str = "__";
-/// Label of the zone; rules may set it.
+/// The label that holds a target's zone; relabelling rules may set it.
 const ZONE: &str = "__zone__";
 const UNIX_SOCKET: &str = "__unix_socket__";
 
@@ -161,7 +162,7 @@ enum Outcome {
     Replicas(Arc<Vec<Arc<Target>>>),
     /// `relabel_configs` dropped it.
     Dropped,
-    /// Its labels make no valid target, for this reason.
+    /// The relabelled target is invalid, for this reason.
     Failed(Arc<String>),
 }
 
@@ -182,7 +183,7 @@ fn populate(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
     Outcome::Replicas(Arc::new(replicas.collect()))
 }
 
-/// After relabelling: checks, URL, final labels.
+/// Validates a relabelled target and builds its URL and final labels.
 fn build(
     config: &Arc<ScrapeConfig>,
     mut labels: LabelsBuilder,
@@ -200,7 +201,7 @@ fn build(
     let interval_ms = duration(&labels, INTERVAL)?;
     if interval_ms < config.interval_min_ms {
         return Err(format!(
-            "scrape interval {} is shorter than the job's least, {}",
+            "scrape interval {} is shorter than the job's minimum of {}",
             labels.text(INTERVAL),
             format_duration(config.interval_min_ms)
         ));
@@ -230,7 +231,7 @@ fn build(
     let scrape_url = url::display(&scheme, &address, labels.text(METRICS_PATH), &query);
     let zone_name = Box::<str>::from(labels.text(ZONE));
     labels.retain(|name| !name.starts_with(RESERVED_PREFIX));
-    // Each replica has its own value.
+    // Remove any replica label; `with_replica` sets it for each replica.
     labels.retain(|name| name != config.replica_label);
     let labels = labels.to_labels();
     let key = TargetKey::new(&config.job_name, &scrape_url, labels.iter());
@@ -260,7 +261,7 @@ fn build(
     })
 }
 
-/// What decides in a cluster which node scrapes a target.
+/// The key that decides which node of a cluster scrapes the target.
 fn place(config: &ScrapeConfig, url: &str, labels: &Labels, key: TargetKey) -> TargetKey {
     let some = |names: &[String], are_meant: bool| {
         let has = |name: &str| names.binary_search_by(|have| (**have).cmp(name)).is_ok();

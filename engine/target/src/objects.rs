@@ -1,5 +1,5 @@
-//! Takes objects that a discovery keeps in a form of its own, and gives the labels of their targets
-//! on demand.
+//! Lazy targets: discovery keeps objects in its own compact form, and their labels are built on
+//! demand.
 //!
 //! A large Kubernetes cluster has a million targets with 3 kB of labels each, and the rules drop
 //! most of them. Here the labels exist only while a target is relabelled or shown.
@@ -11,7 +11,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Something immutable that has targets, such as one version of a pod.
+/// An immutable discovery object that yields targets, such as one version of a pod.
 pub trait Object: Any + Send + Sync {
     /// How many targets it has.
     fn target_count(&self) -> usize;
@@ -23,7 +23,7 @@ pub trait Object: Any + Send + Sync {
     fn is_common(&self, label: &str) -> bool;
 }
 
-/// Collects all labels of a target, or only some.
+/// Collects a target's labels, either all of them or only the named ones.
 pub struct LabelWriter<'a> {
     labels: &'a mut LabelsBuilder,
     only: Option<&'a [String]>,
@@ -53,11 +53,11 @@ impl<'a> LabelWriter<'a> {
 
 /// The objects of one source. The source edits its list and publishes clones of it.
 ///
-/// Objects are numbered as they are added, so a job finds the new ones without remembering those
-/// that it has dropped.
+/// Objects get serial numbers as they are added, so a job can find the new ones without remembering
+/// the ones it has dropped.
 #[derive(Clone)]
 pub struct ObjectList {
-    /// Unique in the process; clones keep it.
+    /// The list's id, unique in the process and shared by its clones.
     pub(crate) id: u64,
     /// Sorted by serial number.
     pub(crate) entries: Vec<(u64, Arc<dyn Object>)>,
@@ -85,7 +85,7 @@ impl ObjectList {
         self.next_serial += 1;
     }
 
-    /// Calls `keep` with each object in order, and removes those that it refuses.
+    /// Keeps only the objects for which `keep` returns true, visiting them in order.
     pub fn retain(&mut self, keep: &mut dyn FnMut(&dyn Object) -> bool) {
         self.entries.retain(|(_, object)| {
             let is_kept = keep(&**object);
@@ -121,7 +121,7 @@ impl fmt::Debug for ObjectList {
     }
 }
 
-/// One target of an object. Two are equal if they are of the same object in memory.
+/// One target of an object. Equality compares the object's address and the index.
 pub struct ObjectTarget {
     pub(crate) object: Arc<dyn Object>,
     pub(crate) index: usize,

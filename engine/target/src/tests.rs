@@ -1,4 +1,4 @@
-//! Takes groups and settings from tables, and checks the targets that they give.
+//! Tests how groups and job settings are turned into targets.
 
 use super::*;
 use ringscrape_config::Config;
@@ -108,7 +108,7 @@ fn a_label_cannot_make_an_interval_shorter_than_the_least() {
     assert_eq!(found("1s").targets.len(), 1);
     let result = found("999ms");
     assert_eq!((result.targets.len(), result.failed_count), (0, 1));
-    let reason = "scrape interval 999ms is shorter than the job's least, 1s";
+    let reason = "scrape interval 999ms is shorter than the job's minimum of 1s";
     assert_eq!(result.failed[0].reason, reason);
 }
 
@@ -218,8 +218,8 @@ fn addresses_are_taken_apart() {
         );
     }
     for (address, reason) in [
-        ("::1", "must stand in brackets"),
-        ("::1:9100", "must stand in brackets"),
+        ("::1", "must be in brackets"),
+        ("::1:9100", "must be in brackets"),
         ("[::1:9100", "not closed"),
         ("[h]:1", "not an IPv6 address"),
         ("[::1]9100", "no `:`"),
@@ -290,7 +290,7 @@ fn paths_and_queries_are_encoded_as_in_go() {
         target.url.path_and_query,
         "/metrics?a+b=x%26y&a+b=%C3%A4%2B%2F%3F%3D~%2A&e=&z=1"
     );
-    // An empty path is shown as it is and asked for as `/`.
+    // An empty path is displayed as empty but requested as `/`.
     let target = one("  metrics_path: ''\n", &[], "h:1");
     assert_eq!(
         (
@@ -308,7 +308,7 @@ fn parameters_may_come_from_labels() {
   - {target_label: __param_b, replacement: ''}
   - {target_label: __param_c, replacement: y}\n";
     let target = one(yaml, &[], "h:1");
-    // A label that is gone leaves the configured value.
+    // Removing a `__param_` label leaves the configured value in place.
     assert_eq!(target.scrape_url, "http://h:1/metrics?a=x&a=2&b=3&c=y");
 }
 
@@ -361,10 +361,10 @@ fn replicas_differ_in_their_label_place_and_slots() {
         );
     }
     assert_eq!(all.targets[0].slots(), alone.slots());
-    // A target counts once.
+    // The replicas of a target count once towards `target_limit`.
     assert!(!built("  target_limit: 2\n", &["h:1", "h:2"]).target_limit_exceeded);
     assert!(built("  target_limit: 2\n", &["h:1", "h:2", "h:3"]).target_limit_exceeded);
-    // One replica with a label: its series are the same when there are more of them.
+    // Replica 0 has the same series whatever the replication factor.
     let one = one(
         "  clustering: {replica_label: __replica__}\n",
         &[("a", "1")],

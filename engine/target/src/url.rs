@@ -1,8 +1,8 @@
-//! Takes a target's scheme, address, path and parameters, and gives its URL.
+//! Builds a target's URL from its scheme, address, path and parameters.
 //!
-//! Source: Go package `net/url`: `URL.String`, `Values.Encode`, `parseHost`, which is what
-//! Prometheus builds a target's URL with. The address is a `host`, `host:port` or `[ipv6]:port`;
-//! no port is added to it, only the connection uses the scheme's.
+//! Source: Go package `net/url` (`URL.String`, `Values.Encode`, `parseHost`), which Prometheus uses
+//! to build a target's URL. The address is a `host`, `host:port` or `[ipv6]:port`. No port is added
+//! to it; only the connection uses the scheme's default port.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ pub struct TargetUrl {
     pub scheme: String,
     /// A name or an address to resolve; IPv6 without brackets, possibly with a `%zone`.
     pub host: String,
-    /// The port given, else the scheme's.
+    /// The port in the address, or else the scheme's default.
     pub port: u16,
-    /// For the Host header: as given, without a zone.
+    /// The value of the `Host` header: the address as given, without an IPv6 zone.
     pub authority: String,
     /// For the request line: begins with `/`, percent-encoded, ASCII only.
     pub path_and_query: String,
-    /// `__unix_socket__`: connected to instead of the host.
+    /// The Unix socket to connect to instead of the host, from `__unix_socket__`.
     pub unix_socket: Option<Arc<Path>>,
 }
 
@@ -33,7 +33,8 @@ impl TargetUrl {
         self.scheme == "https"
     }
 
-    /// `query` is encoded and has no `?`. Also returns the reason if the URL cannot be scraped.
+    /// Builds the URL, and also returns the reason if it cannot be scraped. `query` must be
+    /// encoded, without the `?`.
     pub(super) fn new(
         scheme: &str,
         address: &str,
@@ -68,7 +69,7 @@ impl TargetUrl {
             path_and_query.push_str(query);
         }
         let authority = match (address.find('%'), address.find(']')) {
-            // Might hold anything, and isn't used.
+            // The address may contain anything, and a blocked target never needs it.
             _ if blocked.is_some() => String::new(),
             (Some(zone), Some(end)) if zone < end => {
                 format!("{}{}", &address[..zone], &address[end..])
@@ -98,7 +99,7 @@ fn split(address: &str, default_port: u16) -> Result<(String, u16), &'static str
             let (host, port) = rest.split_once(']').ok_or("the bracket is not closed")?;
             let bare = host.split('%').next().unwrap_or_default();
             if bare.parse::<core::net::Ipv6Addr>().is_err() {
-                return Err("what stands in brackets is not an IPv6 address");
+                return Err("the text in brackets is not an IPv6 address");
             }
             match port {
                 "" => (host.to_owned(), ""),
@@ -111,7 +112,7 @@ fn split(address: &str, default_port: u16) -> Result<(String, u16), &'static str
         None => {
             let (host, port) = address.split_once(':').unwrap_or((address, ""));
             if port.contains(':') {
-                return Err("an IPv6 address must stand in brackets");
+                return Err("an IPv6 address must be in brackets");
             }
             (name(host)?, port)
         }
@@ -124,7 +125,7 @@ fn split(address: &str, default_port: u16) -> Result<(String, u16), &'static str
     }
 }
 
-/// A host name or IPv4 address; names with other letters in their ASCII form (IDNA).
+/// Validates a host name or IPv4 address, converting non-ASCII names to their IDNA form.
 fn name(host: &str) -> Result<String, &'static str> {
     const INVALID: &str = "the host name is not valid";
     if host.is_empty() {
@@ -155,7 +156,7 @@ pub(super) fn display(scheme: &str, address: &str, path: &str, query: &str) -> S
     )
 }
 
-/// An absolute path; an empty one stays empty.
+/// Percent-encodes a path and makes it absolute. An empty path stays empty.
 fn encode_path(path: &str) -> String {
     let encoded = percent_encode(path, |b| b"-._~$&+,/:;=@".contains(&b));
     if encoded.is_empty() || encoded.starts_with('/') {
@@ -165,7 +166,7 @@ fn encode_path(path: &str) -> String {
     }
 }
 
-/// `k=v&k=v2`, in the order given; keys should be sorted.
+/// Encodes parameters as `k=v&k=v2`, in the order given. The caller should sort the keys.
 pub(super) fn encode_query(params: &[(String, Vec<String>)]) -> String {
     let mut query = String::new();
     for (name, values) in params {
@@ -182,7 +183,7 @@ pub(super) fn encode_query(params: &[(String, Vec<String>)]) -> String {
 }
 
 fn encode_component(text: &str) -> String {
-    // A space is a plus here; a plus is not, so the order of the two steps doesn't matter.
+    // Spaces become `+`. A literal `+` is percent-encoded first, so the two cannot be confused.
     percent_encode(text, |b| b"-._~ ".contains(&b)).replace(' ', "+")
 }
 

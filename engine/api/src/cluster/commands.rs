@@ -1,5 +1,5 @@
-//! Takes an operator's requests to drain this node or to forget another, and passes them to the
-//! control loop. All need `--web.enable-lifecycle`.
+//! Handlers that drain this node or forget another node, by way of the control loop. All need
+//! `--web.enable-lifecycle`.
 
 use crate::envelope::{bad_data, failure, success};
 use crate::{Context, Query, ask};
@@ -45,7 +45,7 @@ async fn forget(
     Ok(success(&serde_json::json!({ "forgotten": nodes })))
 }
 
-/// Grafana Agent's form of the request, which redirects back to the ring's page.
+/// Handles Grafana Agent's form of the forget request, and redirects back to the ring page.
 async fn forget_as_agent(
     State(context): State<Context>,
     RawQuery(query): RawQuery,
@@ -55,7 +55,7 @@ async fn forget_as_agent(
     Ok((StatusCode::FOUND, [(header::LOCATION, "#")]).into_response())
 }
 
-/// Forgets the nodes that `field` names in the query or the form, in order, up to the first error.
+/// Forgets the nodes named by `field` in the query string or form body. Stops at the first error.
 async fn forget_named(
     context: &Context,
     field: &str,
@@ -70,7 +70,7 @@ async fn forget_named(
     let named = url::form_urlencoded::parse(fields.as_bytes()).filter(|(name, _)| name == field);
     let nodes: Vec<String> = named.map(|(_, node)| node.into_owned()).collect();
     if nodes.is_empty() {
-        return Err(bad_data(&format!("say which node to forget: {field}=NAME")));
+        return Err(bad_data(&format!("missing parameter: {field}=NAME")));
     }
     for (done, node) in nodes.iter().cloned().enumerate() {
         if let Err(mut text) = ask(context, |answer| Query::Forget { node, answer }).await? {

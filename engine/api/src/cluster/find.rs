@@ -1,30 +1,30 @@
-//! Takes what somebody typed to name targets, and says whether a target matches.
+//! Parses user-supplied target queries and label selectors, and matches targets against them.
 
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Action, RuleConfig, Rules, Verdict, with_regex_bytes_max};
 use ringscrape_target::Target;
 
-/// A URL, an `instance`, a key in hexadecimal, or labels.
+/// Identifies targets by URL, `instance` label, hexadecimal key or a set of labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TargetQuery {
     /// A scrape URL, or the value of a target's `instance` label.
     Text(String),
     /// A target's key.
     Key(u64),
-    /// All of these labels.
+    /// Label pairs that must all match.
     Labels(Vec<(String, String)>),
 }
 
 impl TargetQuery {
-    /// Reads `http://host:1/metrics`, `host:1`, `00ff…` (16 digits) or `{job="a", instance="b"}`,
-    /// where braces and quotes may be left out.
+    /// Parses `http://host:1/metrics`, `host:1`, `00ff…` (16 digits) or `{job="a", instance="b"}`.
+    /// Braces and quotes are optional.
     ///
     /// # Errors
-    /// What is wrong with it, and what it may look like.
+    /// The text is malformed; the message says why.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if text.is_empty() {
-            return Err(format!("the target is empty; it is {FORM}"));
+            return Err(format!("the target is empty; expected {FORM}"));
         }
         let digits = text.strip_prefix("0x").unwrap_or(text);
         if digits.len() == 16
@@ -32,7 +32,7 @@ impl TargetQuery {
         {
             return Ok(Self::Key(key));
         }
-        // A URL may have a `=` in its query, and a label a URL as its value.
+        // A URL's query may contain `=`, and a label's value may be a URL.
         let is_labels = text
             .split_once('=')
             .is_some_and(|(name, _)| !name.contains("://"));
@@ -49,12 +49,12 @@ impl TargetQuery {
             .into_iter()
             .map(|(name, operator, value)| match operator {
                 "=" => Ok((name, value)),
-                _ => Err(format!("{operator} is not supported; a target is {FORM}")),
+                _ => Err(format!("{operator} is not supported; expected {FORM}")),
             });
         labels.collect::<Result<_, _>>().map(Self::Labels)
     }
 
-    /// Whether `target` is meant.
+    /// Whether `target` matches the query.
     pub(crate) fn fits(&self, target: &Target) -> bool {
         match self {
             Self::Text(text) => target.scrape_url == *text || target.labels.get("instance") == text,
@@ -65,8 +65,8 @@ impl TargetQuery {
         }
     }
 
-    /// Whether a target is meant that has these labels before relabelling. Its address stands in
-    /// for the URL and the `instance` that it might have got.
+    /// Whether the query matches a target's labels before relabelling. `__address__` stands in for
+    /// the URL and the `instance` label, which are not set yet.
     pub(crate) fn fits_discovered(&self, labels: &dyn Fn() -> Labels) -> bool {
         let has = |labels: &Labels, name: &str, value: &str| {
             labels.get(name) == value || name == "instance" && labels.get("__address__") == value
@@ -85,19 +85,19 @@ impl TargetQuery {
     }
 }
 
-/// Whether a label's value contains `text`, which is in lower case.
+/// Whether any label value contains `text`, ignoring case. `text` must be in lower case.
 pub(crate) fn labels_contain(labels: &Labels, text: &str) -> bool {
     labels
         .iter()
         .any(|(_, value)| value.to_lowercase().contains(text))
 }
 
-/// The same for a target's URL and final labels.
+/// Whether the target's URL or a final label value contains the lower-case `text`, ignoring case.
 pub(crate) fn target_contains(target: &Target, text: &str) -> bool {
     target.scrape_url.to_lowercase().contains(text) || labels_contain(&target.labels, text)
 }
 
-/// Bounds on what a request may have compiled.
+/// Limits on the number of matchers and the compiled regex size of one request.
 const MATCHERS_MAX: usize = 32;
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
@@ -110,7 +110,7 @@ impl Selector {
             .trim()
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'));
-        let matchers = matchers(inner.ok_or("a selector looks like {job=\"node\"}")?)?;
+        let matchers = matchers(inner.ok_or("expected a selector like {job=\"node\"}")?)?;
         if matchers.len() > MATCHERS_MAX {
             return Err(format!("more than {MATCHERS_MAX} labels"));
         }
@@ -144,7 +144,7 @@ impl Selector {
 const FORM: &str = "a scrape URL, the value of an instance label, a key of 16 hexadecimal digits, \
                     or labels such as job=node,instance=10.0.0.1:9100";
 
-/// Reads a list of label name, operator and value.
+/// Parses comma-separated matchers into label name, operator and value.
 fn matchers(text: &str) -> Result<Vec<(String, &'static str, String)>, String> {
     let mut found = Vec::new();
     let mut rest = text.trim_start();
@@ -153,11 +153,11 @@ fn matchers(text: &str) -> Result<Vec<(String, &'static str, String)>, String> {
         let (operator, after) = ["=~", "!~", "!=", "="]
             .into_iter()
             .find_map(|operator| Some((operator, after.strip_prefix(operator)?)))
-            .ok_or_else(|| format!("{rest:?} is no label; a target is {FORM}"))?;
+            .ok_or_else(|| format!("{rest:?} is not a label; expected {FORM}"))?;
         let after = after.trim_start();
         let (value, after) = match after.strip_prefix('"') {
             Some(quoted) => unquote(quoted)
-                .ok_or_else(|| format!("the value of label {:?} has no end", name.trim()))?,
+                .ok_or_else(|| format!("label {:?} has no closing quote", name.trim()))?,
             None => {
                 let end = after.find(',').unwrap_or(after.len());
                 (after[..end].trim().to_owned(), &after[end..])
@@ -174,7 +174,7 @@ fn matchers(text: &str) -> Result<Vec<(String, &'static str, String)>, String> {
     Ok(found)
 }
 
-/// The value up to the closing quote, and what comes after that.
+/// Unescapes a value up to its closing quote, and returns it with the remaining text.
 fn unquote(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();
@@ -249,9 +249,9 @@ mod tests {
         for (text, part) in [
             ("", "empty"),
             ("{a=b", "closing brace"),
-            ("a=\"b", "no end"),
+            ("a=\"b", "no closing quote"),
             ("a=\"b\"c=d", "comma"),
-            ("a=b,c", "no label"),
+            ("a=b,c", "not a label"),
         ] {
             let error = TargetQuery::parse(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");

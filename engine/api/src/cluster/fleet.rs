@@ -1,5 +1,4 @@
-//! Takes the discovered targets and the timeline, and gives each target's previous, present and
-//! next owner.
+//! Looks up the previous, current and next owner of each discovered target in the timeline.
 
 use super::peers::Peers;
 use super::view::NextOwner;
@@ -17,11 +16,11 @@ pub struct Fleet {
     pub now_ms: i64,
     /// All active targets that this node's discovery knows, whoever owns them.
     pub targets: Vec<Arc<Target>>,
-    /// Who owns what; `None`: this node owns everything, there is no cluster.
+    /// Target ownership over time. `None` without a cluster, where this node owns everything.
     pub timeline: Option<Arc<Timeline>>,
     /// Jobs that each node scrapes for itself.
     pub local_jobs: BTreeSet<String>,
-    /// How other nodes are asked; `None`: there is no cluster.
+    /// Client for querying other nodes; `None` without a cluster.
     pub peers: Option<Arc<dyn Peers>>,
 }
 
@@ -29,10 +28,10 @@ pub struct Fleet {
 #[derive(Debug, Default)]
 pub(super) struct Tenure {
     pub(super) owner: Option<String>,
-    /// `None`: for as long as the timeline goes back.
+    /// When `owner` took the target over; `None` if that was before the timeline starts.
     pub(super) since_ms: Option<i64>,
     pub(super) before: Option<String>,
-    /// The first agreed change of the owner.
+    /// The next agreed change of owner.
     pub(super) next: Option<NextOwner>,
 }
 
@@ -47,12 +46,12 @@ impl Fleet {
         });
     }
 
-    /// Whether this node scrapes the target whatever the members are.
+    /// Whether this node scrapes the target regardless of cluster membership.
     pub(super) fn is_local(&self, target: &Target) -> bool {
         self.timeline.is_none() || self.local_jobs.contains(&target.scrape_config.job_name)
     }
 
-    /// The view in force.
+    /// The cluster view in effect at the time of the snapshot.
     pub(super) fn view(&self) -> Option<&Arc<View>> {
         Some(self.timeline.as_ref()?.view_at(self.now_ms))
     }
@@ -73,14 +72,14 @@ impl Fleet {
         }
     }
 
-    /// Whether nobody scrapes a target now since no member has room for it.
+    /// Whether the target is unscraped because no member has capacity for it.
     pub(super) fn is_refused(&self, target: &Target) -> bool {
         let view = self.view().filter(|_| !self.is_local(target));
         let ring = view.and_then(|view| view.job(target.job));
         ring.is_some_and(|ring| ring.is_refused(&target.spot))
     }
 
-    /// Who owns a target, since when and until when.
+    /// Returns the target's current, previous and next owner, with the times of the changes.
     pub(super) fn tenure(&self, target: &Target) -> Tenure {
         let Some(timeline) = self.timeline.as_ref().filter(|_| !self.is_local(target)) else {
             return Tenure {
@@ -142,12 +141,12 @@ pub(super) fn why_unowned(view: &View, target: &Target) -> String {
     match view.job(target.job) {
         None => format!("no active member has job {name}"),
         Some(ring) if ring.is_spare(&target.spot) => format!(
-            "{}each active member that has job {name} and a weight has another replica; it waits \
-             for one more",
+            "{}every active member with job {name} and a non-zero weight already owns another \
+             replica; one more member is needed",
             replica_prefix(target)
         ),
         Some(ring) if ring.is_refused(&target.spot) => {
-            "no member has room for it: all would come above their \
+            "no member has room for it: each would exceed its \
              --cluster.samples-per-second-max"
                 .to_owned()
         }
@@ -155,7 +154,7 @@ pub(super) fn why_unowned(view: &View, target: &Target) -> String {
     }
 }
 
-/// How many targets nobody scrapes since no member has room for them, and the URL of one.
+/// Counts the targets that no member has capacity for, and returns the URL of the first.
 pub fn refused_targets(fleet: &Fleet) -> (u64, String) {
     let mut refused = fleet
         .targets

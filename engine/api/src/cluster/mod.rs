@@ -1,8 +1,8 @@
-//! Takes the membership table, the timeline and the discovered targets, and answers the API's
-//! questions about the cluster.
+//! The cluster API: reports members, target ownership and moves between nodes.
 //!
-//! `view` is the JSON, as types that the command line reads, too; `fleet` is what the control loop
-//! hands over; `ownership`, `pages` and `status` turn the one into the other and are pure.
+//! `view` defines the JSON types, which the command line also reads. `fleet` is the snapshot that
+//! the control loop provides. `ownership`, `pages` and `status` are pure functions from that
+//! snapshot to the JSON types.
 
 mod commands;
 mod find;

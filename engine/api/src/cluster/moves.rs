@@ -1,4 +1,4 @@
-//! Takes successive timelines, and records how many targets moved, between which nodes and why.
+//! History of ownership changes: how many targets moved, between which nodes and why.
 
 use super::fleet::owner_in;
 use super::status::causes;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// How long moves are remembered; longer than a timeline goes back.
 const KEPT_MS: i64 = 3_600_000;
-/// Moves that are remembered at most.
+/// Maximum number of moves kept.
 const KEPT_MAX: usize = 1_000;
 
 /// The moves of the last hour.
@@ -23,8 +23,9 @@ pub struct MoveLog {
 }
 
 impl MoveLog {
-    /// Records the changes in `timeline` that have taken effect. `has_crashed` says whether a node
-    /// that went at a given time was declared dead. `targets` is called only for a new change.
+    /// Records the changes in `timeline` that have taken effect. `has_crashed` tells whether a node
+    /// that disappeared at the given time was declared dead. `targets` is called only for a new
+    /// change.
     pub fn observe(
         &mut self,
         timeline: &Timeline,
@@ -62,13 +63,13 @@ impl MoveLog {
         moves
     }
 
-    /// Targets moved since the start, by cause; a change with several counts for the first one.
+    /// Targets moved since startup, by cause. A change with several causes counts under the first.
     pub fn totals(&self) -> &BTreeMap<String, u64> {
         &self.totals
     }
 }
 
-/// Who changed, and in which respects.
+/// Compares two views and returns the nodes that changed and the causes.
 fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> MoveView {
     let stages = |view: &View| -> BTreeMap<Arc<str>, _> {
         let members = view.members().iter();
@@ -107,7 +108,7 @@ fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> M
         nodes.push(name.to_string());
         found.insert("crash");
     }
-    // What moves most comes first.
+    // Causes that move the most targets come first.
     let order = ["crash", "leave", "join", "weight", "jobs", "heavy"];
     let cause: Vec<&str> = order
         .into_iter()

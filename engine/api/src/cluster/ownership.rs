@@ -1,5 +1,4 @@
-//! Takes a question about targets and gives their owners: who, why, since when, and who if a node
-//! leaves.
+//! Explains target ownership: who owns a target, why, since when, and who would if a node left.
 
 use super::find::TargetQuery;
 use super::fleet::{Fleet, owner_in, replica_prefix, why_unowned};
@@ -9,13 +8,13 @@ use ringscrape_cluster::view::{Active, PlacedBy, ZoneFit};
 use ringscrape_target::Target;
 use std::collections::BTreeMap;
 
-/// Owners that one answer holds.
+/// Maximum number of owners in one response.
 pub(super) const OWNERS_MAX: usize = 100;
 
 /// The owners of the targets that match `query`, now and if the node `without` left.
 ///
 /// # Errors
-/// `without` is no active member.
+/// `without` is not an active member.
 pub(crate) fn owners(
     fleet: &mut Fleet,
     query: &TargetQuery,
@@ -81,15 +80,15 @@ fn why(fleet: &Fleet, target: &Target) -> String {
     };
     let count = view.members().iter().filter(with).count();
     let place = match count {
-        1 => "it is the only active member with the agreed settings of the job".to_owned(),
+        1 => "it is the only active member with the agreed settings for the job".to_owned(),
         _ => why_placed(view, target),
     };
     let replica = replica_prefix(target);
     let mut text =
-        format!("{replica}of {count} members that agree on job {name}, {owner}: {place}");
+        format!("{replica}owned by {owner} ({count} members agree on job {name}): {place}");
     if agreed.others > 0 {
         text.push_str(&format!(
-            "; {} other members have other settings of the job and own nothing of it",
+            "; {} other members have different settings for the job and own none of its targets",
             agreed.others
         ));
     }
@@ -119,14 +118,14 @@ fn why_placed(view: &View, target: &Target) -> String {
     });
     let by = match (place.by, heavy) {
         (PlacedBy::Cost, Some(heavy)) => format!(
-            "the target costs much ({} samples/s) and is placed by its cost",
+            "the target is expensive ({} samples/s) and is placed by its cost",
             heavy.samples_per_s
         ),
-        (PlacedBy::Level, _) => "it is the next on the ring after the target's key that has room, \
-                                 at one level of samples for all"
+        (PlacedBy::Level, _) => "it is the first member on the ring after the target's key that \
+                                 stays within its even share of samples"
             .to_owned(),
         _ if target.spot.replica.index > 0 => {
-            "it is the next on the ring after the replica's key without another replica".to_owned()
+            "it is the first member after the replica's key that owns no other replica".to_owned()
         }
         _ => "its token is the next on the ring after the target's key".to_owned(),
     };
@@ -139,10 +138,10 @@ fn why_placed(view: &View, target: &Target) -> String {
     }
 }
 
-/// How many targets move, and where, if a node leaves as planned.
+/// Computes how many targets would move, and to which nodes, if `leave` left gracefully.
 ///
 /// # Errors
-/// `leave` is no active member.
+/// `leave` is not an active member.
 pub(crate) fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> {
     let after = after_leave(fleet, leave)?;
     let mut nodes = BTreeMap::<&str, WhatIfNode>::new();
@@ -180,9 +179,9 @@ fn after_leave(fleet: &Fleet, leave: &str) -> Result<View, String> {
     if !members.iter().any(|member| *member.name == *leave) {
         let names: Vec<&str> = members.iter().map(|member| &*member.name).collect();
         return Err(match names.is_empty() {
-            true => "this node runs without a cluster: there is nobody to leave".to_owned(),
+            true => "this node runs without a cluster, so no node can leave".to_owned(),
             false => format!(
-                "{leave:?} is no active member; these are: {}",
+                "{leave:?} is not an active member; the active members are: {}",
                 names.join(", ")
             ),
         });
@@ -198,7 +197,7 @@ fn owner_after<'a>(fleet: &'a Fleet, view: &'a View, target: &Target) -> Option<
     }
 }
 
-/// A target's key as it is written.
+/// Formats a target's key as 16 hexadecimal digits.
 pub(super) fn key_text(target: &Target) -> String {
     format!("{:016x}", target.key.0)
 }

@@ -1,4 +1,4 @@
-//! Takes a filter, an order and an offset, and gives one page of the cluster's targets.
+//! Filters, sorts and paginates the cluster's targets.
 
 use super::find::target_contains;
 use super::fleet::{Fleet, why_unowned};
@@ -8,15 +8,15 @@ use crate::parameters::{number, parameter};
 use ringscrape_target::Target;
 use std::collections::{BTreeSet, HashMap};
 
-/// Targets of a page if the request does not say.
+/// Page size when the request sets no `limit`.
 const LIMIT_DEFAULT: usize = 100;
-/// Most targets of a page.
+/// Maximum page size.
 const LIMIT_MAX: usize = 1_000;
 
 /// The filter, order and range of a page of targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PageQuery {
-    /// Owned by this node.
+    /// Selects the targets owned by the named node.
     node: Option<String>,
     /// Selects the targets of this job.
     job: Option<String>,
@@ -26,12 +26,12 @@ pub(crate) struct PageQuery {
     search: Option<String>,
     offset: usize,
     limit: usize,
-    /// Of these jobs, which are those of one stored configuration.
+    /// Selects the targets of these jobs, which belong to one stored configuration.
     pub(super) jobs_of_config: Option<BTreeSet<String>>,
-    /// The order within a job. With one, jobs that have a target down come first.
+    /// The column to sort by within each job. If set, jobs with a target down are listed first.
     column: Option<Column>,
     is_descending: bool,
-    /// Most targets of one job, if several jobs match.
+    /// Maximum number of targets listed per job, if several jobs match.
     per_job: usize,
 }
 
@@ -49,9 +49,9 @@ enum Column {
 pub(crate) enum StateSelector {
     /// By the last scrape: `up`, `down` or `unknown`.
     Health(&'static str),
-    /// Nobody scrapes it.
+    /// Targets that no node scrapes.
     Unowned,
-    /// A change of its owner is agreed.
+    /// Targets with an agreed change of owner pending.
     Moving,
 }
 
@@ -59,7 +59,7 @@ impl PageQuery {
     /// Reads the parameters of a request.
     ///
     /// # Errors
-    /// Which one is wrong, and what it may be.
+    /// A parameter is invalid; the message names it and the allowed values.
     pub(crate) fn parse(parameters: &HashMap<String, String>) -> Result<Self, String> {
         let text = |name: &str| parameter(parameters, name).map(str::to_owned);
         let number = |name: &str, default: usize| number(parameters, name, default);
@@ -73,7 +73,7 @@ impl PageQuery {
             Some("duration") => Some(Column::Duration),
             Some(other) => {
                 return Err(format!(
-                    "sort={other:?} is none of health, url, owner, last_scrape, duration"
+                    "sort={other:?} must be one of health, url, owner, last_scrape, duration"
                 ));
             }
         };
@@ -86,7 +86,7 @@ impl PageQuery {
             Some("moving") => Some(StateSelector::Moving),
             Some(other) => {
                 return Err(format!(
-                    "state={other:?} is none of up, down, unknown, unowned, moving"
+                    "state={other:?} must be one of up, down, unknown, unowned, moving"
                 ));
             }
         };
@@ -154,7 +154,7 @@ fn sort_key<'a>(
     }
 }
 
-/// `None` if it is not known. A target without an owner is down.
+/// Whether a target is up; `None` if unknown. A target without an owner counts as down.
 fn is_up(owner: Option<&str>, health: Option<&HealthView>) -> Option<bool> {
     match (owner, health.map(|one| one.health.as_str())) {
         (None, _) | (_, Some("down")) => Some(false),
@@ -163,7 +163,7 @@ fn is_up(owner: Option<&str>, health: Option<&HealthView>) -> Option<bool> {
     }
 }
 
-/// Selects and orders the targets of a page. `health` is by key, and may be incomplete.
+/// Selects and sorts the targets of a page. `health` is keyed by target key and may be incomplete.
 pub(crate) fn page(
     fleet: &mut Fleet,
     query: &PageQuery,

@@ -1,4 +1,4 @@
-//! Takes the API's questions to other nodes and gives their answers; also answers such questions.
+//! Node-to-node queries for the API: sends questions to other nodes and answers theirs.
 
 use super::view::HealthView;
 use crate::json::health_word;
@@ -13,40 +13,40 @@ use tokio::sync::mpsc;
 
 /// How long another node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Targets in one answer.
+/// Maximum number of targets in one health answer.
 const HEALTH_MAX: usize = 2_000;
-/// The same without the texts of errors, at about 110 bytes each.
+/// Maximum number of targets in an answer without error texts (about 110 bytes each).
 const BRIEF_HEALTH_MAX: usize = 50_000;
 
-/// The answer to a question, or why there is none.
+/// A future that resolves to a peer's encoded answer or an error message.
 pub type Answering = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
-/// The way to other nodes.
+/// Transport for sending questions to other nodes.
 pub trait Peers: std::fmt::Debug + Send + Sync {
-    /// Asks a node by its name; the answer is what its [`answer`] made of the question.
+    /// Sends `question` to the named node, which replies with the output of [`answer`].
     fn ask(&self, node: &str, question: Vec<u8>) -> Answering;
 }
 
-/// What a node is asked.
+/// A request from one node to another.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Question {
-    /// Its rate of samples.
+    /// The node's rate of samples per second.
     Figures,
-    /// The health of these targets.
+    /// The health of the targets with these keys.
     Health(Vec<u64>),
-    /// Which of its targets are `up`, `down` or `unknown`.
+    /// The node's targets in the given health state: `up`, `down` or `unknown`.
     InHealth(String),
-    /// The health of all its targets, without the texts of errors.
+    /// The health of all the node's targets, without error texts.
     BriefHealth,
     /// The state of these stored configurations; `None`: all.
     Configs(Option<Vec<String>>),
-    /// Where its logs ended when it sent the handovers with these ids.
+    /// The end positions of the node's logs when it sent the handovers with these ids.
     Marks(Vec<u64>),
-    /// Which of its endpoints lack something from before each of these marks.
+    /// For each mark, the node's endpoints that have not yet acknowledged all data before it.
     Lacking(Vec<Mark>),
 }
 
-/// Where the logs of a node ended when it sent a handover.
+/// The end positions of a node's logs at the moment it sent a handover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// The id of the handover: a hash of its bytes.
@@ -55,7 +55,7 @@ pub struct Mark {
     pub ends: Vec<(u64, u32)>,
 }
 
-/// The refusal of an unknown question. Its text is part of the protocol between nodes.
+/// The reply to an unknown question. The text is part of the protocol between nodes.
 const UNKNOWN_QUESTION: &str = "it does not know the question: releases differ";
 
 /// Why a question to another node has no answer.
@@ -70,8 +70,8 @@ pub enum AskError {
 }
 
 impl AskError {
-    /// The answer does not belong to the question.
-    pub const WRONG_ANSWER: Self = Self::Unsupported("it answered something else");
+    /// The answer's type does not match the question.
+    pub const WRONG_ANSWER: Self = Self::Unsupported("unexpected type of answer");
 }
 
 /// A node's answer to a [`Question`].
@@ -82,35 +82,35 @@ pub enum Answer {
         /// The rate at which it logs samples.
         samples_per_second: f64,
     },
-    /// To the questions about health.
+    /// The answer to `Health`, `InHealth` and `BriefHealth`.
     Health {
         /// The health of each target, by target key.
         found: BTreeMap<u64, HealthView>,
-        /// Whether there would have been more.
+        /// Whether the list was truncated.
         is_cut: bool,
     },
     /// The answer to `Configs`.
     Configs(NodeConfigs),
     /// The answer to `Marks`.
     Marks(Vec<Mark>),
-    /// To `Lacking`: identities of endpoints, by mark.
+    /// The answer to `Lacking`: for each mark, the identities of the endpoints that are behind it.
     Lacking(Vec<Vec<String>>),
     /// Why the node cannot answer.
     Refused(String),
 }
 
-/// Answers another node's question. It takes `queries` as a request of the API would.
+/// Answers another node's question by querying the control loop, as an API handler would.
 pub async fn answer(queries: &mpsc::Sender<Query>, question: &[u8]) -> Vec<u8> {
     let stopping = || Answer::Refused("it is stopping".to_owned());
     let answer = match serde_json::from_slice::<Question>(question) {
         Ok(question) => find(queries, question).await.unwrap_or_else(stopping),
         Err(_) => Answer::Refused(UNKNOWN_QUESTION.to_owned()),
     };
-    // Maps of numbers and texts are always JSON.
+    // Serialising maps of numbers and strings cannot fail.
     serde_json::to_vec(&answer).unwrap_or_default()
 }
 
-/// Gives `None` if the control loop does not answer.
+/// Computes the answer to a question. Returns `None` if the control loop does not respond.
 async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Option<Answer> {
     Some(match question {
         Question::Figures => Answer::Figures {
@@ -127,7 +127,7 @@ async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Option<Answe
         Question::BriefHealth => {
             let mut all = statuses(queries, None).await?;
             all.iter_mut().for_each(|status| status.last_error.clear());
-            // If the answer is cut, it still has those that are down.
+            // Put targets that are down first, so that truncation keeps them.
             all.sort_by_key(|status| status.health != Health::Down);
             health_answer(&all, BRIEF_HEALTH_MAX)
         }
@@ -147,7 +147,7 @@ fn health_answer(statuses: &[TargetStatus], limit: usize) -> Answer {
     }
 }
 
-/// This node's own targets: those with the given keys, or all.
+/// The status of this node's targets with the given keys, or of all its targets.
 pub async fn statuses(
     queries: &mpsc::Sender<Query>,
     keys: Option<Vec<u64>>,
@@ -160,7 +160,8 @@ async fn configs(queries: &mpsc::Sender<Query>, names: Option<Vec<String>>) -> O
     query(queries, |answer| Query::Configs { names, answer }).await
 }
 
-/// The same for the whole cluster. Gives `None` if the process is stopping.
+/// The cluster-wide status of the named stored configurations, or of all. Returns `None` if the
+/// process is stopping.
 pub(crate) async fn config_status(
     queries: &mpsc::Sender<Query>,
     names: Option<Vec<String>>,
@@ -196,7 +197,7 @@ pub(crate) fn health_view(status: &TargetStatus) -> HealthView {
 /// Asks one node.
 ///
 /// # Errors
-/// It refuses, or gives no readable answer within `timeout`.
+/// The node refuses, or sends no readable answer within `timeout`.
 pub async fn ask(
     peers: &dyn Peers,
     node: &str,
@@ -204,7 +205,7 @@ pub async fn ask(
     timeout: Duration,
 ) -> Result<Answer, AskError> {
     use AskError::{Unavailable, Unsupported};
-    // A question is always JSON.
+    // Serialising a question cannot fail.
     let bytes = serde_json::to_vec(question).unwrap_or_default();
     let answer = tokio::time::timeout(timeout, peers.ask(node, bytes)).await;
     let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
@@ -212,11 +213,11 @@ pub async fn ask(
         Ok(Answer::Refused(text)) if text == UNKNOWN_QUESTION => Err(Unsupported(UNKNOWN_QUESTION)),
         Ok(Answer::Refused(text)) => Err(Unavailable(text)),
         Ok(answer) => Ok(answer),
-        Err(_) => Err(Unsupported("its answer cannot be read: releases differ")),
+        Err(_) => Err(Unsupported("cannot parse its answer: releases differ")),
     }
 }
 
-/// Asks several nodes at once. Per node: its answer, or why there is none.
+/// Asks several nodes concurrently, and returns each node's answer or error.
 pub(crate) async fn ask_all(
     peers: &Arc<dyn Peers>,
     questions: Vec<(String, Question)>,

@@ -1,13 +1,14 @@
-//! Takes the members and gives the JSON of Grafana Agent's `/debug/ring`.
+//! Renders the cluster's members as the JSON of Grafana Agent's `/debug/ring`.
 //!
-//! Source: grafana/dskit ring/http.go, which the agent serves there. Members have no tokens here
-//! that another program could use: `/api/v1/cluster/owner` says who owns what.
+//! Source: grafana/dskit ring/http.go, which the agent serves at that path. The token lists are
+//! empty because no other program could use our tokens; use `/api/v1/cluster/owner` to look up
+//! owners.
 
 use super::{ClusterView, MemberState, MemberView};
 use crate::json::timestamp;
 use serde_json::{Value, json};
 
-/// The members, as the agent lists them.
+/// Lists the members in Grafana Agent's format.
 pub(super) fn ring(view: &ClusterView) -> Value {
     let shards: Vec<Value> = view.members.iter().map(|one| shard(one, view)).collect();
     json!({ "shards": shards, "now": timestamp(Some(view.now_ms)) })

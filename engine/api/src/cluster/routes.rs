@@ -1,6 +1,6 @@
-//! Takes requests about the cluster, asks the control loop and other nodes, and gives JSON.
+//! HTTP handlers of the cluster API, which query the control loop and other nodes.
 //!
-//! Whatever looks at every target runs on a thread for blocking work: the control loop stays free.
+//! Work that iterates over all targets runs on a blocking thread, to keep the control loop free.
 
 use super::peers::{self, Answer, Question};
 use super::view::ClusterView;
@@ -17,7 +17,7 @@ use std::collections::HashMap;
 
 const JSON: &[u8] = b"application/json";
 
-/// The routes of this file.
+/// The routes of the cluster API.
 pub(crate) fn routes() -> Router<Context> {
     Router::new()
         .route("/api/v0/web/peers", get(alloy_peers))
@@ -62,7 +62,7 @@ async fn cluster(
                 }
                 Ok(_) => view
                     .warnings
-                    .push(format!("{node}: it answered something else")),
+                    .push(format!("{node}: unexpected type of answer")),
                 Err(reason) => view.warnings.push(format!("{node}: {reason}")),
             }
         }
@@ -78,7 +78,8 @@ async fn alloy_peers(State(context): State<Context>) -> Result<Response, Respons
     Ok(axum::Json(status::alloy_peers(&view)).into_response())
 }
 
-/// The ring of Grafana Agent: for programs its JSON, for people this node's own page.
+/// Serves Grafana Agent's `/debug/ring`: JSON if the client accepts it, else a redirect to
+/// `/cluster`.
 async fn agent_ring(
     State(context): State<Context>,
     headers: HeaderMap,
@@ -99,7 +100,7 @@ async fn what_if_leaves(
     UrlQuery(parameters): Parameters,
 ) -> Result<Response, Response> {
     let Some(leave) = parameter(&parameters, "leave").map(str::to_owned) else {
-        return Err(bad_data("say which node leaves: what-if?leave=NODE"));
+        return Err(bad_data("missing parameter: what-if?leave=NODE"));
     };
     let fleet = ask(&context, Query::Fleet).await?;
     match run_blocking(move || what_if(&fleet, &leave)).await? {

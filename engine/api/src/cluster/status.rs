@@ -1,4 +1,4 @@
-//! Takes a snapshot of the cluster and gives the answer of `/api/v1/cluster`.
+//! Builds the response of `/api/v1/cluster` from a snapshot of the cluster.
 
 use super::fleet::Fleet;
 use super::view::{
@@ -9,7 +9,7 @@ use ringscrape_cluster::state::snapshot::{self, MemberStatus, Snapshot, WaitsFor
 use ringscrape_cluster::{Ring, View};
 use std::collections::{BTreeMap, HashMap};
 
-/// The page of a node without a cluster: itself, owning everything.
+/// The cluster status of an unclustered node: a single member that owns everything.
 pub fn unclustered(fleet: &Fleet) -> ClusterView {
     ClusterView {
         enabled: false,
@@ -30,7 +30,7 @@ pub fn unclustered(fleet: &Fleet) -> ClusterView {
     }
 }
 
-/// What the page shows beside the table.
+/// This node's settings that the cluster status shows along with the members.
 #[derive(Debug, Clone, Copy)]
 pub struct Setup<'a> {
     /// `--cluster.name`.
@@ -41,7 +41,7 @@ pub struct Setup<'a> {
     pub jobs: &'a [&'a str],
 }
 
-/// The page of a node in a cluster. `view`: what holds at `now_ms`.
+/// The cluster status of a clustered node. `view` is the view in effect at `now_ms`.
 pub fn of_snapshot(
     snapshot: &Snapshot,
     view: &View,
@@ -81,7 +81,7 @@ pub fn of_snapshot(
 fn waits_for(what: WaitsFor) -> &'static str {
     match what {
         WaitsFor::Cluster => "answers from other nodes",
-        WaitsFor::Discovery => "the first answer of discovery",
+        WaitsFor::Discovery => "the first discovery results",
         WaitsFor::Size => "more nodes",
         WaitsFor::Agreement => "the time at which its change takes effect",
     }
@@ -139,7 +139,8 @@ fn state(state: snapshot::MemberState) -> MemberState {
     }
 }
 
-/// A change that has not taken effect; one not agreed by its time is renewed with a later one.
+/// The member's pending change, if any. A change that is not agreed in time is still pending,
+/// because it is proposed again for a later time.
 fn next_change(member: &Member, now_ms: i64) -> Option<NextChange> {
     let next = member.next.as_ref()?;
     if next.is_agreed && next.stage.from_ms <= now_ms {
@@ -152,7 +153,7 @@ fn next_change(member: &Member, now_ms: i64) -> Option<NextChange> {
     })
 }
 
-/// In which respects a node changes.
+/// Names the differences between two stages of a member, such as `join` or `weight`.
 pub(super) fn causes(before: &Stage, after: &Stage) -> Vec<&'static str> {
     match (before.is_active, after.is_active) {
         (false, true) => return vec!["join"],
@@ -172,7 +173,7 @@ pub(super) fn causes(before: &Stage, after: &Stage) -> Vec<&'static str> {
     causes
 }
 
-/// Jobs that not all active members have with the same settings.
+/// Finds the jobs that are missing or configured differently on some active members.
 fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
     let names: HashMap<JobId, &str> = names.iter().map(|name| (JobId::new(name), *name)).collect();
     let mut jobs: Vec<JobId> = (view.members().iter())

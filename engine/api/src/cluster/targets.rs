@@ -1,4 +1,5 @@
-//! Takes a request for targets, collects their health from their owners and gives one page.
+//! Serves `/api/v1/cluster/targets`: one page of targets, with their health as reported by their
+//! owners.
 
 use super::pages::{PageQuery, StateSelector, page};
 use super::peers::{self, Answer, Peers, Question};
@@ -33,7 +34,7 @@ pub(super) async fn list(
     let peers = fleet.peers.clone().filter(|_| all);
     let mut collected = Collected::default();
 
-    // To sort or to filter by health takes the health of all targets.
+    // Sorting, or filtering by health, needs the health of all targets.
     let about_all = match query.state {
         _ if query.is_sorted() => Some(Question::BriefHealth),
         Some(StateSelector::Health(word)) => Some(Question::InHealth(word.to_owned())),
@@ -52,7 +53,7 @@ pub(super) async fn list(
     let (mut view, mut collected) =
         run_blocking(move || (page(&mut fleet, &query, &collected.health), collected)).await?;
 
-    // The rows of the page need their health in any case, and those that are down their error.
+    // Fetch what the page's rows still lack: their health, or the error text if they are down.
     let key_of = |text: &str| u64::from_str_radix(text, 16).unwrap_or_default();
     let lacks_error = |one: &HealthView| one.health == "down" && one.last_error.is_empty();
     let mut by_owner = BTreeMap::<String, Vec<u64>>::new();
@@ -83,7 +84,7 @@ pub(super) async fn list(
 }
 
 impl Collected {
-    /// While a target moves, two nodes know it; the later scrape counts.
+    /// Records a target's health. Two nodes report a moving target; the later scrape wins.
     fn add(&mut self, key: u64, health: HealthView) {
         let known = self.health.entry(key).or_default();
         if known.last_scrape_ms <= health.last_scrape_ms {
@@ -112,9 +113,9 @@ impl Collected {
                     found
                         .into_iter()
                         .for_each(|(key, health)| self.add(key, health));
-                    is_cut.then(|| "it has more such targets than it lists".to_owned())
+                    is_cut.then(|| "its list of targets was truncated".to_owned())
                 }
-                Ok(_) => Some("it answered something else".to_owned()),
+                Ok(_) => Some("unexpected type of answer".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
             self.warnings

@@ -1,7 +1,8 @@
 //! Defines the JSON of the cluster API, which the handlers write and the command line reads.
 //!
-//! Names are written as in Prometheus' JSON (`lastError`); times are milliseconds since the Unix
-//! epoch and say so (`sinceMs`). What is missing reads as its default, so that releases may differ.
+//! Field names are in camel case, as in Prometheus' JSON (`lastError`). Times are milliseconds
+//! since the Unix epoch (`sinceMs`). Missing fields take their defaults, so different releases can
+//! interoperate.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -12,13 +13,13 @@ pub use ringscrape_metrics::cluster::*;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OwnersView {
-    /// The node that answers.
+    /// The name of the responding node.
     pub this_node: String,
     /// The answering node's time, Unix ms.
     pub now_ms: i64,
-    /// How many targets fit the question.
+    /// How many targets match the query.
     pub matched: u64,
-    /// The first of them, by job and URL.
+    /// The first matching targets, sorted by job and URL.
     pub owners: Vec<OwnerView>,
 }
 
@@ -28,33 +29,33 @@ pub struct OwnersView {
 pub struct OwnerView {
     /// `job_name`.
     pub job: String,
-    /// Where it is scraped.
+    /// The scrape URL.
     pub url: String,
-    /// Its key, in hexadecimal.
+    /// The target's key, in hexadecimal.
     pub key: String,
     /// Final labels.
     pub labels: BTreeMap<String, String>,
-    /// Who scrapes it; `None`: nobody.
+    /// The node that scrapes the target, if any.
     pub owner: Option<String>,
     /// The reason for this owner, in one sentence.
     pub why: String,
-    /// Since when; `None`: for as long as this node remembers.
+    /// When `owner` took the target over; `None` if that was before this node's history starts.
     pub since_ms: Option<i64>,
-    /// Who owned it before that.
+    /// The previous owner.
     pub before: Option<String>,
     /// The next owner, if a change is agreed.
     pub next: Option<NextOwner>,
-    /// The owner if the node asked about leaves.
+    /// The owner if the node named by the `without` parameter left.
     pub without: Option<WithoutView>,
 }
 
-/// Who owns a target after a change that is agreed.
+/// The owner of a target after an agreed change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NextOwner {
     /// The next owner, if any.
     pub owner: Option<String>,
-    /// From which slot time on.
+    /// The slot time from which the change applies, Unix ms.
     pub from_ms: i64,
 }
 
@@ -76,15 +77,15 @@ pub struct WhatIfView {
     pub leave: String,
     /// Targets that this node's discovery knows.
     pub targets: u64,
-    /// How many get another owner.
+    /// How many targets would change owner.
     pub moved: u64,
-    /// How many nobody scrapes afterwards.
+    /// How many targets would be left without an owner.
     pub unowned: u64,
-    /// Per node, by name.
+    /// The target counts of each node, sorted by name.
     pub nodes: Vec<WhatIfNode>,
 }
 
-/// What a change means for one node.
+/// One node's target count before and after the change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct WhatIfNode {
@@ -100,33 +101,33 @@ pub struct WhatIfNode {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TargetsView {
-    /// The node that answers.
+    /// The name of the responding node.
     pub this_node: String,
     /// The answering node's time, Unix ms.
     pub now_ms: i64,
     /// Targets that this node's discovery knows.
     pub total: u64,
-    /// How many fit the filter.
+    /// How many targets match the filter.
     pub matched: u64,
-    /// How many of these were skipped.
+    /// How many matching targets precede this page.
     pub offset: u64,
-    /// All jobs, for a filter.
+    /// All jobs with their target counts, for building a job filter.
     pub jobs: Vec<JobTargets>,
-    /// The page, by job and URL.
+    /// The targets on this page, sorted by job and URL unless `sort` is given.
     pub targets: Vec<TargetView>,
     /// Whether another page follows.
     pub has_more: bool,
-    /// What went wrong while other nodes were asked.
+    /// Problems that occurred while querying other nodes.
     pub warnings: Vec<String>,
 }
 
-/// A job and how many targets of the fleet it has.
+/// A job and its cluster-wide target counts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobTargets {
     /// `job_name`.
     pub name: String,
-    /// Active targets, whoever owns them.
+    /// The number of active targets on all nodes.
     pub targets: u64,
     /// How many of them match the filter.
     pub matched: u64,
@@ -136,27 +137,27 @@ pub struct JobTargets {
     pub down: u64,
 }
 
-/// One target of the fleet.
+/// One target of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TargetView {
     /// `job_name`.
     pub job: String,
-    /// Where it is scraped.
+    /// The scrape URL.
     pub url: String,
-    /// Its key, in hexadecimal.
+    /// The target's key, in hexadecimal.
     pub key: String,
     /// Final labels.
     pub labels: BTreeMap<String, String>,
     /// Time between two scrapes.
     pub interval_ms: u64,
-    /// Who scrapes it; `None`: nobody.
+    /// The node that scrapes the target, if any.
     pub owner: Option<String>,
-    /// Why nobody does; empty: somebody does.
+    /// Why the target has no owner; empty if it has one.
     pub why_unowned: String,
     /// The next owner, if a change is agreed.
     pub next: Option<NextOwner>,
-    /// Its last scrape; `None`: another node knows, and was not asked or did not answer.
+    /// The last scrape; `None` if the owner is another node that was not asked or did not answer.
     pub health: Option<HealthView>,
 }
 
@@ -166,11 +167,11 @@ pub struct TargetView {
 pub struct HealthView {
     /// `up`, `down` or `unknown`.
     pub health: String,
-    /// Why it is down.
+    /// The error of the last scrape, if it failed.
     pub last_error: String,
     /// When the last scrape began, Unix ms.
     pub last_scrape_ms: Option<i64>,
-    /// Its duration, in seconds.
+    /// The duration of the last scrape, in seconds.
     pub last_duration_s: f64,
 }
 
@@ -180,27 +181,27 @@ pub struct HealthView {
 pub struct OverviewView {
     /// The version of the program.
     pub version: String,
-    /// This node's clock.
+    /// This node's current time, Unix ms.
     pub now_ms: i64,
-    /// Start of the process.
+    /// When the process started, Unix ms.
     pub started_ms: i64,
-    /// Data plane threads.
+    /// The number of shard threads.
     pub shards: u64,
     /// Targets that this process scrapes.
     pub targets: u64,
     /// Samples logged since the start.
     pub samples_total: u64,
-    /// Over the last minute, or since the start.
+    /// The sample rate over the last minute, or since startup if that is shorter.
     pub samples_per_second: f64,
     /// Scrapes since the start, by result.
     pub scrapes: BTreeMap<String, u64>,
-    /// Slots in which a target was not scraped, since the start.
+    /// Scheduled scrapes that were skipped, since startup.
     pub slots_missed: u64,
     /// Samples deleted from the log before every endpoint had them, since the start.
     pub samples_lost: u64,
-    /// Where samples are sent.
+    /// The remote-write endpoints.
     pub endpoints: Vec<EndpointView>,
-    /// Keys of the configuration that only a Prometheus server acts on.
+    /// Configuration keys that are ignored here because only a Prometheus server acts on them.
     pub not_done: Vec<String>,
 }
 
@@ -212,44 +213,44 @@ pub struct EndpointView {
     pub name: String,
     /// URL without credentials.
     pub url: String,
-    /// Age of the oldest sample that it has not acknowledged.
+    /// Age of the oldest sample that the endpoint has not acknowledged.
     pub lag_ms: u64,
-    /// Bytes of the log that it has not acknowledged, about.
+    /// Approximate number of log bytes not yet acknowledged.
     pub left_bytes: u64,
-    /// Samples of the log that it has not acknowledged, about.
+    /// Approximate number of logged samples not yet acknowledged.
     pub left_samples: u64,
-    /// Seconds until it has everything, going by the last half minute; none while what is left
+    /// Estimated seconds to clear the backlog, based on the last 30 s; `None` while the backlog
     /// grows.
     pub left_seconds: Option<f64>,
     /// Samples read for sending and not acknowledged.
     pub pending: u64,
     /// Samples acknowledged since the start.
     pub sent: u64,
-    /// Samples that it refused for good, since the start.
+    /// Samples that the endpoint rejected permanently, since startup.
     pub failed: u64,
-    /// Samples of requests that were repeated, since the start.
+    /// Samples in retried requests, since startup.
     pub retried: u64,
-    /// Its latest answer; none before the first.
+    /// The endpoint's latest response, if any.
     pub last_answer: Option<AnswerView>,
-    /// Its latest answer that was an error; none since the start.
+    /// The endpoint's latest error response since startup, if any.
     pub last_error: Option<AnswerView>,
-    /// How many series are left out because it refuses them.
+    /// How many series are withheld because the endpoint rejects them.
     pub series_refused: u64,
-    /// A sample of the refused series.
+    /// A few examples of the rejected series.
     pub refused: Vec<RefusedView>,
 }
 
-/// An endpoint's answer.
+/// A response from a remote-write endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AnswerView {
-    /// HTTP status; 0: there was no answer.
+    /// The HTTP status, or 0 if there was no response.
     pub status: u16,
-    /// The first line of its text, or why there was none.
+    /// The first line of the response body, or the reason why there was no response.
     pub text: String,
-    /// Since when each answer had this status.
+    /// When the current run of responses with this status began, Unix ms.
     pub since_ms: i64,
-    /// The time of the latest such answer.
+    /// The time of the latest response with this status, Unix ms.
     pub at_ms: i64,
 }
 
@@ -259,7 +260,7 @@ pub struct AnswerView {
 pub struct RefusedView {
     /// The labels of the series.
     pub series: String,
-    /// What the endpoint said.
+    /// The endpoint's error message.
     pub answer: String,
     /// How often it was refused.
     pub times: u32,
@@ -271,9 +272,9 @@ pub struct RefusedView {
 pub struct AlloyPeer {
     /// Node name.
     pub name: String,
-    /// Where it takes gossip.
+    /// The node's gossip address.
     pub addr: String,
-    /// The node that answers.
+    /// Whether this is the responding node.
     pub is_self: bool,
     /// `viewer`, `participant` or `terminating`.
     pub state: String,

@@ -1,4 +1,4 @@
-//! Takes a request's token, certificate, user or address, and decides what the caller may do.
+//! Authorises requests to the configuration API by token, certificate, user name or address.
 
 use super::Role;
 use super::access_file::{Entry, Proof, entries};
@@ -15,11 +15,11 @@ use subtle::ConstantTimeEq;
 /// Who may use the API.
 #[derive(Debug, Default)]
 pub struct Access {
-    /// `None`: no file is in use.
+    /// The entries of the tokens file; `None` if no file is configured.
     entries: Option<Vec<Entry>>,
 }
 
-/// Why a request is not answered.
+/// The status and reason with which a request is denied.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Denied {
     pub(super) status: StatusCode,
@@ -29,7 +29,7 @@ pub(super) struct Denied {
 /// An authorised caller, for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Caller {
-    /// The name in the file; without one a user's, a certificate's subject, or an address.
+    /// The name in the tokens file, or else the user name, certificate subject or address.
     pub(super) name: String,
     /// The client's address, for the log.
     pub(super) from: String,
@@ -68,17 +68,17 @@ impl<'a> Sender<'a> {
 }
 
 impl Access {
-    /// Reads a file of who may do what. Blocks on the disk.
+    /// Loads the tokens file. Does blocking I/O.
     ///
     /// # Errors
-    /// The file cannot be read, or a line of it cannot be used.
+    /// The file cannot be read or has an invalid line.
     pub fn load(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path)
             .map_err(|error| format!("cannot read the tokens file {}: {error}", path.display()))?;
         Self::parse(&text).map_err(|error| format!("tokens file {}: {error}", path.display()))
     }
 
-    /// Reads the text of such a file.
+    /// Parses the text of a tokens file.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let entries = Some(entries(text)?);
         Ok(Self { entries })
@@ -119,7 +119,7 @@ impl Access {
         }
         Err(Denied {
             status: StatusCode::FORBIDDEN,
-            reason: "configurations can be changed from this host only: give tokens with \
+            reason: "configurations can only be changed from this host: set up tokens with \
                      --config-api.tokens-file, or start with --web.enable-lifecycle"
                 .into(),
         })
@@ -171,7 +171,7 @@ fn find_token<'a>(entries: &'a [Entry], presented: &[u8]) -> Option<&'a Entry> {
     found
 }
 
-/// What follows the scheme `Bearer`, in any case (RFC 9110, 11.1).
+/// Extracts the token after the case-insensitive scheme `Bearer` (RFC 9110, 11.1).
 fn bearer(field: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = field.split_at_checked("bearer ".len())?;
     let token = token.trim_ascii();
@@ -191,7 +191,7 @@ fn names_address(headers: &HeaderMap) -> bool {
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
 }
 
-/// The host that the request is for, without its port; empty if it names none.
+/// The `Host` header without its port; empty if the header is missing.
 fn named_host(headers: &HeaderMap) -> &str {
     let host = headers
         .get(header::HOST)
@@ -203,7 +203,7 @@ fn named_host(headers: &HeaderMap) -> &str {
     }
 }
 
-/// Whether somebody else's request was passed on by a proxy on this host.
+/// Whether the request has a header showing that a proxy forwarded it.
 fn is_forwarded(headers: &HeaderMap) -> bool {
     ["forwarded", "x-forwarded-for", "x-real-ip", "via"]
         .iter()

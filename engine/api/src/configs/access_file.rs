@@ -1,9 +1,9 @@
-//! Takes the text of the tokens file and gives its entries.
+//! Parser for the tokens file of the configuration API.
 //!
-//! A line is a name, a role (`read` or `write`) and what it is known by: the SHA-256 of a bearer
-//! token in hexadecimal digits, `subject:` or `san:` with a name in a client's certificate, or
-//! `user:` with a name of `basic_auth_users`. The file itself gives nothing away: a token is meant
-//! to be 32 random bytes, which nobody finds from their hash.
+//! Each line has a name, a role (`read` or `write`) and a credential: the hexadecimal SHA-256 of a
+//! bearer token, `subject:` or `san:` with a name from a client certificate, or `user:` with a name
+//! from `basic_auth_users`. The file holds no secrets: a token should be 32 random bytes, which
+//! cannot be recovered from their hash.
 
 use super::Role;
 
@@ -22,11 +22,11 @@ pub(super) struct Entry {
 pub(super) enum Proof {
     /// A bearer token with this SHA-256.
     Token([u8; HASH_BYTES]),
-    /// A certificate of this subject.
+    /// A client certificate with this subject.
     Subject(String),
     /// A certificate with this alternative name.
     San(String),
-    /// A password of this user.
+    /// Basic authentication as this user.
     User(String),
 }
 
@@ -64,7 +64,7 @@ impl Proof {
     }
 }
 
-/// The entries of a text.
+/// Parses a tokens file, rejecting duplicate names and credentials.
 pub(super) fn entries(text: &str) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::<Entry>::new();
     for (index, line) in text.lines().enumerate() {
@@ -75,11 +75,11 @@ pub(super) fn entries(text: &str) -> Result<Vec<Entry>, String> {
         let entry = entry(line).and_then(|entry| {
             let mut others = entries.iter();
             if others.clone().any(|other| other.name == entry.name) {
-                return Err("the name is there twice");
+                return Err("the name is a duplicate");
             }
             match others.any(|other| other.proof == entry.proof) {
-                true if matches!(entry.proof, Proof::Token(_)) => Err("the SHA-256 is there twice"),
-                true => Err("what it is known by is there twice"),
+                true if matches!(entry.proof, Proof::Token(_)) => Err("the SHA-256 is a duplicate"),
+                true => Err("the subject, SAN or user is a duplicate"),
                 false => Ok(entry),
             }
         });
@@ -89,8 +89,8 @@ pub(super) fn entries(text: &str) -> Result<Vec<Entry>, String> {
 }
 
 fn entry(line: &str) -> Result<Entry, &'static str> {
-    const FORM: &str = "give a name, a role (read or write) and a SHA-256, or subject:, san: or \
-                        user: with a name";
+    const FORM: &str = "expected a name, a role (read or write), and a SHA-256 or subject:, san: \
+                        or user: with a name";
     let (name, rest) = line.split_once(char::is_whitespace).ok_or(FORM)?;
     let (role, proof) = rest
         .trim_start()
@@ -140,15 +140,15 @@ mod tests {
         let twice = format!("a read {HASH_OF_ABC}\na write {HASH_OF_NOTHING}");
         let same = format!("a read {HASH_OF_ABC}\nb write {HASH_OF_ABC}");
         for (text, wrong) in [
-            ("a", "line 1: give"),
-            ("a read", "line 1: give"),
+            ("a", "line 1: expected"),
+            ("a read", "line 1: expected"),
             ("\na own 12", "line 2: the role"),
             ("a read 12", "64"),
             ("a read 12 13", "64"),
             (&"a read zz".replace("zz", &"zz".repeat(32)), "64"),
             (&twice, "line 2: the name"),
-            (&same, "line 2: the SHA-256 is there twice"),
-            ("a read san:x\nb read san:x", "line 2: what it is known by"),
+            (&same, "line 2: the SHA-256 is a duplicate"),
+            ("a read san:x\nb read san:x", "line 2: the subject, SAN"),
             ("a read san:", "need a name"),
         ] {
             let error = entries(text).map(drop).unwrap_err();

@@ -1,4 +1,4 @@
-//! Takes data or errors and gives responses in Grafana Agent's envelope.
+//! Builds success and error responses in Grafana Agent's JSON envelope.
 
 use super::Service;
 use super::access::Denied;
@@ -10,7 +10,7 @@ use ringscrape_store::StoreError;
 use serde::Serialize;
 use serde_json::json;
 
-/// Most faults that the text of an error names; all are in its list.
+/// Maximum number of faults quoted in an error message. The `errors` list has all of them.
 const FAULTS_NAMED_MAX: usize = 5;
 
 /// An error response, boxed to keep `Result`s small.
@@ -66,17 +66,17 @@ pub(super) fn internal(text: String) -> Refusal {
     error(StatusCode::INTERNAL_SERVER_ERROR, &text)
 }
 
-/// The service is off.
+/// The response when the scraping service is disabled.
 pub(super) fn no_store() -> Refusal {
     error(StatusCode::NOT_FOUND, "no config store running")
 }
 
-/// The control loop gives no answer.
+/// The response when the control loop does not answer.
 pub(super) fn stopping() -> Refusal {
     error(StatusCode::SERVICE_UNAVAILABLE, crate::STOPPING)
 }
 
-/// The read API is off. Grafana Agent sends this without an envelope.
+/// The response when the read API is disabled. Grafana Agent sends it without an envelope.
 pub(super) fn unreadable() -> Refusal {
     let text = "404 - config endpoint is disabled";
     (StatusCode::NOT_FOUND, text).into_response().into()
@@ -118,7 +118,7 @@ pub(super) fn store_error(service: &Service, doing: &str, found: &StoreError) ->
     error(status, &text)
 }
 
-/// What is wrong with the changes of a request. The worst decides the status.
+/// The error response for rejected changes. The most serious fault determines the status code.
 pub(super) fn faults(found: &[Fault], is_batch: bool) -> Refusal {
     let has = |kind| found.iter().any(|fault| fault.kind == kind);
     let status = if has(Kind::Invalid) {

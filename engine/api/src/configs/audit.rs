@@ -1,4 +1,4 @@
-//! Takes changes of configurations and writes who made them to the audit log.
+//! Audit log of changes to stored configurations: who changed what, and with what outcome.
 
 use super::access::Caller;
 use super::changes::{Operation, RequestedChange};
@@ -46,7 +46,7 @@ pub(super) fn failed(caller: &Caller, wanted: &[RequestedChange], error: &StoreE
                 Operation::Delete => "delete",
             },
             %error,
-            "audit: configuration not changed, as far as is known"
+            "audit: configuration not changed, or change not confirmed"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Takes a request body and gives its text, within limits of size and time.
+//! Reads a request body as text, with a size limit and a timeout.
 
 use super::answers::{self, Refusal};
 use axum::body::Body;
@@ -7,13 +7,13 @@ use futures_util::StreamExt;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a body may take; a slow client occupies one of few connections.
+/// Timeout for reading a body, since a slow client holds one of a limited number of connections.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reads all of it.
+/// Reads the whole body as a string.
 ///
 /// # Errors
-/// The answer to a body that is too long, too slow, ends early or is not UTF-8.
+/// The body is too long, too slow, truncated or not UTF-8.
 pub(super) async fn text(body: Body, bytes_max: u64) -> Result<String, Refusal> {
     let read = timeout(TIMEOUT, read(body, bytes_max)).await;
     read.unwrap_or_else(|_| {
@@ -27,7 +27,7 @@ async fn read(body: Body, bytes_max: u64) -> Result<String, Refusal> {
     let mut parts = body.into_data_stream();
     while let Some(part) = parts.next().await {
         let part = part.map_err(|error| {
-            answers::bad_request(format!("the body did not arrive as a whole: {error}"))
+            answers::bad_request(format!("cannot read the whole body: {error}"))
         })?;
         if (bytes.len() + part.len()) as u64 > bytes_max {
             let text = format!("the body is longer than {bytes_max} bytes");

@@ -1,4 +1,4 @@
-//! Takes requested changes and the stored state, and gives their errors or their effect.
+//! Validates requested changes against the stored configurations, and previews their effect.
 
 use super::jobs::JobIndex;
 use super::scrub;
@@ -9,7 +9,7 @@ use ringscrape_store::{Change, Condition, Configs, Origin, Outcome, StoredConfig
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Most bytes of `managed_by`.
+/// Maximum length of `managed_by`, in bytes.
 const LABEL_BYTES_MAX: usize = 256;
 
 /// A requested change.
@@ -62,7 +62,7 @@ pub(super) fn check_label(label: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The changes of a batch.
+/// Converts a batch request into changes, or returns the faults of its malformed entries.
 pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<Fault>> {
     let mut faults = Vec::new();
     let mut wanted = Vec::with_capacity(batch.changes.len());
@@ -77,7 +77,7 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
             (None, true) => Condition::Absent,
             (Some(revision), false) => Condition::Revision(revision),
             (Some(_), true) => {
-                complain("if_revision and if_absent cannot both hold");
+                complain("if_revision and if_absent cannot both be set");
                 continue;
             }
         };
@@ -92,7 +92,7 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
                 continue;
             }
             (Action::Delete, Some(_)) => {
-                complain("a delete has no value");
+                complain("a delete must not have a value");
                 continue;
             }
         };
@@ -125,7 +125,7 @@ pub(super) fn check(
     let mut parsed = Vec::new();
     for one in wanted {
         if !touched.insert(&one.name) {
-            complain(one, "the batch changes it twice".to_owned());
+            complain(one, "the batch changes this configuration twice".to_owned());
         }
         let Operation::Put { text, .. } = &one.what else {
             continue;
@@ -165,13 +165,13 @@ pub(super) fn check(
     if let max @ 1.. = service.configs_max {
         let room = (max as usize).saturating_sub(left);
         for one in wanted.iter().filter(is_new).skip(room) {
-            complain(one, format!("the store may hold {max} configurations"));
+            complain(one, format!("the store is at its limit of {max} configs"));
         }
     }
     faults
 }
 
-/// The jobs of a text, or why it cannot be stored.
+/// Validates a configuration and returns its job names, or the reason it cannot be stored.
 fn jobs(service: &Service, name: &Arc<str>, text: &Arc<str>) -> Result<Vec<String>, String> {
     if text.len() as u64 > service.config_bytes_max {
         return Err(format!(
@@ -190,7 +190,7 @@ fn jobs(service: &Service, name: &Arc<str>, text: &Arc<str>) -> Result<Vec<Strin
     found.map_err(|problems| format!("failed to validate config: {}", problems.join("; ")))
 }
 
-/// What the changes would do to what is stored.
+/// Computes the outcome of each change without applying it, for a dry run.
 pub(super) fn preview(
     wanted: &[RequestedChange],
     configs: &Configs,
@@ -260,7 +260,7 @@ pub(super) fn conflict(name: &str, revision: Option<u64>) -> String {
         Some(revision) => {
             format!("configuration {name} was changed meanwhile: its revision is {revision}")
         }
-        None => format!("configuration {name} is not there any more"),
+        None => format!("configuration {name} no longer exists"),
     }
 }
 
@@ -269,7 +269,8 @@ fn keeps_label(one: &RequestedChange) -> bool {
     matches!(&one.what, Operation::Put { managed_by, .. } if managed_by.is_none())
 }
 
-/// Whether such a put names another revision than this node has, so the store must be read first.
+/// Whether a put that keeps `managed_by` expects a revision that is not in this node's cache, so
+/// that the store must be read first.
 pub(super) fn is_behind(wanted: &[RequestedChange], configs: &Configs) -> bool {
     wanted.iter().filter(|one| keeps_label(one)).any(|one| {
         let known = configs.by_name.get(&one.name).map(|stored| stored.revision);
@@ -281,8 +282,8 @@ pub(super) fn is_behind(wanted: &[RequestedChange], configs: &Configs) -> bool {
     })
 }
 
-/// Whether a conflict came only from `guard`, not from the caller's own condition. `revision` is
-/// the one stored now.
+/// Whether a conflict can be retried because `guard` caused it, not the caller's own condition.
+/// `revision` is the one currently stored.
 pub(super) fn may_try_again(wanted: &[RequestedChange], name: &str, revision: Option<u64>) -> bool {
     let mut wanted = wanted.iter();
     wanted.any(|one| {
@@ -295,7 +296,8 @@ pub(super) fn may_try_again(wanted: &[RequestedChange], name: &str, revision: Op
     })
 }
 
-/// The condition of a put that keeps `managed_by`: the revision that it was read from is current.
+/// The condition to send to the store. A put that keeps `managed_by` also requires that the
+/// revision it was copied from is still current.
 fn guard(one: &RequestedChange, before: Option<&StoredConfig>) -> Condition {
     match (one.condition, before) {
         (Condition::None | Condition::Present, Some(stored)) if keeps_label(one) => {
@@ -306,7 +308,7 @@ fn guard(one: &RequestedChange, before: Option<&StoredConfig>) -> Condition {
     }
 }
 
-/// The changes as the store takes them.
+/// Converts the requested changes to the store's type.
 pub(super) fn for_store(
     wanted: &[RequestedChange],
     configs: &Configs,
@@ -336,7 +338,7 @@ pub(super) fn for_store(
     wanted.iter().map(change).collect()
 }
 
-/// The store's outcomes as the response shows them.
+/// Converts the store's outcomes to their form in the response.
 pub(super) fn done(
     wanted: &[RequestedChange],
     configs: &Configs,

@@ -1,6 +1,7 @@
-//! Takes `If-Match` and `If-None-Match` and gives the condition of a change or a read.
+//! Evaluates `If-Match` and `If-None-Match` for conditional reads and writes.
 //!
-//! The tag of a configuration is its revision, of the list the store's. Rules: RFC 9110, 13.1.
+//! A configuration's entity tag is its revision; the list's is the store's revision. Rules: RFC
+//! 9110, 13.1.
 
 use ringscrape_store::Condition;
 
@@ -23,7 +24,7 @@ struct Tag {
     text: String,
 }
 
-/// The tag of a revision.
+/// Formats a revision as an entity tag.
 pub(super) fn tag(revision: u64) -> String {
     format!("\"{revision}\"")
 }
@@ -43,7 +44,7 @@ impl Tags {
             match text.and_then(list) {
                 Some(list) => Ok(Some(list)),
                 None => Err(format!(
-                    "{name} is neither * nor tags in double quotes, such as \"12\""
+                    "{name} must be * or a list of tags in double quotes, such as \"12\""
                 )),
             }
         };
@@ -53,7 +54,8 @@ impl Tags {
         })
     }
 
-    /// The condition for changing revision `current`, or `None` if it has failed already.
+    /// The store condition for a change to revision `current`; `None` if the precondition already
+    /// fails.
     pub(super) fn for_change(&self, current: Option<u64>) -> Option<Condition> {
         let as_now = current.map_or(Condition::Absent, Condition::Revision);
         let wanted = match &self.if_match {
@@ -69,7 +71,7 @@ impl Tags {
         match &self.if_none_match {
             None => Some(wanted),
             Some(List::Any) if wanted == Condition::None => Some(Condition::Absent),
-            // It cannot both exist and not exist.
+            // The configuration cannot be required both to exist and not to exist.
             Some(List::Any) => None,
             Some(List::Of(_)) => {
                 let is_named = current.is_some_and(|revision| self.has_copy(revision));

@@ -1,4 +1,4 @@
-//! Takes a request for the state of stored configurations and gives that of all nodes.
+//! Serves `/api/v1/cluster/configs`: the status of stored configurations across all nodes.
 
 use super::reads::may_read;
 use crate::cluster::peers;

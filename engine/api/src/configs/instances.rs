@@ -1,7 +1,7 @@
-//! Takes stored configurations and targets and gives Grafana Agent's lists of them.
+//! Serves Grafana Agent's lists of running instances (stored configurations) and their targets.
 //!
-//! Its docs/sources/static/api, "List current running instances of metrics subsystem" and "List
-//! current scrape targets of metrics subsystem": this node's only.
+//! Both cover this node only. Source: the agent's docs/sources/static/api, "List current running
+//! instances of metrics subsystem" and "List current scrape targets of metrics subsystem".
 
 use super::answers::{self, Refusal};
 use super::reads::{self, ask};

@@ -1,4 +1,4 @@
-//! Takes the stored configurations and gives an index from job names to configurations.
+//! An index from job names to the stored configurations that define them.
 //!
 //! It is kept between requests, so that only changed texts are parsed again.
 
@@ -8,7 +8,7 @@ use ringscrape_store::{Configs, StoredConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Which configuration has which jobs.
+/// Maps job names to the configurations that define them.
 #[derive(Debug, Default)]
 pub(super) struct JobIndex {
     /// The rules under which the texts were parsed.
@@ -21,7 +21,7 @@ pub(super) struct JobIndex {
 #[derive(Debug)]
 struct IndexedConfig {
     text: Arc<str>,
-    /// None if the rules refuse it: it runs nowhere.
+    /// Empty if the configuration is invalid, since it then runs nowhere.
     jobs: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ impl IndexedConfig {
 }
 
 impl JobIndex {
-    /// Takes what is stored now.
+    /// Brings the index up to date with the stored configurations.
     pub(super) fn update(&mut self, configs: &Configs, rules: &Arc<dyn Validate>) {
         let are_same = (self.rules.as_ref()).is_some_and(|have| Arc::ptr_eq(have, rules));
         if !are_same {
@@ -63,7 +63,7 @@ impl JobIndex {
         }
     }
 
-    /// The configurations that have the job, by name.
+    /// The names of the configurations that define `job`.
     pub(super) fn holders(&self, job: &str) -> impl Iterator<Item = &Arc<str>> {
         self.claims.holders(job)
     }

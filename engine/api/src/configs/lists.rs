@@ -1,4 +1,4 @@
-//! Takes a filter and a cursor and gives one page of the stored configurations.
+//! Filters and paginates the list of stored configurations.
 
 use super::scrub;
 use super::view::{ConfigView, ListView};
@@ -6,15 +6,15 @@ use ringscrape_store::{Configs, StoredConfig};
 use std::collections::HashMap;
 use std::ops::Bound;
 
-/// Configurations of a page if the request does not say.
+/// Page size when the request sets no `limit`.
 const LIMIT_DEFAULT: usize = 1_000;
-/// Most configurations of a page.
+/// Maximum page size.
 const LIMIT_MAX: usize = 10_000;
-/// Most configurations of a page with contents: each text is read, to take its secrets out.
+/// Maximum page size with contents; lower because each text is parsed to redact its secrets.
 const CONTENTS_MAX: usize = 1_000;
 /// Bytes of contents after which a page ends early.
 const CONTENT_BYTES_MAX: usize = 16 << 20;
-/// The parameters that make a list more than names.
+/// Any of these parameters selects the detailed, paginated list instead of plain names.
 const PARAMETERS: [&str; 8] = [
     "limit",
     "after",
@@ -30,11 +30,11 @@ const PARAMETERS: [&str; 8] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Page {
     limit: usize,
-    /// The last name of the page before.
+    /// The last name on the previous page.
     after: Option<String>,
-    /// What names begin with.
+    /// Selects names with this prefix.
     prefix: String,
-    /// Lower-case text to search for in names and owner labels.
+    /// Lower-case text to search for in names and `managed_by`.
     search: String,
     managed_by: Option<String>,
     /// Whether to include the texts.
@@ -44,10 +44,11 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Reads the parameters of a request; `None`: it has none, and gets all names.
+    /// Parses the query parameters. Returns `None` if the request wants only the plain list of
+    /// names.
     ///
     /// # Errors
-    /// Which one is wrong.
+    /// A parameter is invalid; the message names it.
     pub(super) fn parse(parameters: &HashMap<String, String>) -> Result<Option<Self>, String> {
         if !PARAMETERS.iter().any(|name| parameters.contains_key(*name)) {
             return Ok(None);
@@ -56,7 +57,7 @@ impl Page {
             None => LIMIT_DEFAULT,
             Some(text) => match text.parse::<usize>() {
                 Ok(limit) if limit > 0 => limit.min(LIMIT_MAX),
-                _ => return Err(format!("limit={text:?} is no number above 0")),
+                _ => return Err(format!("limit={text:?} must be a positive integer")),
             },
         };
         let has_contents = flag(parameters, "contents")?;
@@ -85,12 +86,12 @@ impl Page {
     }
 }
 
-/// A parameter that is `true` or `false`; not given is false.
+/// Parses a boolean parameter, which defaults to false.
 pub(super) fn flag(parameters: &HashMap<String, String>, name: &str) -> Result<bool, String> {
     match parameters.get(name).map(String::as_str) {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
-        Some(other) => Err(format!("{name}={other:?} is neither true nor false")),
+        Some(other) => Err(format!("{name}={other:?} must be true or false")),
     }
 }
 
@@ -134,7 +135,7 @@ pub(super) fn page(configs: &Configs, page: &Page) -> ListView {
 }
 
 fn view(config: &StoredConfig, has_contents: bool) -> ConfigView {
-    // What another program stored may be no YAML: its status tells why it does not run.
+    // A text stored by another program may be invalid YAML; its status reports the error.
     let text = || scrub::scrubbed(&config.name, &config.text).unwrap_or_default();
     ConfigView {
         name: config.name.to_string(),

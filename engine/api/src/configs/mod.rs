@@ -1,4 +1,4 @@
-//! Takes HTTP requests about stored configurations and answers them from the store.
+//! The configuration API: HTTP access to the stored configurations of the scraping service.
 //!
 //! Paths, methods, envelopes and status codes are those of Grafana Agent 0.4x in scraping service
 //! mode, so its clients work. Added are revisions, conditions, paging, batches, dry runs, tokens
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
-/// Whether a request may see what the texts of stored configurations say.
+/// Whether the request is allowed to see the contents of stored configurations.
 pub(crate) async fn may_read_texts(
     context: &crate::Context,
     parts: &axum::http::request::Parts,
@@ -48,7 +48,7 @@ pub(crate) async fn may_read_texts(
     context.options.reads_configs && reads::may_read(context, parts).await.is_ok()
 }
 
-/// Checks what needs no node's rules.
+/// Checks a configuration's syntax, which does not depend on any node's settings.
 ///
 /// # Errors
 /// The text is not a YAML mapping.
@@ -67,10 +67,11 @@ pub(crate) enum Role {
 
 /// Validates the text of a configuration.
 pub trait Validate: Debug + Send + Sync {
-    /// The names of its jobs, none of which the node's own file has. Results are cached.
+    /// Returns the configuration's job names, which must not clash with the node's file. Results
+    /// are cached.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// All the problems found in the configuration.
     fn jobs(&self, name: &Arc<str>, text: &Arc<str>) -> Result<Vec<String>, Vec<String>>;
 }
 
@@ -88,21 +89,21 @@ impl Validate for Reader {
 pub struct Service {
     /// Where configurations are stored.
     pub store: StoreHandle,
-    /// How they are read; the same `Arc` as long as the rules are the same.
+    /// The validator. It stays the same `Arc` as long as the rules do not change.
     pub rules: Arc<dyn Validate>,
-    /// Who may ask.
+    /// Who may use the API.
     pub access: Arc<Access>,
     /// Whether texts can be read, without their secrets.
     pub is_readable: bool,
-    /// Whether the store is kept by this cluster's own nodes.
+    /// Whether the cluster's own nodes hold the store, rather than an external service.
     pub is_embedded: bool,
-    /// Most bytes of one text.
+    /// Maximum size of one configuration, in bytes.
     pub config_bytes_max: u64,
-    /// Most configurations; 0 = no limit.
+    /// Maximum number of configurations; 0 means no limit.
     pub configs_max: u64,
 }
 
-/// Changes that were made by way of this node.
+/// Counts the changes made through this node.
 #[derive(Debug, Default)]
 pub struct Counters {
     created: AtomicU64,
@@ -111,13 +112,13 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Created, updated (with the same text, too) and deleted configurations.
+    /// The counts of created, updated and deleted configurations. Unchanged puts count as updates.
     pub fn read(&self) -> [u64; 3] {
         [&self.created, &self.updated, &self.deleted].map(|one| one.load(Ordering::Relaxed))
     }
 }
 
-/// What requests share.
+/// State shared by all requests to the configuration API.
 #[derive(Debug, Default)]
 pub struct Shared {
     /// Changes that were made through this node.

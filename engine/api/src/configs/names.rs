@@ -1,12 +1,12 @@
-//! Takes a segment of a URL's path and gives the configuration's name.
+//! Decodes and validates configuration names in URL paths.
 
-/// Most bytes of a name.
+/// Maximum length of a name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 
-/// The name in a segment of a path, which may hold any character as `%` and two hexadecimal digits.
+/// Percent-decodes a path segment into a configuration name, and validates the name.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The segment has a bad escape, is not UTF-8, or is not a valid name.
 pub(crate) fn decode(segment: &str) -> Result<String, String> {
     for (at, _) in segment.match_indices('%') {
         let escape = &segment.as_bytes()[at..segment.len().min(at + 3)];
@@ -25,7 +25,7 @@ pub(crate) fn decode(segment: &str) -> Result<String, String> {
 }
 
 /// # Errors
-/// Why nothing can have this name.
+/// The name is empty, too long or contains control characters.
 pub(crate) fn check(name: &str) -> Result<(), String> {
     if name.is_empty() {
         return Err("a config needs a name".to_owned());

@@ -1,4 +1,5 @@
-//! Takes `GET` requests and gives names, pages, or one configuration without its secrets.
+//! `GET` handlers of the configuration API: lists, status, and single configurations without
+//! secrets.
 
 use super::Role;
 use super::access::Caller;
@@ -20,10 +21,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What a path holds before a configuration's name.
+/// The path prefix before a configuration's name in read requests.
 pub(super) const CONFIGS: &str = "/agent/api/v1/configs/";
 
-/// Asks the control loop. Its error has the envelope too, which clients always expect.
+/// Queries the control loop. A failure is wrapped in the agent's envelope, which clients expect.
 pub(super) async fn ask<T>(
     context: &Context,
     query: impl FnOnce(oneshot::Sender<T>) -> Query,
@@ -32,7 +33,8 @@ pub(super) async fn ask<T>(
     answer.ok_or_else(answers::stopping)
 }
 
-/// The service and the caller, who must have `role`. Gives `None` if the service is off.
+/// Checks that the caller has `role`, and returns the service and the caller; `None` if the service
+/// is off.
 pub(super) async fn authorize(
     context: &Context,
     parts: &Parts,
@@ -55,7 +57,7 @@ pub(super) fn parameters(uri: &Uri) -> Result<HashMap<String, String>, Refusal> 
     }
 }
 
-/// The name in a path that begins with `before`.
+/// Decodes the configuration name that follows the path prefix `before`.
 pub(super) fn name_of(uri: &Uri, before: &str) -> Result<String, Refusal> {
     let segment = uri.path().strip_prefix(before).unwrap_or_default();
     names::decode(segment).map_err(answers::bad_request)
@@ -72,7 +74,7 @@ pub(super) async fn may_read(context: &Context, parts: &Parts) -> Result<Option<
     Ok(allowed.map(|(service, _)| service))
 }
 
-/// The stored configurations. While the store is down, only `takes_stale` gets the cached ones.
+/// The cached configurations. Fails while the store is disconnected, unless `takes_stale` is set.
 fn known(service: &Service, takes_stale: bool, doing: &str) -> Result<Arc<Configs>, Refusal> {
     let state = service.store.state.borrow();
     if state.is_connected || takes_stale {

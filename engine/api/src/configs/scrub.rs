@@ -1,12 +1,12 @@
-//! Takes a configuration's text and gives it without secrets, or its difference from another.
+//! Redacts secrets from configuration texts, and diffs the redacted texts.
 
 use super::yaml_text;
 use imara_diff::{Algorithm, BasicLineDiffPrinter, Diff, InternedInput, UnifiedDiffConfig};
 use ringscrape_config::yaml::{self, At, Entry, Node, Value};
 
-/// What stands for a secret.
+/// The placeholder for a secret.
 const SECRET: &str = "<secret>";
-/// What stands for a secret inside a URL, where brackets are not allowed.
+/// The placeholder for a secret inside a URL, where angle brackets are not allowed.
 const SECRET_IN_URL: &str = "xxxxx";
 /// A key that contains one of these words holds a secret.
 const SECRET_WORDS: [&str; 13] = [
@@ -34,16 +34,16 @@ const SECRET_MAPPINGS: [&str; 5] = [
     "endpoint_params",
     "claims",
 ];
-/// Keys of texts in PEM that hold a private key.
+/// YAML keys whose string value is a PEM private key.
 const PEM_KEYS: [&str; 2] = ["key", "client_certificate_key"];
 
-/// Lines around a difference.
+/// Lines of context around each change in a diff.
 const DIFF_CONTEXT_LINES: u32 = 3;
 
-/// The YAML of `text` without secrets and comments, under `name` whatever name it gives itself.
+/// Returns `text` as YAML without secrets or comments, with its `name` key set to `name`.
 ///
 /// # Errors
-/// It is not YAML, or no mapping.
+/// The text is not a YAML mapping.
 pub(super) fn scrubbed(name: &str, text: &str) -> Result<String, String> {
     let mut tree = tree(name, text)?;
     hide(&mut tree, false);
@@ -53,7 +53,7 @@ pub(super) fn scrubbed(name: &str, text: &str) -> Result<String, String> {
 /// The YAML of a configuration file without secrets and comments, its anchors resolved.
 ///
 /// # Errors
-/// It is not YAML.
+/// The text is not valid YAML.
 pub fn without_secrets(text: &str) -> Result<String, String> {
     let mut tree = yaml::parse(text).map_err(|(_, message)| message)?;
     hide(&mut tree, false);
@@ -61,7 +61,7 @@ pub fn without_secrets(text: &str) -> Result<String, String> {
     Ok(yaml_text::text(&tree))
 }
 
-/// How `new` differs from `old`, without what secrets either has.
+/// A unified diff from `old` to `new`, with the secrets of both redacted.
 pub(super) fn difference(name: &str, old: &str, new: &str) -> String {
     let trees = tree(name, old).and_then(|old| Ok((old, tree(name, new)?)));
     let Ok((mut old_tree, mut new_tree)) = trees else {
@@ -78,7 +78,7 @@ pub(super) fn difference(name: &str, old: &str, new: &str) -> String {
     }
 }
 
-/// The lines that differ, with some around them.
+/// A unified diff of two texts.
 fn unified(old: &str, new: &str) -> String {
     let input = InternedInput::new(old, new);
     let mut diff = Diff::compute(Algorithm::Histogram, &input);
@@ -96,7 +96,7 @@ fn tree(name: &str, text: &str) -> Result<Node, String> {
         tree.value = Value::Map(Vec::new());
     }
     let Value::Map(entries) = &mut tree.value else {
-        return Err(format!("a config is a mapping, not {}", tree.describe()));
+        return Err(format!("a config must be a mapping, not {}", tree.describe()));
     };
     entries.retain(|entry| entry.key != "name");
     let node = Node {
@@ -112,13 +112,13 @@ fn tree(name: &str, text: &str) -> Result<Node, String> {
     Ok(tree)
 }
 
-/// Replaces secrets; with `is_secret`, every value below this node.
+/// Redacts the secrets in `node`. If `is_secret` is set, redacts every value below it.
 fn hide(node: &mut Node, is_secret: bool) {
     match &mut node.value {
         Value::Null => {}
-        // An empty value hides nothing.
+        // An empty value is left as it is, since it reveals nothing.
         Value::Text(text) if is_secret && !text.is_empty() => SECRET.clone_into(text),
-        // A certificate may have its key beside it.
+        // A PEM certificate may be bundled with its private key.
         Value::Text(text) if text.contains("PRIVATE KEY-----") => SECRET.clone_into(text),
         Value::Text(text) => {
             if let Some(hidden) = without_credentials(text) {
@@ -145,7 +145,8 @@ fn hide(node: &mut Node, is_secret: bool) {
     }
 }
 
-/// The file is shown without a role, and a URL may have a token as its user or in any parameter.
+/// Redacts the user and query of every URL, since either may hold a token and reading the
+/// configuration file needs no role.
 fn hide_users_and_queries(node: &mut Node) {
     match &mut node.value {
         Value::Null => {}
@@ -177,8 +178,7 @@ fn is_secret_key(key: &str) -> bool {
         && SECRET_WORDS.iter().any(|word| key.contains(word))
 }
 
-/// A URL's text without its password and without query parameters that are secrets; `None`: it has
-/// neither.
+/// Redacts a URL's password and secret query parameters. Returns `None` if there are none.
 fn without_credentials(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let authority_end = rest.find(['/', '?', '#']).unwrap_or(rest.len());

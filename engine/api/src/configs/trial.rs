@@ -1,4 +1,4 @@
-//! Takes changes and list requests of benchmarks and runs them without HTTP or a store.
+//! Benchmark entry points that run puts and list requests without HTTP or a store.
 
 use super::changes::{self, Operation, RequestedChange};
 use super::jobs::JobIndex;
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
-/// What requests share.
+/// State kept between benchmark requests.
 #[derive(Debug)]
 pub struct Requests {
     service: Service,
@@ -58,13 +58,13 @@ impl Requests {
     }
 }
 
-/// Bytes of the answer with all names.
+/// Builds the response that lists all names, and returns its size in bytes.
 pub fn list(configs: &Configs) -> u64 {
     let answer = answers::data(&lists::all_names(configs));
     answer.body().size_hint().lower()
 }
 
-/// Bytes of the first page with details, and with texts if asked for.
+/// Builds the first detailed page, optionally with contents, and returns its size in bytes.
 pub fn page(configs: &Configs, limit: usize, has_contents: bool) -> u64 {
     let parameters = HashMap::from([
         ("limit".to_owned(), limit.to_string()),

@@ -8,19 +8,21 @@ use serde::{Deserialize, Serialize};
 pub struct ListView {
     /// Names, sorted.
     pub configs: Vec<String>,
-    /// Details of each of `configs`. This and the next fields need a parameter in the request.
+    /// Details for each of `configs`. This and the following fields are set only if the request has
+    /// a list parameter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Vec<ConfigView>>,
     /// The store's revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// Configurations that fit, on all pages.
+    /// The number of matching configurations on all pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total: Option<u64>,
-    /// With `stale`: why the store does not answer. What is listed may be old.
+    /// With `stale=true`: the store's error, if it is unreachable. The list may then be out of
+    /// date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_error: Option<String>,
-    /// There is more: ask again with `after` set to this.
+    /// The value of `after` for the next page, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
@@ -36,14 +38,14 @@ pub struct ConfigView {
     pub managed_by: String,
     /// Who changed it last.
     pub changed_by: String,
-    /// When, in ms since the Unix epoch.
+    /// The time of the last change, Unix ms.
     pub changed_ms: i64,
-    /// Bytes of its text.
+    /// The size of its text, in bytes.
     pub bytes: u64,
     /// Its YAML without secrets, if asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// How it is doing, if asked for and a node knows it.
+    /// Its status, if requested and known to some node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<ConfigStatus>,
 }
@@ -52,10 +54,10 @@ pub struct ConfigView {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchRequest {
-    /// The new `managed_by` of what is put; without it the stored value stays.
+    /// The new `managed_by` of every put. If absent, the stored values are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub managed_by: Option<String>,
-    /// Each name at most once.
+    /// The changes. Each name may appear at most once.
     pub changes: Vec<ChangeRequest>,
 }
 
@@ -63,17 +65,17 @@ pub struct BatchRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeRequest {
-    /// What is done.
+    /// Whether to put or delete.
     pub action: Action,
     /// The configuration's name.
     pub name: String,
     /// The YAML to put.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// Only if this is its revision.
+    /// Apply the change only if the configuration has this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_revision: Option<u64>,
-    /// Only if there is none.
+    /// Apply the change only if the configuration does not exist.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub if_absent: bool,
 }
@@ -82,39 +84,39 @@ pub struct ChangeRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Creates or replaces.
+    /// Creates or replaces the configuration.
     Put,
     /// Deletes the configuration.
     Delete,
 }
 
-/// What became of a batch, or would.
+/// The result of a batch, or its predicted result in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BatchView {
-    /// The store's revision, afterwards.
+    /// The store's revision after the batch.
     pub revision: u64,
-    /// Whether nothing was changed.
+    /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
-    /// In the order of the request.
+    /// The result of each change, in request order.
     pub changes: Vec<ChangeView>,
 }
 
-/// What became of one change, or would.
+/// The result of one change, or its predicted result in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeView {
     /// The configuration's name.
     pub name: String,
     /// The effect of the change.
     pub outcome: OutcomeView,
-    /// Its revision before; none: there was none.
+    /// The revision before the change; `None` if the configuration did not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision_before: Option<u64>,
-    /// In dry runs, of an update: the difference, without secrets.
+    /// For an update in a dry run: the diff, without secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
 }
 
-/// What becomes of a configuration.
+/// The effect of a change on a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)]
@@ -130,7 +132,7 @@ pub enum OutcomeView {
 pub struct ErrorView {
     /// The whole message.
     pub error: String,
-    /// For batches: what is wrong with which configuration.
+    /// For batches: the error of each rejected configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<NamedError>,
 }

@@ -1,4 +1,5 @@
-//! Takes `PUT`, `POST` and `DELETE` requests, checks them, changes the store and logs the change.
+//! Write handlers of the configuration API: they validate a change, apply it to the store and audit
+//! it.
 
 use super::Role;
 use super::access::Caller;
@@ -21,15 +22,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// What a path holds before the name of a configuration to be changed.
+/// The path prefix before a configuration's name in write requests.
 const CONFIG: &str = "/agent/api/v1/config/";
-/// Most bytes of a batch.
+/// Maximum size of a batch request, in bytes.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
-/// Most changes of a batch.
+/// Maximum number of changes in a batch.
 const BATCH_CHANGES_MAX: usize = 20_000;
 /// How long a store may take for a change.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an answer waits until this node's own lists show the change.
+/// How long a response waits for the change to appear in this node's cache.
 const ECHO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pauses before a change that lost a race is tried again.
@@ -135,14 +136,14 @@ pub(super) async fn batch(context: State<Context>, request: Request) -> Result<R
     run_blocking(move || answers::data(&view)).await
 }
 
-/// The changes of a batch's text.
+/// Parses the JSON body of a batch request into changes.
 fn of_text(text: &str) -> Result<Vec<RequestedChange>, Refusal> {
     let bad = answers::bad_request;
     let batch: BatchRequest = serde_json::from_str(text)
         .map_err(|error| bad(format!("could not unmarshal the batch: {error}")))?;
     if batch.changes.len() > BATCH_CHANGES_MAX {
         return Err(bad(format!(
-            "a batch has at most {BATCH_CHANGES_MAX} changes"
+            "a batch may have at most {BATCH_CHANGES_MAX} changes"
         )));
     }
     if let Some(label) = &batch.managed_by {
@@ -258,7 +259,7 @@ async fn apply(store: &StoreHandle, changes: Vec<Change>) -> Result<Applied, Sto
             outcomes: Vec::new(),
         });
     }
-    let late = || StoreError::Unconfirmed("no answer in time".to_owned());
+    let late = || StoreError::Unconfirmed("timed out".to_owned());
     (tokio::time::timeout(STORE_TIMEOUT, store.apply(changes)).await)
         .unwrap_or_else(|_| Err(late()))
 }
@@ -267,7 +268,7 @@ fn count(counters: &super::Counters, outcomes: &[Outcome]) {
     for outcome in outcomes {
         let counter = match outcome {
             Outcome::Created => &counters.created,
-            // Grafana Agent does not tell a text that is there already from another one.
+            // Grafana Agent counts a put of an unchanged text as an update.
             Outcome::Updated | Outcome::Unchanged => &counters.updated,
             Outcome::Deleted => &counters.deleted,
         };
@@ -279,6 +280,6 @@ fn count(counters: &super::Counters, outcomes: &[Outcome]) {
 async fn wait_until_visible(store: &StoreHandle, revision: u64) {
     let mut state = store.state.clone();
     let shown = state.wait_for(|state| state.configs.revision >= revision);
-    // Without it the lists are late, not wrong.
+    // A timeout is harmless: lists only lag behind for a while.
     let _ = tokio::time::timeout(ECHO_TIMEOUT, shown).await;
 }

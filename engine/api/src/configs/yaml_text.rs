@@ -1,7 +1,7 @@
-//! Takes a YAML tree and gives text that parses to the same tree.
+//! Serialises a YAML tree to text that parses back to the same tree.
 //!
-//! Comments, anchors and layout are gone. Scalars are written without quotes where that reads the
-//! same, so that a number stays one for readers that tell numbers from texts.
+//! Comments, anchors and layout are lost. Scalars are left unquoted where that is safe, so that
+//! numbers stay numbers for parsers that distinguish them from strings.
 
 use ringscrape_config::yaml::{Node, Value};
 
@@ -54,7 +54,7 @@ fn spaces(out: &mut String, count: usize) {
     out.extend(std::iter::repeat_n(' ', count));
 }
 
-/// Keys that look like numbers or booleans would be compared as such.
+/// Writes a key, quoting it if it could be parsed as a number or boolean.
 fn key(out: &mut String, text: &str) {
     let starts = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
     let is_boolean = ["true", "false"].contains(&text.to_ascii_lowercase().as_str());
@@ -79,7 +79,7 @@ fn quoted(out: &mut String, text: &str) {
             '\\' => out.push_str("\\\\"),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
-            // Control characters, line ends of other scripts and what is no character at all.
+            // Escape control characters, Unicode line separators, the BOM and non-characters.
             _ if one.is_control()
                 || matches!(one, '\u{2028}' | '\u{2029}' | '\u{feff}')
                 || matches!(u32::from(one) & 0xffff, 0xfffe | 0xffff) =>
@@ -92,7 +92,7 @@ fn quoted(out: &mut String, text: &str) {
     out.push('"');
 }
 
-/// Whether `text` without quotes is one scalar that keeps its text.
+/// Whether `text` can be written unquoted and still parse as the same scalar.
 fn is_plain(text: &str) -> bool {
     let mut bytes = text.bytes();
     let starts = match bytes.next() {

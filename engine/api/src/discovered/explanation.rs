@@ -1,4 +1,4 @@
-//! Takes a discovered target and gives its state, owner and relabelling steps as JSON.
+//! Explains a discovered target in JSON: its state, owner and relabelling steps.
 
 use super::search::{Found, TargetState};
 use crate::cluster::Fleet;
@@ -9,7 +9,8 @@ use ringscrape_target::explain::Step;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The rules of a stored configuration are part of its text, and left out unless `shows_stored`.
+/// The explanation of one target. Relabelling steps of a stored configuration reveal its contents,
+/// so they are omitted unless `shows_stored` is set.
 pub(super) fn json(found: &Found<'_>, fleet: &Fleet, shows_stored: bool) -> Value {
     let config = &found.job.config;
     let labels = found.discovered.labels(config);

@@ -1,4 +1,4 @@
-//! Takes requests about discovered targets, scraped or not, and gives what became of each and why.
+//! Handlers that list discovered targets and explain why each is or is not scraped.
 
 mod explanation;
 mod search;
@@ -15,9 +15,9 @@ use search::Search;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// How long one request may relabel targets.
+/// Time limit for relabelling targets in one request.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
-/// Inactive targets that an error of `owner` names.
+/// Maximum number of inactive targets explained in an error from `owner`.
 const REASONS_MAX: usize = 5;
 
 pub(crate) async fn scrape_pools(context: State<Context>) -> Result<Response, Response> {
@@ -67,7 +67,7 @@ pub(crate) async fn targets(
     .await
 }
 
-/// Who owns a target. If it is not active, the error says why.
+/// Looks up a target's owner. If the target is not active, the error says why.
 pub(crate) async fn owner(
     context: State<Context>,
     parameters: Parameters,
@@ -97,8 +97,8 @@ pub(crate) async fn owner(
         });
         let text = match Vec::from_iter(reasons).join("; ").as_str() {
             "" => format!(
-                "this node's discovery knows no target {text:?}; \
-                 /service-discovery lists those it knows"
+                "this node has not discovered a target {text:?}; \
+                 /service-discovery lists the discovered targets"
             ),
             reasons => format!(
                 "{text:?} was discovered, and {reasons}; \
@@ -116,6 +116,6 @@ fn has_time() -> impl Fn() -> bool {
 }
 
 fn timed_out() -> Response {
-    let text = "there are too many discovered targets to search them all: name a job";
+    let text = "there are too many discovered targets to search them all; specify a job";
     failure(StatusCode::SERVICE_UNAVAILABLE, "timeout", text)
 }

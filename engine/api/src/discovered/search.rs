@@ -1,7 +1,7 @@
-//! Takes a filter and all discovered targets, and gives one page of those that match.
+//! Searches all discovered targets and returns one page of matches.
 //!
-//! The control loop keeps little about inactive targets, so these are relabelled again here. Active
-//! ones come first, and the search ends when the page is full.
+//! The control loop keeps little data about inactive targets, so they are relabelled again here.
+//! Active targets come first, and the search stops when the page is full.
 
 use crate::DiscoveredJob;
 use crate::cluster::{TargetQuery, labels_contain, target_contains};
@@ -31,7 +31,7 @@ pub(super) struct Found<'a> {
 }
 
 pub(super) enum TargetState<'a> {
-    /// With its replicas; there is at least one.
+    /// An active target, given as its replicas (at least one).
     Active(&'a [Arc<Target>]),
     Dropped,
     Invalid(String),
@@ -65,7 +65,7 @@ impl Search {
     pub(super) fn parse(parameters: &Parameters) -> Result<Self, String> {
         let state = parameter(parameters, "state");
         if let Some(state) = state.filter(|state| !STATES.contains(state)) {
-            return Err(format!("state={state:?} is none of {}", STATES.join(", ")));
+            return Err(format!("state={state:?} must be one of {}", STATES.join(", ")));
         }
         Ok(Self {
             job: parameter(parameters, "job").map(str::to_owned),
@@ -79,8 +79,8 @@ impl Search {
         })
     }
 
-    /// Returns the page and, if there is one, the next target; `None` if time ran out. In `active`
-    /// the replicas of a target are adjacent.
+    /// Returns the page, plus one extra target if more match; `None` on timeout. The replicas of a
+    /// target must be adjacent in `active`.
     pub(super) fn run<'a>(
         &self,
         jobs: &'a [DiscoveredJob],
@@ -110,7 +110,8 @@ impl Search {
             }
             page.len() > self.limit
         };
-        // What each active target was made of. Anything else with the same key is a duplicate.
+        // The discovered form of each active target, by key. Others with the same key are
+        // duplicates.
         let mut originals = HashMap::new();
         for replicas in active.chunk_by(|a, b| a.common_key == b.common_key) {
             let first = &replicas[0];

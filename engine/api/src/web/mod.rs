@@ -1,20 +1,21 @@
-//! Takes requests of browsers and gives the pages, which are compiled into the program.
+//! Serves the web UI, whose files are compiled into the binary.
 //!
-//! The pages take nothing from other hosts and hold no figures: a script asks the API for these.
+//! The pages load nothing from other hosts and contain no data; their scripts fetch it from the
+//! API.
 
 use axum::Router;
 use axum::http::{HeaderName, header};
 use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
 
-/// Only our own files and API; nothing may frame the page or be sent from it.
+/// Content Security Policy: allows only our own files and API, and forbids framing and form posts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
                       connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("style.css");
-/// By name. Each is a module that the page or another one loads.
+/// The JavaScript modules of the UI, by file name.
 const SCRIPTS: [(&str, &str); 9] = [
     ("discovery.js", include_str!("discovery.js")),
     ("filter.js", include_str!("filter.js")),
@@ -37,7 +38,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/service-discovery", get(page))
         .route("/config", get(page))
         .route("/flags", get(page))
-        // Where people who come from Alloy look.
+        // Alloy's path for the cluster page.
         .route(
             "/clustering",
             get(|| async { Redirect::permanent("/cluster") }),
@@ -68,7 +69,7 @@ fn file(content_type: &'static str, text: &'static str) -> impl IntoResponse {
 mod tests {
     use super::*;
 
-    /// The policy forbids what is not a file of ours; the page must not need it.
+    /// The page must work without the inline code and external files that the policy forbids.
     #[test]
     fn the_page_needs_nothing_that_the_policy_forbids() {
         for forbidden in [

@@ -1,4 +1,5 @@
-//! Polls the shards for the costs of targets, and gives the costs that this node publishes.
+//! Polls the shards for target costs (samples per second), and provides the costs that this node
+//! publishes.
 
 use crate::api::cluster::{Fleet, refused_targets};
 use crate::control::costs::{FIRST_POLL, Learner, POLL_INTERVAL, Poll, URGENT_POLL};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::{error, info};
 
-/// How often refused targets are logged.
+/// How often to log the targets for which no node has capacity.
 const REFUSALS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timers and channels around the pure [`Learner`].
@@ -67,7 +68,7 @@ impl CostWatch {
         let (asked, sender) = (shards.ask(question).await, self.sender.clone());
         task::spawn(async move {
             if let Some(reports) = collect(asked).await {
-                // If an earlier poll still waits, that one will do.
+                // If an earlier poll's reports are still queued, drop these; one set is enough.
                 let _ = sender.try_send(reports);
             }
         });
@@ -85,7 +86,7 @@ impl CostWatch {
         if self.learner.poll(reports, &poll) {
             info!(
                 listed = self.learner.listed(),
-                "what targets cost has changed: loads are levelled anew"
+                "target costs have changed; rebalancing the cluster"
             );
         }
     }
@@ -109,7 +110,7 @@ pub(super) fn log_refused(fleet: Fleet) {
             error!(
                 targets,
                 first,
-                "no node has room for some targets: nobody scrapes them; add nodes, or raise \
+                "no node has room for some targets, so nobody scrapes them; add nodes or raise \
                  --cluster.samples-per-second-max"
             );
         }

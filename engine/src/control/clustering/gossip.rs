@@ -1,4 +1,4 @@
-//! Takes requests for the gossip thread and for other nodes, and gives their answers.
+//! The control loop's interface to the gossip thread and, through it, to other nodes.
 
 use crate::api::cluster::peers::{Answering, Peers};
 use crate::gossip::{self, ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
@@ -14,7 +14,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const FORGET_WAIT_MS_MAX: u64 = 10_000;
 const FORGET_POLL: Duration = Duration::from_millis(100);
 
-/// The control loop's handle of the gossip thread.
+/// The control loop's handle to the gossip thread.
 pub(crate) struct Gossip {
     pub(crate) thread: GossipThread,
     pub(crate) options: ClusterOptions,
@@ -33,7 +33,7 @@ impl Gossip {
     }
 
     pub(super) async fn send(&self, message: ToGossip) {
-        // `receive` reports a thread that has ended.
+        // Ignore the error: if the thread has ended, `receive` reports it.
         let _ = self.thread.mailbox.send(message).await;
     }
 
@@ -51,7 +51,7 @@ impl Gossip {
         }
     }
 
-    /// Declares a silent member dead. One that was killed a moment ago still looks alive, so the
+    /// Declares an unresponsive member dead. A member killed a moment ago still looks alive, so the
     /// failure detector gets some time before the request is refused.
     pub(in crate::control) fn forget(
         &self,

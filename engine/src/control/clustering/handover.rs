@@ -1,5 +1,5 @@
-//! Takes the last scrapes of targets that move and sends them to the new owner; decodes received
-//! ones for the shards.
+//! Target handover: sends the last scrape of each moving target to its new owner, and decodes
+//! received handovers for the shards.
 //!
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! slot, at most one interval away.
@@ -21,10 +21,10 @@ use tracing::warn;
 
 /// How long to wait for more targets that go to the same node.
 const GATHER: Duration = Duration::from_millis(50);
-/// Targets in one stream.
+/// Maximum number of targets in one handover stream.
 const TARGETS_PER_STREAM_MAX: usize = 2_000;
-/// A stream is tried at least so often and so long. The pause is short, because until a handover
-/// has arrived the new owner does not keep the targets' samples in order.
+/// A handover is retried for at least this many attempts and this long. The pause is short, because
+/// the new owner cannot keep the targets' samples in order until the handover arrives.
 const TRIES_MIN: u32 = 5;
 const RETRY_TIME_MIN: Duration = Duration::from_millis(800);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -40,9 +40,9 @@ pub(in crate::control) struct Outgoing {
 
 #[derive(Default)]
 struct Counts {
-    /// Targets that are not with the next owner yet.
+    /// Targets whose handover is still in progress.
     under_way: AtomicU64,
-    /// Targets that the next owner did not get.
+    /// Targets whose handover failed.
     failed: AtomicU64,
 }
 
@@ -78,7 +78,7 @@ impl Outgoing {
         let _ = node.send(scrapes);
     }
 
-    /// Whether some targets are not with their next owner yet.
+    /// Whether any handover is still in progress.
     pub(super) fn is_busy(&self) -> bool {
         self.counts.under_way.load(Relaxed) > 0
     }
@@ -89,7 +89,7 @@ impl Outgoing {
     }
 }
 
-/// The task of one next owner.
+/// The task that sends handovers to one new owner.
 struct Sending {
     to: Arc<str>,
     gossip: mpsc::Sender<ToGossip>,
@@ -141,8 +141,8 @@ impl Sending {
         self.counts.failed.fetch_add(targets, Relaxed);
         warn!(
             node = %self.to, targets, reason,
-            "the next owner of targets does not get what is known of them: it begins anew with \
-             their series"
+            "cannot hand targets over to their new owner; it will scrape them without knowing \
+             their previous series"
         );
     }
 
@@ -152,7 +152,7 @@ impl Sending {
     }
 }
 
-/// The id by which both nodes know an encoded handover.
+/// The id of a handover: a hash of its bytes, which both nodes can compute.
 pub(super) fn id(bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes)
 }

@@ -1,4 +1,4 @@
-//! Takes the cluster's events and timelines, and gives log lines, counters and the recent moves.
+//! Logs and counts cluster events, and keeps the history of recent target moves.
 
 use crate::api::cluster::moves::MoveLog;
 use crate::control::cluster_figures::EventCounts;
@@ -50,24 +50,25 @@ impl History {
                 info!(former, "this node goes on where it was before its restart");
             }
             Event::Isolated(true) => warn!(
-                "this node reaches less than half of the members of the last hour: their targets \
-                 may be unscraped until `ringscrape cluster forget NODE` or --cluster.forget-after"
+                "this node reaches fewer than half of the members seen in the last hour; their \
+                 targets may be unscraped until `ringscrape cluster forget NODE` is run or \
+                 --cluster.forget-after expires"
             ),
             Event::Isolated(false) => info!("this node is no longer isolated"),
             Event::StoodStill { late_ms } => {
                 self.counts.standstills += 1;
                 warn!(
                     pause = ?Duration::from_millis(late_ms),
-                    "the process stood still: it scrapes nothing until another node has answered"
+                    "the process stood still; scraping is paused until another node responds"
                 );
             }
             Event::GoOn => {
-                info!("scraping goes on");
+                info!("scraping has resumed");
             }
             Event::SkewWarning { name, skew_ms } => warn!(
                 node = %name, skew = %format_args!("{skew_ms:+}ms"),
-                "the clock of another node is off: when targets move between the two, slots are as \
-                 far apart as the clocks are; let both follow the same time servers"
+                "the clock of another node differs from this one's, which shifts scrape times when \
+                 targets move between them; sync both to the same time servers"
             ),
             Event::Proposed { from_ms, others } => {
                 debug!(from = %time(from_ms), others, "change proposed to the cluster");
@@ -75,7 +76,7 @@ impl History {
             Event::Agreed { from_ms, after_ms } => {
                 info!(
                     from = %time(from_ms), took = ?Duration::from_millis(after_ms),
-                    "the cluster has agreed on a change of this node"
+                    "the cluster has agreed to this node's proposed change"
                 );
             }
             Event::Accused {
@@ -111,8 +112,8 @@ fn log_own_death(reason: &Death, incarnation: u64) {
     match reason {
         Death::Accused { by, until_ms } => warn!(
             %by, since = %time(*until_ms), incarnation,
-            "other nodes believed this one dead and took its targets over: it stops scraping and \
-             joins again"
+            "other nodes declared this node dead and took over its targets; it stops scraping and \
+             rejoins"
         ),
         Death::Merged { into } => warn!(
             founded = %time(into.founded_ms),

@@ -1,19 +1,19 @@
-//! Takes the progress of discovery and of the store after a start, and decides when this node joins
-//! its cluster.
+//! Decides when a starting node joins its cluster: once discovery and the store have answered, or
+//! after a timeout.
 
 use crate::control::jobs::Jobs;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// How long a node that has started waits for discovery before it joins without.
+/// How long a starting node waits for discovery before it joins anyway.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shorter wait for the store and for its jobs. A stored configuration may name a service that
-/// never answers, and must not keep nodes from joining.
+/// The shorter timeout for the store and for discovery of stored jobs. A stored configuration may
+/// name a service that never answers, and must not keep nodes from joining.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The wait before a node asks for a share: it must know the targets that it would get.
+/// Delays joining until the node knows the targets that it would be assigned.
 pub(super) struct Joining {
-    /// `None` once the wait is over.
+    /// When the wait began; `None` once it is over.
     started: Option<Instant>,
 }
 
@@ -38,16 +38,16 @@ impl Joining {
             self.started = None;
             if !knows_stored {
                 warn!(
-                    "the store of configurations has not answered: this node joins with what it \
-                     knows of them, and takes over the rest as soon as it does"
+                    "the store of configurations has not answered; joining the cluster with the \
+                     configurations known so far, and applying the rest once it answers"
                 );
             }
             let unanswered = jobs.unanswered(true);
             if !unanswered.is_empty() {
                 warn!(
                     jobs = unanswered.join(", "),
-                    "discovery of some jobs has not answered: this node joins without their \
-                     targets, and scrapes them as soon as they are found"
+                    "discovery of some jobs has not answered; joining the cluster without their \
+                     targets, which will be scraped once they are discovered"
                 );
             }
         }

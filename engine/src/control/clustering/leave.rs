@@ -1,4 +1,4 @@
-//! Takes the progress of a planned leave and decides when the process may stop.
+//! Tracks a graceful leave from the cluster and decides when the process may stop.
 
 use super::handover::Outgoing;
 use super::marks::Marks;
@@ -12,11 +12,12 @@ use tracing::warn;
 
 /// How long a stopping node waits for others to take its targets.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it stays after its leave took effect, for peers that have not heard of the agreement.
+/// How long a node stays after its leave takes effect, for peers that have not yet heard of it.
 const LINGER_MS: i64 = 1_000;
-/// The least time that is left for the final flush.
+/// The minimum time left for the final flush.
 const FLUSH_MS_MIN: u64 = 1_000;
-/// The new owners ask once a second, and must hear that the working receivers have everything.
+/// How long to stay once only unreachable receivers lack samples. New owners poll once a second,
+/// and must learn that the working receivers are up to date.
 const FUTILE_LINGER: Duration = Duration::from_millis(2_500);
 const POLL: Duration = Duration::from_millis(50);
 
@@ -25,11 +26,11 @@ pub(super) struct Leaving {
     since: Instant,
     /// How long the node may go on sending once it has no targets.
     flush_ms: u64,
-    /// Whether it gives up early on receivers that are down.
+    /// Whether to stop early instead of waiting for receivers that are down.
     stops_early: bool,
-    /// Since when the node has no targets and only sends its backlog.
+    /// When the node lost its last target and began only sending its backlog.
     sending_since: Option<Instant>,
-    /// Since when only receivers that are down lack samples.
+    /// Since when all unsent samples are for receivers that are down.
     futile_since: Option<Instant>,
     /// When to check the progress next.
     pub(super) due: Instant,
@@ -61,7 +62,7 @@ impl Leaving {
         }
         self.due = Instant::now() + POLL;
         if self.since.elapsed() > LEAVE_TIMEOUT {
-            warn!("other nodes did not take the targets in time: this node stops all the same");
+            warn!("other nodes did not take over the targets in time; stopping anyway");
             return true;
         }
         if is_active_from(timeline, clock::now_ms() - LINGER_MS) || outgoing.is_busy() {

@@ -1,5 +1,5 @@
-//! Records where this node's logs end at each handover, and tells new owners whether they are sent
-//! up to there (see `predecessors`).
+//! Records the end position of this node's logs at each handover (a mark), and tells new owners
+//! whether everything before it has been sent. See `predecessors` for their side.
 //!
 //! A mark is taken before its handover is sent, not when the new owner asks. It then covers only
 //! samples held back for earlier handovers, so nodes cannot wait for each other in a circle.
@@ -24,7 +24,7 @@ pub(in crate::control) struct Marks {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Oldest first.
+    /// The most recent marks, oldest first.
     recorded: VecDeque<Mark>,
     /// The ids of the marks that new owners still wait for.
     open: BTreeSet<u64>,
@@ -62,8 +62,8 @@ impl Marks {
         }
     }
 
-    /// Gives a new owner the marks of these handovers. One that is unknown, as after a restart,
-    /// gets the present end of the logs.
+    /// Replies to a new owner with the marks of these handovers. An unknown id, as after a restart,
+    /// gets the current end of the logs.
     pub(in crate::control) async fn open(&self, ids: Vec<u64>, answer: oneshot::Sender<Vec<Mark>>) {
         let asked = ask_each(&self.shards, ToShard::LogEnd).await;
         let this = self.clone();
@@ -78,7 +78,7 @@ impl Marks {
         });
     }
 
-    /// Says which endpoints lack something from before each of these marks.
+    /// Replies with, for each mark, the endpoints that have not acknowledged all data before it.
     pub(in crate::control) async fn lacking(
         &self,
         marks: Vec<Mark>,
@@ -90,7 +90,7 @@ impl Marks {
                 segment: *segment,
                 offset: *offset,
             },
-            // A log of an earlier shard count is sent before anything else.
+            // The mark is from another shard count; such old logs are sent before anything else.
             _ => Position::default(),
         };
         let of_shard = |shard| marks.iter().map(|mark| place(mark, shard)).collect();

@@ -1,10 +1,9 @@
-//! Asks the nodes that handed targets over whether they have sent all that they had logged by then,
-//! and tells the shards when they may send theirs.
+//! Holds back the samples of targets that moved here until their previous owner has sent its own.
 //!
 //! A target's samples must reach a receiver in order, even if it was down when the target moved. So
 //! the shards hold back the samples of targets that moved here. A task per previous owner asks
 //! where its logs ended at the handover (a mark), and then polls until every endpoint has
-//! everything before that mark. The wait survives a restart of either node.
+//! acknowledged everything before that mark. The wait survives a restart of either node.
 //!
 //! The wait ends early if the node is dead, does not know the question, or is silent for
 //! `SILENCE_TIMEOUT`. It always ends after `WAIT_MAX`, when receivers would refuse the samples
@@ -25,16 +24,16 @@ use tracing::{info, warn};
 
 /// How long to wait for a silent node: about the time that a machine needs to restart.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// The limit of any wait.
+/// The longest that samples are held back.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
-/// The first pause between two questions; it doubles up to the longest.
+/// The initial pause between polls; it doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long one answer may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer wait is logged.
+/// A wait longer than this is logged.
 const LOG_AFTER: Duration = Duration::from_secs(1);
-/// The file's name in the storage folder.
+/// The file in the storage directory in which pending waits are saved.
 const FILE: &str = "handovers.json";
 
 /// The handed-over targets of one shard, and where its log ended at the handover.
@@ -45,17 +44,17 @@ struct Part {
     offset: u32,
 }
 
-/// Targets that came from one node at about the same time.
+/// The targets of one handover from a previous owner.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Group {
-    /// The id by which the node knows the handover.
+    /// The handover's id, shared with the previous owner.
     #[serde(default)]
     id: u64,
-    /// `None` until the node has said where its logs ended.
+    /// Where the previous owner's logs ended at the handover; `None` until it has said so.
     mark: Option<Mark>,
-    /// Indexed by shard.
+    /// The handed-over targets, indexed by shard.
     parts: Vec<Part>,
-    /// The number by which the shards know the handover.
+    /// The local sequence number that identifies the handover to the shards.
     #[serde(skip)]
     handover: u64,
 }
@@ -63,7 +62,7 @@ struct Group {
 /// The saved waits, by node name.
 type SavedWaits = HashMap<String, Vec<Group>>;
 
-/// What the tasks share.
+/// State shared by the tasks of all previous owners.
 #[derive(Debug)]
 struct Shared {
     shards: Vec<mpsc::Sender<ToShard>>,
@@ -80,7 +79,7 @@ enum Notice {
     Died,
 }
 
-/// The tasks of all nodes that have handed something over.
+/// The polling tasks, one for each node that has handed targets over to this one.
 #[derive(Debug)]
 pub(super) struct Predecessors {
     shared: Arc<Shared>,
@@ -150,7 +149,7 @@ impl Predecessors {
                 from,
                 at,
             };
-            // A shard that has ended says so in its own report.
+            // Ignore the error: a shard that has ended is reported elsewhere.
             let _ = shard.send(message).await;
             parts.push((targets, channel));
         }
@@ -168,7 +167,7 @@ impl Predecessors {
             channel
         });
         let followed = followed.clone();
-        // The control loop does not wait for shards.
+        // Wait for the shards' replies in a task, so that the control loop is not blocked.
         task::spawn(async move {
             let mut known = Vec::with_capacity(parts.len());
             for (targets, channel) in parts {
@@ -203,12 +202,12 @@ fn position(part: &Part) -> Position {
     }
 }
 
-/// The task of one node.
+/// The task that polls one previous owner.
 struct Predecessor {
     node: Arc<str>,
     shared: Arc<Shared>,
     groups: Vec<Group>,
-    /// When it answered last.
+    /// When the node last answered.
     answered_at: Instant,
     /// When the wait began.
     since: Instant,
@@ -239,26 +238,26 @@ impl Predecessor {
                     self.groups.push(group);
                     pause = PAUSE_MIN;
                     if !messages.is_empty() {
-                        // One question serves all that came together.
+                        // Collect all queued handovers first, so that one poll covers them.
                         continue;
                     }
                 }
-                Some(Notice::Died) => self.give_up("it is dead").await,
+                Some(Notice::Died) => self.give_up("the node is dead").await,
                 None => pause = (pause * 2).min(PAUSE_MAX),
             }
-            // Before the question too, which may take seconds.
+            // Save before polling too, since a poll may take seconds.
             self.save().await;
             if self.groups.is_empty() {
                 continue;
             }
             match self.ask().await {
                 _ if self.since.elapsed() > WAIT_MAX => {
-                    self.give_up("it still has not, after an hour").await;
+                    self.give_up("still not sent after an hour").await;
                 }
                 Ok(()) => self.answered_at = Instant::now(),
                 Err(AskError::Unsupported(_)) => self.release_all().await,
                 Err(AskError::Unavailable(_)) if self.answered_at.elapsed() > SILENCE_TIMEOUT => {
-                    self.give_up("it has not answered for long").await;
+                    self.give_up("the node has been silent for too long").await;
                 }
                 Err(AskError::Unavailable(_)) => {}
             }
@@ -318,8 +317,8 @@ impl Predecessor {
         if !self.groups.is_empty() {
             warn!(
                 node = %self.node, reason,
-                "targets have moved here from a node that may not have sent all of their samples: \
-                 it is not waited for any more"
+                "no longer waiting for the previous owner of some targets; it may not have sent \
+                 all of their samples"
             );
         }
         self.release_all().await;
@@ -336,7 +335,7 @@ impl Predecessor {
             self.is_logged = true;
             info!(
                 node = %self.node,
-                "samples of targets that moved here wait until their former node has sent its own"
+                "holding back samples of moved targets until their previous owner has sent its own"
             );
         }
     }
@@ -351,12 +350,12 @@ impl Predecessor {
             true => saved.remove(&*self.node),
             false => saved.insert(self.node.to_string(), self.groups.clone()),
         };
-        // Texts and numbers are always JSON.
+        // Serialising strings and numbers cannot fail.
         let text = serde_json::to_vec(&*saved).unwrap_or_default();
         if let Err(error) = replace_file(self.shared.path.clone(), text).await {
             warn!(
                 %error,
-                "cannot keep which targets wait for other nodes: a restart forgets it"
+                "cannot save pending handovers; samples may be sent out of order after a restart"
             );
         }
     }

@@ -22,7 +22,7 @@ impl LogSource for Log {
     }
 }
 
-/// A shard whose log grows all the time, and whose targets have all moved on.
+/// A simulated shard whose log keeps growing and whose targets have all moved away.
 async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
     let text = "remote_write: [{url: 'http://127.0.0.1/'}]";
     let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
@@ -62,7 +62,7 @@ async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
     }
 }
 
-/// Reaches one node under any name but `silent`.
+/// A fake transport to a single node, which answers under any name except `silent`.
 #[derive(Debug)]
 struct Link(mpsc::Sender<Query>);
 

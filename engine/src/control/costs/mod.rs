@@ -1,5 +1,5 @@
-//! Takes the measured costs of this node's targets and the costs that others publish, and gives the
-//! costs that this node publishes.
+//! Decides which target costs (samples per second) this node publishes to the cluster, from its own
+//! measurements and the costs that others publish.
 //!
 //! Published costs move targets, so they must not depend on those moves. A node therefore publishes
 //! an estimate for *all* light targets, extrapolated from its own. It lists its heavy targets, and
@@ -19,19 +19,19 @@ use std::time::Duration;
 
 /// A heavy target costs at least this multiple of the usual cost.
 const LIST_FACTOR: f64 = 4.0;
-/// A heavy target also costs at least this part of the mean load of a node.
+/// A heavy target also costs at least this fraction of a node's mean load.
 const LIST_SHARE: f64 = 1.0 / 300.0;
-/// A target stays heavy until its cost falls below this part of the threshold.
+/// A target stays heavy until its cost falls below this fraction of the threshold.
 const UNLIST: f64 = 0.5;
-/// A smaller relative change of a cost is ignored.
+/// Relative cost changes smaller than this are ignored.
 const SAME: f64 = 0.1;
-/// Republish when the heavy targets' costs are off by this part of the mean load.
+/// Republish when the heavy targets' costs are off by this fraction of the mean load.
 const OFF_SHARE: f64 = 0.03;
-/// Republish when the estimate for light targets is off by this part of the total.
+/// Republish when the estimate for light targets is off by this fraction of the total.
 const OFF_REST: f64 = 0.05;
-/// Without heavy targets, republish when the total is off by this part.
+/// Without heavy targets, republish when the total is off by this fraction.
 const OFF_WITHOUT_HEAVY: f64 = 0.5;
-/// A node estimates the total cost only if it has measured this part of an equal share.
+/// A node estimates the total cost only after measuring this fraction of its even share of targets.
 const KNOWN_SHARE: f64 = 0.25;
 /// The limit of heavy targets in the whole cluster.
 const LISTED_MAX: usize = 50_000;
@@ -40,7 +40,7 @@ const LISTED_OF_NODE: (usize, usize) = (16, 1_000);
 /// How long a node goes on listing a target that it does not own. After that the target counts as
 /// light, so that some node takes and measures it.
 const KEPT_MS: i64 = 600_000;
-/// Least time between two changes.
+/// Minimum time between two publications, unless a change is urgent.
 const CHANGE_MS: i64 = 60_000;
 /// The delay of the first poll after a start.
 pub(super) const FIRST_POLL: Duration = Duration::from_secs(10);
@@ -55,13 +55,13 @@ type HeavyId = (JobId, u64);
 /// The costs that this node knows and has published.
 #[derive(Debug, Default)]
 pub(super) struct Learner {
-    /// The costs last published; `None` keeps those in the node's entry.
+    /// The costs last published; `None` leaves those in the node's membership entry unchanged.
     published: Option<Arc<[HeavyTarget]>>,
     published_ms: Option<i64>,
     /// Heavy targets with their publisher, which may have left. A new owner thus knows the cost
     /// before its first scrape.
     known: HashMap<HeavyId, (HeavyTarget, Arc<str>)>,
-    /// Since when this node alone lists each target that it does not own.
+    /// For each target that only this node lists but does not own: when that began.
     kept_since_ms: HashMap<HeavyId, i64>,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Poll<'a> {
     pub(super) me: &'a str,
     /// The latest agreed view.
     pub(super) view: &'a View,
-    /// The targets of the jobs that are shared, whoever scrapes them.
+    /// Target counts of the clustered jobs on all nodes, by job, zone and replica index.
     pub(super) counts: &'a BTreeMap<(JobId, ZoneId, u8), u64>,
     /// Whether discovery still has this target.
     pub(super) exists: &'a dyn Fn(HeavyId) -> bool,
@@ -95,7 +95,7 @@ impl Poll<'_> {
 struct Measured {
     jobs: BTreeMap<JobId, JobCost>,
     targets: f64,
-    /// What a target usually costs: the geometric mean.
+    /// The typical cost of a target: the geometric mean.
     usual: f64,
     heavy_costs: BTreeMap<HeavyId, (PlacementKey, f64)>,
 }
@@ -120,7 +120,7 @@ impl Learner {
                 self.known.insert(id, (*target, member.name.clone()));
             }
         }
-        // A live member that stops listing a target has found it light.
+        // If a live member stops listing a target, the target is no longer heavy.
         let is_gone = |name: &str| view.index_of(name).is_none();
         self.known
             .retain(|id, (_, by)| listed.contains(id) || is_gone(by));
@@ -130,7 +130,7 @@ impl Learner {
         self.known.len() > listed.len() && self.known.iter().any(is_urgent)
     }
 
-    /// The targets that the shards must report whatever they cost.
+    /// The keys of the targets that the shards must report, however cheap they are.
     pub(super) fn asked(&self) -> Arc<[u64]> {
         let published = self.published.iter().flat_map(|published| published.iter());
         let published = published
@@ -145,7 +145,7 @@ impl Learner {
         asked.into_iter().collect()
     }
 
-    /// How many targets this node lists.
+    /// How many heavy targets this node publishes.
     pub(super) fn listed(&self) -> usize {
         let published = self.published.iter().flat_map(|published| published.iter());
         published.filter(|target| target.is_target()).count()
@@ -347,7 +347,7 @@ impl Measured {
             // With `distribute_by: config`, targets are placed by their configuration's name.
             let is_placed = |target: &Target| is_shared(target.job) && !target.is_of_unit();
             for (target, cost) in report.expensive.iter().filter(|(t, _)| is_placed(t)) {
-                // Targets with one place move together.
+                // Targets at the same ring position move together, so their costs add up.
                 let id = (target.job, target.spot.key.0);
                 let sum = own.heavy_costs.entry(id).or_insert((target.spot, 0.0));
                 sum.1 += f64::from(*cost);
@@ -367,7 +367,7 @@ impl Measured {
         self.targets > 0.0 && self.targets >= KNOWN_SHARE * share
     }
 
-    /// What a target that is not listed usually costs.
+    /// The typical cost of a light target.
     fn usual(&self, poll: &Poll<'_>) -> f64 {
         if self.is_enough(poll) {
             return self.usual;

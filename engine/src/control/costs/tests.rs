@@ -68,7 +68,7 @@ impl Fleet {
         }
     }
 
-    /// The highest load in parts of the mean, and the most that one target costs.
+    /// The highest node load and the highest target cost, both relative to the mean load.
     fn skew(&self, view: &View) -> (f64, f64) {
         let mut loads = vec![0.0; view.members().len()];
         let mut heaviest = 0.0f64;
@@ -177,7 +177,7 @@ impl Cluster {
         let (skew, heaviest) = self.fleet.skew(&self.view());
         // A target that exceeds the mean load sets the lower bound.
         let best = heaviest.max(1.0);
-        // Light targets are only as even as their hashes.
+        // Light targets are placed by hash, so allow for some imbalance.
         assert!(skew <= 1.13 * best, "{what}: {skew}, at best {best}");
     }
 }

@@ -1,4 +1,4 @@
-//! Takes jobs that are added, changed and removed, and checks what the shards are sent.
+//! Tests what the shards are sent when jobs are added, changed and removed.
 
 use super::*;
 use crate::config::Config;
@@ -78,7 +78,7 @@ fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     let (added, removed) = sent(jobs.apply(&[a.clone(), c.clone()], 0, 4));
     assert_eq!((added.len(), removed), (0, vec![Ending::Stale; 3]));
     assert_eq!(jobs.keys_of("x").count(), 0);
-    // Another route concerns the job that has it.
+    // A route change affects only the job that uses the route.
     let other = Configured {
         route: new_route(),
         ..c

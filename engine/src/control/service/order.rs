@@ -1,7 +1,7 @@
-//! Takes the revisions of a store's watch and of its periodic listings, and decides which to apply
-//! so that the state never goes back.
+//! Orders the updates from a store's watch and its periodic listings by revision, so that an older
+//! state never replaces a newer one.
 
-/// What has come from a store so far.
+/// The latest revisions seen from the watch and from listings.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     /// The last revision of the watch. It falls only if the store is reset.
@@ -13,11 +13,11 @@ pub(super) struct Order {
 /// What to do with a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// It is newer than what is in force.
+    /// Apply the listing, which is newer than the current state.
     Listing,
     /// The store was reset: go back to the watch's state.
     Watched,
-    /// What is in force is as new.
+    /// Ignore the listing, which is no newer than the current state.
     Nothing,
 }
 
@@ -33,7 +33,8 @@ impl Order {
         self.listed.is_none_or(|listed| listed <= revision)
     }
 
-    /// Decides on a listing. `in_force` is the revision that is applied now.
+    /// Decides what to do with a listing at `revision`. `in_force` is the revision currently
+    /// applied.
     pub(super) fn of_listing(&mut self, revision: u64, in_force: u64) -> Choice {
         if self.listed.is_some_and(|listed| revision < listed) {
             self.listed = None;
@@ -54,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_listing_that_a_change_has_overtaken_is_not_taken() {
-        // In a store without a server, where the change has a lower revision than others.
+        // In the gossip store, a change can leave the highest revision as it was.
         let mut order = Order::default();
         assert!(order.takes_change(100));
         assert_eq!(order.of_listing(100, 100), Choice::Nothing);
@@ -77,18 +78,18 @@ mod tests {
         let mut order = Order::default();
         order.takes_change(50);
         order.of_listing(100, 50);
-        // Seen by the watch.
+        // A reset that the watch notices.
         assert!(order.takes_change(3));
         assert!(order.takes_change(4));
         assert_eq!(order.of_listing(5, 4), Choice::Listing);
-        // Seen by a listing only: the watch is above what it told last.
+        // A reset that only a listing reveals: the watch's revision has not fallen.
         assert_eq!(order.of_listing(100, 5), Choice::Listing);
         assert!(!order.takes_change(60));
         assert_eq!(order.of_listing(60, 100), Choice::Watched);
         assert!(order.takes_change(61));
     }
 
-    /// What happens next.
+    /// One event in the property test.
     #[derive(Debug, Clone, Copy)]
     enum Step {
         /// The store changes, and its revision rises by this much.
@@ -113,7 +114,7 @@ mod tests {
         prop::collection::vec(step, 1..60)
     }
 
-    /// All revisions of a store. The other numbers are indexes into them.
+    /// A model of a store's revision history. The `usize` fields are indexes into `revisions`.
     struct Model {
         order: Order,
         revisions: Vec<u64>,
@@ -145,8 +146,9 @@ mod tests {
         }
     }
 
-    /// `has_server`: each change has a revision of its own, and a listing may be ahead of the
-    /// watch; else several may have the same, and the watch has what a listing reads.
+    /// Runs the steps against the model. With `has_server`, each change has its own revision and a
+    /// listing may be ahead of the watch. Otherwise changes may share a revision and the watch
+    /// never lags behind a listing.
     fn follow(steps: &[Step], has_server: bool, is_reset: bool) -> Result<(), TestCaseError> {
         let mut model = Model {
             order: Order::default(),

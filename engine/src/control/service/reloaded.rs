@@ -1,5 +1,5 @@
-//! Takes a reloaded configuration file, and gives the scraping service's new settings with all
-//! stored configurations parsed under them.
+//! Applies a reload to the scraping service: reads its new settings and parses all stored
+//! configurations under them.
 
 use super::watcher::parse_changed;
 use super::{Service, access, rules};
@@ -10,7 +10,7 @@ use crate::service::settings::ServiceSettings;
 use crate::service::store::Configs;
 use std::sync::Arc;
 
-/// The stored configurations in force, and their parser.
+/// The currently applied stored configurations, and their parser.
 pub(in crate::control) struct Texts {
     reader: Arc<Reader>,
     configs: Arc<Configs>,
@@ -24,11 +24,11 @@ pub(in crate::control) struct ReloadedService {
 }
 
 impl ReloadedService {
-    /// Blocks on the disk, and parses all stored texts again if the rules have changed. Gives
-    /// `None` if the service is off.
+    /// Reads the service's settings and files, with blocking I/O, and parses all stored texts again
+    /// if the rules have changed. Returns `None` if the service is off.
     ///
     /// # Errors
-    /// A secret or the file of tokens cannot be read.
+    /// A secret or the tokens file cannot be read.
     pub(in crate::control) fn read(
         config: &Config,
         texts: Option<Texts>,
@@ -56,7 +56,7 @@ impl ReloadedService {
     /// Applies the new settings, and returns the previous ones.
     ///
     /// # Errors
-    /// They name another store. Nothing has changed.
+    /// The new settings enable or disable the service, or name another store. Nothing is changed.
     pub(in crate::control) fn apply(
         fresh: Option<Self>,
         service: Option<&mut Service>,
@@ -76,7 +76,7 @@ impl ReloadedService {
 }
 
 impl Service {
-    /// For [`ReloadedService::read`].
+    /// A snapshot of the stored configurations and their parser, for [`ReloadedService::read`].
     pub(in crate::control) fn texts(&self) -> Texts {
         Texts {
             reader: self.catalog.reader().clone(),

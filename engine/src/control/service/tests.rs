@@ -51,7 +51,7 @@ impl Store {
     }
 }
 
-/// Applies an event, and gives the names of the configurations in force.
+/// Applies an event and returns the names of the configurations now applied.
 async fn run(service: &mut Option<Service>, event: StoreEvent) -> String {
     service.as_mut().unwrap().handle(event);
     let stored = Service::next(service).await;
@@ -68,7 +68,7 @@ async fn a_listing_and_the_watch_do_not_undo_what_the_other_has_told() {
     let (store, mut service) = start();
     let taken = run(&mut service, StoreEvent::Listed(configs(100, &["x"]))).await;
     assert_eq!(taken, "x", "the first of all");
-    // Of another member, and lower than the highest revision.
+    // A change from another member that does not raise the highest revision.
     store.publish(configs(100, &["x", "y"]), true);
     assert_eq!(run(&mut service, StoreEvent::Changed).await, "x y");
     let taken = run(&mut service, StoreEvent::Listed(configs(100, &["x"]))).await;
@@ -137,7 +137,7 @@ async fn texts_are_read_on_another_thread_than_the_control_loops() {
     let watched = Service::next(&mut service).await;
     assert_eq!(service.as_mut().unwrap().take(&watched).len(), 200);
     run(&mut service, StoreEvent::Listed(configs(3, &names))).await;
-    // Other rules, by which one of them is refused.
+    // Reload with a file whose job name conflicts with one stored configuration.
     let mut service = service.unwrap();
     let file = format!("{FILE}\nscrape_configs: [{{job_name: c7}}]");
     let config = Config::parse(Path::new("/r.yml"), &file, &|_| None).unwrap();

@@ -1,4 +1,5 @@
-//! Takes the store's changes and periodic listings, and gives the parsed configurations to apply.
+//! Follows the store through its watch and periodic listings, and yields parsed configurations to
+//! apply.
 //!
 //! Parsing 10,000 texts would stall the control loop. They are parsed on a blocking thread, and the
 //! loop finds the results in the parser's cache.
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-/// The state of following a store.
+/// The state of watching and periodically listing a store.
 #[derive(Debug)]
 pub(super) struct StoreWatcher {
     pub(super) next_listing: Instant,
@@ -62,7 +63,7 @@ impl StoreWatcher {
 }
 
 impl Service {
-    /// Waits for the next update; for ever without a service. Cancel safe.
+    /// Waits for the next update; never completes without a service. Cancel safe.
     pub(in crate::control) async fn next(service: &mut Option<Self>) -> StoreUpdate {
         let Some(service) = service else {
             return std::future::pending().await;
@@ -88,7 +89,7 @@ impl Service {
                     match read {
                         Ok(stored) => return stored,
                         Err(reason) => {
-                            error!(%reason, "BUG: stored configurations cannot be read; what runs goes on");
+                            error!(%reason, "BUG: cannot parse stored configurations; keeping old ones");
                             continue;
                         }
                     }
@@ -118,7 +119,7 @@ impl Service {
         }
     }
 
-    /// What the store is known to hold at the start.
+    /// The initial update: the store's state at startup, which may come from the cache on disk.
     pub(in crate::control) async fn first(service: &mut Option<Self>) -> Option<StoreUpdate> {
         let service = service.as_mut()?;
         service.handle(StoreEvent::Changed);
@@ -189,11 +190,11 @@ impl Service {
                 },
             };
             match result {
-                // Without a receiver the process is stopping.
+                // The receiver is gone only if the process is stopping.
                 Ok(configs) => drop(answer.send(configs)),
                 Err(reason) => warn!(
                     reason,
-                    "cannot list the stored configurations; what runs goes on"
+                    "cannot list the stored configurations; keeping the current ones"
                 ),
             }
         });

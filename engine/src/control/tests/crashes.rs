@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A node is to join at 10 s, and dies at once; all know of it at 13 s.
+/// A node joins at 10 s and dies at once; the others learn of it at 13 s.
 #[test]
 fn what_was_to_move_to_a_node_that_died_is_missed_since_then() {
     let (mut a, mut b, mut views) = two_nodes();

@@ -5,7 +5,7 @@ use super::*;
 /// Index into `config`.
 const REPLICATED: usize = 4;
 
-/// Which of the nodes scrape a slot of each replica, by target.
+/// For each target, the nodes that scrape each of its two replicas at `slot_ms`.
 fn owners(nodes: &[&Node], slot_ms: i64) -> BTreeMap<u64, [Vec<&'static str>; 2]> {
     let mut owners = BTreeMap::<u64, [Vec<&str>; 2]>::new();
     for node in nodes {

@@ -1,5 +1,5 @@
-//! Takes the successive object lists of one source, and gives what a job's rules make of their
-//! targets. Only new objects are relabelled, and a dropped target takes no memory.
+//! Caches the relabelling results for one source's object list across its updates. Only new objects
+//! are relabelled, and a dropped target takes no memory.
 
 use super::prefilter::Prefilter;
 use crate::objects::ObjectList;
@@ -13,7 +13,7 @@ pub(super) struct ListCache {
     prefilter: Prefilter,
     /// Objects with a lower serial number have been relabelled.
     next_serial: u64,
-    /// Sorted by serial number and index.
+    /// The targets that were not dropped, sorted by serial number and index.
     kept: Vec<Kept>,
 }
 
@@ -36,7 +36,8 @@ impl ListCache {
         }
     }
 
-    /// Relabels the next new object, and more while `has_time`. Returns whether all are done.
+    /// Relabels at least one new object, and continues while `has_time`. Returns whether all are
+    /// done.
     pub(super) fn prepare(&mut self, list: &ObjectList, has_time: &dyn Fn() -> bool) -> bool {
         let done = list
             .entries
@@ -62,8 +63,8 @@ impl ListCache {
         true
     }
 
-    /// The targets of `list` that are not dropped. Forgets the objects that have left it, but not
-    /// those of a later list that is being prepared.
+    /// The targets of `list` that are not dropped. Evicts objects that have left the list, but
+    /// keeps objects of a newer version of it that is being prepared.
     pub(super) fn kept(&mut self, list: &ObjectList) -> &[Kept] {
         self.prepare(list, &|| true);
         let mut serials = list.entries.iter().map(|(serial, _)| *serial).peekable();
@@ -77,7 +78,7 @@ impl ListCache {
     }
 }
 
-/// The targets of `list` that are not among `kept`, those of the newest objects first.
+/// Up to `count` targets of `list` that are not in `kept`, newest objects first.
 pub(super) fn dropped(list: &ObjectList, kept: &[Kept], count: usize) -> Vec<Discovered> {
     let mut kept = kept
         .iter()

@@ -1,5 +1,5 @@
-//! Takes a job's rules and an object, and gives the targets that the rules may keep, without
-//! building all labels of each.
+//! Applies a job's `keep` and `drop` rules early, to rule out an object's targets without building
+//! all their labels.
 
 use crate::META_PREFIX;
 use crate::objects::{LabelWriter, Object};

@@ -21,7 +21,7 @@ impl Peers for OtherNode {
     }
 }
 
-/// Plays the control loop.
+/// A fake control loop that answers queries with fixed data.
 async fn answer_all(mut asked: mpsc::Receiver<Query>) {
     while let Some(query) = asked.recv().await {
         match query {

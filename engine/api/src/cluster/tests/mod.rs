@@ -25,7 +25,7 @@ mod replicas;
 
 const NOW_MS: i64 = 1_800_000_000_000;
 
-/// The targets of a job with these keys, all in one rack.
+/// Builds the targets of the job with the YAML keys `job`, all with the same `rack` label.
 pub(crate) fn targets_of(job: &str, rack: &str, addresses: &[String]) -> Vec<Arc<Target>> {
     let text = format!("scrape_configs: [{{{job}}}]");
     let config = Config::parse(Path::new("c.yml"), &text, &|_| None).unwrap();
@@ -90,7 +90,7 @@ fn first_owner(mut fleet: Fleet) -> OwnerView {
     owners(&mut fleet, &query, None).unwrap().owners.remove(0)
 }
 
-/// b joined ten seconds ago, c joins in ten.
+/// A timeline in which `b` joined `a` ten seconds ago and `c` joins in ten seconds.
 fn three() -> Arc<Timeline> {
     Arc::new(Timeline::new(
         "a".into(),
@@ -157,7 +157,7 @@ fn reasons() {
         why(idle),
         "the active members that have job node all have weight 0"
     );
-    assert!(why(plain(&["a"])).contains("a: it is the only active member"));
+    assert!(why(plain(&["a"])).contains("): it is the only active member"));
     assert!(why(plain(&["a", "b"])).contains("its token is the next on the ring"));
     let drifted = [
         ("a", stage(true, 1, 1)),
@@ -166,7 +166,7 @@ fn reasons() {
     ];
     assert!(
         why(view(&drifted))
-            .ends_with("1 other members have other settings of the job and own nothing of it")
+            .ends_with("have different settings for the job and own none of its targets")
     );
     let mut heavy = stage(true, 1, 1);
     heavy.heavy = [HeavyTarget {
@@ -182,10 +182,10 @@ fn reasons() {
     let mut level = stage(true, 1, 1);
     level.heavy = [HeavyTarget::rest(ZoneId::NONE, 0, 5_000)].into();
     let text = why(view(&[("a", level), ("b", stage(true, 1, 1))]));
-    assert!(text.contains("at one level of samples for all"), "{text}");
+    assert!(text.contains("within its even share of samples"), "{text}");
 }
 
-/// One target, 900 samples a second, in a zone.
+/// A fleet with one target of 900 samples/s in zone `eu`. `members` are (name, zone, budget).
 fn zoned(members: &[(&str, &str, u32)]) -> Fleet {
     let mut fleet = fleet(None, 1);
     let mut target = (*fleet.targets[0]).clone();
@@ -250,7 +250,7 @@ fn what_if_counts_what_moves() {
     assert_eq!((of("a").after, of("b").after), (200, 0));
     assert_eq!((without.moved, without.unowned), (of("b").before, 0));
     let error = what_if(&fleet, "x").unwrap_err();
-    assert_eq!(error, "\"x\" is no active member; these are: a, b");
+    assert_eq!(error, "\"x\" is not an active member; the active members are: a, b");
     let mut unclustered = fleet;
     unclustered.timeline = Some(steady(plain(&["a"])));
     let nobody = what_if(&unclustered, "a").unwrap();
@@ -336,7 +336,7 @@ fn some_snapshot() -> Snapshot {
     }
 }
 
-/// The cluster of the golden page.
+/// The cluster that the golden file `cluster.json` describes.
 pub(crate) fn some_view() -> (ClusterView, Fleet) {
     let now = view(&[("a", stage(true, 2, 1)), ("b", stage(true, 2, 9))]);
     let timeline = steady(now.clone());

@@ -20,15 +20,15 @@ fn replicas_are_told_apart() {
         .collect();
     assert_eq!(owners, BTreeSet::from(["a", "b"]));
     assert!(
-        of_two[1].why.starts_with("replica 1 (of 3): of 2 members"),
+        of_two[1].why.starts_with("replica 1 (of 3): owned by "),
         "{}",
         of_two[1].why
     );
     assert_eq!(of_two[2].owner, None);
     assert_eq!(
         of_two[2].why,
-        "replica 2 (of 3): each active member that has job node and a weight has another replica; \
-         it waits for one more"
+        "replica 2 (of 3): every active member with job node and a non-zero weight already owns \
+         another replica; one more member is needed"
     );
     let unclustered = owners_in(None);
     let owners: Vec<Option<&str>> = unclustered.iter().map(|one| one.owner.as_deref()).collect();

@@ -46,7 +46,7 @@ async fn conditions_that_do_not_hold_are_412() {
     let (status, error) = put("x", ("If-Match", "*")).await;
     assert_eq!(
         (status, error),
-        (412, json!("configuration a is not there any more"))
+        (412, json!("configuration a no longer exists"))
     );
     assert_eq!(put("x", ("If-None-Match", "*")).await.0, 201);
     assert_eq!(put("y", ("If-None-Match", "*")).await.0, 412);
@@ -258,7 +258,7 @@ async fn what_is_too_large_is_refused() {
     assert_eq!((answer.status, api.names().len()), (400, 0));
     assert_eq!(api.put("a", &with_job("a")).await.status, 201);
     let answer = api.put("b", &with_job("b")).await;
-    answer.assert_error(400, "may hold 1");
+    answer.assert_error(400, "limit of 1");
     assert_eq!(api.put("a", &with_job("c")).await.status, 200);
     let swap = json!({"changes": [put("b", &with_job("b")), {"action": "delete", "name": "a"}]});
     assert_eq!(api.batch("", &swap).await.status, 200);

@@ -107,8 +107,8 @@ async fn put_and_post_create_with_201_and_update_with_200_without_data() {
     }
 }
 
-/// `agentctl config-sync` reads a file and sends what it makes of it, with all defaults written
-/// out; the agent stores texts of this kind, too.
+/// `agentctl config-sync` parses a file and uploads it with all defaults written out. Grafana Agent
+/// stores configurations in that form too.
 #[tokio::test]
 async fn a_config_with_the_defaults_that_agentctl_writes_out_is_taken() {
     let text = "name: x
@@ -310,7 +310,7 @@ async fn instances_are_the_names_of_configs_in_use() {
     }
     api.put("b", &with_job("x")).await;
     api.put("a", &with_job("y")).await;
-    // What another program stored may be refused.
+    // Another program may have stored an invalid configuration.
     let refused = change("refused", "x: 1", "");
     api.memory.handle.apply(vec![refused]).await.unwrap();
     api.put("c", &with_job("z")).await;

@@ -29,14 +29,14 @@ pub(super) const HASH_OF_ABC: &str =
 pub(super) const HASH_OF_NOTHING: &str =
     "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-/// Rules by which each line of a text is a job; one called `bad` is refused.
+/// A fake validator: each line of a text is a job name, and a text containing `bad` is rejected.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     asked: AtomicUsize,
 }
 
 impl Lines {
-    /// How many texts were read.
+    /// How many texts were validated.
     pub(super) fn asked(&self) -> usize {
         self.asked.load(Ordering::Relaxed)
     }
@@ -112,7 +112,7 @@ impl Default for Setup {
     }
 }
 
-/// A node's API, by HTTP.
+/// A running API server and an HTTP client for it.
 struct Api {
     url: String,
     client: reqwest::Client,

@@ -1,4 +1,4 @@
-//! Serves a store from memory, which can fail or let other writers come first.
+//! An in-memory store for tests, which can simulate failures and races with other writers.
 
 use ringscrape_store::{
     Change, Condition, Configs, Origin, Request, StoreError, StoreHandle, StoreState, StoredConfig,
@@ -18,7 +18,8 @@ pub(super) enum Mode {
 
 pub(super) struct Memory {
     pub(super) handle: StoreHandle,
-    /// Batches of another node. One is applied before each write, and is not published at once.
+    /// Competing batches from another node. One is applied before each write, but published only
+    /// later.
     pub(super) overtaking: Arc<Mutex<VecDeque<Vec<Change>>>>,
 }
 

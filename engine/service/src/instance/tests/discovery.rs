@@ -1,4 +1,4 @@
-//! Reads stored configurations with a kind of discovery, and checks the limits that it gets.
+//! Tests that the limits of stored configurations also apply to registered discovery kinds.
 
 use super::{bad, good};
 
