@@ -1,4 +1,4 @@
-//! Takes a user and a password, and gives the header value of basic authentication.
+//! Builds header values for HTTP basic authentication.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -10,7 +10,7 @@ pub fn basic(username: &str, password: &str) -> Secret {
     Secret::new(format!("Basic {encoded}"))
 }
 
-/// User and password of a URL, decoded.
+/// Returns the percent-decoded user name and password of a URL, if it has any.
 pub fn user_of(url: &url::Url) -> Option<(String, Secret)> {
     let decode = |text| percent_encoding::percent_decode_str(text).decode_utf8_lossy();
     let password = Secret::new(decode(url.password().unwrap_or_default()));

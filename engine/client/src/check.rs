@@ -1,5 +1,5 @@
-//! Takes the settings of an HTTP client, and gives what is wrong with the files, certificates and
-//! keys that they name. It connects nowhere.
+//! Checks the files, certificates and keys that an HTTP client's settings refer to, without opening
+//! any connection.
 
 use crate::files::{Files, name_of};
 use crate::tls::TlsSource;
@@ -9,11 +9,12 @@ use ringscrape_model::cloud::AzureIdentity;
 use ringscrape_model::http_client::{Auth, Grant, HttpClientConfig, TlsConfig};
 use ringscrape_runtime::task;
 
-/// One message for each problem. Blocks on the disk; not to be called within a runtime.
+/// Returns one message for each problem. Blocks on file I/O; do not call it inside an async
+/// runtime.
 pub fn problems(config: &HttpClientConfig) -> Vec<String> {
     match tokio::runtime::Builder::new_current_thread().build() {
         Ok(runtime) => task::block_on(&runtime, find(config)),
-        Err(error) => vec![format!("cannot look at its files: {error}")],
+        Err(error) => vec![format!("cannot check its files: {error}")],
     }
 }
 
@@ -36,7 +37,7 @@ async fn find(config: &HttpClientConfig) -> Vec<String> {
 async fn tls_problems(config: &TlsConfig) -> Vec<String> {
     let mut found = Vec::new();
     for (ca, identity) in [(config.ca.clone(), None), (None, config.identity.clone())] {
-        // The system's authorities are not looked at.
+        // Without `ca`, skip verification so that the system's CA bundle is not loaded.
         let insecure_skip_verify = config.insecure_skip_verify || ca.is_none();
         let part = TlsSource::new(TlsConfig {
             ca,

@@ -1,5 +1,5 @@
-//! Takes a request of discovery or remote write, and gives its answer: with the configured
-//! credentials, after redirects. Runs on the control plane; the caller bounds the time.
+//! The HTTP client for discovery and remote write: adds the configured credentials and follows
+//! redirects. Runs on the control plane; the caller applies the timeout.
 
 use crate::aws::Signer;
 use crate::credentials::{Credentials, keeps_secrets};
@@ -15,10 +15,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use url::Url;
 
-/// Redirects that are followed for one request.
+/// The most redirects that are followed for one request.
 const REDIRECTS_MAX: usize = 10;
 
-/// The client of one source of targets or one endpoint.
+/// The HTTP client of one discovery source or remote-write endpoint.
 #[derive(Debug)]
 pub struct Client {
     config: Arc<HttpClientConfig>,
@@ -28,8 +28,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads no file and connects nowhere yet. `networks`: where any of its connections may lead;
-    /// `None`: anywhere.
+    /// Creates a client without reading files or connecting. `networks` restricts the addresses it
+    /// may connect to; `None` allows all.
     pub fn new(config: Arc<HttpClientConfig>, networks: Option<Arc<Networks>>) -> Self {
         Self {
             credentials: Credentials::new(config.clone(), networks.clone()),
@@ -51,7 +51,7 @@ impl Client {
         client
     }
 
-    /// A client for discovery at AWS: a `proxy_url` of `config` is also used to assume roles.
+    /// A client for AWS discovery. Requests to assume a role also use the `proxy_url` of `config`.
     pub fn for_aws(config: HttpClientConfig, networks: Option<Arc<Networks>>) -> Self {
         let mut client = Self::new(Arc::new(config), networks.clone());
         if let (Some(signer), Some(_)) = (&mut client.signer, &client.config.proxy.url) {
@@ -75,10 +75,10 @@ impl Client {
         self
     }
 
-    /// Sends a request. A redirect that is not followed is the answer.
+    /// Sends a request. A redirect that is not followed is returned as the response.
     ///
     /// # Errors
-    /// No credentials, no connection or no answer.
+    /// Fails if credentials cannot be obtained, the connection fails or no response arrives.
     // Boxed, so that it is compiled here and not in each caller's package.
     pub fn send(
         &self,
@@ -108,7 +108,8 @@ impl Client {
             };
             let is_downgrade = request.url.scheme() == "https" && next.scheme() == "http";
             if is_downgrade || !keeps_secrets(&first, &next) {
-                // Samples without their credentials or tenant might be stored as somebody else's.
+                // Samples sent without their credentials or tenant header might be stored under
+                // another tenant.
                 let has_secrets = request.headers.values().any(HeaderValue::is_sensitive)
                     || self.config.tls.identity.is_some();
                 let must_stay = has_secrets || is_downgrade;
@@ -128,7 +129,7 @@ impl Client {
         }
     }
 
-    /// A text of an answer without the credentials of its request.
+    /// Removes the credentials that the request carried from `text`, a part of `response`.
     pub fn redacted(&self, response: &Response, text: &str) -> String {
         let is_configured = |name: &str| {
             self.config
@@ -143,7 +144,7 @@ impl Client {
         redact::without(text, sent.map(|(_, value)| value.expose()).collect())
     }
 
-    /// What to do about an answer whose status is about address or credentials.
+    /// Returns advice for the user if the status is a redirect or an authentication failure.
     pub fn advice(&self, response: &Response) -> Option<String> {
         Some(match response.status.as_u16() {
             300..=399 => {
@@ -162,7 +163,7 @@ impl Client {
     }
 }
 
-/// Where a redirect leads that keeps the request's method and body.
+/// Returns the redirect's destination, if following it keeps the request's method and body.
 fn location(request: &Request, response: &Response) -> Option<Url> {
     match response.status.as_u16() {
         307 | 308 => {}

@@ -1,5 +1,5 @@
-//! Takes the origin of a request, and gives a connection to it: direct or through a proxy, plain or
-//! with TLS, within the networks that may be reached.
+//! Opens connections, directly or through a proxy, with or without TLS, and only to allowed
+//! networks.
 
 use crate::explain::{self, causes};
 use crate::proxy::{Proxies, Proxy, ProxyKind};
@@ -24,11 +24,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-/// Also ends connection attempts that the pool continues after their request has been served.
+/// The default connect timeout. It also ends attempts that the pool continues in the background
+/// after another connection has served their request.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The idle time before a keep-alive probe.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// The size limit of a proxy's answer to CONNECT.
+/// The size limit for a proxy's response to CONNECT.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -47,7 +48,7 @@ pub(crate) struct Connector {
     pub(crate) unix_socket: Option<PathBuf>,
 }
 
-/// An IPv6 address keeps its brackets.
+/// Returns the host and port of `origin`. An IPv6 address keeps its brackets.
 fn host_and_port(origin: &Uri) -> (&str, u16) {
     let default_port = match origin.scheme_str() {
         Some("https") => 443,
@@ -97,7 +98,7 @@ impl Connector {
 
     /// A TCP connector, if `host` is allowed.
     fn tcp(&self, host: &str) -> Result<HttpConnector<Resolver>, String> {
-        // An address does not pass the resolver.
+        // IP addresses bypass the resolver, so they are checked here.
         if let Some(networks) = &self.resolver.networks {
             reach::check_host(networks, host)?;
         }
@@ -136,7 +137,7 @@ impl Connector {
             let mut socks = SocksV5::new(uri(&proxy.host, proxy.port)?, self.tcp(&proxy.host)?);
             if let Some((user, password)) = &proxy.user {
                 if user.len().max(password.expose().len()) > usize::from(u8::MAX) {
-                    return Err("user and password may have 255 bytes each".to_owned());
+                    return Err("user name and password are limited to 255 bytes each".to_owned());
                 }
                 socks = socks.with_auth(user.clone(), password.expose().to_owned());
             }
@@ -171,8 +172,8 @@ fn uri(host: &str, port: u16) -> Result<Uri, String> {
         .map_err(|_| format!("{host:?} is not a host"))
 }
 
-/// Sends CONNECT and returns the status. It cannot read too far, since in TLS the client sends
-/// first.
+/// Sends CONNECT and returns the status. It cannot consume tunnelled bytes, because a TLS server
+/// sends nothing before the client does.
 async fn tunnel(io: &mut Box<dyn Io>, request: &str) -> io::Result<u16> {
     io.write_all(request.as_bytes()).await?;
     io.flush().await?;
@@ -216,7 +217,7 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Addresses in the order in which they are tried.
+    /// Returns the addresses in the order in which to try them.
     fn ordered(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if self.shuffles {
             let random = RandomState::new();
@@ -244,10 +245,10 @@ impl Service<Name> for Resolver {
     }
 }
 
-/// A connection, with what the pool must know of it.
+/// A connection, with the properties that the pool needs to know.
 pub(crate) struct Stream {
     io: TokioIo<Box<dyn Io>>,
-    /// Requests name the whole URL.
+    /// Whether requests go to an HTTP proxy and so need an absolute URL.
     is_proxied: bool,
     is_http2: bool,
 }

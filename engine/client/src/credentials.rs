@@ -1,7 +1,7 @@
-//! Takes the settings of one HTTP client, and gives its current header fields and TLS settings.
+//! Provides an HTTP client's current credential headers and TLS settings.
 //!
-//! Runs on the control plane. Both are the same `Arc` as long as nothing has changed, so
-//! `Arc::ptr_eq` tells whether they have. Files are read at most once a second.
+//! Runs on the control plane. Both are returned as the same `Arc` until they change, so
+//! `Arc::ptr_eq` detects a change. Files are read at most once a second.
 
 pub use crate::basic_auth::{basic, user_of};
 use crate::files::Files;
@@ -12,14 +12,14 @@ use ringscrape_model::networks::Networks;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// One header field of a request; name and value are valid in HTTP.
+/// A request header whose name and value are valid in HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Field {
     /// The name as it is configured.
     pub name: String,
     /// The current value.
     pub value: Secret,
-    /// Whether it is held back after a redirect to another host: see [`keeps_secrets`].
+    /// Whether the header is omitted after a redirect to another host: see [`keeps_secrets`].
     pub is_secret: bool,
 }
 
@@ -34,7 +34,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads nothing yet. `networks`: where token requests may lead; `None`: anywhere.
+    /// Reads no files yet. `networks` restricts where token requests may go; `None` allows any
+    /// address.
     pub fn new(config: Arc<HttpClientConfig>, networks: Option<Arc<Networks>>) -> Self {
         Self {
             tls: TlsSource::new(config.tls.clone()),
@@ -48,10 +49,10 @@ impl Credentials {
         }
     }
 
-    /// `Authorization` and `http_headers`. May wait for a token, 20 s at most.
+    /// Returns the `Authorization` header and the `http_headers`. May wait up to 20 s for a token.
     ///
     /// # Errors
-    /// A file cannot be used, or no token is to be had; the text holds no secret.
+    /// Fails if a file is unusable or no token can be obtained. The message contains no secrets.
     pub async fn fields(&self) -> Result<Arc<[Field]>, String> {
         let mut fields = Vec::new();
         if let Some(value) = self.authorization().await? {
@@ -75,11 +76,11 @@ impl Credentials {
         Ok(known.clone())
     }
 
-    /// The settings for new TLS connections. Without `ca` the first call in the process loads the
-    /// system's authorities, so ask only when there is an `https` URL.
+    /// Returns the settings for new TLS connections. Without `ca`, the first call in the process
+    /// loads the system's CA bundle, so call it only for `https` URLs.
     ///
     /// # Errors
-    /// A certificate or key cannot be used; the text names its file.
+    /// Fails if a certificate or key is unusable. The message names the file.
     pub async fn tls(&self) -> Result<Arc<Tls>, String> {
         self.tls.current().await
     }
@@ -97,14 +98,14 @@ impl Credentials {
                 let credentials = self.files.line(credentials, "credentials").await?;
                 Secret::new(format!("{kind} {}", credentials.expose()).trim_end())
             }
-            // The signature of `sigv4` is made for each request.
+            // `sigv4` has no fixed header: each request is signed separately.
             _ => return Ok(None),
         }))
     }
 }
 
-/// Whether credentials for `first` may follow a redirect to `next`. That must be the same host or a
-/// subdomain, on any port, and no downgrade from https to http.
+/// Whether credentials for `first` may be sent after a redirect to `next`: only to the same host or
+/// a subdomain, on any port, and never from https to http.
 pub fn keeps_secrets(first: &url::Url, next: &url::Url) -> bool {
     let is_below = match (first.domain(), next.domain()) {
         (Some(first), Some(next)) => next

@@ -1,18 +1,18 @@
-//! Takes a failure of TLS, or a refusal of a server or proxy, and says what to do about it.
+//! Turns TLS errors and rejections by servers or proxies into messages that say what to do.
 
 use crate::rustls::pki_types::UnixTime;
 use crate::rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage};
 use std::time::{Duration, SystemTime};
 
-/// Names of a certificate that are listed.
+/// The most host names of a certificate that a message lists.
 const NAMES_MAX: usize = 10;
-/// The last second that has a date of four digits.
+/// The Unix time of the last second of the year 9999.
 const YEAR_9999_S: u64 = 253_402_300_799;
 
 const UNTRUSTED_CLIENT: &str = "the server requires a client certificate that it trusts: check \
                                 `cert_file` and `key_file` in `tls_config`";
 
-/// Why a TLS connection failed.
+/// Explains why a TLS connection failed.
 pub fn tls_error(error: &Error) -> String {
     let advice = match error {
         Error::InvalidCertificate(error) => return certificate_error(error),
@@ -60,7 +60,7 @@ fn certificate_error(error: &CertificateError) -> String {
             )
         }
         CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
-            "has no subject alternative name, and its common name does not count: issue it again \
+            "has no subject alternative name, and its common name is ignored: issue it again \
              with one"
                 .to_owned()
         }
@@ -97,7 +97,7 @@ fn certificate_error(error: &CertificateError) -> String {
     format!("the server's certificate {what}")
 }
 
-/// `a` of `DnsName("a")`.
+/// Extracts the name from its debug form: `DnsName("a")` becomes `a`.
 fn bare(name: &str) -> String {
     let inner = name.split_once('(').map_or(name, |(_, inner)| inner);
     inner.trim_matches(['"', ')']).escape_debug().to_string()
@@ -108,8 +108,8 @@ fn date(time: UnixTime) -> String {
     humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since).to_string()
 }
 
-/// Rewrites advice on TLS for a client without `tls_config`. `names` are what it calls `ca_file`,
-/// `cert_file`, `key_file` and `server_name`.
+/// Rewrites TLS advice for a client that has no `tls_config`. `names` are that client's equivalents
+/// of `ca_file`, `cert_file`, `key_file` and `server_name`.
 pub fn with_tls_names(message: &str, names: [&str; 4]) -> String {
     let message = message
         .replace(" in `tls_config`", "")
@@ -120,7 +120,7 @@ pub fn with_tls_names(message: &str, names: [&str; 4]) -> String {
         .fold(message, |message, (key, name)| message.replace(key, name))
 }
 
-/// What to do about status 401. `challenge`: the answer's `WWW-Authenticate`.
+/// Returns advice for status 401. `challenge` is the response's `WWW-Authenticate` header.
 pub fn unauthorized(has_credentials: bool, challenge: Option<&str>) -> String {
     let advice = match has_credentials {
         true => "the server refuses the credentials: check user, password or token",
@@ -132,7 +132,7 @@ pub fn unauthorized(has_credentials: bool, challenge: Option<&str>) -> String {
     }
 }
 
-/// What to do about a proxy that answers with this status.
+/// Returns advice for a proxy that responds with `status`.
 pub fn proxy_refusal(status: u16) -> String {
     let advice = match status {
         401 | 407 => "check user and password in `proxy_url`, or `proxy_connect_header`",
@@ -142,10 +142,11 @@ pub fn proxy_refusal(status: u16) -> String {
     format!("the proxy refuses with status {status}: {advice}")
 }
 
-/// What to do about an answer that is a complaint about TLS and not about the request, as Go's
-/// server, nginx and Apache send them.
+/// Returns advice if the response is one of the TLS error pages of Go's HTTP server, nginx or
+/// Apache.
 pub fn tls_complaint(status: u16, body: &str) -> Option<&'static str> {
-    // A receiver may quote such a text from a label of a series that it refuses.
+    // Match only at the start or in HTML: a receiver's error may quote such a text from a label
+    // value.
     let is_it =
         |text: &&str| body.starts_with(text) || (body.starts_with('<') && body.contains(text));
     let says = |texts: &[&str]| matches!(status, 400 | 495..=497) && texts.iter().any(is_it);
@@ -163,7 +164,7 @@ pub fn tls_complaint(status: u16, body: &str) -> Option<&'static str> {
     .then_some(UNTRUSTED_CLIENT)
 }
 
-/// An error with all that caused it; one of TLS as [`tls_error`] puts it.
+/// Formats an error with its chain of causes. A TLS error is explained by [`tls_error`] instead.
 pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let mut texts = Vec::new();
     for cause in std::iter::successors(Some(error), |error| error.source()) {

@@ -1,4 +1,4 @@
-//! Takes the source of a value, and gives its current text, read at most once a second.
+//! Reads settings that are given inline or in a file. Each file is read at most once a second.
 
 use ringscrape_model::http_client::{Secret, Source};
 use ringscrape_runtime::task;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How long what was read from a file is used.
+/// How long a file's contents are cached.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// Far more than a bundle of all public CA certificates needs.
+/// The file size limit: far more than a bundle of all public CA certificates needs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The files of one client.
+/// A cache of the files that one client reads.
 #[derive(Debug, Default)]
 pub(crate) struct Files(Mutex<Vec<Reading>>);
 
@@ -25,7 +25,7 @@ struct Reading {
 }
 
 impl Files {
-    /// The value; that of a file without white space around it. An error names key and file.
+    /// Returns the inline value or the file's trimmed contents. Errors name the key and the file.
     pub(crate) async fn text(&self, source: &Source) -> Result<Secret, String> {
         match source {
             Source::Inline(text) => Ok(text.clone()),
@@ -33,7 +33,7 @@ impl Files {
         }
     }
 
-    /// Like `text`, for the value of a header.
+    /// Like `text`, but also checks that the result is a valid header value.
     pub(crate) async fn line(&self, source: &Source, key: &str) -> Result<Secret, String> {
         let text = self.text(source).await?;
         match http::HeaderValue::from_str(text.expose()) {
@@ -45,7 +45,7 @@ impl Files {
         }
     }
 
-    /// The text of the file that `key` names.
+    /// Returns the trimmed contents of `path`. `key` is the configuration key to name in errors.
     pub(crate) async fn read(&self, key: &str, path: &Path) -> Result<Secret, String> {
         let mut readings = self.0.lock().await;
         readings.retain(|reading| reading.at.elapsed() < READ_INTERVAL);
@@ -69,7 +69,7 @@ impl Files {
 }
 
 fn read(path: &Path) -> io::Result<Secret> {
-    // To open a pipe would wait for its writer.
+    // Opening a FIFO would block until it has a writer.
     if std::os::unix::fs::FileTypeExt::is_fifo(&path.metadata()?.file_type()) {
         return Err(io::Error::other("it is a pipe, which cannot be read again"));
     }
@@ -85,7 +85,7 @@ fn read(path: &Path) -> io::Result<Secret> {
     Ok(Secret::new(String::from_utf8_lossy(&bytes).trim()))
 }
 
-/// For messages: key and path of a file, or `inline_key`.
+/// Describes a source for messages: its key and path if it is a file, otherwise `inline_key`.
 pub(crate) fn name_of(source: &Source, inline_key: &str) -> String {
     match source {
         Source::Inline(_) => format!("`{inline_key}`"),

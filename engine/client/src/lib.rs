@@ -1,5 +1,5 @@
-//! Takes the settings of an HTTP client. Gives credentials, TLS settings and proxies for scrapes,
-//! and a complete client for everything else.
+//! Implements HTTP client settings: credentials, TLS and proxies for scrapes, and a complete HTTP
+//! client for everything else.
 
 mod aws;
 mod basic_auth;

@@ -1,4 +1,4 @@
-//! Takes the proxy settings of a client and a destination, and gives the proxy to use, if any.
+//! Chooses the proxy, if any, for a destination.
 //!
 //! Source of the rules: Go's golang.org/x/net/http/httpproxy, which Prometheus uses.
 
@@ -9,12 +9,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use url::Url;
 
-/// How a proxy is spoken to.
+/// The protocol used to talk to a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ProxyKind {
-    /// `http://`: requests name the whole URL; CONNECT for https.
+    /// `http://`: requests carry an absolute URL; https destinations are tunnelled with CONNECT.
     Http,
-    /// `https://`: the same within TLS, by the client's `tls_config`.
+    /// `https://`: like `Http`, but the proxy is reached over TLS with the client's `tls_config`.
     Https,
     /// `socks5://` and `socks5h://`; with both the proxy resolves names.
     Socks5,
@@ -23,13 +23,13 @@ pub enum ProxyKind {
 /// The address and credentials of a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Proxy {
-    /// The protocol, by the scheme of the URL.
+    /// The protocol, taken from the URL's scheme.
     pub kind: ProxyKind,
-    /// Name or address, as in a URL: IPv6 in brackets.
+    /// The host name or IP address. An IPv6 address is in brackets.
     pub host: String,
     /// The port of the URL, or the default of its scheme.
     pub port: u16,
-    /// User and password of its URL.
+    /// The user name and password from the proxy's URL.
     pub user: Option<(String, Secret)>,
     /// The headers of `proxy_connect_header`.
     pub connect_headers: Vec<(String, Secret)>,
@@ -63,7 +63,7 @@ impl Proxy {
             .map(|(user, password)| basic(user, password.expose()))
     }
 
-    /// The whole request for a tunnel to `authority`, which is `host:port`.
+    /// Builds the CONNECT request for a tunnel to `authority`, which is `host:port`.
     pub fn connect_request(&self, authority: &str) -> Secret {
         const AUTHORIZATION: &str = "Proxy-Authorization";
         let mut fields = self.connect_headers.clone();
@@ -84,15 +84,16 @@ impl Proxy {
 pub struct Proxies {
     http: Option<Arc<Proxy>>,
     https: Option<Arc<Proxy>>,
-    /// Entries of `no_proxy`; `None`: even loopback is reached through the proxy.
+    /// The entries of `no_proxy`. If `None`, even loopback addresses go through the proxy.
     exceptions: Option<Vec<String>>,
 }
 
 impl Proxies {
-    /// `variable` looks up the environment, and is called only with `proxy_from_environment`.
+    /// Parses the proxy settings. `variable` reads an environment variable, and is called only with
+    /// `proxy_from_environment`.
     ///
     /// # Errors
-    /// A variable holds no URL of a proxy.
+    /// Fails if `proxy_url` or a proxy variable is not a valid proxy URL.
     pub fn new(
         config: &ProxyConfig,
         variable: &dyn Fn(&str) -> Option<String>,

@@ -1,21 +1,20 @@
-//! Takes the networks that a stored configuration may reach and a host, and gives the addresses
-//! that may be connected to.
+//! Restricts the connections of stored configurations to the allowed networks.
 //!
-//! Names are checked by the addresses they have when a connection is made.
+//! A host name is checked by the addresses it resolves to when the connection is made.
 
 use ringscrape_model::networks::Networks;
 use std::net::SocketAddr;
 use url::Url;
 
-/// Checks a URL whose host is an address; names are checked when they are resolved.
+/// Checks a URL whose host is an IP address. Host names are checked later, when they are resolved.
 ///
 /// # Errors
-/// The address is not in the networks.
+/// Fails if the address is outside the allowed networks.
 pub fn check(networks: &Networks, url: &Url) -> Result<(), String> {
     check_host(networks, url.host_str().unwrap_or_default())
 }
 
-/// The same for a host as a URL has it.
+/// Like `check`, for the host part of a URL.
 pub(crate) fn check_host(networks: &Networks, host: &str) -> Result<(), String> {
     let host = host.trim_matches(['[', ']']);
     match host.parse() {
@@ -24,8 +23,8 @@ pub(crate) fn check_host(networks: &Networks, host: &str) -> Result<(), String> 
     }
 }
 
-/// Checks a host that a proxy is to connect to: it may pick any of its addresses. A name that has
-/// none here is left to the proxy.
+/// Checks a host that is reached through a proxy. All of its addresses must be allowed, because the
+/// proxy may pick any. A name that does not resolve locally is accepted.
 pub(crate) async fn check_proxied(networks: &Networks, host: &str) -> Result<(), String> {
     let found = resolve(None, host.trim_matches(['[', ']']))
         .await
@@ -36,7 +35,7 @@ pub(crate) async fn check_proxied(networks: &Networks, host: &str) -> Result<(),
     }
 }
 
-/// The addresses of a name that may be reached; at least one.
+/// Resolves `name` and returns its allowed addresses. Fails if there are none.
 pub(crate) async fn resolve(
     networks: Option<&Networks>,
     name: &str,

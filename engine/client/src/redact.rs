@@ -1,14 +1,14 @@
-//! Takes what a server has answered, and gives it without the credentials that it repeats.
+//! Removes credentials that a server has echoed in its response.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ringscrape_model::http_client::HIDDEN;
 
-/// Shorter texts are found in any answer.
+/// Shorter secrets are not redacted, because they would match ordinary text.
 const SECRET_BYTES_MIN: usize = 4;
 
-/// `sent`: values of header fields or forms. The token of `Bearer TOKEN` and the password of
-/// `Basic ...` go as well.
+/// Redacts the header or form values in `sent` from `text`, as well as the token inside a `Bearer`
+/// value and the password inside a `Basic` value.
 pub(crate) fn without(text: &str, sent: Vec<&str>) -> String {
     if text.is_empty() {
         return String::new();

@@ -1,6 +1,7 @@
-//! Takes the TLS sessions of one client, and gives them back for resumption.
+//! Caches one client's TLS sessions for resumption.
 //!
-//! The cache of rustls allocates for its bound at once; this one grows with the servers.
+//! The rustls cache allocates its full capacity up front; this one grows with the number of
+//! servers.
 
 use crate::rustls::NamedGroup;
 use crate::rustls::client::{ClientSessionStore, Tls12ClientSessionValue, Tls13ClientSessionValue};
@@ -11,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// The cache is cleared when it would hold more servers than this.
 const SERVERS_MAX: usize = 32 << 10;
-/// Tickets that are kept of one server.
+/// The most TLS 1.3 tickets that are kept per server.
 const TICKETS_MAX: usize = 2;
 
 #[derive(Default)]

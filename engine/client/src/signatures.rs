@@ -1,4 +1,4 @@
-//! Takes a request and the keys of OVHcloud or Oracle Cloud, and adds the headers that sign it.
+//! Signs requests to the OVHcloud and Oracle Cloud APIs.
 
 use crate::hex;
 use crate::tokens::jwt;
@@ -10,10 +10,10 @@ use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use std::time::SystemTime;
 use url::Position;
 
-/// Signs a GET request for OVHcloud. `unix_s` is the time by the API's clock.
+/// Signs a GET request for OVHcloud. `unix_s` is the current time according to the API server.
 ///
 /// # Errors
-/// A key cannot be sent in a header.
+/// Fails if a key is not a valid header value.
 pub fn sign_for_ovhcloud(
     request: &mut Request,
     [application_key, application_secret, consumer_key]: [&str; 3],
@@ -37,10 +37,11 @@ pub struct OracleKey {
 }
 
 impl OracleKey {
-    /// `id` is `TENANCY/USER/FINGERPRINT`; `name` is what an error calls the PEM text.
+    /// Parses the key in `pem`. `id` is `TENANCY/USER/FINGERPRINT`; `name` identifies the key in
+    /// error messages.
     ///
     /// # Errors
-    /// The text has no usable RSA key.
+    /// Fails if `pem` contains no usable RSA key.
     pub fn new(id: String, pem: &str, name: &str) -> Result<Self, String> {
         jwt::key(pem, name).map(|pair| Self { id, pair })
     }
@@ -48,7 +49,7 @@ impl OracleKey {
     /// Signs a GET request.
     ///
     /// # Errors
-    /// The id cannot be sent in a header.
+    /// Fails if the key's id is not valid in a header.
     pub fn sign(&self, request: &mut Request) -> Result<(), String> {
         let date = httpdate::fmt_http_date(SystemTime::now().max(SystemTime::UNIX_EPOCH));
         let target = &request.url[Position::BeforePath..Position::AfterQuery];

@@ -1,4 +1,4 @@
-//! Takes `tls_config`, and gives the settings of rustls, made anew when one of its files changes.
+//! Builds rustls settings from `tls_config`, and rebuilds them when one of its files changes.
 
 use crate::files::{Files, name_of};
 use crate::pem;
@@ -15,10 +15,10 @@ use ringscrape_model::http_client::{Secret, Source, TlsConfig, TlsVersions};
 use std::sync::Arc;
 use tokio::sync::{Mutex, OnceCell};
 
-/// What a TLS connection is made with.
+/// The settings for opening a TLS connection.
 #[derive(Debug)]
 pub struct Tls {
-    /// Offers no protocol by ALPN; resumes sessions.
+    /// The rustls configuration, with session resumption and without ALPN protocols.
     pub config: Arc<ClientConfig>,
     /// The configured `server_name`, which replaces the host of the URL.
     pub server_name: Option<ServerName<'static>>,
@@ -28,7 +28,7 @@ impl Tls {
     /// The name that the certificate of `host` must have; an IPv6 address may be in brackets.
     ///
     /// # Errors
-    /// The host is neither a name nor an address.
+    /// Fails if `host` is neither a DNS name nor an IP address.
     pub fn name_for(&self, host: &str) -> Result<ServerName<'static>, String> {
         match &self.server_name {
             Some(name) => Ok(name.clone()),
@@ -40,13 +40,13 @@ impl Tls {
 /// Parses the name that a server's certificate must have.
 ///
 /// # Errors
-/// It is neither a DNS name nor an IP address.
+/// Fails if `text` is neither a DNS name nor an IP address.
 pub fn server_name(text: &str) -> Result<ServerName<'static>, String> {
     let name = ServerName::try_from(text.to_owned());
-    name.map_err(|_| format!("{text:?} is no name that a certificate could have"))
+    name.map_err(|_| format!("{text:?} is not a valid TLS server name"))
 }
 
-/// One `tls_config` and what was last made of it.
+/// A `tls_config` with a cache of the settings last built from it.
 #[derive(Debug)]
 pub(crate) struct TlsSource {
     config: TlsConfig,
@@ -54,7 +54,7 @@ pub(crate) struct TlsSource {
     made: Mutex<Option<(Texts, Arc<Tls>)>>,
 }
 
-/// In PEM; empty where the key is not given.
+/// The PEM contents of `ca`, `cert` and `key`; each is empty if it is not configured.
 #[derive(Debug, Default, PartialEq)]
 struct Texts {
     ca: Secret,
@@ -71,7 +71,7 @@ impl TlsSource {
         }
     }
 
-    /// The same `Arc` until a file changes.
+    /// Returns the current settings, which are the same `Arc` until a file changes.
     pub(crate) async fn current(&self) -> Result<Arc<Tls>, String> {
         let mut made = self.made.lock().await;
         let mut texts = Texts::default();
@@ -124,7 +124,7 @@ impl TlsSource {
     }
 }
 
-/// Read once for the process.
+/// Returns the system's CA certificates, which are loaded once per process.
 async fn system_authorities() -> Result<Arc<Authorities>, String> {
     static SYSTEM: OnceCell<Arc<Authorities>> = OnceCell::const_new();
     let load = async || {
@@ -151,7 +151,7 @@ fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCert
             )
         })?;
     let pair = CertifiedKey::new(chain, signer);
-    // Other errors are about certificates that rustls does not read, but a server may: version 1.
+    // Ignore other errors: rustls cannot parse X.509 v1 certificates, but a server may accept them.
     if pair.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
         return Err(format!("{key} is not the key of {cert}"));
     }

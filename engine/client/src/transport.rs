@@ -1,5 +1,5 @@
-//! Takes one request, and gives its answer, over pooled connections that are dropped when a
-//! certificate changes. It follows no redirect and has no timeout.
+//! Sends HTTP requests over pooled connections, which are dropped when a certificate changes. It
+//! follows no redirects and has no request timeout.
 
 use crate::basic_auth::{basic, user_of};
 use crate::connect::{CONNECT_TIMEOUT, Connector, KEEP_ALIVE, Resolver};
@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use url::{Position, Url};
 
-/// As in Prometheus.
+/// How long an idle connection is kept; the same as in Prometheus.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const AGENT: &str = concat!("ringscrape/", env!("CARGO_PKG_VERSION"));
 
@@ -30,19 +30,19 @@ const AGENT: &str = concat!("ringscrape/", env!("CARGO_PKG_VERSION"));
 pub struct Request {
     /// The HTTP method.
     pub method: Method,
-    /// User and password in it are sent as basic authentication, unless there is another one.
+    /// The URL. Credentials in it are sent as basic authentication unless `Authorization` is set.
     pub url: Url,
-    /// Values that are marked as sensitive go to no other host.
+    /// The headers. Values marked as sensitive are dropped on a redirect to another host.
     pub headers: HeaderMap,
     /// The body, which may be empty.
     pub body: Bytes,
 }
 
 impl Request {
-    /// A GET request without header fields and body.
+    /// Creates a GET request without headers or body.
     ///
     /// # Errors
-    /// It is no URL; the text does not quote it.
+    /// Fails if `url` is invalid. The message does not quote it.
     pub fn get(url: &str) -> Result<Self, String> {
         Ok(Self {
             method: Method::GET,
@@ -55,7 +55,7 @@ impl Request {
     /// Adds a header field.
     ///
     /// # Errors
-    /// HTTP does not allow it; the text does not quote the value.
+    /// Fails if the name or value is not valid in HTTP. The message does not quote the value.
     pub fn add(&mut self, name: &str, value: &str, is_secret: bool) -> Result<(), String> {
         let refused = || format!("header {name:?} cannot be sent");
         let mut value = HeaderValue::from_str(value).map_err(|_| refused())?;
@@ -80,13 +80,13 @@ impl Request {
         self.add("authorization", credentials.expose(), true)
     }
 
-    /// Host and port, as `Host` has them.
+    /// Returns the host and port as they appear in the `Host` header.
     pub(crate) fn authority(&self) -> &str {
         &self.url[Position::BeforeHost..Position::AfterPort]
     }
 }
 
-/// The head of an answer; its body is still to be read.
+/// An HTTP response whose body has not been read yet.
 #[derive(Debug)]
 pub struct Response {
     /// The HTTP status code.
@@ -94,7 +94,7 @@ pub struct Response {
     /// The response headers.
     pub headers: HeaderMap,
     body: Incoming,
-    /// The fields of the request that were marked as sensitive.
+    /// The request's headers that were marked as sensitive, kept for redacting the response.
     pub(crate) sent: Vec<(HeaderName, Secret)>,
 }
 
@@ -118,7 +118,8 @@ impl Response {
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
-    /// Appends the body until `into` has `bytes_max`; whether that was all of it.
+    /// Appends the body to `into`, up to a length of `bytes_max`. Returns whether the whole body
+    /// fitted.
     ///
     /// # Errors
     /// The connection fails.
@@ -134,16 +135,16 @@ impl Response {
     }
 }
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Debug)]
 pub struct Failure {
     /// The cause, without secrets.
     pub message: String,
-    /// Whether the server may have the request.
+    /// Whether the request may have reached the server.
     pub may_have_arrived: bool,
 }
 
-/// Nothing was sent.
+/// A plain message is a failure that occurred before anything was sent.
 impl From<String> for Failure {
     fn from(message: String) -> Self {
         Self {
@@ -159,7 +160,7 @@ pub(crate) struct Transport {
     /// An error if the environment names a proxy that cannot be used.
     connector: Result<Connector, String>,
     tls: TlsSource,
-    /// Without TLS, and with it.
+    /// The pool for plain connections and the pool for TLS connections.
     pools: Mutex<[Option<Arc<Pool>>; 2]>,
 }
 
@@ -170,7 +171,8 @@ struct Pool {
 }
 
 impl Transport {
-    /// Uses all of `config` but its credentials and header fields.
+    /// Applies the TLS, proxy and connection settings of `config`, but not its credentials or
+    /// headers.
     pub(crate) fn new(config: &HttpClientConfig, networks: Option<Arc<Networks>>) -> Self {
         let proxies = Proxies::new(&config.proxy, &|name| std::env::var(name).ok());
         Self {
@@ -262,7 +264,7 @@ impl Transport {
                 .timer(TokioTimer::new())
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIMEOUT)
-                // A request that times out does not close a connection of HTTP/2.
+                // Pings detect a dead HTTP/2 connection, which a request timeout would not close.
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .build(Connector {
                     tls: tls.clone(),
@@ -275,7 +277,7 @@ impl Transport {
 }
 
 fn failure(error: &legacy::Error, is_https: bool) -> Failure {
-    // The outermost text names a type of the library.
+    // Skip the outermost error, whose message only names a hyper type.
     let cause = error.source().unwrap_or(error);
     let mut message = causes(cause);
     if !is_https && cause.downcast_ref().is_some_and(hyper::Error::is_parse) {

@@ -1,4 +1,4 @@
-//! Takes a server's certificate, and says whether it is trusted.
+//! Verifies server certificates.
 
 use crate::pem;
 use crate::rustls::client::danger::{
@@ -11,13 +11,13 @@ use crate::rustls::server::ParsedCertificate;
 use crate::rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
-/// The cryptography that all of the process uses.
+/// Returns the crypto provider that the whole process uses.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Trusts what some authorities have signed and, as Go does, these authorities themselves:
-/// `openssl req -x509` marks a self-signed certificate as an authority.
+/// Trusts certificates signed by the given CAs and, as Go does, the CA certificates themselves,
+/// because `openssl req -x509` marks a self-signed server certificate as a CA.
 #[derive(Debug)]
 pub(crate) struct Authorities {
     chains: Arc<WebPkiServerVerifier>,
@@ -47,7 +47,7 @@ impl ServerCertVerifier for Authorities {
         let verdict = self
             .chains
             .verify_server_cert(certificate, intermediates, name, ocsp, now);
-        // Both are found only after the certificate's dates have been checked.
+        // webpki reports these two errors only after it has checked the validity period.
         let has_no_chain = match &verdict {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
             Err(Error::InvalidCertificate(CertificateError::Other(other))) => {

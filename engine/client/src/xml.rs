@@ -1,7 +1,8 @@
-//! Takes an XML document, and gives its root element as a JSON value.
+//! Parses an XML document into a JSON value.
 //!
-//! An element that has only text becomes a string. Any other becomes an object: children by their
-//! local names, attributes as `@name`, text as `#text`. Children of the same name become an array.
+//! An element that has only text becomes a string. Any other becomes an object, with children under
+//! their local names, attributes as `@name` and text as `#text`. Children of the same name become
+//! an array.
 
 use quick_xml::escape::{resolve_xml_entity, unescape_with};
 use quick_xml::events::{BytesStart, Event};
@@ -17,7 +18,7 @@ struct Element {
     text: String,
 }
 
-/// The content of the root element. Entities of a DTD are not expanded.
+/// Parses a document and returns the content of its root element. DTD entities are not expanded.
 ///
 /// # Errors
 /// The document is incomplete, too deep or not XML in UTF-8. The message quotes none of it.

@@ -1,20 +1,20 @@
-//! Takes a YAML tree in Grafana Agent's layout, and gives it in ringscrape's, with the same line
-//! numbers.
+//! Converts a YAML tree from Grafana Agent's layout to ringscrape's, keeping its line numbers.
 //!
-//! What stood under `metrics` comes to the top; the rest has no effect or is refused.
+//! The settings under `metrics` move to the top level; other agent settings are ignored or
+//! rejected.
 //! Source of names: Grafana Agent, static mode, "server_config" and "metrics_config".
 
 use super::section::{Fields, Problems, Section, key};
 use super::yaml::{Entry, Node, Value};
 
-/// The agent's file.
+/// The top-level keys of a Grafana Agent configuration file.
 pub(crate) const AGENT_FILE: Section = Section::new(
     "configuration file in the agent's layout",
     &[
         key("server", "mapping", "none").doc("See below."),
         key("metrics", "mapping", "none").doc("See below."),
         key("scrape_configs", "list", "none")
-            .doc("As above; the agent allowed none beside the store."),
+            .doc("As above; the agent did not allow it together with the scraping service."),
         key("remote_write", "list", "none").doc("As above."),
     ],
 )
@@ -28,7 +28,7 @@ const AGENT_FILE_HINTS: &[(&str, &str)] = &[
     ),
     (
         "integrations",
-        "ringscrape scrapes; run exporters beside it",
+        "ringscrape has no built-in exporters; run them separately",
     ),
     ("logs", "ringscrape handles metrics only"),
     ("traces", "ringscrape handles metrics only"),
@@ -46,11 +46,11 @@ pub(crate) const METRICS: Section = Section::new(
     "metrics",
     &[
         key("global", "mapping", "none")
-            .doc("As `global` above; its `remote_write` is for all configurations without one."),
+            .doc("As `global` above; its `remote_write` is the default for all configurations."),
         key("scraping_service", "mapping", "none").doc("As above."),
         key("wal_directory", "path", "none").doc("No effect: see `--storage.path`."),
-        key("wal_cleanup_age", "duration", "none").doc("No effect: nothing is left behind."),
-        key("wal_cleanup_period", "duration", "none").doc("No effect: nothing is left behind."),
+        key("wal_cleanup_age", "duration", "none").doc("No effect: cleanup is automatic."),
+        key("wal_cleanup_period", "duration", "none").doc("No effect: cleanup is automatic."),
     ],
 )
 .hints(METRICS_HINTS);
@@ -58,7 +58,7 @@ pub(crate) const METRICS: Section = Section::new(
 const METRICS_HINTS: &[(&str, &str)] = &[
     (
         "configs",
-        "give their jobs as `scrape_configs`, or store them",
+        "move their jobs to `scrape_configs`, or upload them to the store",
     ),
     (
         "scraping_service_client",
@@ -66,19 +66,19 @@ const METRICS_HINTS: &[(&str, &str)] = &[
     ),
     (
         "instance_mode",
-        "equal endpoint settings are always one endpoint; leave it out",
+        "identical endpoints are always shared; leave it out",
     ),
     (
         "instance_restart_backoff",
-        "there are no instances to start anew; leave it out",
+        "there are no instances to restart; leave it out",
     ),
     (
         "http_disable_keepalives",
-        "connections are kept; leave it out",
+        "connections are kept alive; leave it out",
     ),
     (
         "http_idle_conn_timeout",
-        "connections are kept; leave it out",
+        "connections are kept alive; leave it out",
     ),
 ];
 
@@ -119,7 +119,7 @@ pub(crate) fn translate(root: &Node, problems: &Problems) -> Node {
     }
 }
 
-/// `remote_write` stands beside `global` in our layout.
+/// Splits the agent's `global` block: in our layout `remote_write` is a top-level key.
 fn global(node: &Node) -> Vec<Entry> {
     let Value::Map(keys) = &node.value else {
         return vec![entry("global", node.clone())];

@@ -1,4 +1,4 @@
-//! Takes `clustering` of a job, and gives how the nodes of a cluster share its targets.
+//! Parses a job's `clustering` block, which says how cluster nodes share the job's targets.
 
 use super::KeyLabels;
 use super::section::{Fields, Section, key};
@@ -17,11 +17,11 @@ pub(crate) const CLUSTERING: Section = Section::new(
              others change. Targets with the same values in all of them move together.",
         ),
         key("exclude_labels", "list of names", "none")
-            .doc("Labels that do not decide it, of all others and the URL; not with `key_labels`."),
+            .doc("Labels to ignore when choosing a target's node. Not allowed with `key_labels`."),
         key("replication_factor", "count, 1 to 8", "1").doc(
-            "How many nodes scrape each target, evenly spread over the interval; no node does so \
-             twice. As many as there are, if there are fewer: one without `--cluster.enabled`. \
-             Above 1 `replica_label` is needed.",
+            "How many different nodes scrape each target, at times spread evenly over the \
+             interval. Capped at the number of nodes, which is one without `--cluster.enabled`. \
+             Values above 1 require `replica_label`.",
         ),
         key("replica_label", "name", "none").doc(
             "Label that is added to each target after `relabel_configs`, with the number of the \
@@ -41,7 +41,7 @@ pub(super) struct Clustering {
     pub(super) replica_label: String,
 }
 
-/// Reads `clustering` of a job. `is_local`: no other node discovers its targets.
+/// Reads a job's `clustering` block. `is_local` is true if only this node discovers its targets.
 pub(super) fn read(fields: &Fields<'_>, is_local: bool) -> Clustering {
     let clustering = fields.subsection("clustering", &CLUSTERING);
     let names = |key| {
@@ -63,7 +63,7 @@ pub(super) fn read(fields: &Fields<'_>, is_local: bool) -> Clustering {
         (false, true) => KeyLabels::Only(only),
         (true, false) => KeyLabels::Without(without),
         (false, false) => {
-            let message = "`exclude_labels` means nothing beside `key_labels`: give one of them";
+            let message = "`exclude_labels` cannot be used with `key_labels`: set only one";
             clustering.refuse("exclude_labels", message);
             KeyLabels::All
         }
@@ -72,7 +72,7 @@ pub(super) fn read(fields: &Fields<'_>, is_local: bool) -> Clustering {
     if is_enabled && is_local {
         clustering.refuse(
             "enabled",
-            "a job with `own_node` cannot be shared: leave it out",
+            "a job with `own_node` cannot be shared: remove `enabled`",
         );
     }
     let (factor, replica_label) = replicas(&clustering, is_enabled);
@@ -88,7 +88,7 @@ pub(super) fn read(fields: &Fields<'_>, is_local: bool) -> Clustering {
 fn replicas(clustering: &Fields<'_>, is_enabled: bool) -> (u8, String) {
     let label = clustering.text("replica_label").unwrap_or_default();
     if ["__name__", "instance", "job"].contains(&label) {
-        let message = format!("`replica_label`: {label:?} has a meaning of its own; give another");
+        let message = format!("`replica_label`: {label:?} is reserved; choose another name");
         clustering.refuse("replica_label", message);
     }
     let given = clustering.count_from_1("replication_factor").unwrap_or(1);
@@ -98,7 +98,7 @@ fn replicas(clustering: &Fields<'_>, is_enabled: bool) -> (u8, String) {
         return (1, label.to_owned());
     };
     if factor > 1 && !is_enabled {
-        let message = "`replication_factor` means nothing with `enabled: false`: each node that \
+        let message = "`replication_factor` has no effect with `enabled: false`: each node that \
                        has the job scrapes its targets";
         clustering.refuse("replication_factor", message);
     } else if factor > 1 && label.is_empty() {

@@ -1,4 +1,4 @@
-//! Takes the `file_sd_configs` and `http_sd_configs` of a job, and gives their settings.
+//! Parses a job's `file_sd_configs` and `http_sd_configs`.
 
 use super::http_client::{self, Reader};
 use super::section::{Fields, Section, key};
@@ -14,20 +14,21 @@ pub(crate) const FILE_SD: Section = Section::new(
              `[ab]`. Relative paths start at the folder of the configuration.",
         ),
         key("refresh_interval", "duration", "5m")
-            .doc("How often all files are read again; changes are noticed at once besides."),
+            .doc("How often all files are read again; changes are also detected immediately."),
     ],
 );
 
 pub(crate) const HTTP_SD: Section = Section::new(
     "http_sd_configs[]",
     &[
-        key("url", "URL", "required").doc("Answers with a JSON list of target groups."),
-        key("refresh_interval", "duration", "1m").doc("How often it is asked."),
+        key("url", "URL", "required").doc("Must return a JSON list of target groups."),
+        key("refresh_interval", "duration", "1m").doc("How often the URL is polled."),
     ],
 )
 .sharing(http_client::SHARED);
 
-/// Prometheus' other kinds of discovery. Those that are not registered are refused by name.
+/// Prometheus' other discovery mechanisms. Any that has no registered provider is rejected as
+/// unsupported.
 pub(crate) const OTHER_KINDS: &[&str] = &[
     "aws_sd_configs",
     "azure_sd_configs",

@@ -1,4 +1,4 @@
-//! Takes the problems of a configuration file, and gives an error with file, line and column.
+//! The error type for configuration files, which lists each problem with its line and column.
 
 use super::yaml::At;
 use std::fmt;
@@ -13,7 +13,7 @@ pub struct ConfigError {
     problems: Vec<Problem>,
 }
 
-/// One thing that is wrong.
+/// One problem in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// The line and column of the faulty key or value.
@@ -32,11 +32,11 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Problems printed before the rest is only counted.
+/// How many problems are printed; the rest are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 20;
 
 impl ConfigError {
-    /// One problem, of the file as a whole.
+    /// Creates an error about the file as a whole, without a position.
     pub fn of_file(file: &Path, message: String) -> Self {
         let at = At::default();
         Self::new(file, vec![Problem { at, message }])
@@ -56,7 +56,7 @@ impl ConfigError {
         self.problems.len()
     }
 
-    /// The problems in the order of their places.
+    /// The problems, sorted by position.
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }

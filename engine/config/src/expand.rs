@@ -1,9 +1,9 @@
-//! Takes the value of an external label, and gives it with `$VAR` and `${VAR}` replaced.
+//! Expands `$VAR` and `${VAR}` in the values of external labels.
 //!
 //! Source: Prometheus config/config.go, which expands with Go's `os.Expand`, `$$` giving `$`.
 
-/// Replaces `$name` and `${name}` by what `variable` gives (`""` for none), `$$` by `$`. A `$`
-/// before anything else stays; `${}` and an open `${` vanish, as in Go.
+/// Replaces `$name` and `${name}` with the result of `variable` (empty if unset), and `$$` with
+/// `$`. Any other `$` is kept; `${}` and an unclosed `${` are removed, as in Go.
 pub(crate) fn expand(text: &str, variable: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -34,7 +34,7 @@ pub(crate) fn expand(text: &str, variable: impl Fn(&str) -> Option<String>) -> S
     out
 }
 
-/// Variables of one character in a shell.
+/// Whether `next` is the name of a one-character shell variable, such as `$?` or `$1`.
 fn is_special(next: char) -> bool {
     matches!(next, '*' | '#' | '$' | '@' | '!' | '?' | '-' | '0'..='9')
 }

@@ -1,4 +1,4 @@
-//! Takes the names given to `--enable-feature` and gives the defaults that they change.
+//! The `--enable-feature` flags that change configuration defaults.
 
 use super::StartTimestamps;
 

@@ -1,4 +1,4 @@
-//! Takes the top level of the file and its `global`, and gives the defaults for all jobs.
+//! Parses the top level of the configuration file and its `global` block of job defaults.
 
 use super::expand::expand;
 use super::naming::{self, Naming};
@@ -15,10 +15,10 @@ pub(crate) const FILE: Section = Section::new(
         key("global", "mapping", "none").doc("Defaults for all jobs, and labels for all series."),
         key("scrape_configs", "list", "none").doc("What to scrape: one entry per job."),
         key("scrape_config_files", "list of paths", "none").doc(
-            "Files with more of them, each a mapping with `scrape_configs`. The last element of a \
-             path may hold `*`; relative paths in a file start at its own folder.",
+            "Files with more jobs, each a mapping with `scrape_configs`. The last element of a \
+             path may contain `*`; relative paths in a file start at its own directory.",
         ),
-        key("remote_write", "list", "none").doc("Where to send to; may be empty."),
+        key("remote_write", "list", "none").doc("Where to send samples; may be empty."),
         key("scraping_service", "mapping", "none")
             .doc("Jobs and endpoints from a store that all nodes share, changed through the API."),
         key("kubernetes_monitors", "mapping", "none")
@@ -81,13 +81,13 @@ pub(crate) const PROTOCOLS: Key = key("scrape_protocols", "list", PROTOCOLS_DEFA
      `PrometheusProto` first.",
 );
 pub(crate) const NATIVE: Key = key("scrape_native_histograms", "true or false", "false").doc(
-    "Whether native histograms are read, from `PrometheusProto`; their classic buckets are not, \
-     then. For one target: label `__scrape_native_histograms__`.",
+    "Whether native histograms are read from `PrometheusProto`, in place of their classic \
+     buckets. For one target: label `__scrape_native_histograms__`.",
 );
 pub(crate) const ALWAYS_CLASSIC: Key =
     key("always_scrape_classic_histograms", "true or false", "false").doc(
-        "Whether the classic series are kept also of histograms that are native or converted. For \
-         one target: label `__always_scrape_classic_histograms__`.",
+        "Whether native or converted histograms also keep their classic series. For one target: \
+         label `__always_scrape_classic_histograms__`.",
     );
 pub(crate) const CONVERT_CLASSIC: Key = key(
     "convert_classic_histograms_to_nhcb",
@@ -110,7 +110,7 @@ pub(crate) const LIMIT_SAMPLES: Key = key("sample_limit", "count", "0 = none")
 pub(crate) const LIMIT_TARGETS: Key = key("target_limit", "count", "0 = none")
     .doc("With more targets after `relabel_configs` every scrape of the job fails.");
 pub(crate) const LIMIT_LABELS: Key = key("label_limit", "count", "0 = none")
-    .doc("A scrape with a sample of more labels, the name included, fails.");
+    .doc("A scrape fails if a sample has more labels than this, counting the metric name.");
 pub(crate) const LIMIT_NAMES: Key = key("label_name_length_limit", "bytes", "0 = none")
     .doc("A scrape with a longer label name fails.");
 pub(crate) const LIMIT_VALUES: Key = key("label_value_length_limit", "bytes", "0 = none")
@@ -135,10 +135,10 @@ const PROTOCOL_NAMES: [(ScrapeProtocol, &str); 5] = [
     (ScrapeProtocol::PrometheusProto, "PrometheusProto"),
 ];
 
-/// What a job takes from `global` unless it says otherwise.
+/// The settings of `global`, which a job inherits unless it overrides them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Global {
-    /// Whether these are the defaults of a stored configuration, which may use less than a file.
+    /// Whether these are the defaults of a stored configuration, where some keys are not allowed.
     pub(crate) is_stored: bool,
     /// `scrape_interval`.
     pub scrape_interval_ms: u64,
@@ -223,7 +223,7 @@ pub(crate) fn read(
     }
 }
 
-/// The timeout given; notes one that is longer than the interval.
+/// Returns the `given` timeout, and reports a problem if it is longer than the interval.
 pub(crate) fn timeout(fields: &Fields<'_>, given: Option<u64>, interval_ms: u64) -> Option<u64> {
     let timeout_ms = given?;
     if timeout_ms > interval_ms {
@@ -263,20 +263,20 @@ pub(crate) fn protocols(fields: &Fields<'_>) -> Option<Vec<ScrapeProtocol>> {
     if items.is_empty() {
         fields.refuse(
             "scrape_protocols",
-            "`scrape_protocols` is empty; leave it out or fill it",
+            "`scrape_protocols` is empty; remove it or list a protocol",
         );
     }
     Some(protocols)
 }
 
-/// What is offered where no list is given.
+/// The protocols that are offered if `scrape_protocols` is not set.
 pub(crate) fn protocols_default(protobuf_first: bool) -> Vec<ScrapeProtocol> {
     let first = protobuf_first.then_some(ScrapeProtocol::PrometheusProto);
     let others = ScrapeRules::default().scrape_protocols;
     first.into_iter().chain(others).collect()
 }
 
-/// A format by name.
+/// Parses the name of a scrape protocol.
 pub(crate) fn protocol(name: &str) -> Result<ScrapeProtocol, String> {
     pick(name, &PROTOCOL_NAMES).ok_or_else(|| {
         let allowed = one_of(PROTOCOL_NAMES.iter().map(|(_, name)| *name));

@@ -1,4 +1,4 @@
-//! Takes the YAML of a stored configuration, and gives its jobs and endpoints.
+//! Parses the YAML of a stored configuration into its jobs and endpoints.
 //!
 //! Source of names: Grafana Agent, static mode, "metrics_instance_config". Nothing here reads a
 //! file or an environment variable.
@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Relabelling rules of one stored configuration, all together.
+/// The most relabelling rules that one stored configuration may have in total.
 const RULES_MAX: usize = 500;
 /// The limit for each compiled regular expression, so that rules cannot exhaust a node's memory.
 const REGEX_BYTES_MAX: usize = 512 << 10;
 
-/// Keys in whose values `${secret:NAME}` is replaced. No message quotes these, but for a
-/// proxy's host.
+/// The keys in whose values `${secret:NAME}` is expanded. Messages never quote these values, except
+/// for a proxy's host.
 const TAKING_SECRETS: &[&str] = &[
     "access_key",
     "bearer_token",
@@ -42,33 +42,33 @@ const TAKING_SECRETS: &[&str] = &[
     "username",
 ];
 
-/// A stored configuration.
+/// The top-level keys of a stored configuration.
 pub(crate) const INSTANCE: Section = Section::new(
     "stored configuration",
     &[
-        key("name", "text", "none").doc("No effect: the name in the URL counts."),
+        key("name", "text", "none").doc("No effect: the name in the URL is used."),
         key("scrape_configs", "list", "none").doc(
             "Jobs, as in the file, but without `file_sd_configs`. Job names are unique over the \
              file and all stored configurations.",
         ),
         key("remote_write", "list", "as in the file").doc(
-            "Endpoints, as in the file. In `headers` and in credentials, also those of jobs, \
-             `${secret:NAME}` stands for a secret of `scraping_service.secrets`. A `name` is of \
-             this configuration alone.",
+            "Endpoints, as in the file. In `headers` and in credentials, including those of jobs, \
+             `${secret:NAME}` stands for a secret of `scraping_service.secrets`. A `name` is \
+             local to this configuration.",
         ),
         key("external_labels", "mapping of texts", "none")
-            .doc("Beside those of the file, and before them. Variables are not replaced."),
+            .doc("Added to the file's, which they override. Variables are not expanded."),
         key("distribute_by", "`target` or `config`", "`target`")
             .doc("Whether the nodes of a cluster share its targets, or one node has all of them."),
-        key("host_filter", "`false`", "false").doc("Only the default."),
+        key("host_filter", "`false`", "false").doc("Only `false` is supported."),
         key("wal_truncate_frequency", "duration", "none")
-            .doc("No effect: the log is cut when its content is sent."),
+            .doc("No effect: the log is truncated as its content is sent."),
         key("min_wal_time", "duration", "none").doc("No effect."),
         key("max_wal_time", "duration", "none").doc("No effect: see `--storage.retention-hours`."),
         key("remote_flush_deadline", "duration", "none")
             .doc("No effect: see `--remote.flush-deadline`."),
         key("write_stale_on_shutdown", "`false`", "false")
-            .doc("Only the default: series end when their target or job does."),
+            .doc("Only `false` is supported: series end when their target or job does."),
     ],
 )
 .hints(INSTANCE_HINTS);
@@ -80,18 +80,18 @@ const INSTANCE_HINTS: &[(&str, &str)] = &[
     ),
     (
         "global",
-        "defaults are those of the node's file; give them in each job",
+        "defaults come from the node's file; override them in each job",
     ),
 ];
 
-/// What a stored configuration holds.
+/// A parsed and validated stored configuration.
 #[derive(Debug)]
 pub struct InstanceConfig {
     /// The jobs, with the node's defaults filled in.
     pub scrape_configs: Vec<Arc<ScrapeConfig>>,
     /// `None` if the key is not given: then the node's endpoints are used.
     pub remote_write: Option<Vec<Arc<Endpoint>>>,
-    /// Its own external labels, merged with those of the node's file.
+    /// The configuration's external labels, merged with those of the node's file.
     pub external_labels: Labels,
     /// Whether one node scrapes all its targets (`distribute_by: config`).
     pub has_one_owner: bool,
@@ -100,7 +100,7 @@ pub struct InstanceConfig {
 /// Reads a stored configuration with the `defaults` of the node's file and its `secrets` by name.
 ///
 /// # Errors
-/// All problems, in the order of their places.
+/// Returns all problems found, sorted by position.
 pub fn read(
     text: &str,
     defaults: &Global,
@@ -115,7 +115,7 @@ pub fn read(
     fields.text("name");
     if fields.flag("host_filter") == Some(true) {
         let message = "`host_filter: true` is not supported: targets are shared by the cluster; \
-                       keep a node's own with `relabel_configs`";
+                       filter them with `relabel_configs`";
         fields.refuse("host_filter", message);
     }
     for name in [
@@ -133,7 +133,7 @@ pub fn read(
     }
     defaults.naming.check_external_labels(&fields);
     let own = fields.labels("external_labels", str::to_owned);
-    // Of a repeated name the last value wins.
+    // If a name occurs twice the last value wins, so the stored configuration overrides the file.
     let external_labels = Labels::from_pairs(defaults.external_labels.iter().chain(own.iter()));
     let global = Global {
         external_labels: external_labels.clone(),
@@ -175,7 +175,7 @@ fn items_of<'a>(node: &'a mut Node, key: &str) -> &'a mut [Node] {
     }
 }
 
-/// Puts secrets into the headers of endpoints, all HTTP clients and all sources of targets.
+/// Expands `${secret:NAME}` in endpoint headers, HTTP client settings and discovery settings.
 fn insert_secrets(root: &mut Node, secrets: &BTreeMap<String, String>, problems: &Problems) {
     let into_client = |owner: &mut Node| {
         for Entry { key, node, .. } in entries_of(owner) {
@@ -215,7 +215,7 @@ fn insert_below(
         Value::Text(text) if text.contains("${secret:") => {
             problems.add(
                 node.at,
-                format!("`{key}` may be shown, and takes no `${{secret:NAME}}`"),
+                format!("`{key}` may be shown, so it cannot use `${{secret:NAME}}`"),
             );
         }
         Value::Text(_) | Value::Null => {}
@@ -227,7 +227,8 @@ fn insert_below(
         Value::Map(entries) => {
             for entry in entries {
                 let key = match key {
-                    // The keys of these are names that the author chooses.
+                    // These maps have user-chosen keys, so the parent key decides whether secrets
+                    // are allowed.
                     "headers" | "endpoint_params" | "proxy_connect_header" => key,
                     "http_headers" => "http_headers.NAME",
                     _ => &entry.key,
@@ -295,8 +296,8 @@ fn refuse_files(root: &mut Node, problems: &Problems) {
         if let Some(node) = value_of(job, "scrape_failure_log_file")
             && matches!(&node.value, Value::Text(path) if !path.is_empty())
         {
-            let message = "`scrape_failure_log_file` is not for stored configurations, which write \
-                           no files of the node: leave it out";
+            let message = "`scrape_failure_log_file` is not for stored configurations, which \
+                           cannot write files on the node: leave it out";
             problems.add(node.at, message);
         }
         let Value::Map(entries) = &mut job.value else {
@@ -305,8 +306,8 @@ fn refuse_files(root: &mut Node, problems: &Problems) {
         entries.retain(|entry| {
             let reads = entry.key == "file_sd_configs" && !matches!(entry.node.value, Value::Null);
             if reads {
-                let message = "`file_sd_configs` is not for stored configurations, which read no \
-                               files of the node: give `static_configs` or `http_sd_configs`";
+                let message = "`file_sd_configs` is not for stored configurations, which cannot \
+                               read the node's files: give `static_configs` or `http_sd_configs`";
                 problems.add(entry.key_at, message);
             }
             !reads

@@ -1,7 +1,7 @@
-//! Takes `scrape_config_files`, and adds the jobs of those files to the configuration.
+//! Loads the jobs in the files of `scrape_config_files`.
 //!
-//! Source: Prometheus config/config.go, `GetScrapeConfigs`: a file that is not there has no jobs,
-//! and relative paths in each start at its own folder.
+//! Source: Prometheus config/config.go, `GetScrapeConfigs`: a missing file has no jobs, and
+//! relative paths in a file are resolved against its own directory.
 
 use super::error::ConfigError;
 use super::section::{Fields, Problems, Section, key, parse_yaml};
@@ -16,7 +16,7 @@ pub(crate) const JOB_FILE: Section = Section::new(
     &[key("scrape_configs", "list", "none").doc("Jobs, as in the configuration file.")],
 );
 
-/// The patterns of the files, from the folder of the one that names them.
+/// Reads the patterns of `scrape_config_files`, resolved against `folder`.
 pub(crate) fn patterns(file: &Fields<'_>, folder: &Path) -> Vec<PathBuf> {
     for item in file.list("scrape_config_files").unwrap_or_default() {
         if let Value::Text(pattern) = &item.value
@@ -34,13 +34,13 @@ pub(crate) fn patterns(file: &Fields<'_>, folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The files that a pattern names: itself if it is there, else what it fits now.
+/// Returns `pattern` itself if such a file exists, and otherwise the files that match it as a glob.
 pub fn matching(pattern: &Path) -> Vec<PathBuf> {
     if pattern.exists() {
         return vec![pattern.to_owned()];
     }
     let found = glob::glob(&pattern.to_string_lossy());
-    // A folder that cannot be read has no files.
+    // Unreadable directories are skipped.
     let found = found.into_iter().flatten().flatten();
     found.filter(|path| path.is_file()).collect()
 }
@@ -49,7 +49,7 @@ impl Config {
     /// Adds the jobs of all files that `scrape_config_files` names. Blocks on the disk.
     ///
     /// # Errors
-    /// One can't be read, or holds what can't be used.
+    /// Fails if a file cannot be read or is invalid.
     pub(crate) fn add_job_files(&mut self) -> Result<(), ConfigError> {
         let patterns = self.scrape_config_files.clone();
         for path in patterns.iter().flat_map(|pattern| matching(pattern)) {

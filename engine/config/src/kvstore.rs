@@ -1,4 +1,4 @@
-//! Takes `scraping_service.kvstore`, and gives the kind of store and how it is reached.
+//! Parses `scraping_service.kvstore`: the kind of store and its connection settings.
 //!
 //! Source of names: Grafana Agent, static mode, "kvstore_config".
 
@@ -35,9 +35,9 @@ pub(crate) const ETCD: Section = Section::new(
     &[
         key("endpoints", "list of `host:port` or URLs", "required").doc("Members of etcd."),
         key("dial_timeout", "duration", "10s").doc("How long a connection may take."),
-        key("max_retries", "count", "10").doc("How often a request is tried again."),
+        key("max_retries", "count", "10").doc("How many times a request is attempted."),
         key("username", "text", "none").doc("User of etcd."),
-        key("password", "text", "none").doc("Its password."),
+        key("password", "text", "none").doc("The user's password."),
     ],
 )
 .sharing(&[&TLS])
@@ -66,16 +66,16 @@ pub(crate) const TLS: Section = Section::new(
         key("tls_enabled", "true or false", "false").doc("Whether TLS is used."),
         key("tls_ca_path", "path", "the system's").doc("Certificates that are trusted."),
         key("tls_cert_path", "path", "none").doc("This node's certificate."),
-        key("tls_key_path", "path", "none").doc("Its key."),
+        key("tls_key_path", "path", "none").doc("The certificate's private key."),
         key("tls_server_name", "text", "the endpoint's host")
             .doc("The name in the server's certificate."),
         key("tls_insecure_skip_verify", "true or false", "false")
-            .doc("Whether any certificate is taken."),
+            .doc("Whether any certificate is accepted."),
     ],
 );
 
 const TLS_HINTS: &[(&str, &str)] = &[
-    ("tls_cipher_suites", "secure ones are chosen; leave it out"),
+    ("tls_cipher_suites", "secure suites are built in; leave it out"),
     ("tls_min_version", "it is TLS 1.2; leave it out"),
 ];
 
@@ -163,7 +163,7 @@ fn tls(fields: &Fields<'_>, folder: &Path) -> Option<EtcdTls> {
     if tls.cert_path.is_some() != tls.key_path.is_some() {
         fields.refuse(
             "tls_cert_path",
-            "`tls_cert_path` and `tls_key_path` go together",
+            "`tls_cert_path` and `tls_key_path` must be set together",
         );
     }
     fields.flag("tls_enabled").unwrap_or(false).then_some(tls)

@@ -14,18 +14,20 @@ pub use ringscrape_model::settings::*;
 /// One configuration file, read and validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// In file order; job names are unique.
+    /// The jobs, in file order. Their names are unique.
     pub scrape_configs: Vec<Arc<ScrapeConfig>>,
-    /// In file order; identities are unique (equal settings are one endpoint).
+    /// The endpoints, in file order. Entries with equal settings are merged, so identities are
+    /// unique.
     pub remote_write: Vec<Arc<Endpoint>>,
     /// `global.external_labels`.
     pub external_labels: Labels,
     /// `scraping_service`, if it is enabled.
     pub scraping_service: Option<Arc<ServiceSettings>>,
-    /// `kubernetes_monitors`, if it is enabled, as the one source of a job without a name. Only
-    /// discovery runs that job.
+    /// `kubernetes_monitors`, if enabled, represented as an unnamed job with one discovery source.
+    /// The job is run by discovery only and is never scraped.
     pub kubernetes_monitors: Option<Arc<ScrapeConfig>>,
-    /// What the file asks of a Prometheus server and is not done here, one phrase each.
+    /// Short descriptions of the Prometheus server features that the file configures but ringscrape
+    /// ignores.
     pub not_done: Vec<String>,
     /// `scrape_config_files`: patterns of files whose jobs [`Config::load`] has added.
     pub scrape_config_files: Vec<PathBuf>,
@@ -50,17 +52,18 @@ pub struct ScrapeConfig {
     pub scheme: String,
     /// `params`, sorted by key.
     pub params: Vec<(String, Vec<String>)>,
-    /// What the scraper does with exposed text.
+    /// The settings that control how a scraped body is processed.
     pub rules: Arc<ScrapeRules>,
     /// Credentials, TLS and proxy.
     pub http_client: Arc<HttpClientConfig>,
-    /// `target_limit`; 0 = none. Over it every target of the job fails.
+    /// `target_limit`; 0 = none. If it is exceeded, every scrape of the job fails.
     pub target_limit: u64,
     /// `keep_dropped_targets`; 0 = no bound.
     pub keep_dropped_targets: u64,
     /// `scrape_failure_log_file`.
     pub failure_log_file: Option<PathBuf>,
-    /// `clustering.enabled`, default true: in a cluster, each target is one node's.
+    /// `clustering.enabled`, default true: whether the nodes of a cluster divide the targets among
+    /// them.
     pub is_clustered: bool,
     /// `clustering.key_labels` or `clustering.exclude_labels`.
     pub key_labels: KeyLabels,
@@ -80,7 +83,8 @@ pub struct ScrapeConfig {
     pub sd_configs: Vec<crate::sd::SdConfig>,
     /// With `distribute_by: config`: the placement key whose owner scrapes all targets of the job.
     pub unit: Option<TargetKey>,
-    /// With `unit`, a hash of the stored configuration's text, so that its jobs change together.
+    /// If `unit` is set, a hash of the stored configuration's text, so that all its jobs are
+    /// updated together.
     pub unit_version: u64,
     /// Targets with a shorter interval are not scraped; 0 = no limit.
     pub interval_min_ms: u64,
@@ -89,12 +93,12 @@ pub struct ScrapeConfig {
 /// What decides which node of a cluster scrapes a target.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum KeyLabels {
-    /// Its URL and all of its labels.
+    /// The target's URL and all of its labels.
     #[default]
     All,
-    /// These labels; sorted.
+    /// Only these labels. The list is sorted.
     Only(Vec<String>),
-    /// Its URL and its labels but these; sorted.
+    /// The target's URL and all labels except these. The list is sorted.
     Without(Vec<String>),
 }
 
@@ -110,7 +114,7 @@ pub struct StaticConfig {
 /// `file_sd_configs[]`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct FileSdConfig {
-    /// Paths; the last element may hold a glob. Relative ones start at the configuration's folder.
+    /// File paths, which may contain globs. Relative paths start at the configuration's directory.
     pub files: Vec<std::path::PathBuf>,
     /// `refresh_interval`, default 5m.
     pub refresh_interval_ms: u64,
@@ -125,8 +129,8 @@ pub struct HttpSdConfig {
     pub http_client: Arc<HttpClientConfig>,
     /// `refresh_interval`, default 1m.
     pub refresh_interval_ms: u64,
-    /// Targets that an answer may have; `None`: any number.
+    /// The most targets that a response may contain; `None` means no limit.
     pub targets_max: Option<u64>,
-    /// Where connections may lead; `None`: anywhere.
+    /// The networks that may be connected to; `None` allows all.
     pub networks: Option<Arc<Networks>>,
 }

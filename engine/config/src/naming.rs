@@ -11,8 +11,8 @@ pub(crate) const VALIDATION: Key = key(
     "`utf8`; in a job as `global`",
 )
 .doc(
-    "With `legacy`, names consist of ASCII letters, digits and `_`, metric names also of `:`, and \
-     begin with no digit. Another name fails the scrape if it is left after \
+    "With `legacy`, names consist of ASCII letters, digits and `_` (metric names may also have \
+     `:`) and do not start with a digit. Any other name fails the scrape if it remains after \
      `metric_relabel_configs`, and is refused in rules and `external_labels`.",
 );
 pub(crate) const ESCAPING: Key = key(
@@ -20,7 +20,7 @@ pub(crate) const ESCAPING: Key = key(
     "`allow-utf-8`, `underscores`, `dots` or `values`",
     "`allow-utf-8`, with `legacy` `underscores`; in a job that sets neither key as `global`",
 )
-.doc("How targets are asked, in `Accept`, to write names that are not legacy ones.");
+.doc("The escaping of non-legacy names that the `Accept` header requests from targets.");
 
 /// Which metric names are valid, and how targets are asked to escape them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -30,7 +30,7 @@ pub(crate) struct Naming {
 }
 
 impl Naming {
-    /// The schemes of `fields`, with these as defaults.
+    /// Reads the schemes in `fields`, using `self` for those that are not set.
     pub(crate) fn overridden_by(self, fields: &Fields<'_>) -> Self {
         use Escaping::*;
         let validations = [(Validation::Utf8, "utf8"), (Validation::Legacy, "legacy")];
@@ -47,7 +47,8 @@ impl Naming {
         }
     }
 
-    /// Refuses a job that asks for names which would fail its scrapes.
+    /// Rejects a job that requests UTF-8 names but validates them as legacy, which would fail its
+    /// scrapes.
     pub(crate) fn check_job(self, job: &Fields<'_>) {
         if (self.validation, self.escaping) == (Validation::Legacy, Escaping::AllowUtf8) {
             let message = "`metric_name_escaping_scheme: allow-utf-8` needs \
@@ -56,7 +57,7 @@ impl Naming {
         }
     }
 
-    /// Refuses the names of `external_labels` that only `utf8` allows, unless that is in force.
+    /// Rejects names in `external_labels` that the validation scheme does not allow.
     pub(crate) fn check_external_labels(self, fields: &Fields<'_>) {
         for label in fields.map("external_labels") {
             if !label.key.is_empty() && !self.validation.allows_label(&label.key) {

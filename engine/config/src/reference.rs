@@ -1,4 +1,4 @@
-//! Takes the tables of keys, and gives the reference page `docs/configuration.md`.
+//! Generates the reference page `docs/configuration.md` from the key tables.
 
 use super::http_client::{cloud, keys};
 use super::section::Section;
@@ -17,8 +17,8 @@ page is made from the tables that the reader checks against.
 - A key that doesn't exist or a value that can't be used is an error with file, line and column, and
   so is a key of Prometheus that this version doesn't support. All problems are shown at once. A
   file with a problem changes nothing in a running process.
-- Sections that concern a server are taken, so that its file runs as it is. What is not done here is
-  named in one warning at each start and reload, and by `ringscrape check config`.
+- Sections that only a Prometheus server uses are accepted, so that its file runs unchanged. Ignored
+  features are listed in one warning at each start and reload, and by `ringscrape check config`.
 - A duration is written `15s`, `1m30s`, `2h` or `100ms`; units are `y w d h m s ms`, from large to
   small. A size is written `512KB` or `16MB`; 1KB is 1024 bytes.
 - A key without a value has the empty value of its type, as in Prometheus: an empty text, `false`,

@@ -1,4 +1,4 @@
-//! Takes a list of relabelling rules in YAML, and gives the compiled rules.
+//! Parses and compiles relabelling rules.
 
 use super::section::{Fields, Problems, Section, key, one_of};
 use super::yaml::{Node, Value};
@@ -11,14 +11,14 @@ pub(crate) const RULE: Section = Section::new(
     &[
         key("source_labels", "list of label names", "none")
             .doc("Their values, joined, are the input."),
-        key("separator", "text", "`;`").doc("Stands between the joined values."),
+        key("separator", "text", "`;`").doc("Placed between the joined values."),
         key("regex", "RE2 expression", "`(.*)`")
             .doc("What the whole input must match; `.` matches a newline too."),
         key("modulus", "count", "0").doc("Divisor of `hashmod`."),
         key("target_label", "label name", "none")
             .doc("Where the result goes; `replace` expands `$1`, `${1}` and `$name` in it."),
         key("replacement", "text", "`$1`")
-            .doc("The result of `replace`, and the name of `labelmap`."),
+            .doc("The result of `replace`, and the new label name for `labelmap`."),
         key(
             "action",
             "`replace`, `keep`, `drop`, `keepequal`, `dropequal`, `hashmod`, `labelmap`, \

@@ -1,4 +1,4 @@
-//! Takes `remote_write`, and gives its endpoints, each with the identity that names its cursor.
+//! Parses `remote_write` into endpoints, each with the identity under which its cursor is stored.
 
 use super::global::Global;
 use super::http_client::headers::{RESERVED_HEADERS, name_problem};
@@ -15,19 +15,18 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
     &[
         key("url", "URL", "required").doc("Receives the samples."),
         key("name", "text", "none").doc(
-            "Names the endpoint in metrics, and its position in the log: with a name it keeps its \
-             position when the URL changes. Unique. Without one, the URL without user and \
-             password and the tenant header `X-Scope-OrgID` count; so other credentials, and a \
-             name that is given later, change nothing. Another URL given by a reload keeps the \
-             position as well.",
+            "Identifies the endpoint in metrics and its position in the log, which it then keeps \
+             when the URL changes. Must be unique. An unnamed endpoint is identified by its URL \
+             (without user and password) and its `X-Scope-OrgID` header. It keeps its position \
+             when it gets other credentials or a name, and when a reload changes its URL.",
         ),
         key("former_names", "list of texts", "none (not in Prometheus)").doc(
-            "Names, or URLs while there was no name, that the endpoint had before: it goes on at \
-             their position in the log, if no other endpoint has them now.",
+            "The endpoint's previous names, or its URLs while it had no name. It resumes from \
+             their position in the log, unless another endpoint has that name or URL.",
         ),
         key("start_at", "`now` or `oldest`", "now (not in Prometheus)").doc(
-            "What an endpoint gets that is new: what is scraped from now on, or also what is in \
-             the log, whichever endpoint that was for.",
+            "Where a new endpoint starts: with samples scraped from now on, or with everything in \
+             the log, including samples logged for other endpoints.",
         ),
         key("remote_timeout", "duration", "30s").doc("Time that a request may take."),
         key("headers", "mapping of texts", "none").doc("Added to each request."),
@@ -50,7 +49,7 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
             "`prometheus.WriteRequest`",
         )
         .doc(
-            "Remote write 1.0 or 2.0. An endpoint that does not take 2.0 gets 1.0, which is \
+            "Remote write 1.0 or 2.0. An endpoint that does not accept 2.0 gets 1.0, which is \
              logged.",
         ),
         key(
@@ -59,9 +58,9 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
             "auto (not in Prometheus: snappy)",
         )
         .doc(
-            "`auto` offers zstd as VictoriaMetrics takes it, which is half the size, and sends \
-             snappy to an endpoint that refuses it; for remote write 2.0 it is snappy. The others \
-             are sent whatever is answered.",
+            "`auto` tries VictoriaMetrics' zstd encoding, which is half the size, and falls back \
+             to snappy if the endpoint refuses it; with remote write 2.0 it means snappy. `snappy` \
+             and `zstd` never fall back.",
         ),
         key("queue_config", "mapping", "none").doc("How sending is paced."),
         key("metadata_config", "mapping", "none").doc("Whether HELP, TYPE and UNIT are sent."),
@@ -75,34 +74,34 @@ pub(crate) const QUEUE: Section = Section::new(
         key("capacity", "count", "10000").doc("No effect: the log on disk is the queue."),
         key("min_shards", "count", "1").doc(
             "Requests that may be in flight at once, however slow or overloaded the receiver is; \
-             sending begins with so many.",
+             sending starts with this many.",
         ),
         key("max_shards", "count, 1 or more", "50").doc(
-            "Requests in flight at once, in the process. How many there are follows the \
-             receiver's answers.",
+            "The most requests in flight at once, in the whole process. The actual number adapts \
+             to the receiver's responses.",
         ),
         key("max_samples_per_send", "count, 1 or more", "10000").doc("Samples in one request."),
         key("batch_send_deadline", "duration", "5s")
-            .doc("How long samples wait for more before a request goes that is not full."),
+            .doc("How long samples may wait before a partly filled request is sent."),
         key("min_backoff", "duration", "30ms")
-            .doc("First pause after a failure; doubled each time."),
-        key("max_backoff", "duration", "5s").doc("Longest pause."),
+            .doc("The delay before the first retry; doubled each time."),
+        key("max_backoff", "duration", "5s").doc("The longest delay between retries."),
         key(
             "retry_on_http_429",
             "true or false",
             "true (Prometheus: false)",
         )
-        .doc("Whether a request is tried again that the receiver refused for its rate."),
+        .doc("Whether rate-limited requests (status 429) are retried."),
         key("sample_age_limit", "duration", "0 = none").doc(
             "Samples older than this are dropped, and counted, instead of sent; so the log keeps \
              none for an endpoint that is down longer.",
         ),
         key("max_disk_usage", "size", "0 = none (not in Prometheus)").doc(
-            "What the log may hold for this endpoint while it does not take it, in closed \
-             segments and in the whole process; records for other endpoints only are not counted, \
-             nor is what a former number of shards has left. Above it the oldest samples are \
-             deleted, and counted. A line in the log and `ringscrape_wal_cap_ratio` say so from \
-             80 % on.",
+            "How much unsent data the log may hold for this endpoint, counting closed segments in \
+             the whole process. Records that are only for other endpoints, and logs left by a \
+             different number of shards, do not count. Above the limit the oldest samples are \
+             deleted and counted. From 80 % on, a log line and `ringscrape_wal_cap_ratio` warn of \
+             it.",
         ),
     ],
 );
@@ -112,7 +111,7 @@ pub(crate) const METADATA: Section = Section::new(
     &[
         key("send", "true or false", "true").doc("Whether HELP, TYPE and UNIT are sent."),
         key("send_interval", "duration", "1m")
-            .doc("How often; in remote write 2.0 they are part of every series."),
+            .doc("How often metadata is sent; in remote write 2.0 it is part of every series."),
         key("max_samples_per_send", "count", "2000").doc("No effect: metadata goes with samples."),
     ],
 );
@@ -133,7 +132,7 @@ const COMPRESSIONS: [(CompressionChoice, &str); 3] = [
 /// The header that tells a receiver's tenants apart (Mimir, Cortex, Loki).
 const TENANT_HEADER: &str = "X-Scope-OrgID";
 
-/// Reads all endpoints; equal ones become one.
+/// Reads all endpoints, merging identical entries.
 pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc<Endpoint>> {
     let mut endpoints = Vec::<(Arc<Endpoint>, At)>::new();
     for node in file.items("remote_write") {
@@ -147,7 +146,7 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
             Some((_, at)) => {
                 let message = format!(
                     "this endpoint and the one at line {} are both {:?} but differ in settings: \
-                     set a `name` of its own for each",
+                     give each its own `name`",
                     at.line, endpoint.identity
                 );
                 file.refuse_at(node.at, message);
@@ -205,7 +204,7 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
     }
 }
 
-/// The URL without user and password, and the tenant if there is one.
+/// Returns the identity of an unnamed endpoint: its URL without credentials, and its tenant if any.
 pub fn identity(url: &str, headers: &[(String, String)]) -> String {
     let mut identity = url
         .parse()
@@ -219,8 +218,8 @@ pub fn identity(url: &str, headers: &[(String, String)]) -> String {
     identity
 }
 
-/// Lets unnamed endpoints keep their cursors when their URLs change. If a reload adds as many as it
-/// removes, the new ones take over from the removed ones in order.
+/// Lets unnamed endpoints keep their cursors when their URLs change. If a reload adds as many
+/// unnamed endpoints as it removes, the new ones take over the removed ones' cursors in order.
 pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
     let missing = |from: &[Arc<Endpoint>], there: &[Arc<Endpoint>]| -> Vec<Arc<Endpoint>> {
         let is_there = |one: &Endpoint| there.iter().any(|other| other.identity == one.identity);
@@ -329,7 +328,7 @@ mod tests {
         let mut same = endpoints("{url: 'http://b2/', name: b}, {url: 'http://a2/'}");
         former(&second, &mut same);
         assert_eq!(same, second);
-        // The URL changes again and an endpoint is added, so the successor is ambiguous.
+        // The URL changes again. Then an endpoint is added as well, so the successor is ambiguous.
         let mut third = endpoints("{url: 'http://a3/'}, {url: 'http://b2/', name: b}");
         assert_eq!(former(&second, &mut third)[0], ["http://a2/", "http://a/"]);
         let mut more = endpoints("{url: 'http://a4/'}, {url: 'http://c/'}");

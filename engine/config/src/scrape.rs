@@ -1,4 +1,4 @@
-//! Takes `scrape_configs`, and gives its jobs with the defaults of `global` filled in.
+//! Parses `scrape_configs` into jobs, with the defaults of `global` filled in.
 
 use super::global::{self, *};
 use super::http_client::{self, Reader};
@@ -64,7 +64,7 @@ pub(crate) const SCRAPE: Section = Section::new(
             .doc("How the nodes of a cluster share the job's targets."),
         key("static_configs", "list", "none").doc("Targets given here."),
         key("file_sd_configs", "list", "none").doc("Targets read from files."),
-        key("http_sd_configs", "list", "none").doc("Targets asked for over HTTP."),
+        key("http_sd_configs", "list", "none").doc("Targets fetched over HTTP."),
         key("relabel_configs", "list of rules", "none").doc("Change or drop targets."),
         key("metric_relabel_configs", "list of rules", "none")
             .doc("Change or drop scraped series."),
@@ -81,7 +81,8 @@ pub(crate) const STATIC: Section = Section::new(
     ],
 );
 
-/// Reads all jobs. `folder`: where relative paths start; `others`: the jobs of other files.
+/// Reads all jobs of a file. Relative paths start at `folder`; `others` are the jobs of other
+/// files.
 pub(crate) fn read(
     file: &Fields<'_>,
     global: &Global,
@@ -105,7 +106,7 @@ pub(crate) fn read(
         }
         names.push((name, fields.at("job_name")));
         let mut job = job(&fields, name, global, folder);
-        // Jobs that treat samples equally share what is derived from them.
+        // Jobs with equal rules share one `Arc`, and with it the data derived from the rules.
         if let Some(same) = jobs.iter().find(|have| have.rules == job.rules) {
             job.rules = same.rules.clone();
         }
@@ -138,7 +139,7 @@ pub(crate) fn monitors(
     })
 }
 
-/// Whether the job's sources give only the targets of this node.
+/// Whether the job discovers only this node's targets (`own_node`).
 fn is_local(job: &Fields<'_>, sources: &[sd::SdConfig]) -> bool {
     let local = sources
         .iter()
@@ -244,11 +245,11 @@ fn rules(fields: &Fields<'_>, global: &Global, naming: Naming, limits: Limits) -
     }
 }
 
-/// The finest schema whose buckets grow by `bucket_factor` at least.
+/// The finest native histogram schema whose buckets grow by at least `bucket_factor`.
 /// Source: Prometheus scrape/scrape.go, `pickSchema`.
 fn schema_max(bucket_factor: f64) -> i32 {
     let (coarsest, finest) = (*NATIVE_SCHEMAS.start(), *NATIVE_SCHEMAS.end());
-    // Just above the factor of the finest, 2^(2^-8).
+    // Just above the growth factor of the finest schema, 2^(2^-8).
     let factor = if bucket_factor <= 1.0 {
         1.00271
     } else {
@@ -302,7 +303,8 @@ fn static_config(node: &Node, check_addresses: bool, problems: &Problems) -> Sta
         }
     }
     let targets = items.iter().flat_map(|item| match item.value {
-        // As in Prometheus, an empty entry fails alone, as a target without an address.
+        // As in Prometheus, an empty entry is not a configuration error: it becomes a target
+        // without an address, and only that target fails.
         Value::Null => vec![String::new()],
         _ => crate::section::texts("targets", std::slice::from_ref(item), problems),
     });

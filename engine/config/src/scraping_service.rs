@@ -8,24 +8,26 @@ use std::path::PathBuf;
 
 pub use ringscrape_model::networks::{Network, Networks};
 
-/// The block, read and validated; defaults are filled in.
+/// The validated `scraping_service` block, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceSettings {
     /// The settings in `kvstore`.
     pub store: StoreSettings,
-    /// `reshard_interval`, default 1m: how often the store is listed anew besides its changes.
+    /// `reshard_interval`, default 1m: how often the whole store is listed, in addition to watching
+    /// it.
     pub reshard_interval_ms: u64,
-    /// `reshard_timeout`, default 30s: how long one such listing may take; 0 = no limit.
+    /// `reshard_timeout`, default 30s: the timeout for listing the store; 0 = no limit.
     pub reshard_timeout_ms: u64,
     /// `lifecycler.num_tokens`, default 128: tokens on the ring for each unit of a node's weight.
     pub num_tokens: u32,
     /// Whether `lifecycler.ring` is given, which to Grafana Agent means a cluster.
     pub has_ring: bool,
-    /// `limits`: what one configuration may have.
+    /// `limits`: the limits for each stored configuration.
     pub limits: InstanceLimits,
-    /// `secrets`: names that stored configurations may use, and the files with what they stand for.
+    /// `secrets`: maps each secret name that stored configurations may use to the file with its
+    /// value.
     pub secrets: BTreeMap<String, PathBuf>,
-    /// `allow_networks`: where stored configurations may reach to.
+    /// `allow_networks`: the networks that stored configurations may connect to.
     pub allow_networks: Networks,
     /// `enable_read_api`, default false: whether the text of a configuration can be read.
     pub enable_read_api: bool,
@@ -47,7 +49,7 @@ pub struct StoreSettings {
 pub enum StoreKind {
     /// etcd, with its settings.
     Etcd(EtcdSettings),
-    /// A file of this node.
+    /// A local file on this node.
     Local,
     /// Kept by the nodes of the cluster themselves.
     Gossip,
@@ -64,7 +66,7 @@ pub struct ConsulSettings {
     pub acl_token: Option<Secret>,
     /// `http_client_timeout`, default 20s.
     pub timeout_ms: u64,
-    /// With `tls_enabled`: the `tls_*` fields, which are those of etcd.
+    /// The `tls_*` settings, if `tls_enabled` is set. They are the same as for etcd.
     pub tls: Option<EtcdTls>,
 }
 
@@ -75,9 +77,9 @@ pub struct EtcdSettings {
     pub endpoints: Vec<String>,
     /// `dial_timeout`, default 10s.
     pub dial_timeout_ms: u64,
-    /// `max_retries`, default 10: attempts of one request.
+    /// `max_retries`, default 10: the most attempts for one request.
     pub max_retries: u32,
-    /// With `tls_enabled`: the `tls_*` fields.
+    /// The `tls_*` settings, if `tls_enabled` is set.
     pub tls: Option<EtcdTls>,
     /// `username`; empty: none.
     pub username: String,
@@ -88,9 +90,9 @@ pub struct EtcdSettings {
 /// The `tls_*` settings of etcd or Consul.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EtcdTls {
-    /// `tls_ca_path`; none: the system's.
+    /// `tls_ca_path`; `None` means the system's CA bundle.
     pub ca_path: Option<PathBuf>,
-    /// `tls_cert_path`, with `tls_key_path`.
+    /// `tls_cert_path`: the client certificate. Requires `tls_key_path`.
     pub cert_path: Option<PathBuf>,
     /// `tls_key_path`: the key of the certificate.
     pub key_path: Option<PathBuf>,
@@ -100,7 +102,7 @@ pub struct EtcdTls {
     pub insecure_skip_verify: bool,
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for EtcdSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdSettings")
@@ -113,25 +115,26 @@ impl fmt::Debug for EtcdSettings {
     }
 }
 
-/// What one configuration may have; 0 = no limit.
+/// The limits for stored configurations; 0 = no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InstanceLimits {
-    /// `configs`, default 20,000: configurations in the store.
+    /// `configs`, default 20,000: the most configurations in the store.
     pub configs_max: u64,
-    /// `config_bytes`, default 1 MB: the text of one.
+    /// `config_bytes`, default 1 MB: the largest size of a configuration's text.
     pub config_bytes_max: u64,
-    /// `jobs`, default 1,000: jobs of one.
+    /// `jobs`, default 1,000: the most jobs per configuration.
     pub jobs_max: u64,
-    /// `endpoints`, default 16: endpoints of one.
+    /// `endpoints`, default 16: the most endpoints per configuration.
     pub endpoints_max: u64,
-    /// `targets`, default 100,000: all targets of one; over it every scrape of it fails.
+    /// `targets`, default 100,000: the most targets per configuration. Above it, all its scrapes
+    /// fail.
     pub targets_max: u64,
-    /// `series`, default 0: samples of one scrape of a target; over it the scrape fails.
+    /// `series`, default 0: the most samples per scrape. Above it, the scrape fails.
     pub series_max: u64,
-    /// `bytes`, default 0: uncompressed body of one scrape; reaching it fails the scrape.
+    /// `bytes`, default 0: the uncompressed body size at which a scrape fails.
     pub bytes_max: u64,
-    /// `scrape_interval`, default 1s: the shortest one of a scrape or of `http_sd_configs`, unless
-    /// that of the file's `global` is shorter.
+    /// `scrape_interval`, default 1s: the shortest allowed scrape interval or `http_sd_configs`
+    /// refresh interval. If the file's global `scrape_interval` is shorter, that is the limit.
     pub scrape_interval_min_ms: u64,
 }
 

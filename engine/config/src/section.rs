@@ -1,6 +1,6 @@
-//! Takes a YAML mapping and the table of its keys, and gives typed values or notes problems.
+//! Reads typed values from a YAML mapping, checking it against a table of known keys.
 //!
-//! Reading goes on after a problem, so that one look at the output shows all of them.
+//! Reading continues after a problem, so that all problems are reported at once.
 
 use super::error::Problem;
 use super::suggest::unknown_key;
@@ -12,9 +12,9 @@ use std::fmt::Display;
 
 /// One kind of mapping: its keys in the order of the documentation.
 pub(crate) struct Section {
-    /// Where it stands in the file, such as `scrape_configs[]`.
+    /// The mapping's path in the file, such as `scrape_configs[]`.
     pub(crate) path: &'static str,
-    /// Keys that are read.
+    /// The keys that are accepted.
     pub(crate) keys: &'static [Key],
     /// Keys of Prometheus that this version refuses.
     pub(crate) unsupported: &'static [&'static str],
@@ -49,7 +49,7 @@ impl Section {
     }
 }
 
-/// One key that is read.
+/// An accepted configuration key, with its row on the reference page.
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     /// Type and unit.
@@ -58,12 +58,12 @@ pub(crate) struct Key {
     pub(crate) effect: &'static str,
 }
 
-/// A key that only a Prometheus server has a use for.
+/// Declares a key that is accepted but ignored, such as one that only a Prometheus server uses.
 pub(crate) const fn unused(name: &'static str, kind: &'static str) -> Key {
     key(name, kind, "none").doc("No effect.")
 }
 
-/// Makes a row of a table of keys.
+/// Declares a key with its type and default.
 pub(crate) const fn key(name: &'static str, kind: &'static str, default: &'static str) -> Key {
     Key {
         name,
@@ -86,7 +86,8 @@ impl Key {
     }
 }
 
-/// Keys of lists and mappings in whose place a text is likely a secret.
+/// Keys that expect a list or mapping. A string given instead is probably a secret and is not
+/// quoted.
 const HOLDING_SECRETS: &[&str] = &[
     "authorization",
     "azuread",
@@ -105,7 +106,8 @@ const HOLDING_SECRETS: &[&str] = &[
     "values",
 ];
 
-/// For messages: what stands under `name` in place of a list or a mapping.
+/// Describes the value found under `name` where a list or mapping was expected, without quoting
+/// secrets.
 fn misplaced(name: &str, node: &Node) -> String {
     match node.value {
         Value::Text(_) if HOLDING_SECRETS.contains(&name) => "a text".to_owned(),
@@ -113,8 +115,8 @@ fn misplaced(name: &str, node: &Node) -> String {
     }
 }
 
-/// Cuts `password:value` to `password:` for messages. A missing blank makes the value part of the
-/// key.
+/// Shortens `password:value` to `password:` for messages: without a space after the colon, YAML
+/// treats the value as part of the key.
 pub(crate) fn without_value(key: &str) -> &str {
     key.split_inclusive([':', '=']).next().unwrap_or(key)
 }
@@ -151,25 +153,25 @@ impl Problems {
     }
 }
 
-/// The keys of one mapping that are in the section. A key without a value has the empty value of
-/// its type, as in Prometheus: no text, false; numbers, lists and mappings count as not given.
+/// Typed access to the known keys of one mapping. As in Prometheus, a key without a value reads as
+/// an empty string or false; for numbers, lists and mappings it counts as not set.
 pub(crate) struct Fields<'a> {
     /// Where the mapping begins.
     pub(crate) at: At,
     section: &'static Section,
-    /// Keys that are in no section, because kinds of discovery bring them.
+    /// Extra accepted keys that are in no `Section`, such as those of the discovery kinds.
     more: Vec<&'static str>,
     entries: Vec<&'a Entry>,
     pub(crate) problems: &'a Problems,
 }
 
 impl<'a> Fields<'a> {
-    /// Notes unknown and unsupported keys, and a node that is no mapping.
+    /// Reports unknown and unsupported keys, or that `node` is not a mapping.
     pub(crate) fn new(node: &'a Node, section: &'static Section, problems: &'a Problems) -> Self {
         Self::with_keys(node, section, section.path, Vec::new(), problems)
     }
 
-    /// Like `new`, but also allows the keys `more`. Messages call the mapping `path`.
+    /// Like `new`, but also accepts the keys in `more`. `path` names the mapping in messages.
     pub(crate) fn with_keys(
         node: &'a Node,
         section: &'static Section,
@@ -242,7 +244,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// As `new`, for a section that lists only some of the keys: the others are passed over.
+    /// Like `new`, for a section that lists only some of the valid keys: unknown keys are ignored.
     pub(crate) fn partial(
         node: &'a Node,
         section: &'static Section,
@@ -257,12 +259,12 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Where `name` stands, else where the mapping begins.
+    /// The position of the value of `name`, or of the mapping if `name` is not set.
     pub(crate) fn at(&self, name: &str) -> At {
         self.node(name).map_or(self.at, |node| node.at)
     }
 
-    /// Notes a problem at the value of `name`.
+    /// Reports a problem at the value of `name`.
     pub(crate) fn refuse(&self, name: &str, message: impl Display) {
         self.refuse_at(self.at(name), message);
     }
@@ -353,7 +355,7 @@ impl<'a> Fields<'a> {
         self.choice(name, choices)
     }
 
-    /// One of `choices` by name.
+    /// Reads a value that must be the name of one of `choices`.
     pub(crate) fn choice<T: Copy>(&self, name: &str, choices: &[(T, &str)]) -> Option<T> {
         let form = one_of(choices.iter().map(|(_, name)| *name));
         self.read(name, &form, None, &|text| pick(text, choices))
@@ -388,7 +390,7 @@ impl<'a> Fields<'a> {
     /// The value of `key`, which must be an http or https URL.
     pub(crate) fn http_url(&self, key: &str) -> String {
         let text = self.text(key).unwrap_or_default();
-        // What stands before an `@` or after a `?` may be a secret.
+        // The parts before an `@` and after a `?` may be secrets.
         let shown = text
             .rsplit('@')
             .next()
@@ -410,7 +412,7 @@ impl<'a> Fields<'a> {
             .map(|items| texts(name, items, self.problems))
     }
 
-    /// The entries of a mapping with free keys.
+    /// The entries of a mapping whose keys the user chooses.
     pub(crate) fn map(&self, name: &str) -> &'a [Entry] {
         self.node(name).map_or(&[], |node| self.mapping(name, node))
     }
@@ -427,7 +429,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A mapping of names to texts, with the place of each name.
+    /// Reads a mapping of names to strings, with the position of each name.
     pub(crate) fn text_map(&self, name: &str) -> Vec<(&'a str, &'a str, At)> {
         let entries = self
             .map(name)
@@ -458,7 +460,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The texts in `items`; others are noted under `name`.
+/// Returns the strings in `items`, and reports any other item as a problem with `name`.
 pub(crate) fn texts(name: &str, items: &[Node], problems: &Problems) -> Vec<String> {
     let texts = items.iter().filter_map(|item| match &item.value {
         Value::Text(text) => Some(text.clone()),
@@ -481,12 +483,12 @@ pub(crate) fn pick<T: Copy>(text: &str, choices: &[(T, &str)]) -> Option<T> {
         .map(|(choice, _)| *choice)
 }
 
-/// "one of a, b, c".
+/// Formats `names` as "one of a, b, c".
 pub(crate) fn one_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
     format!("one of {}", Vec::from_iter(names).join(", "))
 }
 
-/// The message for what Prometheus has and this version has not.
+/// The message for a Prometheus feature that this version does not support.
 pub(crate) fn not_supported(what: &str) -> String {
     format!("{what} is known to Prometheus but not supported by this version of ringscrape")
 }

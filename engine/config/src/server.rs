@@ -1,4 +1,4 @@
-//! Takes the sections that only a Prometheus server uses, and gives a list of what is ignored.
+//! Validates the sections that only a Prometheus server uses, and lists the ignored features.
 //!
 //! They are accepted because an agent often shares its file with a server. They are reported
 //! because someone who replaces that server must notice.
@@ -19,7 +19,7 @@ const ALERTING_KEYS: Section = Section::new(
     ],
 );
 
-/// Only these keys are checked; discovery and the HTTP client are not.
+/// The Alertmanager keys that are validated; its discovery and HTTP client keys are not.
 const ALERTMANAGER_KEYS: Section = Section::new(
     "alerting.alertmanagers[]",
     &[
@@ -29,7 +29,7 @@ const ALERTMANAGER_KEYS: Section = Section::new(
     ],
 );
 
-/// Only these keys are checked.
+/// The `remote_read` keys that are validated; others are ignored.
 const REMOTE_READ_KEYS: Section = Section::new(
     "remote_read[]",
     &[
@@ -69,7 +69,7 @@ const TRACING_KEYS: Section = Section::new(
     ],
 );
 
-/// Validates these sections, and returns a warning for each that is not empty.
+/// Validates the server-only sections, and returns a warning for each that is not empty.
 pub(super) fn not_done(file: &Fields<'_>, validation: Validation) -> Vec<String> {
     file.map("runtime");
     let notes = [

@@ -1,4 +1,4 @@
-//! Takes the `scraping_service` block, and gives the store and the limits of stored configurations.
+//! Parses the `scraping_service` block: the store and the limits for stored configurations.
 //!
 //! Source of names: Grafana Agent, static mode, "scraping_service_config".
 
@@ -13,18 +13,18 @@ pub(crate) const SERVICE: Section = Section::new(
     "scraping_service",
     &[
         key("enabled", "true or false", "false")
-            .doc("Whether jobs and endpoints come from the store too, beside those of this file."),
+            .doc("Whether jobs and endpoints come from the store too, besides those of this file."),
         key("kvstore", "mapping", "required").doc("Where they are stored."),
         key("reshard_interval", "duration", "1m")
-            .doc("How often the store is listed anew. Changes are noticed at once besides."),
+            .doc("How often the whole store is listed. Changes are also detected immediately."),
         key("reshard_timeout", "duration", "30s; 0 = none")
             .doc("How long such a listing may take."),
-        key("lifecycler", "mapping", "none").doc("The node on the ring."),
-        key("limits", "mapping", "none").doc("What one configuration may have."),
+        key("lifecycler", "mapping", "none").doc("Grafana Agent's hash ring settings."),
+        key("limits", "mapping", "none").doc("Limits for stored configurations."),
         key("secrets", "mapping of names to files", "none").doc(
-            "What `${secret:NAME}` stands for in `headers` of `remote_write` of stored \
-             configurations: the file's text without white space around it, read at start and \
-             reload. Whoever may store a configuration may send it to any receiver.",
+            "The values of `${secret:NAME}` in the headers and credentials of stored \
+             configurations: each file's trimmed contents, read at start and on reload. Anyone who \
+             may store a configuration can send these secrets to any receiver.",
         ),
         key(
             "allow_networks",
@@ -32,23 +32,23 @@ pub(crate) const SERVICE: Section = Section::new(
             "all but link-local ones",
         )
         .doc(
-            "Where stored configurations may reach to, such as `10.0.0.0/8` or `fd00::/8`: checked \
-             on the address of each connection for scraping, discovery and sending.",
+            "The networks that stored configurations may connect to, such as `10.0.0.0/8` or \
+             `fd00::/8`. Checked for each connection made for scraping, discovery and sending.",
         ),
         key("enable_read_api", "true or false", "false")
             .doc("Whether the text of stored configurations can be read."),
         key("tokens_file", "path", "none")
             .doc("Bearer tokens with their roles, for changes and reads."),
         key("dangerous_allow_reading_files", "`false`", "false")
-            .doc("Only the default; name what may be read under `secrets`."),
+            .doc("Only `false` is supported; list readable files under `secrets`."),
     ],
 )
 .hints(SERVICE_HINTS);
 
-/// Keys of the agent's `scraping_service` that mean nothing here, each with what to do.
+/// Grafana Agent's `scraping_service` keys that do not apply here, each with advice.
 const SERVICE_HINTS: &[(&str, &str)] = &[(
     "cluster_reshard_event_timeout",
-    "nodes are told by the store and by gossip; leave it out",
+    "changes propagate through the store and gossip; leave it out",
 )];
 
 pub(crate) const LIFECYCLER: Section = Section::new(
@@ -59,8 +59,8 @@ pub(crate) const LIFECYCLER: Section = Section::new(
              with a warning, and a second one on the same store refuses to start.",
         ),
         key("num_tokens", "`128`", "128").doc(
-            "Tokens on the ring for each unit of a node's weight. Only the default: nodes must \
-             have equal rings.",
+            "Tokens on the ring for each unit of a node's weight. Only the default is supported, \
+             because all nodes must have equal rings.",
         ),
     ],
 )
@@ -97,8 +97,8 @@ const LIFECYCLER_HINTS: &[(&str, &str)] = &[
 pub(crate) const RING: Section = Section::new(
     "scraping_service.lifecycler.ring",
     &[
-        key("kvstore", "mapping", "none").doc("No effect: who is there is known by gossip."),
-        key("replication_factor", "`1`", "1").doc("Only the default."),
+        key("kvstore", "mapping", "none").doc("No effect: membership is tracked by gossip."),
+        key("replication_factor", "`1`", "1").doc("Only 1 is supported."),
     ],
 )
 .hints(RING_HINTS);
@@ -113,11 +113,11 @@ pub(crate) const LIMITS: Section = Section::new(
     "scraping_service.limits",
     &[
         key("configs", "count", "20000").doc("Configurations in the store."),
-        key("config_bytes", "size", "1MB").doc("The text of one."),
-        key("jobs", "count", "1000").doc("Jobs of one."),
-        key("endpoints", "count", "16").doc("Endpoints of one."),
+        key("config_bytes", "size", "1MB").doc("Size of each configuration's text."),
+        key("jobs", "count", "1000").doc("Jobs per configuration."),
+        key("endpoints", "count", "16").doc("Endpoints per configuration."),
         key("targets", "count", "100000")
-            .doc("Targets of one, all its jobs together; with more every scrape of it fails."),
+            .doc("Targets per configuration, over all its jobs. Above it, all its scrapes fail."),
         key("series", "count", "0")
             .doc("Samples of one scrape: a job's `sample_limit` may be lower, not higher."),
         key("bytes", "size", "0")
@@ -129,7 +129,8 @@ pub(crate) const LIMITS: Section = Section::new(
     ],
 );
 
-/// Reads the block; `None`: it is not there or not enabled. `folder`: where relative paths start.
+/// Reads the block, or returns `None` if it is absent or disabled. Relative paths start at
+/// `folder`.
 pub(crate) fn read(file: &Fields<'_>, folder: &Path) -> Option<Arc<ServiceSettings>> {
     let node = file.node("scraping_service")?;
     let fields = Fields::new(node, &SERVICE, file.problems);
@@ -156,7 +157,7 @@ pub(crate) fn read(file: &Fields<'_>, folder: &Path) -> Option<Arc<ServiceSettin
     is_enabled.then(|| Arc::new(settings))
 }
 
-/// Checks the fields of `lifecycler`, and gives `num_tokens`.
+/// Validates the `lifecycler` block and returns `num_tokens`.
 fn tokens(fields: &Fields<'_>) -> u32 {
     let ring = fields.subsection("ring", &RING);
     ring.map("kvstore");

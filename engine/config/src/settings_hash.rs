@@ -1,10 +1,11 @@
-//! Takes a job's settings, and gives a hash that is equal on all nodes that scrape its targets
-//! alike.
+//! Stable hashes of job and endpoint settings. Nodes compare a job's hash to check that they would
+//! scrape its targets in the same way.
 //!
-//! It is XXH3-64 with seed 0; texts and lists are preceded by their length. It covers what decides
-//! the job's targets, requests and samples, secrets included. It leaves out what may differ between
-//! nodes: paths, refresh intervals, allowed networks, the least interval and
-//! `keep_dropped_targets`. It must never change, since nodes of different releases compare it.
+//! The hash is XXH3-64 with seed 0; strings and lists are preceded by their length. It covers
+//! everything that determines the job's targets, requests and samples, secrets included. It omits
+//! settings that may differ between nodes: paths, refresh intervals, allowed networks, the minimum
+//! interval and `keep_dropped_targets`. It must never change, since nodes of different releases
+//! compare it.
 
 use super::sd::{Setting, Settings};
 use super::{
@@ -17,7 +18,7 @@ use ringscrape_model::names::{Escaping, Validation};
 use ringscrape_model::relabel::{RuleConfig, Rules};
 use xxhash_rust::xxh3::Xxh3;
 
-/// The hash of all that nodes must have in common to share a job's targets.
+/// Hashes the settings on which nodes must agree in order to share a job's targets.
 pub fn settings_hash(job: &ScrapeConfig) -> u64 {
     let mut hash = StableHasher(Xxh3::new());
     hash.text(&job.job_name);

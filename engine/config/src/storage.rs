@@ -1,4 +1,5 @@
-//! Checks the section `storage` and gives the one setting of it that concerns an agent.
+//! Validates the `storage` section and reads `out_of_order_time_window`, its only effective
+//! setting.
 
 use super::section::{Fields, Section, key, unused};
 
@@ -12,8 +13,8 @@ pub(crate) const TSDB: Section = Section::new(
     &[
         key("out_of_order_time_window", "duration", "0").doc(
             "A sample is dropped, and counted, if it is at least this much older than the newest \
-             of its series. Above 0, one whose exposed timestamp stays the same is sent each \
-             time. The receiver has to take samples out of order, too.",
+             of its series. Above 0, a sample whose exposed timestamp is unchanged is sent after \
+             every scrape. The receiver must also accept out-of-order samples.",
         ),
         unused("retention", "mapping"),
         unused("chunk_encoding", "mapping"),

@@ -1,7 +1,7 @@
-//! Takes a key that does not exist, and gives the message for it, with the key that was likely
-//! meant.
+//! Builds the error message for an unknown key, with a "did you mean" suggestion.
 
-/// `known`: the keys of the mapping at `path`; `refused`: those that only Prometheus has there.
+/// `known` are the valid keys of the mapping at `path`; `refused` are its unsupported Prometheus
+/// keys.
 pub(crate) fn unknown_key(name: &str, path: &str, known: &[&str], refused: &[&str]) -> String {
     let near = known
         .iter()

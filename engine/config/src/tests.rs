@@ -1,7 +1,7 @@
 //! Reads whole files and checks their settings or messages, and that the reference page is current.
 //!
-//! `tests/files/NAME.good.yml` must be accepted; `NAME.bad.yml` must give the text of
-//! `NAME.bad.err`. With `UPDATE_EXPECT=1` in the environment expected texts are written.
+//! `tests/files/NAME.good.yml` must be accepted; `NAME.bad.yml` must produce the errors in
+//! `NAME.bad.err`. Set `UPDATE_EXPECT=1` to regenerate the expected files.
 
 use super::*;
 use std::path::PathBuf;
@@ -334,7 +334,8 @@ fn endpoints_are_told_apart_by_identity() {
     assert_eq!(named.start_at, StartAt::Oldest);
 }
 
-/// Pieces of files; put together at random they are rarely a configuration and sometimes YAML.
+/// Fragments of configuration files. Random combinations are sometimes valid YAML, and rarely a
+/// valid configuration.
 const PIECES: [&str; 24] = [
     "global:",
     "scrape_configs:",

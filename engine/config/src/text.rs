@@ -1,4 +1,4 @@
-//! Takes the bytes of a file that a person wrote, and gives its text.
+//! Decodes hand-written text files, which may be UTF-8 or UTF-16.
 
 pub(crate) fn read(path: &std::path::Path) -> Result<String, String> {
     decode(&std::fs::read(path).map_err(|cause| cause.to_string())?)
@@ -7,7 +7,7 @@ pub(crate) fn read(path: &std::path::Path) -> Result<String, String> {
 /// Reads UTF-8, and UTF-16 with a byte-order mark, as Windows writes it.
 ///
 /// # Errors
-/// The bytes are in neither; the message says what to do.
+/// Fails if the bytes are in neither encoding. The message says what to do.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf_16 = |to_unit: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes[2..].as_chunks::<2>();

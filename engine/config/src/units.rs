@@ -11,16 +11,17 @@ const DURATION_UNITS_MS: [(&str, u64); 7] = [
     ("ms", 1),
 ];
 
-/// What a duration may look like, for messages.
+/// Describes the syntax of a duration, for messages.
 pub(crate) const DURATION_FORM: &str = "a duration such as 15s, 1m30s, 2h or 100ms";
 
-/// What a size may look like, for messages.
+/// Describes the syntax of a size, for messages.
 pub(crate) const SIZE_FORM: &str = "a size such as 512KB, 16MB or 1.5GB (1KB is 1024 bytes)";
 
 /// Longest duration, as in Prometheus: what fits in 63 bits of nanoseconds.
 const DURATION_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
-/// Milliseconds of `1m30s`; units from large to small, each at most once. `0` needs no unit.
+/// Parses a duration such as `1m30s` into milliseconds. Units go from large to small, each at most
+/// once. `0` needs no unit.
 ///
 /// Source: Prometheus common model/time.go, `ParseDuration`.
 pub fn parse_duration_ms(text: &str) -> Option<u64> {
@@ -40,7 +41,7 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
             .find(|next: char| next.is_ascii_digit())
             .unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_end);
-        // Going on with the same iterator keeps the order.
+        // Reusing the iterator enforces the order of the units.
         let (_, unit_ms) = units.find(|(name, _)| *name == unit)?;
         let part = count.parse::<u64>().ok()?.checked_mul(*unit_ms)?;
         total = total
@@ -51,9 +52,9 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
     Some(total)
 }
 
-/// A whole number as YAML 1.1 writes it: `5000`, `5_000`, `5e3`, `0x1388`.
+/// Parses a whole number in YAML 1.1 syntax: `5000`, `5_000`, `5e3`, `0x1388`.
 ///
-/// Source: <https://yaml.org/type/int.html>, but for numbers in base 60; a leading 0 is octal.
+/// Source: <https://yaml.org/type/int.html>, except for base 60. A leading 0 means octal.
 pub(crate) fn parse_count(text: &str) -> Option<u64> {
     let text = text.replace('_', "");
     let digits = text.strip_prefix('+').unwrap_or(&text);
@@ -81,7 +82,7 @@ pub(crate) fn parse_count(text: &str) -> Option<u64> {
         })
 }
 
-/// The text of a duration: years and weeks only if nothing is left over. The inverse of
+/// Formats a duration, using years and weeks only if they divide it exactly. The inverse of
 /// [`parse_duration_ms`].
 ///
 /// Source: Prometheus common model/time.go, `Duration.String`.
@@ -101,7 +102,8 @@ pub fn format_duration(mut ms: u64) -> String {
     text
 }
 
-/// Bytes of `512MB` or `1GiB`: both are powers of 1024. `0` needs no unit.
+/// Parses a size such as `512MB` or `1GiB` into bytes. Both forms are powers of 1024. `0` needs no
+/// unit.
 ///
 /// Source: the behaviour of Prometheus, which reads `units.Base2Bytes`.
 pub fn parse_size_bytes(text: &str) -> Option<u64> {

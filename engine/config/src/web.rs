@@ -1,4 +1,4 @@
-//! Takes the file of `--web.config.file`, and gives the settings of the web server.
+//! Parses the web server settings in the `--web.config.file` file.
 //!
 //! Source of names: Prometheus, exporter-toolkit, docs/web-configuration.md.
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tokio_rustls::rustls::{CipherSuite, NamedGroup};
 
-/// Most rounds of a hash, as a power of two; that many take some seconds.
+/// The highest allowed bcrypt cost (log2 of the rounds). At this cost a check takes seconds.
 const COST_MAX: u32 = 16;
 
 /// The keys at the top level of the file.
@@ -18,29 +18,29 @@ pub(crate) const WEB: Section = Section::new(
     "the web configuration",
     &[
         key("tls_server_config", "mapping", "none: plain HTTP").doc("TLS of all connections."),
-        key("http_server_config", "mapping", "none").doc("What answers have."),
+        key("http_server_config", "mapping", "none").doc("Settings for HTTP responses."),
         key(
             "basic_auth_users",
             "mapping of names to bcrypt hashes",
-            "none: nobody is asked",
+            "none: no login",
         )
-        .doc("Who may ask anything, by name and password. A cost above 16 is refused."),
+        .doc("The users who may send requests. A bcrypt cost above 16 is refused."),
     ],
 )
 .hints(WEB_HINTS);
 
 const WEB_HINTS: &[(&str, &str)] = &[(
     "rate_limit",
-    "requests are not limited in rate, connections are in number; a proxy can do more",
+    "requests are not rate-limited, only connections are capped; use a proxy for that",
 )];
 
 pub(crate) const TLS_SERVER: Section = Section::new(
     "tls_server_config",
     &[
         key("cert_file", "path", "none")
-            .doc("The server's certificate and those between it and an authority, in PEM."),
+            .doc("The server's certificate and any intermediate certificates, in PEM."),
         key("cert", "text", "none").doc("Inline PEM, instead of `cert_file`."),
-        key("key_file", "path", "none").doc("Its key, in PEM."),
+        key("key_file", "path", "none").doc("The server's private key, in PEM."),
         key("key", "text", "none").doc("Inline PEM, instead of `key_file`."),
         key(
             "client_auth_type",
@@ -48,29 +48,29 @@ pub(crate) const TLS_SERVER: Section = Section::new(
             "`NoClientCert`",
         )
         .doc(
-            "Whether clients show a certificate. One that nobody verifies proves nothing: the \
-             other types of Go are refused.",
+            "Whether clients must present a certificate. Go's other types are refused, because \
+             they do not verify it.",
         ),
-        key("client_ca_file", "path", "none").doc("Authorities that vouch for clients, in PEM."),
+        key("client_ca_file", "path", "none").doc("The CAs that sign client certificates, in PEM."),
         key("client_ca", "text", "none").doc("Inline PEM, instead of `client_ca_file`."),
         key("client_allowed_sans", "list of texts", "any").doc(
-            "A client's certificate has one of these as DNS name, mail address, URI or IP \
+            "A client's certificate must have one of these as DNS name, mail address, URI or IP \
              address. With `RequireAndVerifyClientCert` only.",
         ),
-        key("min_version", "`TLS12` or `TLS13`", "`TLS12`").doc("Oldest version."),
-        key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("Newest version."),
+        key("min_version", "`TLS12` or `TLS13`", "`TLS12`").doc("The oldest TLS version."),
+        key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("The newest TLS version."),
         key("cipher_suites", "list of names as in Go", "all").doc(
-            "Suites of TLS 1.2, first the preferred one; those with ECDHE and AES-GCM or ChaCha20 \
-             exist. Those of TLS 1.3 are all on.",
+            "TLS 1.2 suites in order of preference. Only those with ECDHE and AES-GCM or ChaCha20 \
+             are supported. All TLS 1.3 suites are always enabled.",
         ),
         key("prefer_server_cipher_suites", "true or false", "true")
-            .doc("Whether this order decides, or the client's."),
+            .doc("Whether the server's order of suites overrides the client's."),
         key(
             "curve_preferences",
             "list of `CurveP256`, `CurveP384`, `X25519`",
             "all",
         )
-        .doc("Curves, first the preferred one."),
+        .doc("Curves in order of preference."),
     ],
 );
 
@@ -79,14 +79,14 @@ pub(crate) const HTTP_SERVER: Section = Section::new(
     &[
         key("http2", "true or false", "false").doc("No effect: the server speaks HTTP/1.1."),
         key("headers", "mapping of names to texts", "none").doc(
-            "Fields of each answer; the ones that Prometheus knows: `Strict-Transport-Security`, \
+            "Headers added to each response. As in Prometheus, only `Strict-Transport-Security`, \
              `X-Content-Type-Options`, `X-Frame-Options`, `X-XSS-Protection`, \
              `Content-Security-Policy`.",
         ),
     ],
 );
 
-/// The header fields that may be added to answers, with their allowed values (empty: any).
+/// The headers that may be added to responses, with their allowed values (empty: any).
 const HEADERS: &[(&str, &[&str])] = &[
     ("Strict-Transport-Security", &[]),
     ("X-Content-Type-Options", &["nosniff"]),
@@ -123,7 +123,7 @@ const SUITES: [CipherSuite; 9] = [
     CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 
-/// Names of Go's crypto/tls.
+/// The supported curves, with their names in Go's crypto/tls.
 const CURVES: &[(NamedGroup, &str)] = &[
     (NamedGroup::secp256r1, "CurveP256"),
     (NamedGroup::secp384r1, "CurveP384"),
@@ -141,10 +141,11 @@ pub fn cost(hash: &str) -> Result<u32, String> {
         .map_err(|_| "not a bcrypt hash; make one with: htpasswd -nBC 10 \"\"".to_owned())
 }
 
-/// Validates the text of a file. Relative paths start at its folder; nothing is read from it.
+/// Parses `text`, the contents of the file at `path`. Relative paths are resolved against the
+/// file's directory; no file is read.
 ///
 /// # Errors
-/// The text is not YAML, or holds what can't be used; all problems at once.
+/// Fails with all problems found if the text is not YAML or has invalid settings.
 pub fn read(path: &Path, text: &str) -> Result<WebSettings, ConfigError> {
     let in_file = |problems| ConfigError::new(path, problems);
     let root = parse_yaml(text).map_err(in_file)?;
@@ -198,7 +199,7 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
         fields.refuse("min_version", "`min_version` is newer than `max_version`");
     }
     let cipher_suites = cipher_suites(&fields, version_max);
-    let hint = "this curve does not exist here";
+    let hint = "this curve is not supported";
     let curves = named(&fields, "curve_preferences", CURVES, hint);
     let certificate = pem(&fields, "cert_file", "cert", folder);
     let key = pem(&fields, "key_file", "key", folder);
@@ -226,7 +227,7 @@ fn cipher_suites(fields: &Fields<'_>, version_max: TlsVersion) -> Vec<CipherSuit
     // Go's names differ from those of rustls only in this prefix.
     let go_names = SUITES.map(|suite| name(&suite).replace("TLS13_", "TLS_"));
     let known = Vec::from_iter(SUITES.into_iter().zip(go_names.iter().map(String::as_str)));
-    let hint = "only suites with ECDHE and an AEAD exist here";
+    let hint = "only suites with ECDHE and an AEAD are supported";
     let suites = named(fields, "cipher_suites", &known, hint);
     let are_all_tls13 = suites.iter().all(|suite| name(suite).starts_with("TLS13_"));
     if version_max == TlsVersion::Tls12 && !suites.is_empty() && are_all_tls13 {
@@ -251,7 +252,7 @@ fn client_auth(fields: &Fields<'_>) -> ClientAuth {
         None | Some("") => ClientAuth::None,
         Some(name) if UNVERIFIED.contains(&name) => {
             let message = format!(
-                "`{name}` asks for certificates and verifies none, so that they prove nothing: \
+                "`{name}` asks for certificates and verifies none, so they prove nothing: \
                  give RequireAndVerifyClientCert or VerifyClientCertIfGiven"
             );
             fields.refuse("client_auth_type", message);
@@ -267,14 +268,14 @@ fn version(fields: &Fields<'_>, name: &'static str) -> Option<TlsVersion> {
     if matches!(fields.text(name), Some("TLS10" | "TLS11")) {
         fields.refuse(
             name,
-            format!("`{name}`: there is no TLS before 1.2 here: give TLS12"),
+            format!("`{name}`: TLS before 1.2 is not supported: give TLS12"),
         );
         return None;
     }
     fields.choice(name, VERSIONS)
 }
 
-/// What the texts of a list stand for.
+/// Looks up each string of the list `name` in `known`, and reports unknown ones with `hint`.
 fn named<T: Copy>(fields: &Fields<'_>, name: &str, known: &[(T, &str)], hint: &str) -> Vec<T> {
     let texts = fields.texts(name).unwrap_or_default();
     let found = texts.iter().filter_map(|text| {
@@ -321,7 +322,7 @@ fn users(file: &Fields<'_>) -> BTreeMap<String, String> {
             file.refuse_at(at, format!("`basic_auth_users`: {name:?}: {reason}"));
         };
         if name.is_empty() || name.contains(':') || name.chars().any(char::is_control) {
-            wrong("a name has no colon, no control character, and at least one character");
+            wrong("a name must not be empty or contain a colon or control character");
         }
         match cost(hash) {
             Ok(cost) if cost > COST_MAX => {

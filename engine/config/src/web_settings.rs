@@ -5,11 +5,11 @@ use std::fmt;
 use std::path::PathBuf;
 use tokio_rustls::rustls::{CipherSuite, NamedGroup};
 
-/// The file, read and validated; defaults are filled in.
+/// The validated web configuration, with defaults filled in.
 pub struct WebSettings {
     /// `tls_server_config`; `None`: plain HTTP.
     pub tls: Option<TlsSettings>,
-    /// `http_server_config.headers`: added to each answer.
+    /// `http_server_config.headers`: added to each response.
     pub headers: Vec<(String, String)>,
     /// `basic_auth_users`: names and the bcrypt hashes of their passwords.
     pub users: BTreeMap<String, String>,
@@ -22,7 +22,7 @@ pub struct TlsSettings {
     pub certificate: Pem,
     /// `key` or `key_file`.
     pub key: Pem,
-    /// `client_ca` or `client_ca_file`, with a `client_auth` other than `None`.
+    /// `client_ca` or `client_ca_file`. Set only if `client_auth` is not `None`.
     pub client_authorities: Option<Pem>,
     /// `client_auth_type`.
     pub client_auth: ClientAuth,
@@ -32,18 +32,18 @@ pub struct TlsSettings {
     pub version_min: TlsVersion,
     /// `max_version`.
     pub version_max: TlsVersion,
-    /// `cipher_suites`, for TLS 1.2; empty: all that there are.
+    /// `cipher_suites`, for TLS 1.2; empty means all supported suites.
     pub cipher_suites: Vec<CipherSuite>,
     /// `prefer_server_cipher_suites`.
     pub prefers_own_order: bool,
-    /// `curve_preferences`; empty: all that there are.
+    /// `curve_preferences`; empty means all supported curves.
     pub curves: Vec<NamedGroup>,
 }
 
-/// Whether clients show a certificate.
+/// Whether clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// `NoClientCert`: they are not asked.
+    /// `NoClientCert`: no certificate is requested.
     None,
     /// `VerifyClientCertIfGiven`.
     IfGiven,
@@ -59,7 +59,7 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// Text with certificates or a key, or the file that it is in.
+/// PEM data with certificates or a key, given inline or as a file.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Pem {
     /// The path of a PEM file.

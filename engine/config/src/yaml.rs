@@ -1,8 +1,7 @@
-//! Reads the text of a YAML document and gives a tree of scalars, lists and mappings that knows
-//! where each stands.
+//! Parses a YAML document into a tree of scalars, lists and mappings, each with its position.
 //!
-//! Scalars keep their text as written: which type they have is decided by who reads them, as in
-//! Prometheus (`job_name: 123`, `regex: 1.0` and `commit: 7e12345` are texts).
+//! Scalars keep their text as written. As in Prometheus, the code that reads a value decides its
+//! type (`job_name: 123`, `regex: 1.0` and `commit: 7e12345` are strings).
 //!
 //! Anchors, `<<` and limits follow Prometheus' YAML library, <https://github.com/go-yaml/yaml>,
 //! branch v2: `decode.go`, functions `merge` and `allowedAliasRatio`.
@@ -13,11 +12,11 @@ use base64::prelude::BASE64_STANDARD;
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use std::fmt;
 
-/// Lists and mappings inside each other, those that aliases stand for included.
+/// The deepest allowed nesting of lists and mappings, after aliases are expanded.
 const DEPTH_MAX: usize = 500;
-/// Most blanks that are added to a text.
+/// The most spaces that `with_missing_blanks` inserts into a document.
 const BLANKS_MAX: usize = 1_000;
-/// Each added blank costs a pass over the text; all passes together read at most so much.
+/// The most bytes that `with_missing_blanks` parses in total; each inserted space costs one pass.
 const MENDING_BYTES_MAX: usize = 16 << 20;
 /// Mappings with fewer keys are searched linearly.
 const KEYS_SEARCHED: usize = 16;
@@ -31,12 +30,12 @@ pub struct At {
     pub column: u64,
 }
 
-/// A value and where it stands; that of an alias stands where the alias does.
+/// A value and its position. A value copied by an alias has the position of the alias.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Where it begins.
+    /// The position where the value begins.
     pub at: At,
-    /// What it is.
+    /// The scalar, list or mapping.
     pub value: Value,
 }
 
@@ -49,7 +48,7 @@ pub enum Value {
     Text(String),
     /// A sequence.
     List(Vec<Node>),
-    /// In file order; keys are unique.
+    /// A mapping, with its entries in file order. Keys are unique.
     Map(Vec<Entry>),
 }
 
@@ -85,10 +84,10 @@ impl Node {
     }
 }
 
-/// Reads one document. No text at all is a null.
+/// Parses one document. Empty input is parsed as null.
 ///
 /// # Errors
-/// The first thing that is not YAML, a repeated key, an unknown anchor, a second document.
+/// Fails at the first syntax error, duplicate key, unknown anchor or second document.
 pub fn parse(text: &str) -> Result<Node, (At, String)> {
     parse_exactly(text).or_else(|problem| match with_missing_blanks(text) {
         Some(text) => parse_exactly(&text),
@@ -131,14 +130,14 @@ fn parse_exactly(text: &str) -> Result<Node, Problem> {
                     .is_none_or(|root| matches!(root.value, Value::Null));
                 match &document {
                     None => document = root,
-                    // What follows a last `---`.
+                    // Ignore the empty document after a trailing `---`.
                     Some(_) if is_empty => {}
                     Some(_) => {
                         let at = root.map_or(at, |root| root.at);
                         return Err(problem(
                             at,
-                            "a second document begins here, and a file has one: remove the `---` \
-                             before it, or give it a file of its own",
+                            "a second document begins here, but only one is allowed: remove the \
+                             `---` before it, or move it to a file of its own",
                         ));
                     }
                 }
@@ -169,11 +168,11 @@ fn problem(at: At, message: impl fmt::Display) -> Problem {
 
 fn not_yaml(error: &ScanError, text: &str) -> Problem {
     let mut message = error.info();
-    // Text copied from a web page has them, and they look like blanks.
+    // Text copied from a web page often has no-break spaces, which look like normal spaces.
     let mut lines = text.lines().take(error.marker().line());
     if let Some(index) = lines.position(|line| line.contains('\u{a0}')) {
         let line = index + 1;
-        message += &format!("; line {line} has a no-break space (U+00A0): replace it by a blank");
+        message += &format!("; line {line} has a no-break space (U+00A0): use a normal space");
     }
     problem(At::from(*error.marker()), message)
 }
@@ -184,14 +183,14 @@ struct Anchored {
     size: Size,
 }
 
-/// How large a node is with all below it.
+/// The size of a node, including all its descendants.
 #[derive(Debug, Clone, Copy, Default)]
 struct Size {
     nodes: usize,
     depth: usize,
 }
 
-/// A list or mapping that has begun and not ended.
+/// A list or mapping that is still being parsed.
 struct Open {
     at: At,
     /// The id of its anchor, or 0.
@@ -212,7 +211,7 @@ struct Mapping {
     entries: Vec<Entry>,
     /// Whether each entry came from `<<`. An explicit key may replace such an entry.
     is_merged: Vec<bool>,
-    /// Place of each key, once there are many.
+    /// The index of each key in `entries`, built only once there are many keys.
     places: AHashMap<String, usize>,
     /// The key whose value comes next.
     key: Option<Key>,
@@ -228,11 +227,11 @@ struct Key {
 #[derive(Default)]
 struct Builder {
     open: Vec<Open>,
-    /// By number of the anchor.
+    /// The anchored nodes, by anchor id.
     anchors: AHashMap<usize, Anchored>,
-    /// Nodes that stand in the text.
+    /// The number of nodes written in the document.
     nodes: usize,
-    /// Nodes that were copied, to be named by an anchor or to stand for an alias.
+    /// The number of nodes copied for anchors and aliases.
     copied_nodes: usize,
     root: Option<Node>,
 }
@@ -347,7 +346,7 @@ impl Builder {
     }
 }
 
-/// The share of all nodes that may be copies.
+/// The largest fraction of `nodes` that may be copies made for anchors and aliases.
 fn copied_share_max(nodes: usize) -> f64 {
     const ALL_UP_TO: f64 = 400_000.0;
     const FEW_FROM: f64 = 4_000_000.0;
@@ -397,7 +396,7 @@ impl Mapping {
         self.places.get(key).copied()
     }
 
-    /// Adds a key of the mapping's own.
+    /// Adds an explicit key, as opposed to one merged with `<<`.
     fn put(&mut self, key: Key, node: Node) -> Result<(), Problem> {
         match self.place(&key.text) {
             Some(place) if !self.is_merged[place] => {

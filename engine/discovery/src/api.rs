@@ -1,5 +1,4 @@
-//! Takes a path of an HTTP API, and gives its answer or all its pages, within limits of size and
-//! time.
+//! The HTTP API client for discovery providers, with pagination and limits on size and time.
 
 use crate::error::{Error, Result};
 use crate::json::Json;
@@ -16,15 +15,15 @@ use std::time::Duration;
 use tokio::time::timeout;
 use url::{Position, Url};
 
-/// A list with more pages is taken for one that never ends.
+/// A list with more pages than this is assumed to be endless.
 pub const PAGES_MAX: usize = 10_000;
-/// The size limit of an answer, and of all pages of a list together.
+/// The size limit for a response, and for all pages of a list together.
 const BYTES_MAX: usize = 256 << 20;
-/// That limit in stored configurations.
+/// The response size limit for stored configurations.
 const STORED_BYTES_MAX: usize = 16 << 20;
-/// Calls of one source that run at once, whatever its settings ask for.
+/// The most concurrent API calls of one source, regardless of its settings.
 const CALLS_MAX: usize = 32;
-/// How much of a refusal is read, for how long, and how much of that is quoted.
+/// Limits for an error response: the bytes read, the time to read them and the characters quoted.
 const REFUSAL_BYTES: usize = 16 << 10;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const QUOTED_CHARACTERS: usize = 300;
@@ -37,13 +36,13 @@ pub struct Api {
     headers: Vec<(String, Secret)>,
     timeout: Duration,
     is_stored: bool,
-    /// The bytes that all answers of the current refresh may still have.
+    /// The remaining byte budget for all responses of the current refresh.
     budget: Arc<AtomicI64>,
-    /// In tests, the origin that gets all requests.
+    /// In tests, the origin to which all requests are diverted.
     diversion: Option<String>,
 }
 
-/// A whole answer with a status of 2xx.
+/// A complete response with a 2xx status.
 #[derive(Debug)]
 pub struct Answer {
     /// The header fields.
@@ -61,7 +60,8 @@ impl Answer {
         })
     }
 
-    /// Parses a body that must be a list or null, so that an error object does not pass for one.
+    /// Parses a body that must be a list or null, so that an error object is not mistaken for an
+    /// empty list.
     pub fn list(&self) -> Result<Vec<Value>> {
         match self.json()? {
             Value::Array(items) => Ok(items),
@@ -82,16 +82,18 @@ impl Answer {
 /// How an API points to the next page.
 #[derive(Debug, Clone, Copy)]
 pub enum Next {
-    /// The value at this path of the answer goes into this query parameter.
+    /// A page token: the JSON path at which the response has it, and the query parameter to send it
+    /// in.
     Token(&'static str, &'static str),
-    /// This path of the answer holds a URL, which must be on the same server.
+    /// The JSON path at which the response has the next page's URL, which must be on the same
+    /// server.
     Link(&'static str),
-    /// The parameter `page` counts from 1. The function gets the answer, its page number and the
-    /// count of items so far, and says whether there are more. An empty page is the last.
+    /// A `page` parameter that counts from 1. The function gets the response, its page number and
+    /// the number of items so far, and returns whether there are more. An empty page is the last.
     Page(fn(&Value, u64, usize) -> bool),
 }
 
-// The futures are boxed, so that they are compiled here and not again with each kind.
+// The futures are boxed so that they are compiled once here, not again in each provider.
 impl Api {
     pub(crate) fn new(
         base: &str,
@@ -126,7 +128,7 @@ impl Api {
         Self { timeout, ..self }
     }
 
-    /// The same API through another client, which has its own connections.
+    /// Returns a copy that sends its requests through `client`, and so over separate connections.
     pub fn through(&self, client: Client) -> Self {
         Self {
             client: Arc::new(client),
@@ -142,8 +144,8 @@ impl Api {
         }
     }
 
-    /// Makes a GET request. `path` follows the base URL, or is a whole URL. Parameters with an
-    /// empty value are left out.
+    /// Builds a GET request. `path` is relative to the base URL, or is an absolute URL. Parameters
+    /// with an empty value are left out.
     pub fn request(&self, path: &str, query: &[(&str, &str)]) -> Result<Request> {
         let mut request = if path.starts_with("http://") || path.starts_with("https://") {
             Request::get(path)?
@@ -176,7 +178,7 @@ impl Api {
         Box::pin(async { self.send(request?).await?.list() })
     }
 
-    /// Makes a POST request. The body is JSON unless [`Api::header`] has set a `Content-Type`.
+    /// Builds a POST request. The body is JSON unless [`Api::header`] has set a `Content-Type`.
     pub fn post_request(&self, path: &str, body: String) -> Result<Request> {
         let mut request = self.request(path, &[])?;
         (request.method, request.body) = (Method::POST, body.into());
@@ -191,7 +193,7 @@ impl Api {
         Box::pin(async { self.send(request?).await?.json() })
     }
 
-    /// Gets all pages, and joins the lists that they have at the path `items`.
+    /// Fetches all pages, and concatenates the lists found at the JSON path `items`.
     pub fn pages(
         &self,
         path: &str,
@@ -240,7 +242,8 @@ impl Api {
         Ok(all)
     }
 
-    /// Credentials must not follow a link to another server.
+    /// Resolves a next-page link. Links to another server are rejected, as they would leak
+    /// credentials.
     fn link(&self, current: &Url, link: &str) -> Result<Option<Url>> {
         let is_diverted = self
             .diversion
@@ -253,7 +256,7 @@ impl Api {
         }
     }
 
-    /// Sends a request and reads the answer. A status other than 2xx is an error.
+    /// Sends a request and reads the whole response. A status other than 2xx is an error.
     pub fn send(&self, request: Request) -> BoxFuture<'_, Result<Answer>> {
         Box::pin(async move {
             let request_line = request_line(&request);
@@ -273,18 +276,18 @@ impl Api {
                 }
                 Ok(Ok(false)) => format!("the answer is larger than {} bytes", self.bytes_max()),
                 Ok(Err(cause)) => cause,
-                Err(_) => format!("no whole answer within {:?}", self.timeout),
+                Err(_) => format!("no complete response within {:?}", self.timeout),
             };
             Err(format!("{request_line}: {cause}").into())
         })
     }
 
-    /// As [`Api::send`], but leaves the body to the caller.
+    /// Like [`Api::send`], but leaves reading the body to the caller.
     pub fn open(&self, mut request: Request) -> BoxFuture<'_, Result<Response>> {
         Box::pin(async move {
             let line = request_line(&request);
-            // A body may hold a password. A sensitive field keeps it from following a redirect to
-            // another host.
+            // The body may contain a password. Marking a header as sensitive stops the request from
+            // being redirected to another host.
             if let Some(content_type) = request.headers.get_mut(CONTENT_TYPE) {
                 content_type.set_sensitive(true);
             }
@@ -317,7 +320,7 @@ impl Api {
         let text = self
             .client
             .redacted(&response, String::from_utf8_lossy(&body).trim());
-        // The author of a stored configuration may not read what servers say to this node.
+        // The author of a stored configuration must not see response bodies sent to this node.
         if !self.is_stored && !text.is_empty() {
             message.push_str(": ");
             message.extend(text.chars().take(QUOTED_CHARACTERS));
@@ -328,19 +331,19 @@ impl Api {
         Error {
             message,
             status: Some(status),
-            // Most services of AWS throttle with status 400.
+            // Most AWS services signal throttling with status 400.
             is_temporary: matches!(status, 429 | 500..)
                 || (status == 400 && text.contains("Throttling")),
             retry_after: seconds.map(Duration::from_secs),
         }
     }
 
-    /// Returns false if the budget is exceeded.
+    /// Deducts `bytes` from the refresh's budget. Returns false if the budget is exceeded.
     fn charge(&self, bytes: usize) -> bool {
         self.budget.fetch_sub(bytes as i64, Relaxed) >= bytes as i64
     }
 
-    /// The size limit of an answer, and of all pages of a list together.
+    /// The size limit for a response, and for all pages of a list together.
     pub fn bytes_max(&self) -> usize {
         if self.is_stored {
             STORED_BYTES_MAX
@@ -360,7 +363,7 @@ fn request_line(request: &Request) -> String {
     )
 }
 
-/// Runs at most `limit` calls at once, and gives their answers in order or the first error.
+/// Runs at most `limit` calls at once, and returns their results in order or the first error.
 pub fn concurrently<'a>(
     limit: usize,
     calls: Vec<BoxFuture<'a, Result<Value>>>,

@@ -1,4 +1,4 @@
-//! Takes the groups and errors of one source, and gives the latest of them to the jobs that use it.
+//! Holds the latest target groups and errors of one source, for the jobs that use it.
 
 use crate::error::Error;
 use crate::metrics::{Counters, REFRESH_DURATION, REFRESH_FAILURES, REFRESH_HISTOGRAM, Registry};
@@ -10,26 +10,26 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Notify;
 
-/// The part of a job that its sources and the metrics see.
+/// The per-job state that the job's sources and the metrics need.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriber {
     pub(crate) job_name: String,
     pub(crate) wake: Notify,
     pub(crate) targets: AtomicU64,
     pub(crate) updated_ms: AtomicU64,
-    /// Series with the job's name in a label; they end with the job.
+    /// Metric series that are labelled with the job's name. They are removed with the job.
     pub(crate) series: Registry,
 }
 
-/// How a source is doing.
+/// The health of a source.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum State {
-    /// It has neither answered nor failed yet.
+    /// The source has neither succeeded nor failed yet.
     #[default]
     Starting,
-    /// Its groups are current.
+    /// The source's groups are current.
     Up,
-    /// Its last attempt failed; the groups from before stay in use.
+    /// The last attempt failed; the previous groups stay in use.
     Failing,
 }
 
@@ -38,23 +38,23 @@ pub enum State {
 pub struct SourceStatus {
     /// The name of its kind, such as `consul`.
     pub kind: &'static str,
-    /// Where it looks, without secrets.
+    /// Identifies the source, for example by its server and role. Contains no secrets.
     pub description: String,
-    /// The jobs that share it.
+    /// The jobs that share the source.
     pub jobs: Vec<String>,
-    /// How it is doing.
+    /// The source's health.
     pub state: State,
     /// The number of its targets before relabelling.
     pub targets: usize,
-    /// When it last gave its groups.
+    /// When the source last delivered its groups.
     pub last_success: Option<SystemTime>,
-    /// When it last failed.
+    /// When the source last failed.
     pub last_failure: Option<SystemTime>,
-    /// Why it is failing; empty in other states.
+    /// The current error; empty unless the state is `Failing`.
     pub last_error: String,
-    /// Failures since it was started.
+    /// The number of failures since the source started.
     pub failures: u64,
-    /// How long its last refresh took; zero if it watches.
+    /// How long the last refresh took; zero for sources that watch instead of polling.
     pub last_duration: Duration,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct SourceCell {
     pub(crate) kind: &'static str,
     description: String,
     pub(crate) counters: Arc<Counters>,
-    /// `None` until the source has answered once.
+    /// The latest groups; `None` until the source has succeeded once.
     pub(crate) groups: Mutex<Option<Vec<Arc<TargetGroup>>>>,
     /// The files of a `file_sd_configs` entry, with their times of modification.
     pub(crate) files: Mutex<Vec<(String, SystemTime)>>,
@@ -105,7 +105,7 @@ impl SourceCell {
         [("config", &job.job_name), ("mechanism", self.kind)]
     }
 
-    /// Replaces all groups, and wakes the jobs if they differ.
+    /// Replaces all groups, and wakes the subscribed jobs if the groups have changed.
     pub(crate) fn publish(&self, groups: Vec<Arc<TargetGroup>>) {
         self.counters.received.fetch_add(1, Relaxed);
         let targets = count_targets(&groups);
@@ -121,7 +121,8 @@ impl SourceCell {
         }
     }
 
-    /// Counts a failure, and logs it unless the part failed in the same way before.
+    /// Counts a failure of `part` of the source, and logs it unless it repeats that part's current
+    /// error.
     pub(crate) fn failed(&self, part: &str, message: &str) {
         for job in lock(&self.subscribers).values() {
             job.series
@@ -132,7 +133,7 @@ impl SourceCell {
         history.failures += 1;
         history.last_failure = Some(SystemTime::now());
         let kept = if history.targets > 0 {
-            "; the former targets stay"
+            "; keeping the previous targets"
         } else {
             ""
         };

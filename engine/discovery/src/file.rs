@@ -1,7 +1,7 @@
-//! Reads files of target groups, and gives their groups again whenever one changes.
+//! File discovery (`file_sd_configs`): reads target groups from files, and again when they change.
 //!
-//! Source: Prometheus discovery/file/file.go. A file that can't be read or parsed keeps the groups
-//! it last gave; a file that is gone loses them.
+//! Source: Prometheus discovery/file/file.go. A file that cannot be read or parsed keeps its
+//! previous groups; a deleted file loses them.
 
 use crate::cell::SourceCell;
 use crate::metrics::{Counters, FILE_SCAN, FILE_WATCHER_ERRORS};
@@ -24,16 +24,15 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// After a change is noticed: how long to wait for more before reading.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// The pause after a reading is so many times its length, so that a large file which changes all
-/// the time does not take a whole core.
+/// The pause after a read, as a multiple of the time the read took. It keeps a large, constantly
+/// changing file from using a whole core.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Files are read by so many threads at most. A disk that does not answer blocks one for each
-/// source.
+/// The most threads that read files at once. A hung disk blocks one thread per source.
 const READING_THREADS: usize = 64;
 
-/// What all sources that read files share.
+/// State shared by all file sources.
 #[derive(Debug, Clone)]
 pub(crate) struct FileContext {
     watcher: Watcher,
@@ -52,7 +51,8 @@ impl FileContext {
 /// Groups of each file.
 type Files = BTreeMap<PathBuf, ParsedGroups>;
 
-/// Runs until aborted. Runs on: control; reads files on the runtime's blocking threads.
+/// Runs a file source on the control thread until it is aborted. Files are read on blocking
+/// threads.
 pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: FileContext) {
     let changed = Arc::new(Notify::new());
     let mut watched = shared.watcher.subscribe(&config.files, changed.clone());
@@ -60,7 +60,7 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: Fil
     loop {
         let (patterns, state) = (config.files.clone(), cell.clone());
         let reading = move || {
-            // Before reading, so that no change falls between the two.
+            // Renew the watches before reading, so that no change is missed.
             watched.renew();
             let files = read_all(&patterns, known, &state);
             (watched, files)
@@ -91,8 +91,8 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: Fil
     }
 }
 
-/// The groups of all files that there are now; those from before for a file with an error. Only
-/// what has changed is parsed.
+/// Reads the groups of all matching files, parsing only what has changed. A file with an error
+/// keeps its groups from `known`.
 fn read_all(patterns: &[PathBuf], mut known: Files, cell: &SourceCell) -> Files {
     let paths: BTreeSet<PathBuf> = patterns
         .iter()

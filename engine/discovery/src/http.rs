@@ -1,7 +1,7 @@
-//! Asks an HTTP service for a list of target groups at intervals, and gives these groups.
+//! HTTP discovery (`http_sd_configs`): polls a URL for a list of target groups.
 //!
-//! Source: Prometheus discovery/http/http.go. An answer that can't be used keeps the groups of the
-//! last one that could.
+//! Source: Prometheus discovery/http/http.go. After a failed request or an invalid response, the
+//! previous groups stay in use.
 
 use crate::cell::{SourceCell, count_targets};
 use crate::error::Error;
@@ -15,15 +15,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Largest answer that is read.
+/// The size limit for a response body.
 const BODY_BYTES_MAX: usize = 256 << 20;
-/// Where the number of targets is limited, an answer may have so many bytes for each.
+/// If the number of targets is limited, the body size is limited to this many bytes per target.
 const BODY_BYTES_PER_TARGET: usize = 4 << 10;
-/// What is read of an answer that is not 200.
+/// How much of the body of a non-200 response is read.
 const REFUSAL_BYTES: usize = 1 << 10;
-/// An answer of this size is read on the control thread: in less than a millisecond.
+/// Bodies up to this size are parsed on the control thread, which takes less than a millisecond.
 const SMALL_BODY_BYTES: usize = 64 << 10;
-/// How long the body of an answer that is not 200 is waited for.
+/// The timeout for reading the body of a non-200 response.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until aborted.
@@ -52,7 +52,7 @@ pub(crate) async fn run(config: HttpSdConfig, cell: Arc<SourceCell>) {
     }
 }
 
-/// The body of a good answer.
+/// Fetches the response body. Fails unless the status is 200 and the content type is JSON.
 async fn download(client: &Client, config: &HttpSdConfig) -> Result<Vec<u8>, String> {
     let seconds = config.refresh_interval_ms as f64 / 1000.0;
     let mut request = Request::get(&config.url)?;
@@ -68,7 +68,7 @@ async fn download(client: &Client, config: &HttpSdConfig) -> Result<Vec<u8>, Str
         .map_err(|failure| failure.message)?;
     let (status, mut body) = (response.status, Vec::new());
     if status != 200 {
-        // The status counts, also if the rest never comes.
+        // Report the status even if the body never arrives.
         let _ =
             tokio::time::timeout(REFUSAL_TIMEOUT, response.read(&mut body, REFUSAL_BYTES)).await;
         let complaint = explain::tls_complaint(status.as_u16(), &String::from_utf8_lossy(&body));
@@ -103,7 +103,7 @@ async fn ask(
 ) -> Result<ParsedGroups, String> {
     let timeout = Duration::from_millis(config.refresh_interval_ms);
     let body = tokio::time::timeout(timeout, download(client, config)).await;
-    let mut body = body.map_err(|_| "timed out: no whole answer within `refresh_interval`")??;
+    let mut body = body.map_err(|_| "timed out: no complete response within `refresh_interval`")??;
     let (origin, targets_max) = (shown.to_owned(), config.targets_max);
     let is_small = body.len() <= SMALL_BODY_BYTES;
     let mut reading = move || {
@@ -125,7 +125,7 @@ async fn ask(
     read.map_err(|_| "the runtime is shutting down".to_owned())?
 }
 
-/// `application/json`, possibly with `charset=utf-8`.
+/// Whether the content type is `application/json`, optionally with `charset=utf-8`.
 fn is_json(content_type: &str) -> bool {
     let (kind, rest) = content_type.split_once(';').unwrap_or((content_type, ""));
     let charset = rest.trim_start().to_ascii_lowercase();
@@ -133,7 +133,7 @@ fn is_json(content_type: &str) -> bool {
         && matches!(charset.as_str(), "" | "charset=utf-8" | "charset=\"utf-8\"")
 }
 
-/// The URL without user and password: it becomes a label, and labels are shown.
+/// Removes user and password from the URL, because it becomes the visible label `__meta_url`.
 fn without_credentials(url: &str) -> String {
     match url::Url::parse(url) {
         Ok(url) if user_of(&url).is_some() => without_user(url).into(),

@@ -1,4 +1,4 @@
-//! Takes the sources of one job, and gives updates with all their groups, at a limited rate.
+//! Merges the groups of one job's sources into rate-limited updates.
 
 use crate::cell::{SourceCell, Subscriber, count_targets};
 use crate::metrics::Counters;
@@ -14,30 +14,32 @@ use tokio::time::{Instant, sleep_until};
 
 /// Shortest time between two updates of a job.
 const UPDATE_PAUSE: Duration = Duration::from_millis(250);
-/// Once all sources have answered, the pause grows with the job, since each update is read whole.
+/// The pause between updates per target of the job, once all its sources have answered. Larger jobs
+/// wait longer because each update is processed in full.
 const UPDATE_PAUSE_PER_TARGET: Duration = Duration::from_micros(50);
-/// The longest pause, reached at 100,000 targets. Prometheus waits so long for any job.
+/// The longest pause, reached at 100,000 targets. Prometheus uses this pause for every job.
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// After a change of a job's sources: how long the former targets stay while new sources haven't
-/// answered. Without it a reload would make targets vanish for a moment.
+/// How long a job keeps its old targets while it waits for newly added sources to answer. Without
+/// this, a reload would make targets vanish for a moment.
 const HOLD: Duration = Duration::from_secs(5);
-/// That time for jobs with registered kinds, whose first list may take many requests.
+/// Replaces `HOLD` for jobs with registered discovery kinds, whose first listing may take many
+/// requests.
 const HOLD_REGISTERED: Duration = Duration::from_secs(60);
 
-/// All groups of a job, as they are now.
+/// A snapshot of all target groups of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobUpdate {
-    /// The job. It may have been removed since: then the update is to be ignored.
+    /// The job's name. The receiver must ignore the update if the job has since been removed.
     pub job_name: String,
-    /// In the order of the configuration; they replace those of the update before. Groups that
-    /// haven't changed are the same `Arc`s.
+    /// The groups in configuration order, replacing those of the previous update. Unchanged groups
+    /// are the same `Arc`s.
     pub groups: Vec<Arc<TargetGroup>>,
     /// Whether every source of the job has answered at least once.
     pub complete: bool,
 }
 
-/// A job whose targets are being looked for.
+/// A job for which discovery is running.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) config: Arc<ScrapeConfig>,
@@ -46,10 +48,10 @@ pub(crate) struct Job {
     _collector: AbortOnDrop,
 }
 
-/// What the collector puts together.
+/// The static groups and sources that the `Collector` merges into a job's updates.
 #[derive(Debug, Clone, Default)]
 struct Inputs {
-    /// Rises with each change of the settings.
+    /// Incremented whenever the job's sources or static groups change.
     generation: u64,
     hold: Duration,
     statics: Vec<Arc<TargetGroup>>,
@@ -84,7 +86,7 @@ impl Job {
         job
     }
 
-    /// Takes new settings and the sources that they name.
+    /// Applies new job settings. `cells` are the sources that those settings use.
     pub(crate) fn configure(&mut self, config: &Arc<ScrapeConfig>, cells: Vec<Arc<SourceCell>>) {
         self.config = config.clone();
         for cell in &cells {
@@ -147,7 +149,7 @@ fn static_groups(config: &ScrapeConfig) -> Vec<Arc<TargetGroup>> {
     groups.collect()
 }
 
-/// The least time until the next update.
+/// The minimum time between `update` and the next update.
 fn pause_after(update: &JobUpdate) -> Duration {
     let targets = count_targets(&update.groups);
     let counted = match update.complete {
@@ -165,7 +167,7 @@ struct Collector {
 }
 
 impl Collector {
-    /// Sends an update whenever something is new. Ends when nobody receives updates.
+    /// Sends an update whenever the job's groups change. Ends when the receiver is dropped.
     async fn run(mut self) {
         let mut sent = None::<JobUpdate>;
         let mut generation = 1;
@@ -185,7 +187,7 @@ impl Collector {
             let inputs = self.inputs.borrow_and_update().clone();
             if inputs.generation != generation {
                 generation = inputs.generation;
-                // A job that has sent nothing yet has nothing to lose.
+                // Before the first update there are no old targets to keep.
                 hold_until = sent.is_some().then(|| Instant::now() + inputs.hold);
             }
             let is_new = |cell| !former.iter().any(|other| Arc::ptr_eq(other, cell));
@@ -263,7 +265,7 @@ mod tests {
         assert_eq!(pause(0, true), UPDATE_PAUSE);
         assert_eq!(pause(50_000, true), UPDATE_PAUSE_MAX / 2);
         assert_eq!(pause(1_000_000, true), UPDATE_PAUSE_MAX);
-        // Other sources may have as many, and their targets wait.
+        // Sources that have not answered yet must not have their targets delayed.
         assert_eq!(pause(1_000_000, false), UPDATE_PAUSE);
     }
 }

@@ -1,4 +1,4 @@
-//! Takes an answer as JSON and a path in it, and gives the value there. A missing one is empty.
+//! Lenient access to JSON values by dotted path. A missing value reads as empty.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ pub trait Json {
     fn number(&self, path: &str) -> u64;
     /// A boolean, which may be written as a string.
     fn flag(&self, path: &str) -> bool;
-    /// The items of a list. Any other value is a list of one, as in XML.
+    /// The items of a list. A single value counts as a list of one item, as XML needs.
     fn items(&self, path: &str) -> &[Value];
     /// The items of a list as texts.
     fn texts(&self, path: &str) -> Vec<String>;

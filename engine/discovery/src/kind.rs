@@ -1,5 +1,4 @@
-//! Takes the kinds of discovery that the program registers, and gives them by name and as the
-//! reference page `docs/discovery-kinds.md`.
+//! The registry of discovery kinds. It also generates the reference page `docs/discovery-kinds.md`.
 
 use crate::metrics::{self, Metric};
 use crate::source::Source;
@@ -13,17 +12,18 @@ use std::sync::Mutex;
 /// A kind of discovery, such as `consul`.
 #[derive(Debug)]
 pub struct Kind {
-    /// Its name and keys.
+    /// The kind's name and configuration keys.
     pub schema: Schema,
     /// The metrics that only this kind has.
     pub metrics: &'static [&'static Metric],
-    /// Finds the targets of one entry, until no job uses it and the future is dropped.
+    /// Runs discovery for one configuration entry. The future is dropped when no job uses the
+    /// entry.
     pub run: fn(Source) -> BoxFuture<'static, ()>,
 }
 
 static KINDS: Mutex<BTreeMap<&str, &Kind>> = Mutex::new(BTreeMap::new());
 
-/// Lets all configurations that are read from now on use these kinds.
+/// Makes these kinds available to all configurations read from now on.
 pub fn register(kinds: &[&'static Kind]) {
     for kind in kinds {
         lock(&KINDS).insert(kind.schema.name, kind);

@@ -1,4 +1,4 @@
-//! Takes the fields of a discovered object, and gives the labels of its target.
+//! Builds a target's labels from the fields of a discovered object.
 
 use crate::json::Json;
 use ringscrape_model::labels::Labels;
@@ -6,7 +6,8 @@ use ringscrape_target::TargetGroup;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The labels of a target under construction. The last value of a name wins; empty means absent.
+/// A builder for a target's labels. The last value set for a name wins; an empty value means
+/// absent.
 #[derive(Debug, Clone)]
 pub struct Target {
     prefix: &'static str,
@@ -38,14 +39,14 @@ impl Target {
             .push(([self.prefix, name].concat(), value.to_owned()));
     }
 
-    /// Sets a label for each pair of name and path in `from`.
+    /// For each `(name, path)` in `paths`, sets the label `name` to the value at `path` in `from`.
     pub fn copy(&mut self, from: &Value, paths: &[(&str, &str)]) {
         for (name, path) in paths {
             self.set(name, &from.text(path));
         }
     }
 
-    /// Sets the label whose name is `stem` and the sanitised `key`.
+    /// Sets the label named `stem` followed by the sanitised `key`.
     pub fn set_keyed(&mut self, stem: &str, key: &str, value: &str) {
         self.set(&[stem, &sanitize(key)].concat(), value);
     }
@@ -75,7 +76,7 @@ impl Target {
     }
 }
 
-/// Makes a group of targets. `key` tells it from the other groups of its source.
+/// Builds a target group. `key` must be unique among the groups of its source.
 pub fn group(key: &str, targets: Vec<Target>) -> Arc<TargetGroup> {
     let targets = targets
         .into_iter()

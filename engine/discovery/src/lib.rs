@@ -1,9 +1,10 @@
-//! Takes the jobs of a configuration, and gives their target groups whenever these change.
+//! Service discovery: finds the target groups of each job and sends an update when they change.
 //!
-//! Each distinct `*_sd_configs` entry is a *source*: a task that keeps its latest groups in a cell.
-//! Each job has a task that joins the groups of its sources and sends them on. Nothing queues up: a
-//! slow receiver gets fewer updates. The kinds `file` and `http` are built in and run on the
-//! caller's runtime. All others are [registered](register) and run on the thread `discovery`.
+//! Each distinct `*_sd_configs` entry is a *source*: a task that keeps its latest groups in a
+//! shared cell. Each job has a task that merges the groups of its sources and sends them as
+//! updates. Updates do not queue up: a slow receiver just gets fewer. The kinds `file` and `http`
+//! are built in and run on the caller's runtime. All others are [registered](register) and run on
+//! the thread `discovery`.
 
 mod api;
 mod cell;
@@ -34,7 +35,7 @@ pub use once::{check_files, find_all_once, find_once};
 pub use ringscrape_target::TargetGroup;
 pub use status::Status;
 
-/// All that the file of a kind needs.
+/// The imports needed to implement a kind of discovery.
 pub mod prelude {
     pub use crate::api::{Answer, Api, Next, PAGES_MAX, concurrently};
     pub use crate::error::{Error, Result};

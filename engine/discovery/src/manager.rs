@@ -1,4 +1,4 @@
-//! Takes the jobs in force, and keeps one source running for each distinct entry that they have.
+//! Starts and stops sources as jobs change, running one source for each distinct discovery entry.
 
 use crate::cell::SourceCell;
 use crate::job::{Job, JobUpdate};
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The keys whose values tell a person which source is meant.
+/// The configuration keys whose values identify a source in logs and on the status page.
 const DESCRIBING_KEYS: [&str; 13] = [
     "role",
     "server",
@@ -80,24 +80,25 @@ fn without_secrets(address: &str) -> String {
     address.rsplit('@').next().unwrap_or_default().to_owned()
 }
 
-/// Looks for the targets of all jobs. Its tasks end when it is dropped.
+/// Runs discovery for all jobs. Its tasks end when it is dropped.
 #[derive(Debug)]
 pub struct Discovery {
     jobs: BTreeMap<String, Job>,
-    /// A source has no task only while a change is being applied.
+    /// The running sources. The task is `None` only while a change is being applied.
     sources: HashMap<Entry, (Arc<SourceCell>, Option<AbortOnDrop>)>,
     updates: mpsc::Sender<JobUpdate>,
     counters: Arc<Counters>,
     files: file::FileContext,
     environment: Environment,
-    /// Runs the registered kinds; started with the first of them.
+    /// The thread for registered kinds, started when the first such source starts.
     thread: Option<Background>,
 }
 
 impl Discovery {
-    /// `updates` gets the first update of a job as soon as a source has answered, later ones at
-    /// most four times a second per job, and every five seconds if it has 100,000 targets. If it is
-    /// full, jobs wait and send what is newest then.
+    /// Creates a discovery that sends to `updates`. A job's first update is sent as soon as a
+    /// source has answered. Later ones are limited to four a second, slowing to one every five
+    /// seconds at 100,000 targets. If the channel is full, a job waits, and merges later changes
+    /// into its next update.
     pub fn new(updates: mpsc::Sender<JobUpdate>) -> Self {
         let counters = Arc::<Counters>::default();
         Self {
@@ -111,16 +112,16 @@ impl Discovery {
         }
     }
 
-    /// For tests: sends all requests of registered kinds to `origin`, with the origin that they
-    /// were meant for in the header field `x-origin`.
+    /// For tests: sends all requests of registered kinds to `origin`, with their intended origin in
+    /// the header `x-origin`.
     #[doc(hidden)]
     pub fn divert_requests(&mut self, origin: &str) {
         self.environment.diversion = Some(origin.to_owned());
     }
 
-    /// Starts jobs that are new, stops those that are gone. A source whose settings are the same
-    /// goes on undisturbed, also if other settings of its job changed; then no update comes, and
-    /// the receiver uses the groups it has. Must be called inside a tokio runtime.
+    /// Starts new jobs and stops removed ones. A source with unchanged settings keeps running, even
+    /// if other settings of its job have changed. In that case no update is sent, and the receiver
+    /// keeps using the groups it has. Must be called inside a tokio runtime.
     pub fn apply(&mut self, jobs: &[Arc<ScrapeConfig>]) {
         let wanted: HashSet<&str> = jobs.iter().map(|job| job.job_name.as_str()).collect();
         let gone = self
@@ -131,8 +132,8 @@ impl Discovery {
         self.change(jobs, gone.iter().map(String::as_str));
     }
 
-    /// As [`Discovery::apply`] for some jobs: `jobs` are new or changed, and all others but those
-    /// that are `gone` stay as they are.
+    /// Like [`Discovery::apply`], but incremental: `jobs` are new or changed, `gone` are removed,
+    /// and all other jobs stay as they are.
     pub fn change<'a>(
         &mut self,
         jobs: &[Arc<ScrapeConfig>],
@@ -171,7 +172,7 @@ impl Discovery {
                 }
             }
         }
-        // Sources stop last, so that one which passes from one job to another keeps running.
+        // Stop sources last, so that a source that moves from one job to another keeps running.
         for entry in touched {
             let Some((cell, task)) = self.sources.remove(&entry) else {
                 continue;
@@ -190,7 +191,7 @@ impl Discovery {
             Entry::Registered(config) => {
                 let kind = kind::find(config.schema.name)?;
                 if self.thread.is_none() {
-                    // Without a thread of its own the source runs on the caller's.
+                    // If the thread cannot be started, the source runs on the caller's runtime.
                     self.thread = Background::start("discovery").ok();
                 }
                 let _entered = self.thread.as_ref().map(Background::enter);
@@ -205,17 +206,17 @@ impl Discovery {
         }))
     }
 
-    /// The one value of type `T` that all sources share.
+    /// Returns the instance of `T` that all sources share, creating it on first use.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         self.environment.shared()
     }
 
-    /// Counts since the start, of all jobs.
+    /// The counters of all jobs together, since the start.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
 
-    /// The sources and jobs that run now.
+    /// Returns a view of the sources and jobs that are currently running.
     pub fn status(&self) -> Status {
         let mut seen = HashSet::new();
         let cells = self.jobs.values().flat_map(Job::cells);

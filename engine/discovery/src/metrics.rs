@@ -1,5 +1,4 @@
-//! Takes the counts and durations of sources, and gives the samples of the `prometheus_sd_*`
-//! metrics.
+//! Defines and records the `prometheus_sd_*` metrics.
 
 use crate::sync::lock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -21,9 +20,9 @@ pub enum MetricType {
 pub struct Metric {
     /// The name of the family.
     pub name: &'static str,
-    /// What its `TYPE` line says.
+    /// The metric type, for the `TYPE` line.
     pub kind: MetricType,
-    /// What its `HELP` line says.
+    /// The text of the `HELP` line.
     pub help: &'static str,
 }
 
@@ -62,11 +61,11 @@ metrics! {
     LAST_UPDATE = Gauge "prometheus_sd_last_update_timestamp_seconds"
         "When the groups of the job (config) last changed.";
     FAILED = Gauge "prometheus_sd_failed_configs"
-        "Sources that fail and have never answered.";
+        "Sources that have failed and never succeeded.";
     RECEIVED = Counter "prometheus_sd_received_updates_total"
-        "Lists of groups that sources have given.";
+        "Updates of target groups received from sources.";
     UPDATES = Counter "prometheus_sd_updates_total"
-        "Updates of jobs that were handed on to relabelling.";
+        "Job updates passed on to relabelling.";
     DELAYED = Counter "prometheus_sd_updates_delayed_total"
         "Updates that had to wait because relabelling was busy.";
     REFRESH_FAILURES = Counter "prometheus_sd_refresh_failures_total"
@@ -80,15 +79,15 @@ metrics! {
     FILE_MTIME = Gauge "prometheus_sd_file_mtime_seconds"
         "When a file (filename) of file_sd_configs was last modified.";
     FILE_WATCHER_ERRORS = Counter "prometheus_sd_file_watcher_errors_total"
-        "Errors in watching folders; their files are still read at refresh_interval.";
+        "Errors watching directories; their files are still read at refresh_interval.";
 }
 
-/// What all sources and jobs count together.
+/// Counters shared by all sources and jobs.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Files that could not be read or parsed (`prometheus_sd_file_read_errors_total`).
     pub file_read_errors: AtomicU64,
-    /// Requests to services that failed (`prometheus_sd_http_failures_total`).
+    /// Failed requests of HTTP discovery (`prometheus_sd_http_failures_total`).
     pub http_failures: AtomicU64,
     /// Updates sent (`prometheus_sd_updates_total`).
     pub updates: AtomicU64,
@@ -129,7 +128,7 @@ impl Sample {
     }
 }
 
-/// Quantiles are taken of so many of the latest durations.
+/// How many of the most recent durations are used to compute quantiles.
 const RECENT: usize = 32;
 /// The upper bounds of a histogram's buckets, in seconds.
 const BOUNDS: [f64; 4] = [0.01, 0.1, 1.0, 10.0];
@@ -143,7 +142,7 @@ struct Series {
     buckets: [u64; BOUNDS.len()],
 }
 
-/// A few series, each made when it is first used.
+/// A small set of metric series, each created on first use.
 #[derive(Debug, Default)]
 pub(crate) struct Registry(Mutex<Vec<Series>>);
 

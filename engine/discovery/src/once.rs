@@ -1,5 +1,4 @@
-//! Takes jobs, and gives `ringscrape check` the targets that they have now and the faults of their
-//! files.
+//! One-shot discovery and validation of `file_sd_configs` files, for `ringscrape check`.
 
 use crate::cell::SourceStatus;
 use crate::file;
@@ -15,10 +14,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-/// As [`find_all_once`] for one job. The flag says whether all its sources have answered.
+/// Like [`find_all_once`], for one job. The flag says whether all its sources have answered.
 ///
 /// # Errors
-/// The system gives no runtime.
+/// Fails if a tokio runtime cannot be created.
 pub fn find_once(job: &Arc<ScrapeConfig>, patience: Duration) -> io::Result<(JobTargets, bool)> {
     let (mut targets, sources) = find_all_once(std::slice::from_ref(job), patience)?;
     Ok((
@@ -27,11 +26,11 @@ pub fn find_once(job: &Arc<ScrapeConfig>, patience: Duration) -> io::Result<(Job
     ))
 }
 
-/// Waits until all sources have answered, at most for `patience`. Gives the targets of each job
-/// and the state of each source.
+/// Runs discovery until all sources have answered or `patience` has passed. Returns the targets of
+/// each job and the status of each source.
 ///
 /// # Errors
-/// The system gives no runtime.
+/// Fails if a tokio runtime cannot be created.
 pub fn find_all_once(
     jobs: &[Arc<ScrapeConfig>],
     patience: Duration,
@@ -66,13 +65,14 @@ pub fn find_all_once(
     Ok((targets.collect(), sources))
 }
 
-/// What is wrong with each file that `file_sd_configs` of a job name, and which are not there.
+/// Checks a job's `file_sd_configs`. Returns a message for each invalid file and each pattern that
+/// matches no file.
 pub fn check_files(job: &ScrapeConfig) -> Vec<(PathBuf, String)> {
     let patterns = job.file_sd_configs.iter().flat_map(|one| &one.files);
     let of_pattern = |pattern: &PathBuf| {
         let files = files_matching(pattern);
         if files.is_empty() {
-            let cause = "there is no such file: it gives no targets".to_owned();
+            let cause = "there is no such file, so it provides no targets".to_owned();
             return vec![(pattern.clone(), cause)];
         }
         let checked = files.into_iter().filter_map(|path| {

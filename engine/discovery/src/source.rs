@@ -1,4 +1,5 @@
-//! Gives a running kind its settings and clients, and takes the targets and errors that it finds.
+//! The interface for a running discovery kind: it provides settings and API clients, and accepts
+//! targets and errors.
 
 use crate::api::Api;
 use crate::cell::{SourceCell, count_targets};
@@ -21,19 +22,19 @@ use std::time::{Duration, Instant};
 
 /// The time limit of all requests of one refresh together.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
-/// The size limit of all answers of one refresh together, in stored configurations.
+/// The size limit for all responses of one refresh together, in stored configurations.
 const STORED_REFRESH_BYTES: i64 = 32 << 20;
-/// Shorter secrets are not hidden in messages, since they occur in any text.
+/// Shorter secrets are not redacted from messages, because they would match ordinary text.
 const SECRET_BYTES_MIN: usize = 4;
 
-/// One refresh of a kind that polls.
+/// A function that lists the targets for one refresh of a polling kind.
 type ListTargets = for<'a> fn(&'a Source, &'a Api) -> BoxFuture<'a, Result<Vec<Target>>>;
 
-/// What the sources of one `Discovery` have in common.
+/// State shared by all sources of one `Discovery`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
     values: Arc<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>,
-    /// In tests, the origin that gets all requests.
+    /// In tests, the origin to which all requests are diverted.
     pub(crate) diversion: Option<String>,
 }
 
@@ -106,12 +107,13 @@ impl Source {
         &self.0.config.http_client
     }
 
-    /// Where connections may lead; `None`: anywhere.
+    /// The networks that the source may connect to; `None` allows all.
     pub fn networks(&self) -> Option<Arc<Networks>> {
         self.0.config.networks.clone()
     }
 
-    /// Whether the entry is of a stored configuration, which may not use the node's environment.
+    /// Whether the entry belongs to a stored configuration, which may not use the node's
+    /// environment.
     pub fn is_stored(&self) -> bool {
         self.0.config.networks.is_some()
     }
@@ -121,7 +123,7 @@ impl Source {
         self.api_on(base, Client::new(self.http().clone(), self.networks()))
     }
 
-    /// A client of the API at `base`, with other HTTP settings.
+    /// A client of the API at `base` that uses `http` instead of the entry's HTTP settings.
     pub fn api_with(&self, base: &str, http: HttpClientConfig) -> Api {
         self.api_on(base, Client::new(Arc::new(http), self.networks()))
     }
@@ -137,12 +139,13 @@ impl Source {
         )
     }
 
-    /// A flag as the value of a query parameter, which is left out if the flag is false.
+    /// Returns a flag as a query parameter value: `true`, or empty so that the parameter is left
+    /// out.
     pub fn query_flag(&self, key: &str) -> &'static str {
         if self.flag(key) { "true" } else { "" }
     }
 
-    /// The value of `key`, or else what the file under `KEY_file` holds now.
+    /// Returns the value of `key`, or else the current contents of the file named by `<key>_file`.
     pub async fn secret(&self, key: &str) -> Result<String> {
         let path = self.text(&format!("{key}_file"));
         if self.has(key) || path.is_empty() {
@@ -176,8 +179,8 @@ impl Source {
         })
     }
 
-    /// Waits until a refresh is due, runs it, and publishes its targets. After a failure the former
-    /// targets stay. Returns whether it succeeded.
+    /// Waits until a refresh is due, runs it, and publishes its targets. After a failure the
+    /// previous targets stay in use. Returns whether the refresh succeeded.
     pub fn poll<'a>(&'a self, refresh: BoxFuture<'a, Result<Vec<Target>>>) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let pause = lock(&self.0.schedule).pause;
@@ -220,12 +223,13 @@ impl Source {
         self.0.cell.publish(groups);
     }
 
-    /// Records that a part of the source, such as one watch, fails until it has recovered.
+    /// Marks a part of the source, such as one watch, as failing until `recovered` is called for
+    /// it.
     pub fn failed(&self, part: &str, error: &Error) {
         self.0.cell.failed(part, &self.redacted(error));
     }
 
-    /// Records that a part of the source works, or exists no longer.
+    /// Clears the error of a part of the source that works again or no longer exists.
     pub fn recovered(&self, part: &str) {
         self.0.cell.recovered(part);
     }
@@ -240,12 +244,12 @@ impl Source {
         })
     }
 
-    /// The one value of type `T` that all sources share.
+    /// Returns the instance of `T` that all sources share, creating it on first use.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         self.0.environment.shared()
     }
 
-    /// The value of one series of a counter or gauge. It is shown from now on.
+    /// Returns the value of one counter or gauge series, which is exposed from the first call on.
     pub fn counter(
         &self,
         metric: &'static Metric,

@@ -1,4 +1,4 @@
-//! Takes the running sources and jobs, and gives their state for the API and for `/metrics`.
+//! Reports the state of running sources and jobs, for the API and for `/metrics`.
 
 use crate::cell::{SourceCell, SourceStatus, State, Subscriber};
 use crate::metrics::{self, Counters, Sample};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The sources and jobs of one moment. Any thread can read their current state through it.
+/// A fixed list of sources and jobs, through which any thread can read their current state.
 #[derive(Debug, Default)]
 pub struct Status {
     pub(crate) cells: Vec<Arc<SourceCell>>,
@@ -48,9 +48,10 @@ impl Status {
         json!({ "sources": sources.collect::<Value>() })
     }
 
-    /// The samples of all metrics, family by family.
+    /// The samples of all discovery metrics, sorted by metric name.
     pub fn samples(&self) -> Vec<Sample> {
-        // Prometheus has a second discovery, named `notify`, for Alertmanagers.
+        // Prometheus uses this label to tell scrape discovery from Alertmanager discovery
+        // (`notify`).
         const NAME: (&str, &str) = ("name", "scrape");
         let mut samples = Vec::new();
         let failed = self

@@ -1,4 +1,4 @@
-//! Gives tasks that end with their owner, and locks that survive a panic.
+//! Helpers: a task handle that aborts on drop, and locking that ignores poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

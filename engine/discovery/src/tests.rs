@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 /// Longest wait for something that must happen.
 const LONG: Duration = Duration::from_secs(20);
-/// Wait for something that must not happen.
+/// How long to wait to check that something does not happen.
 const SHORT: Duration = Duration::from_millis(600);
 
 fn config(text: &str) -> Config {
@@ -29,7 +29,7 @@ impl Updates {
             .expect("open")
     }
 
-    /// Updates until one shows exactly these addresses.
+    /// Receives updates until one has exactly these addresses.
     async fn until(&mut self, addresses: &[&str]) -> JobUpdate {
         loop {
             let update = self.next().await;
@@ -83,7 +83,7 @@ async fn static_targets_come_at_once_and_change_on_reload() {
     updates.none().await;
     discovery.apply(&config(&job("'h:3'")).scrape_configs);
     updates.until(&["h:3", "z:1"]).await;
-    // The job goes and comes back: its targets are sent again.
+    // A job that is removed and added again has its targets sent again.
     discovery.apply(&config("").scrape_configs);
     discovery.apply(&config(&job("'h:3'")).scrape_configs);
     updates.until(&["h:3", "z:1"]).await;
@@ -102,7 +102,7 @@ async fn a_reload_ends_the_pause_between_updates_of_a_large_job() {
     assert_eq!(shown(&updates.next().await)[0], "a:1");
     let changed = job("'b:1'");
     discovery.apply(&changed.scrape_configs);
-    // Half of the pause.
+    // Without the reload, the pause would be twice this long.
     let update = tokio::time::timeout(Duration::from_millis(2_500), updates.next()).await;
     assert_eq!(shown(&update.expect("an update at once"))[0], "b:1");
 }
@@ -118,7 +118,7 @@ async fn a_job_without_targets_says_so() {
 async fn files_are_followed_and_bad_ones_keep_their_targets() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
-        // As tools do: a new file moved over the old one.
+        // Replace the file atomically by renaming, as tools usually do.
         std::fs::write(folder.path().join("tmp"), text).unwrap();
         std::fs::rename(folder.path().join("tmp"), folder.path().join(name)).unwrap();
     };
@@ -156,7 +156,7 @@ async fn files_are_followed_and_bad_ones_keep_their_targets() {
 
     std::fs::remove_file(folder.path().join("c.json")).unwrap();
     updates.until(&["a:2", "b:2"]).await;
-    // Reading the files is no change: it would go on for ever.
+    // Reading the files must not count as a change, or they would be re-read endlessly.
     let before = errors();
     updates.none().await;
     assert!(errors() <= before + 1);
@@ -171,7 +171,7 @@ async fn files_behind_links_and_in_folders_that_come_and_go_are_followed() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, format!("- targets: [{targets}]\n")).unwrap();
     };
-    // As the kubelet changes a ConfigMap: files are links into a link that is swapped.
+    // Mimic a kubelet ConfigMap update: the files link through `..data`, a symlink that is swapped.
     let put = |revision: &str, targets: &str| {
         write(&format!("map/..{revision}/t.yml"), targets);
         let link = root.join("map/..data_tmp");
@@ -214,7 +214,8 @@ async fn a_source_goes_on_through_a_reload() {
     updates.until(&["a:1"]).await;
     discovery.apply(&job("  sample_limit: 5\n").scrape_configs);
     updates.none().await;
-    // A new source that doesn't answer: the known targets stay, and static ones wait for it.
+    // While a new source does not answer, the old targets stay and new static targets are held
+    // back.
     let (silent, _port) = listener().await;
     let with_http = format!(
         "  static_configs: [{{targets: ['s:1']}}]\n  http_sd_configs: [{{url: '{silent}'}}]\n"
@@ -236,7 +237,7 @@ async fn listener() -> (String, TcpListener) {
     )
 }
 
-/// Answers each request with what `answer` holds; remembers the last request.
+/// Responds to each request with the contents of `answer`, and stores the latest one in `request`.
 fn serve(listener: TcpListener, answer: Arc<Mutex<String>>, request: Arc<Mutex<String>>) {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -297,7 +298,8 @@ async fn services_are_asked_and_bad_answers_keep_the_targets() {
     ] {
         let before = failures();
         *answer.lock().unwrap() = bad;
-        // The second failure from here saw the bad answer from its start.
+        // Wait for two failures, since the first may come from a request that began before the
+        // change.
         let failing = async {
             while failures() < before + 2 {
                 tokio::time::sleep(Duration::from_millis(10)).await;

@@ -1,8 +1,8 @@
-//! Takes patterns of paths, and wakes their source whenever the files they name may have changed.
+//! Watches file patterns, and wakes their source whenever a matching file may have changed.
 //!
-//! All sources share one watcher, which has its own thread. It watches the folders of the files. It
-//! also watches each parent whose child on the path is missing, a symlink or a glob, to notice
-//! recreated folders and changed links.
+//! All sources share one watcher, which has its own thread. It watches the files' directories. To
+//! notice recreated directories and changed links, it also watches the parent of each path
+//! component that is missing, a symlink or a glob.
 
 use crate::sync::lock;
 use notify::event::{AccessKind, AccessMode, EventKind, ModifyKind};
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
-/// Folders may change while their watches are set up. The setup is repeated at most so often.
+/// How many times setting up the watches is repeated if directories change in the meantime.
 const SETUP_ROUNDS_MAX: usize = 5;
 
 /// Tells sources when something changes in their folders.
@@ -29,20 +29,20 @@ struct Shared {
     errors: Arc<AtomicU64>,
 }
 
-/// What the watcher's thread needs. It must not be locked while a folder is added or taken away:
-/// that waits for the thread.
+/// State shared with the watcher's thread. Do not hold its lock while adding or removing a watch,
+/// because those calls wait for that thread.
 #[derive(Debug, Default)]
 struct Watches {
-    /// By folder, without links in its path.
+    /// The subscribers of each watched directory, by canonical path.
     folders: HashMap<PathBuf, Vec<Interest>>,
-    /// Folders that were removed or moved: they have to be watched anew.
+    /// Directories that were removed or moved, and have to be watched again.
     lost: HashSet<PathBuf>,
 }
 
 #[derive(Debug)]
 struct Interest {
     subscription: u64,
-    /// What a name in the folder has to fit.
+    /// The glob that a file name in the directory must match.
     pattern: glob::Pattern,
     wake: Arc<Notify>,
 }
@@ -57,7 +57,7 @@ impl Watcher {
         });
         let system = system.map_err(|cause| {
             errors.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!("cannot watch file_sd files, they are read again at intervals: {cause}");
+            tracing::warn!("cannot watch file_sd files, so they are only polled: {cause}");
         });
         Self(Arc::new(Shared {
             system: Mutex::new(system.ok()),
@@ -67,7 +67,8 @@ impl Watcher {
         }))
     }
 
-    /// Wakes `wake` when what these patterns name may have changed, after [`Subscription::renew`].
+    /// Creates a subscription that notifies `wake` when files matching `patterns` may have changed.
+    /// It takes effect with [`Subscription::renew`].
     pub(super) fn subscribe(&self, patterns: &[PathBuf], wake: Arc<Notify>) -> Subscription {
         Subscription {
             shared: self.0.clone(),
@@ -84,7 +85,7 @@ impl Watches {
         let Ok(event) = event else {
             return self.wake_all();
         };
-        // Reading the files makes events too, which must not cause another reading.
+        // Reading the files also causes events, which must not trigger another read.
         let is_read = match event.kind {
             EventKind::Access(AccessKind::Close(AccessMode::Write)) => false,
             EventKind::Access(_) => true,
@@ -123,20 +124,20 @@ impl Watches {
     }
 }
 
-/// A source's part of the watcher; it ends when this is dropped.
+/// One source's watches. They are removed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Subscription {
     shared: Arc<Shared>,
     id: u64,
     patterns: Vec<PathBuf>,
-    /// Folders that are watched for it, and for what name in them.
+    /// The watched directories, each with the glob of the names that matter in it.
     places: BTreeSet<(PathBuf, String)>,
     wake: Arc<Notify>,
 }
 
 impl Subscription {
-    /// Watches the folders that there are now: to be called before the files are read, so that no
-    /// change falls between the two. Blocks on the disk.
+    /// Updates the watches to match the directories that exist now. Call it before reading the
+    /// files, so that no change is missed. Blocks on file I/O.
     pub(super) fn renew(&mut self) {
         for _ in 0..SETUP_ROUNDS_MAX {
             let places = self.patterns.iter().flat_map(|pattern| places(pattern));
@@ -188,7 +189,7 @@ impl Subscription {
             return;
         };
         for folder in lost.iter().chain(&unused) {
-            // It may be gone already.
+            // The directory may already be gone.
             let _ = system.unwatch(folder);
         }
         for folder in new {

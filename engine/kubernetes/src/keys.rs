@@ -1,4 +1,4 @@
-//! Takes `kubernetes_sd_configs` and `kubernetes_monitors`, and gives their keys and their faults.
+//! Defines and validates the keys of `kubernetes_sd_configs` and `kubernetes_monitors`.
 
 use crate::api::access::server_url;
 use crate::objects::resource::Resource;
@@ -14,7 +14,7 @@ const ROLE: Type = Type::Choice(&[
     "ingress",
 ]);
 
-/// The keys that `kubernetes_monitors` has as well.
+/// The keys shared by `kubernetes_sd_configs` and `kubernetes_monitors`.
 const COMMON: &[Key] = &[
     key("api_server", Type::Text, "")
         .doc("URL of the API server. Without it and `kubeconfig_file`: the pod's own cluster."),
@@ -76,7 +76,7 @@ pub(crate) const MONITORS_SCHEMA: Schema = Schema {
                 Type::Choice(&["endpoints", "endpointslice"]),
                 "endpoints",
             )
-            .doc("The role of a ServiceMonitor that names none."),
+            .doc("The role of a ServiceMonitor that sets none."),
             key("refresh_interval", Type::Duration, "1m")
                 .doc("How often Secrets and ConfigMaps are read again."),
         ],
@@ -189,7 +189,7 @@ fn check_common(entry: &Check<'_>) {
     let is_in_cluster = !entry.has("api_server") && !entry.has("kubeconfig_file");
     if entry.map("namespaces").flag("own_namespace") && !is_in_cluster {
         let message =
-            "`own_namespace` cannot go with `api_server` or `kubeconfig_file`: use `names`";
+            "`own_namespace` cannot be used with `api_server` or `kubeconfig_file`: use `names`";
         entry.refuse("namespaces.own_namespace", message);
     }
 }

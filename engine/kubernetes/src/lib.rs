@@ -1,7 +1,7 @@
-//! Takes `kubernetes_sd_configs` and `kubernetes_monitors`, and gives the targets and the jobs that
-//! an API server's objects describe.
+//! Kubernetes discovery: finds targets for `kubernetes_sd_configs` and jobs for
+//! `kubernetes_monitors`.
 //!
-//! `api` lists and watches, `objects` keeps compact records and makes labels of them on demand,
+//! `api` lists and watches, `objects` keeps compact records and builds labels from them on demand,
 //! `roles` publishes the targets of one entry, and `monitors` turns the Prometheus Operator's
 //! objects into jobs. All of it runs on the thread `discovery`.
 

@@ -1,5 +1,5 @@
-//! Takes an entry of `kubernetes_sd_configs`, subscribes to the stores that its role needs, and
-//! gives one group for each namespace that it names.
+//! Runs one `kubernetes_sd_configs` entry: subscribes to the stores that its role needs, and
+//! publishes one target group per configured namespace.
 
 use crate::api::registry;
 use crate::api::store::{Query, Subscription};
@@ -10,17 +10,18 @@ use crate::scope::Scope;
 use ringscrape_discovery::prelude::*;
 use tokio::sync::Notify;
 
-/// An update goes through all objects, so changes are collected for a time that grows with them.
+/// The pause between updates, per object. Each update scans all objects, so larger clusters batch
+/// changes for longer.
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The part of a source that looks at one namespace, or at all.
+/// The part of a source that covers one namespace, or all namespaces.
 struct Part {
-    /// The role's own resource comes first.
+    /// The stores in use, starting with that of the role's own resource.
     subscriptions: Vec<Subscription>,
     view: View,
-    /// `None` until each store has had a complete list.
+    /// The target group; `None` until every store has completed its first list.
     group: Option<Arc<TargetGroup>>,
 }
 
@@ -137,7 +138,7 @@ fn query(
 }
 
 impl Part {
-    /// Returns whether there is a new group.
+    /// Updates `group` from the stores. Returns whether it has changed.
     fn update(&mut self, source: &Source, own_node: Option<&str>) -> bool {
         for subscription in &mut self.subscriptions {
             subscription.report(source);

@@ -1,5 +1,5 @@
-//! Takes a source's settings and the pod's environment, and gives the namespaces and the node that
-//! it looks at.
+//! Determines the namespaces and the node that a source is limited to, from its settings and the
+//! pod's environment.
 
 use crate::api::access::SERVICE_ACCOUNT;
 use crate::api::read_file;
@@ -14,7 +14,8 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Tries until it succeeds; meanwhile the source's state says what is missing.
+    /// Determines the scope, retrying until it succeeds. Meanwhile the source's status shows the
+    /// error.
     pub(crate) async fn of(source: &Source) -> Self {
         let mut backoff = Backoff::default();
         loop {

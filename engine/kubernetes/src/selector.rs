@@ -1,4 +1,4 @@
-//! Takes a label or field selector, and gives whether it is in the syntax of Kubernetes.
+//! Validates the syntax of Kubernetes label and field selectors.
 //!
 //! Source: kubernetes.io/docs/concepts/overview/working-with-objects/labels and /field-selectors.
 
@@ -46,7 +46,7 @@ fn is_value(text: &str) -> bool {
     text.is_empty() || is_name(text)
 }
 
-/// Whether a text has only the characters that names of objects and labels have.
+/// Whether `text` has only characters that are valid in object names and labels.
 pub(crate) fn is_name(text: &str) -> bool {
     let is_edge = |character: char| character.is_ascii_alphanumeric();
     text.starts_with(is_edge)

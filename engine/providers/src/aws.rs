@@ -1,4 +1,4 @@
-//! Takes an entry of `aws_sd_configs`, and runs the AWS kind that its `role` names.
+//! `aws_sd_configs`: runs the kind of AWS discovery that `role` selects.
 
 use crate::aws_api::{self, CLUSTERS, Service};
 use crate::{ec2, ecs, elasticache, lightsail, msk, rds};
@@ -9,7 +9,7 @@ pub(crate) static KIND: Kind = Kind {
         name: "aws",
         about: "Any of the AWS kinds, with the targets and labels of that kind.",
         keys: &[
-            &[key("role", Type::Choice(ROLES), REQUIRED).doc("Which kind.")],
+            &[key("role", Type::Choice(ROLES), REQUIRED).doc("The AWS service.")],
             aws_api::KEYS,
             &[FILTERS, CLUSTERS],
         ],

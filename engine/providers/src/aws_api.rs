@@ -1,5 +1,5 @@
-//! Takes the keys that all AWS kinds share, and gives signed clients that page through the query
-//! and JSON APIs of AWS.
+//! Shared by all kinds of AWS discovery: common keys, and a signing client that pages through the
+//! AWS query and JSON APIs.
 
 use crate::cloud::{Pages, copy_page_token, optional, post_pages, variable};
 use ringscrape_client::{Client, aws_region, xml};
@@ -12,12 +12,12 @@ const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/x-amz-json-1.1";
 
 pub(crate) const KEYS: &[Key] = &[
-    key("region", Type::Text, "").doc("Else that of the environment, profile or instance."),
+    key("region", Type::Text, "").doc("Default: from the environment, profile or instance."),
     key("endpoint", Type::Text, "").doc("Replaces the service's URL."),
     key("access_key", Type::Secret, "").doc("With `secret_key`; else the machine's credentials."),
-    key("secret_key", Type::Secret, "").doc("The secret of that key."),
+    key("secret_key", Type::Secret, "").doc("The secret access key."),
     key("profile", Type::Text, "")
-        .doc("A profile of AWS's shared files.")
+        .doc("The AWS profile to use.")
         .not_stored(),
     key("role_arn", Type::Text, "").doc("A role to assume."),
     key("external_id", Type::Secret, "").doc("Sent when the role is assumed."),
@@ -45,7 +45,7 @@ pub(crate) fn check(check: &Check<'_>) {
 
 /// One service of AWS, and how its targets are listed.
 pub(crate) struct Service {
-    /// The name in host names and signatures.
+    /// The service's name in host names and signatures.
     pub(crate) name: &'static str,
     /// `Version` of a query API, or the prefix of `X-Amz-Target` of a JSON API.
     pub(crate) version: &'static str,
@@ -90,7 +90,7 @@ pub(crate) struct Aws {
     pub(crate) source: Source,
     pub(crate) region: String,
     pub(crate) api: Api,
-    /// The availability zones, which EC2 is asked for only once.
+    /// The cached availability zones, which are fetched from EC2 only once.
     pub(crate) zones: OnceLock<Value>,
     version: &'static str,
     other_service: OnceLock<Box<Aws>>,
@@ -122,13 +122,14 @@ impl Aws {
         }
     }
 
-    /// The client of the one other service that a kind needs. `endpoint` does not apply to it.
+    /// Returns the client for a second AWS service; a kind can use only one. The `endpoint` setting
+    /// does not apply to it.
     pub(crate) fn other_service(&self, service: &Service) -> &Self {
         let make = || Box::new(Self::new(&self.source, service, self.region.clone(), None));
         self.other_service.get_or_init(make)
     }
 
-    /// Runs calls within `request_concurrency`, and gives their answers in order.
+    /// Runs calls with at most `request_concurrency` at once, and returns their results in order.
     pub(crate) async fn all(&self, calls: Calls<'_>) -> Result<Vec<Value>> {
         let limit = match self.source.count("request_concurrency") {
             // `aws_sd_configs` has no such key.
@@ -138,7 +139,7 @@ impl Aws {
         concurrently(limit, calls).await
     }
 
-    /// Calls a query API with the fields of an object, and hands over each page as it comes.
+    /// Calls a query API with the fields of `form`, and passes each page to `take` as it arrives.
     pub(crate) async fn query_pages(
         &self,
         action: &str,
@@ -155,15 +156,15 @@ impl Aws {
                 fields.push(format!("{name}={}", escape(&value.text(""))));
             }
             let mut request = api.post_request("/", fields.join("&"))?;
-            // Query APIs answer in an undocumented JSON if that is accepted.
+            // With `Accept: application/json`, query APIs respond in an undocumented JSON format.
             request.headers.remove("accept");
             let answer = with_action(action, pages.send(&api, request).await)?;
             let root = xml::parse(&answer.body).map_err(|cause| format!("{action}: {cause}"))?;
-            // A page of a proxy must not pass for an empty list.
+            // An HTML page from a proxy must not be mistaken for an empty list.
             if !String::from_utf8_lossy(&answer.body).contains(&format!("{action}Response")) {
                 return Err(format!("{action}: the answer is not of AWS: check `endpoint`").into());
             }
-            // All services but EC2 wrap their answers.
+            // All services except EC2 wrap their response in a `Result` element.
             let page = root.get(format!("{action}Result")).unwrap_or(&root);
             take(page);
             let tokens = [
@@ -201,7 +202,7 @@ impl Aws {
 type Call<'a> = BoxFuture<'a, Result<Value>>;
 pub(crate) type Calls<'a> = Vec<Call<'a>>;
 
-/// All actions have the same URL, so errors get the name of theirs.
+/// Prefixes an error with the action's name, since all actions have the same URL.
 fn with_action<T>(action: &str, answer: Result<T>) -> Result<T> {
     answer.map_err(|error| Error {
         message: format!("{action}: {error}"),
@@ -227,8 +228,8 @@ pub(crate) fn add_list(form: &mut Value, prefix: &str, values: &[String]) {
     }
 }
 
-/// Sets a label for each word of `table`, which is `name=Path`, or just `Path` if the name is the
-/// path in snake case. The name replaces the `*` of `pattern`.
+/// Sets a label for each word in `table`. A word is `name=Path`, or just `Path` if the name is the
+/// path in snake case. The label is called `pattern` with its `*` replaced by the name.
 pub(crate) fn copy_fields(target: &mut Target, pattern: &str, from: &Value, table: &str) {
     for word in table.split_ascii_whitespace() {
         let (name, path) = word.split_once('=').unwrap_or((word, word));

@@ -1,5 +1,5 @@
-//! Asks Azure for its virtual machines, those of scale sets too, and gives a target for each that
-//! has a primary network interface.
+//! Azure discovery: a target for each virtual machine that has a primary network interface,
+//! including those in scale sets.
 
 use crate::cloud::{column, null_if_gone, optional, send_with_retries, variable};
 use ringscrape_discovery::prelude::*;
@@ -19,7 +19,7 @@ pub(crate) static KIND: Kind = Kind {
                 Type::ChoiceAnyCase(ENVIRONMENTS),
                 "AzurePublicCloud",
             )
-            .doc("Which cloud."),
+            .doc("The Azure cloud."),
             key(
                 "authentication_method",
                 Type::Choice(&["OAuth", "ManagedIdentity", "SDK", "WorkloadIdentity"]),
@@ -71,9 +71,9 @@ const LABELS: &[(&str, &str)] = &[
 
 const REQUESTS_AT_ONCE: usize = 16;
 
-/// What is kept of a network interface. Each costs a request, and Azure limits their rate.
+/// A cached network interface. Fetching one costs a request, and Azure rate-limits requests.
 struct Interface {
-    /// No interface of a deallocated machine is primary.
+    /// Whether this is the machine's primary interface. A deallocated machine has none.
     is_primary: bool,
     private_ip: String,
     public_ip: String,
@@ -151,7 +151,7 @@ async fn list(source: &Source, api: &Api, cache: &mut Cache) -> Result<Vec<Targe
         machines.push(read_machine(source, machine, ""));
     }
     for set in &resources(source, api, group, "virtualMachineScaleSets").await? {
-        // The machines of a flexible set are in the first list.
+        // The machines of a flexible scale set are already in the `virtualMachines` list.
         if set.at("properties.orchestrationMode") != "Flexible" {
             let name = set.text("name");
             let path = format!("virtualMachineScaleSets/{}/virtualMachines", escape(&name));
@@ -199,7 +199,7 @@ async fn resources(source: &Source, api: &Api, group: &str, kind: &str) -> Resul
         .await
 }
 
-/// Ids begin with `/subscriptions/S/resourceGroups/G`.
+/// Extracts the resource group `G` from an id that begins `/subscriptions/S/resourceGroups/G`.
 fn resource_group(resource: &Value) -> &str {
     let id = resource["id"].as_str().unwrap_or_default();
     id.split('/').nth(4).unwrap_or_default()

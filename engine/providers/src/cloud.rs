@@ -1,11 +1,10 @@
-//! Takes settings, requests and answers of the clouds' kinds, and does what several of them need:
-//! lookups, tags as labels, retries of throttled requests.
+//! Helpers shared by the cloud providers: JSON lookups, tags as labels, pagination and retries.
 
 use ringscrape_discovery::prelude::*;
 
-/// The pauses before the second and third try, unless the API names one.
+/// The delays before the second and third attempts, unless the response has `Retry-After`.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(800)];
-/// If the API asks for a longer pause, the refresh fails.
+/// If `Retry-After` is longer than this, the refresh fails instead of waiting.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// The page tokens of ECS, Lightsail and Outscale, for [`copy_page_token`].
@@ -20,7 +19,7 @@ pub(crate) fn optional(settings: &Settings, key: &str) -> Option<String> {
     settings.has(key).then(|| settings.text(key).to_owned())
 }
 
-/// An environment variable that is not empty. Stored configurations see none.
+/// Reads an environment variable. Returns `None` if it is empty or this is a stored configuration.
 pub(crate) fn variable(source: &Source, name: &str) -> Option<String> {
     let value = std::env::var(name).ok();
     value.filter(|value| !value.is_empty() && !source.is_stored())
@@ -40,20 +39,20 @@ pub(crate) fn find<'a>(items: &'a [Value], path: &str, wanted: &str) -> &'a Valu
     found.unwrap_or(&Value::Null)
 }
 
-/// The texts that the items have at `path`, without empty ones.
+/// Collects each item's string at `path`, skipping empty ones.
 pub(crate) fn column(items: &[Value], path: &str) -> Vec<String> {
     let texts = items.iter().map(|item| item.text(path));
     texts.filter(|text| !text.is_empty()).collect()
 }
 
-/// The first text at one of the paths that is not empty.
+/// Returns the first non-empty string found at any of `paths`.
 pub(crate) fn first_text(value: &Value, paths: &[&str]) -> Option<String> {
     let mut texts = paths.iter().map(|path| value.text(path));
     texts.find(|text| !text.is_empty())
 }
 
-/// Sets a label for each `{key, value}` or `{Key, Value}`. Of keys that are equal after sanitising
-/// the greatest wins, in whatever order the API lists them.
+/// Sets a label for each tag `{key, value}` or `{Key, Value}`. If keys collide after sanitising,
+/// the one that sorts last wins, regardless of the API's order.
 pub(crate) fn copy_tags(target: &mut Target, prefix: &str, tags: &[Value]) {
     let mut sorted = json!({});
     for tag in tags {
@@ -64,8 +63,8 @@ pub(crate) fn copy_tags(target: &mut Target, prefix: &str, tags: &[Value]) {
     target.copy_map(prefix, &sorted);
 }
 
-/// Sends a request up to three times. A refresh of hundreds of requests would never end if each
-/// throttled one made it start again.
+/// Sends a request, with up to two retries after temporary errors. A refresh of hundreds of
+/// requests would never finish if each throttled one made it start again.
 pub(crate) async fn send_with_retries(api: &Api, request: Request) -> Result<Answer> {
     for pause in RETRY_PAUSES {
         match api.send(request.clone()).await {

@@ -1,4 +1,4 @@
-//! Takes the scripts in `cases/`, and runs the clouds' kinds against the answers in them.
+//! Runs the scripts in `cases/`, which test the cloud providers against mock responses.
 //!
 //! A step is a line with a verb, and an indented block below it. `$URL` is the test's server.
 //!
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// Set in the process that runs one script.
 const ISOLATED: &str = "RINGSCRAPE_TEST_ISOLATED";
-/// Points every service for credentials at the test's server.
+/// Environment variables that point every credentials service at the test's server.
 const ENVIRONMENT: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT=$URL AWS_ENDPOINT_URL_STS=$URL/sts
     AZURE_AUTHORITY_HOST=$URL AZURE_POD_IDENTITY_AUTHORITY_HOST=$URL GCE_METADATA_HOST=$ADDRESS
     STACKIT_TOKEN_BASEURL=$URL/token HTTPS_PROXY=$URL";
@@ -106,7 +106,8 @@ struct Case {
     is_real: bool,
     networks: Option<Arc<Networks>>,
     routes: Vec<(String, Reply)>,
-    /// The last `run`: its entry, its discovery, its targets and how many of them are compared.
+    /// The state of the last `run` step: its entry, its discovery, its targets and how many of
+    /// those have been checked.
     entry: String,
     run: Option<Run>,
     targets: Vec<Labels>,
@@ -114,8 +115,9 @@ struct Case {
 }
 
 impl Case {
-    /// Runs the test `name` again in a process with an empty environment and home directory, where
-    /// it can find no credentials of the machine. Only that process gets a `Case`.
+    /// Re-runs the test `name` in a child process with an empty environment and home directory, so
+    /// that it cannot find the machine's credentials. Returns a `Case` in the child and `None` in
+    /// the parent.
     fn isolated(name: &str) -> Option<Self> {
         if std::env::var_os(ISOLATED).is_some() {
             let case = Self {

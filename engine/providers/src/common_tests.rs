@@ -1,11 +1,11 @@
-//! Runs kinds against faulty servers and faulty entries, and checks the behaviour they share.
+//! Tests the behaviour that all discovery kinds share, with faulty servers and invalid entries.
 
 use crate::testing::*;
 use ringscrape_config::{ScrapeConfig, read_instance, settings_hash};
 use ringscrape_discovery::prelude::*;
 use ringscrape_discovery::{State, register};
 
-/// Follows links through a list of host names.
+/// A test kind that fetches a paginated list of host names.
 static PAGED: Kind = Kind {
     schema: Schema {
         name: "paged",
@@ -128,7 +128,8 @@ fn equal_entries_share_a_source_across_jobs_and_reloads() {
     assert_eq!(run.discovery.status().sources().len(), 1);
 }
 
-/// The job of an entry as the scraping service bounds it.
+/// Builds a job for `entry` with the limits of a stored configuration: `network` only, and one
+/// target.
 pub(crate) fn stored(kind: &str, entry: &str, network: &str) -> Vec<Arc<ScrapeConfig>> {
     use ringscrape_model::networks::{Network, Networks};
     let mut jobs = jobs(&job_text(kind, entry));
@@ -276,7 +277,7 @@ fn a_source_that_never_answered_does_not_delay_reloads() {
     let config = |host| jobs(&format!("{job}  static_configs: [{{targets: [{host}]}}]"));
     let mut run = Run::start(&config("a"), None);
     run.until(&|targets| addresses(targets) == ["a"]);
-    // Each reload would start the hold anew.
+    // Repeated reloads must not keep restarting the wait for the source that never answers.
     let mut hosts = ["b", "c"].into_iter().cycle();
     wait_until(|| {
         run.reload(&config(hosts.next().unwrap()));

@@ -1,4 +1,4 @@
-//! Watches the catalog of Consul and gives a target for each instance of a service.
+//! Consul discovery: watches the catalog and produces a target for each instance of a service.
 //!
 //! API: <https://developer.hashicorp.com/consul/api-docs/features/blocking>.
 
@@ -24,23 +24,23 @@ pub(crate) static KIND: Kind = Kind {
             key("server", Type::Text, "localhost:8500")
                 .doc("`host:port`, a URL, or `unix://PATH`."),
             key("scheme", Type::Choice(&["http", "https"]), "http")
-                .doc("Used unless `server` has one."),
-            key("path_prefix", Type::Text, "").doc("Comes before `/v1/`."),
+                .doc("Used unless `server` includes a scheme."),
+            key("path_prefix", Type::Text, "").doc("A path inserted before `/v1/`."),
             key("token", Type::Secret, "").doc("The ACL token; without it, `$CONSUL_HTTP_TOKEN`."),
             key("username", Type::Text, "").doc("Old form of `basic_auth`."),
             key("password", Type::Secret, "").doc("Old form of `basic_auth`."),
-            key("datacenter", Type::Text, "").doc("Without it, the agent's."),
+            key("datacenter", Type::Text, "").doc("Default: the Consul agent's datacenter."),
             key("namespace", Type::Text, "").doc("Consul Enterprise only."),
             key("partition", Type::Text, "").doc("Consul Enterprise only."),
-            key("services", Type::Texts, "").doc("Without it, all services."),
-            key("tags", Type::Texts, "").doc("Instances must have them all."),
-            key("node_meta", Type::TextMap, "").doc("Nodes must have them all."),
-            key("filter", Type::Text, "").doc("An expression on the catalog."),
-            key("health_filter", Type::Text, "").doc("An expression on instances."),
-            key("tag_separator", Type::Text, ",").doc("Joins the label `tags`."),
-            key("allow_stale", Type::Flag, "true").doc("Any server may answer."),
+            key("services", Type::Texts, "").doc("The services to watch; by default all."),
+            key("tags", Type::Texts, "").doc("Instances must have all these tags."),
+            key("node_meta", Type::TextMap, "").doc("Nodes must have all this metadata."),
+            key("filter", Type::Text, "").doc("A filter expression for the catalog."),
+            key("health_filter", Type::Text, "").doc("A filter expression for instances."),
+            key("tag_separator", Type::Text, ",").doc("The separator in the label `tags`."),
+            key("allow_stale", Type::Flag, "true").doc("Allows reads from non-leader servers."),
             key("refresh_interval", Type::Duration, "30s")
-                .doc("Least time between two requests for one service."),
+                .doc("Minimum time between two requests for one service."),
         ]],
         http: Http::All,
         check,
@@ -55,7 +55,7 @@ static FAILURES: Metric = Metric::counter(
 );
 static DURATION: Metric = Metric::summary(
     "prometheus_sd_consul_rpc_duration_seconds",
-    "Duration of requests to Consul, with their wait for a change.",
+    "Duration of requests to Consul, including time spent waiting for a change.",
 );
 
 const LABELS: &[(&str, &str)] = &[
@@ -67,14 +67,14 @@ const LABELS: &[(&str, &str)] = &[
     ("service_id", "Service.ID"),
 ];
 
-/// Requests of all sources together that may wait for a change.
+/// The most blocking queries that all sources together may have open.
 const BLOCKING_MAX: usize = 100;
-/// Other requests that one source may have open.
+/// The most non-blocking requests that one source may have open.
 const POLLING_MAX: usize = 8;
-/// Each service costs a task, so a stored configuration may watch only so many.
+/// The most services that a stored configuration may watch, since each costs a task.
 const STORED_SERVICES_MAX: usize = 5_000;
 const WAIT: &str = "120s";
-/// Consul adds up to a sixteenth to [`WAIT`].
+/// The request timeout. It allows for the jitter of up to a sixteenth that Consul adds to [`WAIT`].
 const TIMEOUT: Duration = Duration::from_secs(135);
 /// Changes of several services within this time are published together.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -128,14 +128,14 @@ impl Default for BlockingPermits {
     }
 }
 
-/// What the watch of one service has given so far.
+/// The result so far of watching one service.
 enum ServiceState {
     Pending,
     OnlyErrors,
     Group(Arc<TargetGroup>),
 }
 
-/// What the watches of one source share.
+/// State shared by all watches of one source.
 struct Consul {
     source: Source,
     api: Api,
@@ -144,14 +144,14 @@ struct Consul {
     polling: Semaphore,
     services: Mutex<BTreeMap<String, ServiceState>>,
     changed: Notify,
-    /// Requests that got no usable answer, which may mean that the server has restarted.
+    /// Counts requests that got no usable response, which may mean that the server has restarted.
     outages: AtomicU64,
 }
 
-/// The state of a request that is repeated.
+/// The state of one repeated query, for a service or for the catalog.
 #[derive(Default)]
 struct Watch {
-    /// The `X-Consul-Index` of the last answer; 0 if there is none.
+    /// The `X-Consul-Index` of the last response; 0 if there is none.
     index: u64,
     outages_seen: u64,
     pause: Duration,
@@ -216,7 +216,7 @@ async fn datacenter(source: &Source, api: &Api) -> String {
 }
 
 impl Consul {
-    /// Starts and stops the watches of services.
+    /// Starts and stops watches so that exactly the `wanted` services are watched.
     fn watch_exactly(
         self: &Arc<Self>,
         wanted: &BTreeSet<&str>,
@@ -242,7 +242,8 @@ impl Consul {
         self.changed.notify_one();
     }
 
-    /// The first list waits for all services, since it replaces the targets from before a reload.
+    /// Publishes the groups of all services whenever they change. The first publication waits for
+    /// all services, since it replaces the targets from before a reload.
     async fn publish(self: Arc<Self>) {
         let mut has_published = false;
         loop {
@@ -282,13 +283,15 @@ impl Consul {
         }
     }
 
-    /// Waits its turn and asks for a service or the catalog. `None`: no change, or a failure.
+    /// Waits until the next query is due, then queries `service`, or the catalog if that is `None`.
+    /// Returns `None` if nothing has changed or the query fails.
     async fn next(&self, service: Option<&str>, watch: &mut Watch) -> Option<Value> {
         match watch.error.take() {
             Some(error) => watch.backoff.wait(&error).await,
             None => tokio::time::sleep(watch.pause).await,
         }
-        // A server that has lost its data would block on the old index until the wait is over.
+        // Reset the index after an outage: a server that has lost its data would block on the old
+        // index until the wait time expires.
         let outages = self.outages.load(Relaxed);
         if std::mem::replace(&mut watch.outages_seen, outages) != outages {
             watch.index = 0;
@@ -366,7 +369,7 @@ impl Consul {
         target.set("service_port", &port.to_string());
         target.set("dc", &self.datacenter);
         target.set("health", health(instance.items("Checks")));
-        // Without tags the label is two separators.
+        // Without tags, the label's value is just two separators.
         let separator = self.source.text("tag_separator");
         target.join(
             "tags",
@@ -380,7 +383,7 @@ impl Consul {
     }
 }
 
-/// The worst state of the checks.
+/// Returns the worst status among an instance's health checks.
 fn health(checks: &[Value]) -> &'static str {
     let mut ids = checks.iter().map(|check| check.text("CheckID"));
     if ids.any(|id| id == "_node_maintenance" || id.starts_with("_service_maintenance:")) {

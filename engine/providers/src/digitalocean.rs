@@ -1,4 +1,4 @@
-//! Asks DigitalOcean for its droplets or database clusters, and gives a target for each.
+//! DigitalOcean discovery: a target for each droplet or database cluster.
 
 use crate::cloud::{find, first_text};
 use ringscrape_discovery::prelude::*;
@@ -79,7 +79,7 @@ async fn droplets(source: &Source, api: &Api) -> Result<Vec<Target>> {
 }
 
 async fn databases(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    // This list has no links: an empty page ends it.
+    // This API has no next-page links, so read until a page is empty.
     let next = Next::Page(|_, _, _| true);
     let mut targets = Vec::new();
     for cluster in &api.pages("/databases", QUERY, "databases", next).await? {

@@ -1,4 +1,4 @@
-//! Asks the name servers of `/etc/resolv.conf` for records and gives a target for each.
+//! DNS discovery: a target for each record, using the name servers in `/etc/resolv.conf`.
 
 use futures_util::future::join_all;
 use ringscrape_discovery::prelude::*;
@@ -48,7 +48,8 @@ async fn run(source: Source) {
     }
 }
 
-/// Fails only if all names do. `by_name` keeps the last good targets of each.
+/// Looks up all names, and fails only if every lookup fails. `by_name` keeps each name's last good
+/// targets.
 async fn list(source: &Source, by_name: &mut [Vec<Target>]) -> Result<Vec<Target>> {
     let resolver = Resolver::read()?;
     let mut results = Vec::new();
@@ -113,7 +114,7 @@ mod tests {
     use crate::real_servers::{isolated, shell};
     use crate::testing::*;
 
-    /// The first server has no records and refuses every question.
+    /// Starts two DNS servers. The first has no records and refuses every query.
     const DNSMASQ: &str = "
         printf 'nameserver 127.0.0.2\nnameserver 127.0.0.1\nsearch no.test test' >resolv.conf
         mount --bind resolv.conf /etc/resolv.conf
@@ -155,7 +156,7 @@ mod tests {
             assert_eq!(discover("dns", "names: [absent.test, h]").targets(), []);
 
             let mut run = discover("dns", "{names: [many, other.], refresh_interval: 500ms}");
-            // So many records need TCP.
+            // A response with this many records needs TCP.
             run.until(&|targets| targets.len() == 300);
             run.error_with("cannot look up other.");
             shell("kill $(cat pid)");

@@ -1,4 +1,4 @@
-//! Asks a Docker engine for its containers and gives a target for each network and TCP port.
+//! Docker discovery: a target for each network and TCP port of each container.
 //!
 //! API: <https://docs.docker.com/reference/api/engine/>.
 
@@ -20,7 +20,7 @@ pub(crate) static KIND: Kind = Kind {
                 key("host_networking_host", Type::Text, "localhost")
                     .doc("`__address__` of containers in the host's network."),
                 key("match_first_network", Type::Flag, "true")
-                    .doc("Take only a container's first network by name."),
+                    .doc("Use only a container's first network, in order of name."),
             ],
         ],
         http: Http::All,
@@ -56,7 +56,8 @@ const NETWORK: &[(&str, &str)] = &[
     ("network_ingress", "Ingress"),
 ];
 
-/// A container may join the network of another, and that one of a third, at most so often.
+/// The longest chain of containers that share each other's network (`container:ID`) that is
+/// followed.
 const JOINS_MAX: usize = 16;
 
 pub(crate) fn check_host(entry: &Check<'_>) {

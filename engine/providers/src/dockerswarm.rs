@@ -1,4 +1,4 @@
-//! Asks a manager of a Docker Swarm for its nodes, services or tasks and gives their targets.
+//! Docker Swarm discovery: targets for the nodes, services or tasks of a swarm.
 
 use crate::docker::{ENGINE_KEYS, add_network, check_host, connect, filtered};
 use crate::index::Index;
@@ -158,7 +158,8 @@ async fn tasks(source: &Source, api: &Api) -> Result<Vec<Target>> {
     Ok(targets)
 }
 
-/// A target for each TCP port, or else one at `fallback`. `address` may have a prefix length.
+/// Returns a target for each TCP port, or else one at the port `fallback`. `address` may be in CIDR
+/// notation.
 fn by_port(
     common: &Target,
     address: &str,

@@ -1,4 +1,4 @@
-//! Asks Amazon EC2 for its instances, and gives a target for each that has an address.
+//! Amazon EC2 discovery: a target for each instance that has an address.
 
 use crate::aws_api::{self, Aws, Service, add_list};
 use crate::cloud::{copy_tags, find};
@@ -7,7 +7,7 @@ use ringscrape_discovery::prelude::*;
 pub(crate) static KIND: Kind = Kind {
     schema: Schema {
         name: "ec2",
-        about: "A target for each instance, also a stopped one: its private IPv4 address, else \
+        about: "A target for each instance, even a stopped one: its private IPv4 address, else \
                 its IPv6 address. Labels `__meta_ec2_*`.",
         keys: &[aws_api::KEYS, &[FILTERS]],
         http: Http::All,
@@ -38,7 +38,7 @@ const LABELS: &[(&str, &str)] = &[
     ("vpc_id", "vpcId"),
 ];
 
-/// Far more network interfaces than any instance type has.
+/// The limit for an interface's device index: far more than any instance type has.
 const DEVICES_MAX: usize = 1024;
 
 async fn list(aws: &Aws) -> Result<Vec<Target>> {

@@ -1,5 +1,4 @@
-//! Asks Amazon ECS for its tasks and EC2 for their hosts, and gives a target for each task that has
-//! an address.
+//! Amazon ECS discovery: a target for each task that has an address. Hosts are looked up in EC2.
 
 use crate::aws_api::{self, Aws, CLUSTERS, Service, add_list, flatten, request_concurrency};
 use crate::cloud::{column, copy_tags, find};
@@ -55,7 +54,7 @@ const INSTANCE_LABELS: &[(&str, &str)] = &[
     ("ec2_instance_public_ip", "ipAddress"),
 ];
 
-/// What a task without a network interface takes from its instance.
+/// The labels that a task without its own network interface inherits from its EC2 instance.
 const BRIDGE_LABELS: &[(&str, &str)] = &[
     ("ip_address", "privateIpAddress"),
     ("public_ip", "ipAddress"),
@@ -102,7 +101,7 @@ async fn arns(
     Ok(aws.json(action, body, field).await?.texts(""))
 }
 
-/// Describes objects in batches. `field` names their list in both request and answer.
+/// Describes objects in batches. `field` is the name of their list in both request and response.
 async fn describe(
     aws: &Aws,
     action: &'static str,
@@ -123,7 +122,8 @@ async fn describe(
     aws.all(calls).await.map(flatten)
 }
 
-/// Selects by a filter, because a list of ids fails as a whole when one of them is gone.
+/// Describes EC2 objects by id. It uses a filter, because a request with a list of ids fails
+/// entirely if one of them no longer exists.
 async fn describe_at_ec2(
     aws: &Aws,
     [action, filter, items]: [&'static str; 3],

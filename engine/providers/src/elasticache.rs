@@ -1,5 +1,4 @@
-//! Asks Amazon ElastiCache for its caches, and gives a target for each serverless cache and each
-//! node of a cluster.
+//! Amazon ElastiCache discovery: a target for each serverless cache and each node of a cluster.
 
 use crate::aws_api::{self, Aws, CLUSTERS, Service, copy_fields, flatten, request_concurrency};
 use crate::cloud::copy_tags;
@@ -24,7 +23,7 @@ pub(crate) static SERVICE: Service = Service {
     list: |aws| Box::pin(list(aws)),
 };
 
-// The tables have the form of `copy_fields`.
+// Label tables, in the format that `copy_fields` takes.
 const SERVERLESS: &str = "
     name=ServerlessCacheName ARN CreateTime DailySnapshotTime Description Endpoint.Address
     Endpoint.Port Engine FullEngineVersion KmsKeyId MajorEngineVersion SnapshotRetentionLimit
@@ -62,7 +61,8 @@ const NODE: &str = "
     status=CacheNodeStatus CustomerOutpostArn Endpoint.Address Endpoint.Port ParameterGroupStatus
     SourceCacheNodeId";
 
-/// Lists whose items give numbered labels: path, pattern of the names, table.
+/// Lists whose items become numbered labels. Each row has the list's path, the pattern of the label
+/// names and a table for `copy_fields`.
 const NUMBERED: &[[&str; 3]] = &[
     [
         "SecurityGroupIds.SecurityGroupId",
@@ -124,7 +124,7 @@ fn is_serverless(cache: &Value) -> bool {
     cache["ServerlessCacheName"].is_string()
 }
 
-/// A serverless cache is its own only node.
+/// Returns the nodes of a cache. A serverless cache counts as a single node.
 fn nodes(cache: &Value) -> &[Value] {
     match is_serverless(cache) {
         true => std::slice::from_ref(cache),
@@ -136,7 +136,8 @@ fn has_endpoint(node: &Value) -> bool {
     node.at("Endpoint.Address").is_string()
 }
 
-/// As in Prometheus, all caches of a type are selected if no ARN has that type.
+/// Whether `arns` selects the cache. As in Prometheus, if no ARN is of the cache's type, all caches
+/// of that type are selected.
 fn is_selected(cache: &Value, arns: &[String]) -> bool {
     let kind = match is_serverless(cache) {
         true => ":serverlesscache:",

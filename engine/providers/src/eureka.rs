@@ -1,4 +1,4 @@
-//! Asks Eureka for its applications and gives a target for each instance.
+//! Eureka discovery: a target for each instance of each application.
 //!
 //! API: <https://github.com/Netflix/eureka/wiki/Eureka-REST-operations>.
 

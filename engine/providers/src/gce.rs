@@ -1,4 +1,4 @@
-//! Asks Google Compute Engine for the instances of a zone, and gives a target for each.
+//! Google Compute Engine discovery: a target for each instance in a zone.
 
 use crate::cloud::copy_tags;
 use ringscrape_client::Client;
@@ -7,13 +7,13 @@ use ringscrape_discovery::prelude::*;
 pub(crate) static KIND: Kind = Kind {
     schema: Schema {
         name: "gce",
-        about: "A target for each instance, also a stopped one: the address of its first \
+        about: "A target for each instance, even a stopped one: the address of its first \
                 interface. Labels `__meta_gce_*`.",
         keys: &[&[
             key("project", Type::Text, REQUIRED).doc("The project's id."),
             key("zone", Type::Text, REQUIRED).doc("One zone."),
             key("filter", Type::Text, "").doc("A filter of `instances.list`."),
-            key("tag_separator", Type::Text, ",").doc("Joins the tags."),
+            key("tag_separator", Type::Text, ",").doc("The separator in the label `tags`."),
             refresh_interval("1m"),
             port("80"),
         ]],

@@ -1,4 +1,4 @@
-//! Asks Hetzner Cloud or Hetzner Robot for its servers, and gives a target for each.
+//! Hetzner discovery: a target for each server in Hetzner Cloud or Hetzner Robot.
 
 use crate::cloud::find;
 use ringscrape_discovery::prelude::*;

@@ -1,4 +1,4 @@
-//! Takes a list of objects from an API and gives them by their ids.
+//! Looks up the objects of an API response by id.
 
 use ringscrape_discovery::prelude::*;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ impl Index {
         Self(index)
     }
 
-    /// An unknown id gives null.
+    /// Returns the object with this id, or null if there is none.
     pub(crate) fn get(&self, id: &str) -> &Value {
         self.0.get(id).unwrap_or(&Value::Null)
     }

@@ -1,5 +1,4 @@
-//! Asks IONOS Cloud for the servers of a data center, and gives a target for each that has an
-//! address.
+//! IONOS Cloud discovery: a target for each server in a data centre that has an address.
 
 use crate::cloud::Pages;
 use ringscrape_discovery::prelude::*;

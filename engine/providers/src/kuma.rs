@@ -1,4 +1,4 @@
-//! Waits for the monitoring assignments of a Kuma control plane and gives their targets.
+//! Kuma discovery: long-polls the control plane for monitoring assignments, which list the targets.
 //!
 //! API: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>.
 
@@ -12,10 +12,10 @@ pub(crate) static KIND: Kind = Kind {
                 `__metrics_path__`. Labels `__meta_kuma_`: `mesh`, `service`, `dataplane`, \
                 `label_KEY`.",
         keys: &[&[
-            key("server", Type::Url, REQUIRED).doc("The control plane's MADS."),
-            key("client_id", Type::Text, "").doc("Without it, the host name."),
+            key("server", Type::Url, REQUIRED).doc("The URL of the control plane's MADS API."),
+            key("client_id", Type::Text, "").doc("This client's id; by default the host name."),
             key("fetch_timeout", Type::Duration, "2m")
-                .doc("How long a request waits for a change; 9m at most are used."),
+                .doc("How long a request waits for a change; capped at 9m."),
             refresh_interval("15s"),
         ]],
         http: Http::All,
@@ -35,13 +35,13 @@ static SKIPPED: Metric = Metric::counter(
 );
 static DURATION: Metric = Metric::summary(
     "prometheus_sd_kuma_fetch_duration_seconds",
-    "Duration of requests to Kuma, with their wait for a change.",
+    "Duration of requests to Kuma, including time spent waiting for a change.",
 );
 
 const TYPE_URL: &str = "type.googleapis.com/kuma.observability.v1.MonitoringAssignment";
-/// The wait must end before the time limit of a refresh.
+/// The longest long-poll time. It must be shorter than the time limit of a refresh.
 const WAIT_MAX: Duration = Duration::from_secs(540);
-/// The time that the server has to answer after its wait.
+/// Extra time for the response after the long poll has ended.
 const GRACE: Duration = Duration::from_secs(15);
 
 async fn run(source: Source) {
@@ -71,7 +71,7 @@ async fn run(source: Source) {
     }
 }
 
-/// Protobuf's JSON allows both spellings of a field.
+/// Reads a field by its snake-case or camel-case name, since protobuf's JSON mapping allows both.
 fn field(message: &Value, snake_case: &str, camel_case: &str) -> String {
     message
         .get(snake_case)

@@ -1,4 +1,4 @@
-//! Asks Amazon Lightsail for its instances, and gives a target for each that has an address.
+//! Amazon Lightsail discovery: a target for each instance that has an address.
 
 use crate::aws_api::{self, Aws, Service};
 use crate::cloud::copy_tags;

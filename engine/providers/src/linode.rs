@@ -1,4 +1,4 @@
-//! Asks Linode for its instances and addresses, and gives a target for each instance.
+//! Linode discovery: a target for each instance.
 
 use crate::index::Index;
 use ringscrape_discovery::prelude::*;
@@ -9,7 +9,7 @@ pub(crate) static KIND: Kind = Kind {
         about: "A target for each instance: its public IPv4 address. Labels `__meta_linode_*`.",
         keys: &[&[
             key("region", Type::Text, "").doc("Only this region."),
-            key("tag_separator", Type::Text, ",").doc("Joins lists in labels."),
+            key("tag_separator", Type::Text, ",").doc("The separator in labels that hold lists."),
             refresh_interval("1m"),
             port("80"),
         ]],

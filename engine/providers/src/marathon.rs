@@ -1,4 +1,4 @@
-//! Asks Marathon for its apps and gives a target for each task and port.
+//! Marathon discovery: a target for each port of each task.
 //!
 //! API: <https://mesosphere.github.io/marathon/docs/networking.html>.
 
@@ -13,8 +13,8 @@ pub(crate) static KIND: Kind = Kind {
         keys: &[&[
             key("servers", Type::Texts, REQUIRED)
                 .doc("URLs of the API. After a failure the next one is asked."),
-            key("auth_token", Type::Secret, "").doc("A token of DC/OS."),
-            key("auth_token_file", Type::File, "").doc("Holds that token."),
+            key("auth_token", Type::Secret, "").doc("A DC/OS authentication token."),
+            key("auth_token_file", Type::File, "").doc("A file with the token."),
             refresh_interval("30s"),
         ]],
         http: Http::All,

@@ -1,5 +1,4 @@
-//! Asks Amazon MSK for its provisioned clusters, and gives a target for each endpoint of their
-//! brokers and controllers.
+//! Amazon MSK discovery: a target for each broker or controller endpoint of a provisioned cluster.
 
 use crate::aws_api::{self, Aws, CLUSTERS, Calls, Service, request_concurrency};
 use ringscrape_discovery::prelude::*;

@@ -1,4 +1,4 @@
-//! Takes the services that Nerve has registered in ZooKeeper and gives a target for each.
+//! Nerve discovery: a target for each service that Nerve has registered in ZooKeeper.
 
 use crate::zookeeper;
 use ringscrape_discovery::prelude::*;

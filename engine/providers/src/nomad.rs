@@ -1,4 +1,4 @@
-//! Asks Nomad for its services and gives a target for each instance.
+//! Nomad discovery: a target for each instance of a service.
 //!
 //! API: <https://developer.hashicorp.com/nomad/api-docs/services>.
 
@@ -11,11 +11,11 @@ pub(crate) static KIND: Kind = Kind {
                 Labels `__meta_nomad_`: `address`, `dc`, `namespace`, `node_id`, `service`, \
                 `service_address`, `service_id`, `service_port`, `tags`.",
         keys: &[&[
-            key("server", Type::Url, "http://localhost:4646").doc("The API."),
+            key("server", Type::Url, "http://localhost:4646").doc("The API's URL."),
             key("region", Type::Text, "global").doc("The region to ask."),
             key("namespace", Type::Text, "default").doc("`*` stands for all."),
-            key("tag_separator", Type::Text, ",").doc("Joins the label `tags`."),
-            key("allow_stale", Type::Flag, "true").doc("Any server may answer."),
+            key("tag_separator", Type::Text, ",").doc("The separator in the label `tags`."),
+            key("allow_stale", Type::Flag, "true").doc("Allows reads from non-leader servers."),
             refresh_interval("1m"),
         ]],
         http: Http::All,

@@ -1,5 +1,4 @@
-//! Asks Oracle Cloud for the instances of its compartments, and gives a target for each whose
-//! primary interface has an address.
+//! Oracle Cloud discovery: a target for each instance whose primary interface has an address.
 
 use crate::cloud::{Pages, first_text, null_if_gone, send_with_retries};
 use crate::index::Index;
@@ -26,7 +25,7 @@ pub(crate) static KIND: Kind = Kind {
             key("key_file", Type::File, "").doc("The RSA key in PEM; required."),
             key("key_passphrase", Type::Secret, "").doc("Not supported."),
             key("key_passphrase_file", Type::File, "").doc("Not supported."),
-            key("compartments", Type::Texts, "").doc("Only these, by OCID."),
+            key("compartments", Type::Texts, "").doc("Only these compartments, by OCID."),
             refresh_interval("1m"),
             port("80"),
         ]],
@@ -56,7 +55,7 @@ const VNIC: &[(&str, &str)] = &[
     ("vnic_id", "id"),
 ];
 
-/// A refresh sends this many requests without a pause, and then one in each `REQUEST_GAP`.
+/// A refresh sends this many requests without a pause, and after that one per `REQUEST_GAP`.
 const BURST: u32 = 50;
 const REQUEST_GAP: Duration = Duration::from_millis(100);
 
@@ -81,7 +80,7 @@ fn check(check: &Check<'_>) {
 
 fn connect(source: &Source) -> Api {
     let mut http = HttpClientConfig::clone(source.http());
-    // The signature is the only `Authorization`.
+    // The request signature goes into `Authorization`, so other authentication is turned off.
     http.auth = None;
     source.api_with("", http)
 }

@@ -1,5 +1,4 @@
-//! Logs in at OpenStack, and gives a target for each address of an instance, for each hypervisor or
-//! for each load balancer.
+//! OpenStack discovery: a target for each instance address, hypervisor or load balancer.
 
 use crate::cloud::{Pages, column, find, first_text, optional, variable};
 use crate::index::Index;
@@ -25,9 +24,9 @@ pub(crate) static KIND: Kind = Kind {
             key("userid", Type::Text, "").doc("The user by id."),
             key("password", Type::Secret, "").doc("The user's password."),
             key("domain_name", Type::Text, "").doc("Domain of user and project."),
-            key("domain_id", Type::Text, "").doc("That domain by id."),
+            key("domain_id", Type::Text, "").doc("The domain's id, instead of its name."),
             key("project_name", Type::Text, "").doc("The scope of the login."),
-            key("project_id", Type::Text, "").doc("That project by id."),
+            key("project_id", Type::Text, "").doc("The project's id, instead of its name."),
             key("application_credential_name", Type::Text, "")
                 .doc("Instead of a password; needs a user."),
             key("application_credential_id", Type::Text, "").doc("Instead of user and password."),
@@ -116,7 +115,7 @@ fn login(source: &Source) -> Result<Value> {
         let name = format!("OS_{}", key.to_uppercase());
         variable(source, &name).or_else(|| variable(source, &name.replace("PROJECT", "TENANT")))
     };
-    // Keystone takes an id alone, or a name together with its owner.
+    // Keystone identifies a user, project or credential by id alone, or by name plus its owner.
     let refer = |id: &str, name: &str, owner: Option<(&str, &Result<Value, String>)>| match (
         get(id),
         get(name),
@@ -150,7 +149,7 @@ fn login(source: &Source) -> Result<Value> {
     Ok(json!({"auth": auth}))
 }
 
-/// The token and the catalog of one refresh.
+/// The authentication token and the service catalog for one refresh.
 struct Session<'a> {
     source: &'a Source,
     api: Api,
@@ -268,7 +267,7 @@ impl Session<'_> {
         let list = |path, items| self.pages("load-balancer", path, &[], items);
         let mut listeners = list("/v2.0/lbaas/listeners", "listeners").await?;
         listeners.retain(|listener| listener["protocol"] == "PROMETHEUS");
-        // The index keeps the last listener of a load balancer, and the first one counts.
+        // Reverse, because a load balancer's first listener is wanted and `Index` keeps the last.
         listeners.reverse();
         let listeners = Index::new(listeners, "loadbalancers.0.id");
         let floating = Index::new(self.floating_ips().await?, "port_id");

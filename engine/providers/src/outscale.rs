@@ -1,4 +1,4 @@
-//! Asks Outscale for its virtual machines, and gives a target for each that has an address.
+//! Outscale discovery: a target for each virtual machine that has an address.
 
 use crate::cloud::{check_secret_key, copy_tags, first_text, optional, post_pages};
 use ringscrape_discovery::prelude::*;
@@ -43,12 +43,12 @@ async fn run(source: Source) {
     }
 }
 
-/// A client with the current content of `secret_key_file`.
+/// Builds a client with the current secret key, which may come from `secret_key_file`.
 async fn api(source: &Source) -> Result<Api> {
     let secret = Secret::new(source.secret("secret_key").await?);
     let mut http = HttpClientConfig::clone(source.http());
     http.auth = Some(Auth::SigV4(Box::new(SigV4 {
-        // Outscale's Go client signs with this region, whichever it asks.
+        // Outscale's Go client always signs with this region, whichever region it queries.
         region: Some("eu-west-2".to_owned()),
         keys: Some((Secret::new(source.text("access_key")), secret)),
         profile: None,

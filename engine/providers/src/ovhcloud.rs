@@ -1,5 +1,4 @@
-//! Asks OVHcloud for its virtual or dedicated servers, and gives a target for each that has an
-//! address.
+//! OVHcloud discovery: a target for each virtual or dedicated server that has an address.
 
 use ringscrape_client::signatures::sign_for_ovhcloud;
 use ringscrape_discovery::prelude::*;
@@ -20,7 +19,7 @@ pub(crate) static KIND: Kind = Kind {
             )
             .doc("What is listed."),
             key("endpoint", Type::Text, "ovh-eu").doc("The API's name or URL."),
-            key("application_key", Type::Text, REQUIRED).doc("The application."),
+            key("application_key", Type::Text, REQUIRED).doc("The application's key."),
             key("application_secret", Type::Secret, REQUIRED).doc("Signs the requests."),
             key("consumer_key", Type::Secret, REQUIRED).doc("The account's token."),
             refresh_interval("1m"),
@@ -117,9 +116,9 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
         let path = format!("{root}/{}", escape(&name));
         match concurrently(2, vec![get(path.clone()), get(path + "/ips")]).await {
             Ok(answers) => targets.extend(target(is_vps, &answers[0], &answers[1])),
-            // The keys do not cover this server, or it is gone or expired.
+            // The credentials do not cover this server, or it has been deleted or has expired.
             Err(error) if matches!(error.status, Some(403 | 404 | 460)) => {
-                // Not the text of the error, which may repeat the consumer key.
+                // Do not log the error's text, which may contain the consumer key.
                 tracing::warn!(
                     server = name,
                     status = error.status,
@@ -151,7 +150,8 @@ fn target(is_vps: bool, server: &Value, ips: &Value) -> Option<Target> {
         target.set("datacenter", &format!("[{datacenters}]"));
     }
     for ip in ips.texts("") {
-        // Whole networks are listed too, and do not parse.
+        // The list also has whole networks, which are skipped because they do not parse as
+        // addresses.
         if let Ok(ip) = ip.trim_end_matches("/32").parse::<IpAddr>()
             && !ip.is_unspecified()
         {

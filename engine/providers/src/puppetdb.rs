@@ -1,4 +1,4 @@
-//! Sends a query to PuppetDB and gives a target for each resource that it finds.
+//! PuppetDB discovery: a target for each resource that a query finds.
 //!
 //! API: <https://www.puppet.com/docs/puppetdb/7/api/query/v4/resources>.
 
@@ -71,7 +71,7 @@ fn add_parameters(target: &mut Target, stem: &str, parameters: &Value) {
     }
 }
 
-/// Numbers are written as Go's `%g` writes them: a million is `1e+06`.
+/// Formats a scalar for a label. Numbers follow Go's `%g`: a million is `1e+06`.
 fn scalar(value: &Value) -> String {
     let Some(number) = value.as_f64() else {
         return value.text("");

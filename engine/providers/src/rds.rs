@@ -1,4 +1,4 @@
-//! Asks Amazon RDS for its clusters, and gives a target for each of their instances.
+//! Amazon RDS discovery: a target for each instance of each cluster.
 
 use crate::aws_api::{
     self, Aws, CLUSTERS, Service, add_list, copy_fields, flatten, request_concurrency,
@@ -28,7 +28,7 @@ pub(crate) static SERVICE: Service = Service {
     list: |aws| Box::pin(list(aws)),
 };
 
-/// The fields that both clusters and instances have, in the form of [`copy_fields`].
+/// The fields that both clusters and instances have, as a table for [`copy_fields`].
 const COMMON: &str = "
     ActivityStreamKinesisStreamName ActivityStreamKmsKeyId ActivityStreamMode
     ActivityStreamStatus AllocatedStorage AutoMinorVersionUpgrade AutomaticRestartTime

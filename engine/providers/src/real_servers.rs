@@ -1,11 +1,11 @@
-//! Runs kinds against real servers in private namespaces, and compares their targets with those
-//! that `promtool` finds there.
+//! Tests discovery against real servers in private Linux namespaces, and compares the targets with
+//! those that `promtool` finds.
 
 use crate::testing::*;
 use std::process::Command;
 
-/// Runs the calling test again in a temporary folder, with a network, mounts and process ids of
-/// its own. Its servers reach nothing else and end with it.
+/// Re-runs the calling test in a temporary directory and in its own network, mount and PID
+/// namespaces. Servers that it starts can reach nothing else, and are killed when it ends.
 pub(crate) fn isolated(test: fn()) {
     const MARK: &str = "RINGSCRAPE_TEST_ISOLATED";
     if std::env::var_os(MARK).is_some() {
@@ -64,7 +64,7 @@ pub(crate) fn shell(script: &str) {
     try_shell(script).unwrap_or_else(|printed| panic!("{script}\n{printed}"));
 }
 
-/// Asserts that an entry gives `count` targets, with the addresses and labels of `promtool`.
+/// Asserts that an entry finds `count` targets, with the same addresses and labels as `promtool`.
 #[track_caller]
 fn assert_as_promtool(kind: &str, entry: &str, count: usize) {
     // Debian's promtool is older than these labels.

@@ -1,5 +1,5 @@
-//! Asks Scaleway for the instances or bare-metal servers of a zone, and gives a target for each
-//! that has an address.
+//! Scaleway discovery: a target for each instance or bare-metal server in a zone that has an
+//! address.
 
 use crate::cloud::{check_secret_key, column, find, first_text};
 use crate::index::Index;
@@ -8,20 +8,20 @@ use ringscrape_discovery::prelude::*;
 pub(crate) static KIND: Kind = Kind {
     schema: Schema {
         name: "scaleway",
-        about: "A target for each instance (its private address, else its public one) or bare- \
-                metal server. Labels `__meta_scaleway_instance_*` and \
+        about: "A target for each instance (its private address, else its public one) or \
+                bare-metal server. Labels `__meta_scaleway_instance_*` and \
                 `__meta_scaleway_baremetal_*`.",
         keys: &[&[
             key("role", Type::Choice(&["instance", "baremetal"]), REQUIRED).doc("What is listed."),
             key("project_id", Type::Text, REQUIRED)
                 .doc("As in Prometheus, it does not narrow the list."),
             key("zone", Type::Text, "fr-par-1").doc("One zone."),
-            key("api_url", Type::Url, "https://api.scaleway.com").doc("The API."),
+            key("api_url", Type::Url, "https://api.scaleway.com").doc("The API's URL."),
             key("access_key", Type::Text, REQUIRED).doc("The id of the API key."),
             key("secret_key", Type::Secret, "").doc("The secret of that key."),
             key("secret_key_file", Type::File, "").doc("A file with the secret."),
-            key("name_filter", Type::Text, "").doc("Only names that contain it."),
-            key("tags_filter", Type::Texts, "").doc("Only servers with all tags."),
+            key("name_filter", Type::Text, "").doc("Only servers whose name contains this."),
+            key("tags_filter", Type::Texts, "").doc("Only servers with all these tags."),
             refresh_interval("1m"),
             port("80"),
         ]],
@@ -66,10 +66,11 @@ const BAREMETAL: &[(&str, &str)] = &[
     ("zone", "zone"),
 ];
 
-/// The addresses of an instance, the preferred one first.
+/// The JSON paths of an instance's addresses, in order of preference.
 const ADDRESSES: &[&str] = &["private_ip", "public_ip.address", "ipv6.address"];
 
-/// The list of instances has no total in its body: an empty page ends it.
+/// Pages until `total_count` is reached. The instance list has no such field, and ends with an
+/// empty page.
 const NEXT: Next = Next::Page(|answer, _, count| {
     let total = answer["total_count"].as_u64();
     total.is_none_or(|total| (count as u64) < total)
@@ -131,7 +132,8 @@ async fn instances(source: &Source, api: &Api, zone: &str) -> Result<Vec<Target>
     Ok(targets)
 }
 
-/// The IPv4 addresses in private networks, by interface, of servers that have no other address.
+/// Fetches the private-network IPv4 addresses of servers that have no other address, indexed by
+/// interface id.
 async fn private_ips(api: &Api, region: &str, servers: &[Value]) -> Result<Index> {
     let mut nics = Vec::new();
     for server in servers {

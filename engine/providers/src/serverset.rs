@@ -1,4 +1,4 @@
-//! Takes the members of Finagle and Aurora serversets from ZooKeeper and gives a target for each.
+//! Serverset discovery: a target for each member of a Finagle or Aurora serverset in ZooKeeper.
 
 use crate::zookeeper;
 use ringscrape_discovery::prelude::*;

@@ -1,4 +1,4 @@
-//! Asks STACKIT for the servers of a project, and gives a target for each that has an address.
+//! STACKIT discovery: a target for each server of a project that has an address.
 
 use crate::cloud::{column, first_text, optional, variable};
 use ringscrape_discovery::prelude::*;
@@ -52,7 +52,7 @@ async fn run(source: Source) {
     let mut api = source.api(&url);
     loop {
         let refresh = async {
-            // The client and its token are kept until a file of keys changes.
+            // Keep the client and its token until the service account's key changes.
             let auth = service_account(&source).await?;
             if auth.is_some() && auth != http.auth {
                 http.auth = auth;
@@ -64,7 +64,7 @@ async fn run(source: Source) {
     }
 }
 
-/// The key of a service account as settings of OAuth 2.0, if one is configured.
+/// Converts the service account key, if one is configured, into OAuth 2.0 settings.
 async fn service_account(source: &Source) -> Result<Option<Auth>> {
     let key = "service_account_key_path";
     let text = match (
@@ -102,7 +102,7 @@ async fn service_account(source: &Source) -> Result<Option<Auth>> {
     }))))
 }
 
-/// The RSA key of the entry, else of the environment, else of `credentials_file_path`.
+/// Finds the RSA key: in the settings, the environment or `credentials_file_path`, in that order.
 async fn private_key(source: &Source) -> Result<Option<String>> {
     let mut file = Value::Null;
     if let Some(path) = optional(source, "credentials_file_path") {

@@ -1,4 +1,5 @@
-//! Takes scripted answers and an entry of a kind, and gives tests the targets that discovery finds.
+//! Test helpers for providers: a scripted HTTP server, and a harness that runs discovery against
+//! it.
 
 use ringscrape_config::{Config, ScrapeConfig, read_instance};
 use ringscrape_discovery::prelude::lock;
@@ -31,7 +32,7 @@ pub fn wait_until(mut condition: impl FnMut() -> bool) {
     eventually(|| condition().then_some(()).ok_or("timed out".into()));
 }
 
-/// A scripted answer.
+/// A scripted HTTP response.
 #[derive(Clone)]
 pub struct Reply {
     /// `None`: the request is never answered.
@@ -58,7 +59,7 @@ impl Reply {
         }
     }
 
-    /// No answer, on a connection that stays open.
+    /// A reply that is never sent; the connection stays open.
     pub fn never() -> Self {
         Self {
             status: None,
@@ -99,7 +100,8 @@ fn decoded(text: &str) -> String {
         .into_owned()
 }
 
-/// A pattern is a method, an exact path, and words that must occur anywhere in the request.
+/// Whether `request` matches `pattern`: a method, an exact path, and words that must occur anywhere
+/// in the request.
 fn fits(pattern: &str, request: &str) -> bool {
     let mut words = pattern.split_whitespace();
     let start = words.by_ref().take(2).collect::<Vec<_>>().join(" ");
@@ -108,7 +110,7 @@ fn fits(pattern: &str, request: &str) -> bool {
 }
 
 impl Server {
-    /// Starts one that answers 404 to everything.
+    /// Starts a server that responds with 404 until routes are added.
     pub fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = Self {
@@ -162,17 +164,18 @@ impl Server {
             .replace("$ADDRESS", &self.address)
     }
 
-    /// Its `host:port`, which `$ADDRESS` stands for in entries and replies.
+    /// The server's `host:port`, which replaces `$ADDRESS` in entries and replies.
     pub fn address(&self) -> String {
         self.address.clone()
     }
 
-    /// Its origin, which `$URL` stands for in entries and replies.
+    /// The server's origin, which replaces `$URL` in entries and replies.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// Answers requests that fit a pattern such as `GET /servers page=2`. The last route wins.
+    /// Sets the reply for requests that match a pattern such as `GET /servers page=2`. The last
+    /// matching route wins.
     pub fn on(&self, pattern: &str, reply: impl Into<Reply>) {
         lock(&self.routes).push((pattern.to_owned(), reply.into()));
     }
@@ -182,7 +185,7 @@ impl Server {
         lock(&self.requests).clone()
     }
 
-    /// Waits for a request that fits the pattern.
+    /// Waits for a request that matches `pattern`.
     #[track_caller]
     pub fn assert_asked(&self, pattern: &str) {
         eventually(|| match self.requests() {
@@ -191,18 +194,18 @@ impl Server {
         });
     }
 
-    /// Runs one entry. This server gets every request of its `Api`s, whatever host they name.
+    /// Runs discovery for one entry, with all its API requests diverted to this server.
     pub fn discover(&self, kind: &str, entry: &str) -> Run {
         Run::start(&jobs(&job_text(kind, &self.fill(entry))), Some(self))
     }
 }
 
-/// Runs one entry against the servers that it names.
+/// Runs discovery for one entry, against the servers that the entry names.
 pub fn discover(kind: &str, entry: &str) -> Run {
     Run::start(&jobs(&job_text(kind, entry)), None)
 }
 
-/// A configuration with one job that has this entry, from line 4 on.
+/// Returns a configuration with one job that has this discovery entry, starting at line 4.
 pub fn job_text(kind: &str, entry: &str) -> String {
     let entry = entry.replace('\n', "\n    ");
     format!("scrape_configs:\n- job_name: a\n  {kind}_sd_configs:\n  - {entry}\n")
@@ -219,14 +222,14 @@ pub fn jobs(text: &str) -> Vec<Arc<ScrapeConfig>> {
     parse_config(text).unwrap().scrape_configs
 }
 
-/// What is wrong with an entry in a file; empty if it is valid.
+/// Returns the validation errors for an entry in a configuration file; empty if it is valid.
 pub fn problems(kind: &str, entry: &str) -> String {
     parse_config(&job_text(kind, entry))
         .err()
         .unwrap_or_default()
 }
 
-/// What is wrong with an entry in a stored configuration; empty if it is valid.
+/// Returns the validation errors for an entry in a stored configuration; empty if it is valid.
 pub fn stored_problems(kind: &str, entry: &str) -> String {
     let defaults = parse_config("").unwrap().defaults;
     let read = read_instance(&job_text(kind, entry), &defaults, &Default::default());
@@ -239,7 +242,7 @@ pub fn stored_problems(kind: &str, entry: &str) -> String {
 
 /// A running discovery.
 pub struct Run {
-    /// For its status and metrics.
+    /// The discovery itself, for reading its status and metrics.
     pub discovery: Discovery,
     updates: mpsc::Receiver<JobUpdate>,
     /// The last update that a test has looked at.
@@ -325,7 +328,7 @@ impl Run {
         })
     }
 
-    /// Waits until the source fails, and gives its error.
+    /// Waits until the source fails, and returns its error.
     #[track_caller]
     pub fn error(&mut self) -> String {
         self.error_with("")

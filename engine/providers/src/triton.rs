@@ -1,4 +1,4 @@
-//! Asks Triton's Container Monitor for containers or compute nodes and gives a target for each.
+//! Triton discovery: a target for each container or compute node that the Container Monitor lists.
 //!
 //! API: <https://github.com/TritonDataCenter/triton-cmon>.
 
@@ -14,10 +14,10 @@ pub(crate) static KIND: Kind = Kind {
             key("account", Type::Text, REQUIRED)
                 .doc("Not sent: the client certificate names the account."),
             key("role", Type::Choice(&["container", "cn"]), "container").doc("What to list."),
-            key("dns_suffix", Type::Text, REQUIRED).doc("Follows the UUID."),
+            key("dns_suffix", Type::Text, REQUIRED).doc("The domain appended to each UUID."),
             key("endpoint", Type::Text, REQUIRED).doc("The host of the API."),
-            key("groups", Type::Texts, "").doc("Only containers in these."),
-            key("port", Type::Port, "9163").doc("Of the API and the targets."),
+            key("groups", Type::Texts, "").doc("Only containers in these groups."),
+            key("port", Type::Port, "9163").doc("The port of the API and of the targets."),
             key("version", Type::Count, "1").doc("The version of the API."),
             refresh_interval("1m"),
         ]],

@@ -1,4 +1,4 @@
-//! Asks Uyuni by XML-RPC for its monitored systems and gives a target for each exporter.
+//! Uyuni discovery: a target for each exporter of a monitored system, found through XML-RPC.
 //!
 //! API: <https://www.uyuni-project.org/uyuni-docs-api/>.
 
@@ -18,8 +18,8 @@ pub(crate) static KIND: Kind = Kind {
             key("server", Type::Url, REQUIRED).doc("The Uyuni server."),
             key("username", Type::Text, REQUIRED).doc("The user of the API."),
             key("password", Type::Secret, REQUIRED).doc("That user's password."),
-            key("entitlement", Type::Text, "monitoring_entitled").doc("Systems must have it."),
-            key("separator", Type::Text, ",").doc("Joins the label `groups`."),
+            key("entitlement", Type::Text, "monitoring_entitled").doc("Selects the systems."),
+            key("separator", Type::Text, ",").doc("The separator in the label `groups`."),
             refresh_interval("1m"),
         ]],
         http: Http::All,
@@ -37,7 +37,7 @@ const ENDPOINT: &[(&str, &str)] = &[
     ("metrics_path", "path"),
 ];
 
-/// A session is replaced after half of this time, and after any error.
+/// The requested session lifetime. A session is replaced after half of it, and after any error.
 const SESSION_SECONDS: u64 = 600;
 
 async fn run(source: Source) {

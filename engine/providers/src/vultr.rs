@@ -1,4 +1,4 @@
-//! Asks Vultr for its instances, and gives a target for each.
+//! Vultr discovery: a target for each instance.
 
 use ringscrape_discovery::prelude::*;
 

@@ -1,6 +1,7 @@
-//! Watches trees in ZooKeeper and gives a target for each node whose data describes one.
+//! A minimal ZooKeeper client that watches trees and produces a target for each node that describes
+//! one.
 //!
-//! The messages are those of `zookeeper.jute` in ZooKeeper's sources.
+//! The wire format is defined by `zookeeper.jute` in ZooKeeper's sources.
 
 use ringscrape_client::reach;
 use ringscrape_discovery::prelude::*;
@@ -36,14 +37,14 @@ const NO_NODE: i32 = -101;
 const NO_AUTH: i32 = -102;
 
 const MESSAGE_BYTES_MAX: u32 = 16 << 20;
-/// The limit for the paths and data of all nodes, each counted with [`NODE_BYTES`] more.
+/// The size limit for all nodes' paths and data, with an overhead of [`NODE_BYTES`] per node.
 const TREE_BYTES_MAX: usize = 256 << 20;
 const STORED_TREE_BYTES_MAX: usize = 16 << 20;
 const NODE_BYTES: usize = 256;
 /// Changes within this time are published together.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
-/// Makes the target of a node from its data.
+/// Builds a target from a node's JSON data.
 pub(crate) type Parse = fn(&Value) -> Target;
 
 pub(crate) fn check(entry: &Check<'_>) {
@@ -57,7 +58,7 @@ pub(crate) fn check(entry: &Check<'_>) {
     }
 }
 
-/// After a failure, all is read again from the next server.
+/// Watches the trees until dropped. After a failure, it re-reads them all from the next server.
 pub(crate) async fn run(source: Source, parse: Parse) {
     let mut backoff = Backoff::default();
     for server in source.texts("servers").iter().cycle() {
@@ -100,7 +101,7 @@ async fn follow(
                 continue;
             }
             tree.remove(&path);
-            // No watch of a parent reports the creation of a root.
+            // A root has no watched parent to report its creation, so watch the root itself.
             if roots.contains(&path) {
                 match session.call(EXISTS, &path).await? {
                     Some(_) => stale.push(path),
@@ -170,7 +171,7 @@ impl Message {
         ))
     }
 
-    /// A length of -1 stands for null.
+    /// Reads a length-prefixed buffer. Null, encoded as length -1, reads as empty.
     fn buffer(&mut self) -> io::Result<&[u8]> {
         let length = self.int()?.max(0);
         self.take(length as usize)
@@ -187,7 +188,7 @@ struct Session {
     timeout: Duration,
     /// The paths whose watches have fired.
     changed: BTreeSet<String>,
-    /// The size of the events behind `changed`.
+    /// The total size of the watch events received since `changed` was last drained.
     event_bytes: usize,
     bytes_max: usize,
 }
@@ -217,7 +218,7 @@ impl Session {
             .as_millis()
             .try_into()
             .unwrap_or(i32::MAX);
-        // Protocol version, last transaction (two words), timeout, session id (two), password.
+        // ConnectRequest: version, last zxid (2 words), timeout, session id (2 words), password.
         session
             .send(&[0, 0, 0, wanted_ms, 0, 0, 16], &[0; 16])
             .await?;
@@ -253,7 +254,8 @@ impl Session {
         Ok(Message { bytes, position: 0 })
     }
 
-    /// Gives the error code and body of the next answer, and notes the events before it.
+    /// Returns the error code and body of the next response, recording any watch events that
+    /// precede it.
     async fn answer(&mut self) -> io::Result<(i32, Message)> {
         while self.event_bytes < self.bytes_max {
             let mut message = timeout(self.timeout, self.receive()).await??;
@@ -267,10 +269,11 @@ impl Session {
             self.event_bytes += message.bytes.len();
             self.changed.insert(message.text()?);
         }
-        Err(io::Error::other("the server sends events without end"))
+        Err(io::Error::other("the server sends too many events"))
     }
 
-    /// Reads and sets a watch. Gives `None` if the node does not exist.
+    /// Runs a read operation on `path` and sets a watch on it. Returns `None` if the node does not
+    /// exist.
     async fn call(&mut self, operation: i32, path: &str) -> io::Result<Option<Message>> {
         let (id, watch) = (1, [1]);
         self.send(

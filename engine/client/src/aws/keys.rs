@@ -1,4 +1,4 @@
-//! Takes the settings of `sigv4`, and gives keys and region, looked for where AWS's SDKs look.
+//! Finds the AWS keys and region for `sigv4`, looking in the same places as the AWS SDKs.
 
 use super::profile::Profiles;
 use super::signature::{self, Keys};
@@ -13,11 +13,12 @@ use std::time::{Duration, SystemTime};
 const STATIC_LIFE: Duration = Duration::from_secs(120);
 /// The credentials service of ECS.
 const CONTAINER_SERVICE: &str = "http://169.254.170.2";
-/// A container behind a bridge gets no answer to IMDSv2, and has to ask without a session.
+/// Timeout for an IMDSv2 session token. A container behind a network bridge never gets the
+/// response, and falls back to requests without a token.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest chain of `source_profile` that is followed.
 const PROFILES_MAX: usize = 5;
-/// The environment variables of keys. Profiles use the same names in lower case.
+/// The environment variables that hold the keys. Profiles use the same names in lower case.
 const KEY_NAMES: [&str; 3] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -68,7 +69,7 @@ pub(super) async fn region(machine: &Machine, settings: &SigV4) -> Result<String
     Ok(document["region"].as_str().ok_or(NO_REGION)?.to_owned())
 }
 
-/// The shared files, the name of the profile to use, and the region if one is configured.
+/// Returns AWS's shared configuration files, the profile name and the region, if one is configured.
 async fn configured(machine: &Machine, settings: &SigV4) -> (Profiles, String, Option<String>) {
     let profiles = Profiles([
         shared_file(machine, "AWS_SHARED_CREDENTIALS_FILE", "credentials").await,
@@ -88,7 +89,7 @@ async fn configured(machine: &Machine, settings: &SigV4) -> (Profiles, String, O
     (profiles, profile.to_owned(), region)
 }
 
-/// A request to the instance metadata service, with a session token if it gives one.
+/// Builds a request to the instance metadata service, with an IMDSv2 token if one can be obtained.
 async fn metadata_request(machine: &Machine, path: &str) -> Result<Request, String> {
     if machine
         .variable("AWS_EC2_METADATA_DISABLED")
@@ -110,7 +111,7 @@ async fn metadata_request(machine: &Machine, path: &str) -> Result<Request, Stri
     Ok(request)
 }
 
-/// A file that cannot be read counts as empty.
+/// Reads one of AWS's shared configuration files. An unreadable file counts as empty.
 async fn shared_file(machine: &Machine, variable: &str, name: &str) -> Secret {
     let in_home = || Some(format!("{}/.aws/{name}", machine.variable("HOME")?));
     let Some(path) = machine.variable(variable).or_else(in_home) else {
@@ -121,7 +122,7 @@ async fn shared_file(machine: &Machine, variable: &str, name: &str) -> Secret {
 }
 
 impl CredentialChain<'_> {
-    /// The keys before `role_arn`.
+    /// Finds the initial keys, which are then used to assume `role_arn` if that is set.
     async fn base_keys(&self, profile: &str) -> Result<Lease<Keys>, String> {
         if let Some((id, secret)) = self.settings.keys.clone() {
             return Ok((
@@ -201,7 +202,7 @@ impl CredentialChain<'_> {
             }
             let found = self.metadata_keys().await;
             break found.map_err(|cause| {
-                format!("no `access_key`, and no keys in environment, profile or machine: {cause}")
+                format!("no `access_key`, and no keys in environment, profile or metadata: {cause}")
             })?;
         };
         while let Some((role, external_id)) = roles.pop() {
@@ -210,7 +211,7 @@ impl CredentialChain<'_> {
         Ok(lease)
     }
 
-    /// The keys of the container (ECS, EKS Pod Identity), else of the EC2 instance.
+    /// Fetches the keys of the container (ECS, EKS Pod Identity), or else of the EC2 instance.
     async fn metadata_keys(&self) -> Result<Lease<Keys>, String> {
         let machine = self.machine;
         let relative = machine
@@ -310,7 +311,7 @@ impl CredentialChain<'_> {
 }
 
 fn sts_url(region: &str, is_fips: bool) -> String {
-    // In GovCloud the usual endpoints are those of FIPS.
+    // In GovCloud the standard endpoints are already FIPS endpoints.
     let fips = if is_fips && !region.starts_with("us-gov-") {
         "-fips"
     } else {

@@ -1,4 +1,4 @@
-//! Takes the settings of `sigv4` and a request, and signs it with current keys of AWS.
+//! AWS authentication (`sigv4`): signs requests with keys that are renewed as needed.
 
 mod keys;
 mod profile;
@@ -15,7 +15,8 @@ use signature::Keys;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The region of the settings, else of the environment, the profile or this EC2 instance.
+/// Finds the AWS region: in the settings, the environment, the profile or the EC2 instance
+/// metadata, in that order.
 pub fn aws_region(settings: &SigV4, networks: Option<Arc<Networks>>) -> Pending<'_, String> {
     Box::pin(async move { keys::region(&Machine::new(networks), settings).await })
 }

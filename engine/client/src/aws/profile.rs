@@ -1,8 +1,8 @@
-//! Takes the texts of AWS's shared `credentials` and `config` files, and gives values of profiles.
+//! Reads profiles from AWS's shared `credentials` and `config` files.
 
 use ringscrape_model::http_client::Secret;
 
-/// The two texts; the first wins.
+/// The contents of the `credentials` and `config` files. The first takes precedence.
 pub(super) struct Profiles(pub(super) [Secret; 2]);
 
 impl Profiles {

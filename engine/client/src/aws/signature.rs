@@ -1,4 +1,4 @@
-//! Takes a request, keys and a time, and adds the header fields of AWS Signature Version 4.
+//! Signs a request with AWS Signature Version 4.
 
 use crate::transport::Request;
 use crate::{escape, hex};
@@ -6,7 +6,7 @@ use ring::{digest, hmac};
 use ringscrape_model::http_client::Secret;
 use std::time::SystemTime;
 
-/// Signed beside `host` and `x-amz-*`, where a request has them.
+/// Headers that are signed if present, in addition to `host` and `x-amz-*`.
 const SIGNED: [&str; 3] = [
     "content-encoding",
     "content-type",
@@ -22,7 +22,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// From the values of id, secret and session; `None` without the first two.
+    /// Builds the keys from their three values. Returns `None` if `id` or `secret` is missing.
     pub(super) fn of([id, secret, session]: [Option<&str>; 3]) -> Option<Self> {
         Some(Self {
             id: Secret::new(id?),
@@ -78,7 +78,7 @@ pub(super) fn sign(
     request.add("authorization", &value, true)
 }
 
-/// The canonical request, and the names of the header fields in it.
+/// Returns the canonical request and the names of the signed headers.
 fn canonical(request: &Request) -> (String, String) {
     let path: Vec<_> = request.url.path().split('/').map(escape).collect();
     let mut query: Vec<_> = request

@@ -1,6 +1,6 @@
-//! Takes the settings of `azuread`, and gives a new token of Microsoft Entra ID.
+//! Fetches Microsoft Entra ID tokens for `azuread`.
 //!
-//! Variables have the names that Azure's SDKs give them.
+//! The environment variables are those of the Azure SDKs.
 
 use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
 use super::jwt;
@@ -94,7 +94,7 @@ async fn application(
     Ok(machine.ask(form(&url, &fields)?).await?)
 }
 
-/// The secret or the assertion of an application. Reads files, and asks no server.
+/// Returns an application's client secret or client assertion. Reads files but contacts no server.
 pub(crate) async fn proof_text(
     machine: &Machine,
     client: &str,

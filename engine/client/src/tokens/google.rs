@@ -1,6 +1,7 @@
-//! Takes a file of credentials and a scope, and gives a new token for Google Cloud.
+//! Fetches Google Cloud access tokens.
 //!
-//! Without a file it looks for Application Default Credentials: <https://google.aip.dev/auth/4110>.
+//! Without a credentials file it uses Application Default Credentials:
+//! <https://google.aip.dev/auth/4110>.
 
 use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
 use super::jwt;
@@ -11,7 +12,7 @@ use ringscrape_model::http_client::{JWT_BEARER, JwtAlgorithm, Secret, Source};
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// The scope of remote write.
+/// The OAuth scope for remote write.
 pub(crate) const MONITORING: &str = "https://www.googleapis.com/auth/monitoring.write";
 const TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
 
@@ -51,7 +52,7 @@ fn default_file(machine: &Machine) -> Option<Source> {
     Some(Source::File { key, path })
 }
 
-/// The token request for a file of credentials.
+/// Builds the token request for a credentials file.
 pub(crate) async fn request(
     machine: &Machine,
     file: &Source,
@@ -75,7 +76,7 @@ pub(crate) async fn request(
         "service_account" => {
             let mut claims = jwt::claims(field("client_email")?, url)?;
             claims["scope"] = scope.into();
-            // At Google a subject asks to act for a user.
+            // Google treats `sub` as a request to impersonate a user.
             claims
                 .as_object_mut()
                 .and_then(|claims| claims.remove("sub"));

@@ -1,5 +1,4 @@
-//! Takes a request to a service that issues credentials, and gives what it has issued, or its
-//! reason without any secret.
+//! Sends requests to token and metadata services. Error messages are stripped of secrets.
 
 use super::renewal::Lease;
 use crate::files::Files;
@@ -12,23 +11,24 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use url::form_urlencoded;
 
-/// The metadata service of a machine at AWS, Azure and Google.
+/// The address of the instance metadata service at AWS, Azure and Google.
 pub(crate) const METADATA_SERVICE: &str = "http://169.254.169.254";
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The assumed lifetime of a token that states none.
 const LIFE_DEFAULT_S: u64 = 3600;
-/// Fields of forms whose values may be shown.
+/// Form fields whose values are not secret and may appear in error messages.
 const OPEN_FIELDS: [&str; 5] = ["grant_type", "client_id", "scope", "Action", "RoleArn"];
 
-/// What credentials are fetched with: files, environment and connections.
+/// Access to the files, environment variables and services that credentials come from.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) files: Files,
-    /// Connects to token services, as in the clouds' SDKs through the proxy of the environment.
+    /// Connects to token services. Like the cloud SDKs, it uses the proxy set in the environment.
     pub(crate) remote: Transport,
-    /// Connects to metadata services, through no proxy.
+    /// Connects to metadata services, never through a proxy.
     local: Transport,
-    /// A stored configuration sees no environment, no metadata service and no text of a refusal.
+    /// Whether this serves a stored configuration, which may not read the environment, use metadata
+    /// services or see the body of an error response.
     is_stored: bool,
 }
 
@@ -67,7 +67,8 @@ impl Machine {
         }
     }
 
-    /// An environment variable that is not empty.
+    /// Reads an environment variable. Returns `None` if it is empty or this is a stored
+    /// configuration.
     pub(crate) fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name)
             .ok()
@@ -88,15 +89,15 @@ impl Machine {
         }
     }
 
-    /// The body of a token service's answer. No redirect is followed.
+    /// Sends a request to a token service and returns the response body. Follows no redirects.
     pub(crate) async fn ask(&self, request: Request) -> Result<String, IssueError> {
         Box::pin(self.exchange(&self.remote, request)).await
     }
 
-    /// The body of a metadata service's answer.
+    /// Sends a request to a metadata service and returns the response body.
     pub(crate) async fn ask_metadata(&self, request: Request) -> Result<String, String> {
         if self.is_stored {
-            return Err("the identity of the node is not for stored configurations".to_owned());
+            return Err("stored configurations cannot use the node's identity".to_owned());
         }
         Ok(Box::pin(self.exchange(&self.local, request)).await?)
     }
@@ -146,7 +147,7 @@ impl Machine {
     }
 }
 
-/// The error of OAuth 2.0 (RFC 6749, section 5.2) or of AWS STS in a body.
+/// Extracts the OAuth 2.0 (RFC 6749, section 5.2) or AWS STS error from a response body.
 fn reason(body: &str) -> Option<String> {
     let json: Value = body.parse().unwrap_or_default();
     let code = json["error"].as_str().or_else(|| element(body, "Code"))?;
@@ -165,7 +166,7 @@ pub(crate) fn form_encoded(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
-/// A POST of these fields.
+/// Builds a POST request with `fields` as a URL-encoded form.
 pub(crate) fn form(url: &str, fields: &[(&str, &str)]) -> Result<Request, String> {
     let mut request = Request::get(url)?;
     request.method = http::Method::POST;
@@ -177,7 +178,7 @@ pub(crate) fn form(url: &str, fields: &[(&str, &str)]) -> Result<Request, String
     Ok(request)
 }
 
-/// The value of `Authorization` from an answer with `access_token`, as JSON or as a form.
+/// Parses a token response (JSON or form-encoded) into an `Authorization` value and its lifetime.
 pub(crate) fn bearer(body: &str) -> Result<Lease<Secret>, String> {
     let answer: Value = body
         .parse()

@@ -1,4 +1,4 @@
-//! Takes claims and an RSA key, and gives a signed JSON Web Token (RFC 7519).
+//! Creates JSON Web Tokens (RFC 7519) signed with an RSA key.
 
 use super::issuer::unix_s;
 use crate::rustls::pki_types::PrivateKeyDer;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 /// How long an assertion is valid.
 const LIFE_S: u64 = 600;
 
-/// The RSA key in a text in PEM. `name`: what an error calls the text.
+/// Parses an RSA key in PEM format. `name` identifies the key in error messages.
 pub(crate) fn key(text: &str, name: &str) -> Result<RsaKeyPair, String> {
     let pair = match pem::private_key(text.as_bytes()) {
         Ok(PrivateKeyDer::Pkcs1(key)) => RsaKeyPair::from_der(key.secret_pkcs1_der()).ok(),
@@ -27,12 +27,12 @@ pub(crate) fn key(text: &str, name: &str) -> Result<RsaKeyPair, String> {
     })
 }
 
-/// The claims of an assertion that `client` makes about itself now.
+/// Builds the claims of a new client assertion, with `client` as issuer and subject.
 pub(super) fn claims(client: &str, audience: &str) -> Result<Value, String> {
     let mut id = [0; 16];
     SystemRandom::new()
         .fill(&mut id)
-        .map_err(|_| "the system gives no random numbers")?;
+        .map_err(|_| "cannot get random numbers from the system")?;
     // Azure and STACKIT document the id as a UUID.
     (id[6], id[8]) = (id[6] & 0x0f | 0x40, id[8] & 0x3f | 0x80);
     let id = [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| hex(&id[part]));
@@ -42,7 +42,8 @@ pub(super) fn claims(client: &str, audience: &str) -> Result<Value, String> {
     )
 }
 
-/// `head`: an object with the fields beside `typ` and `alg`.
+/// Returns the signed token. `head` is a JSON object with any header fields other than `typ` and
+/// `alg`.
 pub(super) fn sign(
     key: &RsaKeyPair,
     algorithm: JwtAlgorithm,

@@ -1,5 +1,4 @@
-//! Takes the settings of `oauth2`, `azuread` or `google_iam`, and gives the current value of
-//! `Authorization`.
+//! Fetches and renews the tokens for `oauth2`, `azuread` and `google_iam`.
 
 pub(crate) mod azure;
 pub(crate) mod google;
@@ -17,7 +16,7 @@ use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
 use ringscrape_model::networks::Networks;
 use std::sync::Arc;
 
-/// The tokens of one client.
+/// Fetches and caches the token of one client.
 #[derive(Debug)]
 pub(crate) struct Tokens {
     kind: Kind,
@@ -34,7 +33,7 @@ enum Kind {
 }
 
 impl Tokens {
-    /// `None` for a way to authenticate that needs none.
+    /// Returns `None` if the authentication method needs no token.
     pub(crate) fn new(auth: &Auth, networks: Option<Arc<Networks>>) -> Option<Box<Self>> {
         let mut machine = Machine::new(networks.clone());
         let kind = match auth {
@@ -66,7 +65,8 @@ impl Tokens {
         })
     }
 
-    /// Boxed, so that it is compiled here and not in each caller's package.
+    /// Returns the current `Authorization` value. The future is boxed so that it is compiled once
+    /// here, not in each calling crate.
     pub(crate) fn authorization(&self) -> Pending<'_, Secret> {
         Box::pin(self.current())
     }

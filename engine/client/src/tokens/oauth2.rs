@@ -1,5 +1,5 @@
-//! Takes the settings of `oauth2`, and gives a new token: for client credentials (RFC 6749, section
-//! 4.4) or for a signed assertion (RFC 7523).
+//! Fetches `oauth2` tokens with client credentials (RFC 6749, section 4.4) or a signed assertion
+//! (RFC 7523).
 
 use super::issuer::{IssueError, Machine, bearer, form, form_encoded};
 use super::jwt;
@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 #[derive(Debug)]
 pub(super) struct Flow {
     settings: Box<OAuth2>,
-    /// Whether the server last took the secret in the form, and not as basic authentication.
+    /// Whether the server last accepted the secret in the form body rather than as basic
+    /// authentication.
     is_secret_in_form: AtomicBool,
 }
 
@@ -66,7 +67,8 @@ impl Flow {
         bearer(&machine.ask(request).await?)
     }
 
-    /// Servers take the secret in one of two places, and do not say in which.
+    /// Requests a token with the client secret. Servers expect it either as basic authentication or
+    /// in the form body, so after a rejection the other way is tried.
     async fn by_secret(&self, machine: &Machine, secret: &str) -> Result<String, IssueError> {
         let is_in_form = self.is_secret_in_form.load(Relaxed);
         match machine.ask(self.with_secret(secret, is_in_form)?).await {
@@ -91,7 +93,7 @@ impl Flow {
         Ok(request)
     }
 
-    /// The form of these fields, `scopes` and `endpoint_params`.
+    /// Builds a token request from the fields in `own`, `scopes` and `endpoint_params`.
     fn request(&self, own: &[(&str, &str)]) -> Result<Request, String> {
         let scope = self.settings.scopes.join(" ");
         let more = &self.settings.endpoint_params;

@@ -1,4 +1,4 @@
-//! Takes a way to fetch a token or temporary keys, and gives a valid one with few requests.
+//! Caches a token or temporary keys, and renews them before they expire.
 
 use crate::Pending;
 use ringscrape_model::http_client::Secret;
@@ -10,16 +10,16 @@ use tokio::time::Instant;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A value is renewed this long before it expires, but not in the first half of its lifetime.
 const MARGIN: Duration = Duration::from_secs(5 * 60);
-/// No value is used for longer.
+/// Longer lifetimes are capped at this.
 const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The pause between two fetches, doubled with each failure.
+/// The shortest delay between two fetches. It doubles with each failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 
 /// A value, and for how long it is valid.
 pub(crate) type Lease<T> = (T, Duration);
 
-/// The latest value. One caller fetches, the others wait for it.
+/// A cached credential. One caller renews it while the others wait.
 #[derive(Debug, Default)]
 pub(crate) struct Renewal<T>(Mutex<Option<State<T>>>);
 
@@ -49,7 +49,7 @@ impl<T: Clone> Renewal<T> {
             pause: PAUSE_MIN,
         });
         if state.next_fetch <= Instant::now() {
-            // If this caller gives up waiting, the next ones use the value that is still valid.
+            // If this fetch is cancelled, later callers keep using the value that is still valid.
             if let Ok((_, end)) = state.value {
                 state.next_fetch = end.min(Instant::now() + FETCH_TIMEOUT + PAUSE_MAX);
             }

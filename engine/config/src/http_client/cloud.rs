@@ -1,4 +1,4 @@
-//! Takes a `remote_write[]`, and gives the settings of its `sigv4`, `azuread` and `google_iam`.
+//! Parses the `sigv4`, `azuread` and `google_iam` blocks of a `remote_write` entry.
 
 use super::{Reader, at_most_one, block, required};
 use crate::section::{Fields, Key, Section, key};
@@ -8,13 +8,13 @@ use ringscrape_model::http_client::{Auth, Secret};
 pub(crate) const SIGV4: Section = Section::new(
     "sigv4",
     &[
-        key("region", "text", "`AWS_REGION`, or the profile's").doc("Region of the signature."),
-        key("access_key", "secret", "the machine's").doc("The key's id."),
-        key("secret_key", "secret", "the machine's").doc("The key."),
-        key("profile", "text", "none").doc("Profile of AWS's shared files."),
+        key("region", "text", "`AWS_REGION`, or the profile's").doc("The AWS region."),
+        key("access_key", "secret", "the machine's").doc("The access key ID."),
+        key("secret_key", "secret", "the machine's").doc("The secret access key."),
+        key("profile", "text", "none").doc("The AWS profile to use."),
         key("role_arn", "text", "none").doc("A role to assume with these keys."),
-        key("external_id", "secret", "none").doc("Sent when it is assumed."),
-        key("service_name", "text", "`aps`").doc("Service of the signature."),
+        key("external_id", "secret", "none").doc("Sent when assuming `role_arn`."),
+        key("service_name", "text", "`aps`").doc("The AWS service to sign for."),
         key("use_fips_sts_endpoint", "true or false", "false")
             .doc("Whether roles are assumed at the FIPS endpoint."),
     ],
@@ -28,24 +28,24 @@ pub(crate) const AZUREAD: Section = Section::new(
             "`AzurePublic`, `AzureChina` or `AzureGovernment`",
             "`AzurePublic`",
         )
-        .doc("Whose login service is asked."),
-        key("scope", "text", "Azure Monitor of the cloud").doc("What tokens are for."),
+        .doc("The Azure cloud to log in to."),
+        key("scope", "text", "Azure Monitor of the cloud").doc("The scope of the tokens."),
         key("managed_identity", "mapping", "none")
             .doc("The machine's identity. Give one of these five."),
         key("workload_identity", "mapping", "none")
-            .doc("An application with a token of Kubernetes."),
+            .doc("An application with a Kubernetes token."),
         key("oauth", "mapping", "none").doc("An application with a secret."),
         key("certificate", "mapping", "none").doc("An application with a certificate."),
-        key("sdk", "mapping", "none").doc("One of them, as the `AZURE_*` variables say."),
+        key("sdk", "mapping", "none").doc("Chosen by the `AZURE_*` variables."),
     ],
 );
 
-const CLIENT_ID: Key = key("client_id", "UUID", "required").doc("The application.");
-const TENANT_ID: Key = key("tenant_id", "text", "required").doc("Its tenant.");
+const CLIENT_ID: Key = key("client_id", "UUID", "required").doc("The application's ID.");
+const TENANT_ID: Key = key("tenant_id", "text", "required").doc("The application's tenant.");
 
 pub(crate) const MANAGED: Section = Section::new(
     "managed_identity",
-    &[key("client_id", "UUID", "the system-assigned one").doc("Which identity.")],
+    &[key("client_id", "UUID", "the system-assigned one").doc("The identity to use.")],
 );
 
 pub(crate) const WORKLOAD: Section = Section::new(
@@ -58,7 +58,7 @@ pub(crate) const WORKLOAD: Section = Section::new(
             "path",
             "`AZURE_FEDERATED_TOKEN_FILE`, else where AKS puts it",
         )
-        .doc("The token."),
+        .doc("The file with the federated token."),
     ],
 );
 
@@ -67,7 +67,7 @@ pub(crate) const OAUTH: Section = Section::new(
     &[
         CLIENT_ID,
         TENANT_ID,
-        key("client_secret", "secret", "required").doc("Its secret."),
+        key("client_secret", "secret", "required").doc("The application's secret."),
     ],
 );
 
@@ -79,7 +79,7 @@ pub(crate) const CERTIFICATE: Section = Section::new(
         key("certificate_path", "path", "required").doc("The certificate, in PEM."),
         key("certificate_key_path", "path", "the same file").doc("Its RSA key, not encrypted."),
         key("send_certificate_chain", "true or false", "false")
-            .doc("Whether the certificates are sent along (`x5c`)."),
+            .doc("Whether the certificate chain is sent (`x5c`)."),
     ],
 )
 .unsupported(&["certificate_password"]);
@@ -96,10 +96,10 @@ pub(crate) const GOOGLE_IAM: Section = Section::new(
         "path",
         "Application Default Credentials",
     )
-    .doc("The key of a service account, or what `gcloud` has stored for a user.")],
+    .doc("A service account key, or the user credentials that `gcloud` has stored.")],
 );
 
-/// Login service and top-level domain of Azure Monitor.
+/// For each Azure cloud, its login URL and the top-level domain of Azure Monitor.
 const CLOUDS: [((&str, &str), &str); 3] = [
     (("https://login.microsoftonline.com", "com"), "AzurePublic"),
     (("https://login.chinacloudapi.cn", "cn"), "AzureChina"),
@@ -112,7 +112,8 @@ const CLOUDS: [((&str, &str), &str); 3] = [
 const NOT_THE_NODE: &str = "cannot use the node's identity";
 
 impl Reader<'_> {
-    /// The cloud authentications that an endpoint has, each with its key.
+    /// Reads the cloud authentication methods of an endpoint, each paired with its configuration
+    /// key.
     pub(super) fn clouds(self, endpoint: &Fields<'_>) -> Vec<(&'static str, Auth)> {
         let mut methods = Vec::new();
         if let Some(fields) = block(endpoint, &SIGV4) {
@@ -222,7 +223,8 @@ fn application(fields: &Fields<'_>, proof: AzureProof) -> AzureIdentity {
     }
 }
 
-/// A text of letters, digits and `signs`: it becomes a part of a URL or a header field.
+/// Reads a value that may contain only letters, digits and `signs`, as it goes into a URL or
+/// header.
 fn word(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
     let text = fields.non_empty(key)?;
     if !text

@@ -1,4 +1,4 @@
-//! Takes the keys of an HTTP client or of its `oauth2`, and gives the settings of TLS and proxy.
+//! Parses the TLS and proxy settings of an HTTP client or of its `oauth2` block.
 
 use super::{Reader, block, headers, keys};
 use crate::section::{Fields, not_supported};

@@ -1,4 +1,4 @@
-//! Takes `http_headers` and `proxy_connect_header`, and gives header fields that can be sent.
+//! Parses and validates `http_headers` and `proxy_connect_header`.
 
 use super::{Reader, keys};
 use crate::section::{Fields, texts};
@@ -24,7 +24,7 @@ pub(crate) const RESERVED_HEADERS: [&str; 15] = [
     "x-victoriametrics-remote-write-version",
 ];
 
-/// What `http_headers` may not set either.
+/// Further headers that `http_headers` may not set.
 const RESERVED_MORE: [&str; 5] = [
     "x-amz-content-sha256",
     "x-amz-date",
@@ -33,7 +33,7 @@ const RESERVED_MORE: [&str; 5] = [
     "x-prometheus-scrape-timeout-seconds",
 ];
 
-/// What would change the meaning of CONNECT.
+/// Headers that `proxy_connect_header` may not set, as they would change the meaning of CONNECT.
 const RESERVED_CONNECT: [&str; 3] = ["content-length", "host", "transfer-encoding"];
 
 impl Reader<'_> {
@@ -101,7 +101,7 @@ fn check_name(fields: &Fields<'_>, key: &str, entry: &Entry, reserved: &[&[&str]
     }
 }
 
-/// Why a header field cannot have this name.
+/// Returns an error message if `name` is an invalid or reserved header name.
 pub(crate) fn name_problem(name: &str, reserved: &[&[&str]]) -> Option<String> {
     let Ok(lower) = http::HeaderName::from_bytes(name.as_bytes()) else {
         return Some(format!(
@@ -117,7 +117,7 @@ pub(crate) fn name_problem(name: &str, reserved: &[&[&str]]) -> Option<String> {
     is_reserved.then(|| format!("{name:?} is set by ringscrape itself{advice}"))
 }
 
-/// Notes a value of `key` that a header field cannot have.
+/// Reports a problem with `key` if `text` is not a valid header value.
 pub(super) fn check_line(fields: &Fields<'_>, key: &str, text: &str) {
     if http::HeaderValue::from_str(text).is_err() {
         fields.refuse(

@@ -1,5 +1,5 @@
-//! Takes a job, a source of targets or a `remote_write[]`, and gives the settings of its HTTP
-//! client. No file is opened, and no message quotes a secret.
+//! Parses the HTTP client settings of a job, a discovery configuration or a `remote_write` entry.
+//! No file is opened, and no message quotes a secret.
 
 pub(crate) mod cloud;
 mod connection;
@@ -16,10 +16,10 @@ use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The tables of the keys that stand beside those of a job, a source or an endpoint.
+/// The key tables shared by jobs, discovery configurations and endpoints.
 pub(crate) const SHARED: &[&Section] = &[&keys::CLIENT, &keys::CONNECTION];
 
-/// Whether a key of a job, a source or an endpoint is one of its client.
+/// Whether `name` is an HTTP client key.
 pub(crate) fn is_client_key(name: &str) -> bool {
     SHARED
         .iter()
@@ -28,10 +28,10 @@ pub(crate) fn is_client_key(name: &str) -> bool {
         || ["sigv4", "azuread", "google_iam"].contains(&name)
 }
 
-/// Reads the clients of one file or stored configuration.
+/// Reads the HTTP client settings in one file or stored configuration.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
-    /// Where relative paths start.
+    /// The base directory for relative paths.
     pub(crate) folder: &'a Path,
     pub(crate) is_stored: bool,
 }
@@ -41,7 +41,7 @@ impl<'a> Reader<'a> {
         Self { folder, is_stored }
     }
 
-    /// The client of a job or a source of targets.
+    /// Reads the client settings of a job or a discovery configuration.
     pub(crate) fn client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
         Arc::new(HttpClientConfig {
             digest: digest::of_job(fields),
@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The client of a source of targets that has only `tls_config`.
+    /// Reads the client settings of a discovery configuration that accepts only `tls_config`.
     pub(crate) fn tls_client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
         Arc::new(HttpClientConfig {
             digest: digest::of_job(fields),
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The client of an endpoint.
+    /// Reads the client settings of a remote-write endpoint.
     pub(crate) fn endpoint_client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
         let mut client = self.common(fields, self.clouds(fields));
         client.enable_http2 = fields.flag("enable_http2").unwrap_or(false);
@@ -67,7 +67,8 @@ impl<'a> Reader<'a> {
         Arc::new(client)
     }
 
-    /// `methods` are the authentications that only this kind of client has, already read.
+    /// Reads the keys that all clients share. `methods` are any extra authentication methods that
+    /// the caller has already read.
     fn common(self, fields: &Fields<'_>, mut methods: Vec<(&str, Auth)>) -> HttpClientConfig {
         if let Some(basic) = block(fields, &keys::BASIC_AUTH) {
             let username = self.source(&basic, "username_file").unwrap_or_default();
@@ -112,7 +113,8 @@ impl<'a> Reader<'a> {
         at_most_one(fields, inline.into_iter().chain(file).collect())
     }
 
-    /// As `source`, but trimmed for a header field, since a YAML block ends with a line break.
+    /// Like `source`, but trimmed for use in a header, since a YAML block scalar ends with a line
+    /// break.
     fn token(self, fields: &Fields<'_>, file_key: &'static str) -> Option<Source> {
         let mut source = self.source(fields, file_key)?;
         if let Source::Inline(text) = &mut source {
@@ -128,12 +130,13 @@ impl<'a> Reader<'a> {
             .map(|path| self.file_at(fields, key, path))
     }
 
-    /// Every file of a client is named through here.
+    /// Resolves a file path. All client files go through here, so that stored configurations cannot
+    /// use any.
     fn file_at(self, fields: &Fields<'_>, key: &'static str, path: &str) -> Source {
         self.refuse_stored(
             fields,
             key,
-            "read no files of the node: give the value itself, or `${secret:NAME}`",
+            "cannot read the node's files: give the value inline, or use `${secret:NAME}`",
         );
         Source::File {
             key,

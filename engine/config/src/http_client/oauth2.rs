@@ -1,4 +1,4 @@
-//! Takes the keys of an HTTP client, and gives the settings of its `oauth2`.
+//! Parses the `oauth2` block of an HTTP client.
 
 use super::{Reader, block, keys, required};
 use crate::section::Fields;
@@ -37,7 +37,7 @@ impl Reader<'_> {
     fn grant(self, fields: &Fields<'_>) -> Grant {
         let secret = self.source(fields, "client_secret_file");
         let key = self.source(fields, "client_certificate_key_file");
-        // As in Prometheus, any other word counts as the default.
+        // As in Prometheus, any other `grant_type` is treated as the default.
         if fields.non_empty("grant_type") != Some(JWT_BEARER) {
             return Grant::ClientCredentials(secret.unwrap_or_default());
         }
@@ -69,7 +69,8 @@ impl Reader<'_> {
     }
 }
 
-/// A scalar that is a number or a boolean as JSON writes them becomes one.
+/// Converts YAML to JSON. Scalars that are valid JSON numbers or booleans get that type; others
+/// become strings.
 fn json(node: &Node) -> Json {
     match &node.value {
         Value::Null => Json::Null,

@@ -1,4 +1,4 @@
-//! Reads settings of HTTP clients, and compares messages and hashes.
+//! Tests the error messages and hashes of HTTP client settings.
 
 use crate::{Config, endpoint_hash, read_instance, settings_hash};
 use std::collections::HashSet;

@@ -1,7 +1,7 @@
-//! Takes the `*_sd_configs` of a job and gives their settings, read by each kind's table of keys.
+//! Parses a job's `*_sd_configs`, using the key table of each kind of discovery.
 //!
-//! The kinds live in later packages and [`register`] their tables, so a change to a kind does not
-//! rebuild this package and all that use it.
+//! The kinds are defined in downstream crates and [`register`] their tables, so a change to a kind
+//! does not rebuild this crate and all its dependants.
 
 mod read;
 mod schema;

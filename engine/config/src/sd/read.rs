@@ -1,4 +1,4 @@
-//! Takes the YAML of a job, and gives its entries of registered kinds with defaults filled in.
+//! Reads a job's entries of the registered discovery kinds, with defaults filled in.
 
 use super::schema::{Check, Http, NOT_STORED, Schema, SdConfig, find};
 use super::settings::{Key, REQUIRED, Setting, Settings, Type};
@@ -9,11 +9,12 @@ use crate::yaml::{Node, Value};
 use ringscrape_model::http_client::Secret;
 use std::sync::Arc;
 
-// What an entry may have besides the keys of its kind.
+// The keys that an entry accepts in addition to those of its discovery kind.
 const NO_KEYS: Section = Section::new("", &[]);
 const CLIENT_KEYS: Section = NO_KEYS.sharing(http_client::SHARED);
 
-/// The entries are sorted by kind, so the order of a job's keys does not count.
+/// Reads a job's discovery entries, sorted by kind so that the order of the job's keys does not
+/// matter.
 pub(crate) fn read(job: &Fields<'_>, reader: Reader<'_>) -> Vec<SdConfig> {
     let mut configs = Vec::<SdConfig>::new();
     for name in job.entries().map(|entry| &entry.key) {

@@ -1,4 +1,4 @@
-//! Takes the tables that kinds of discovery register, and gives the one for a key of a job.
+//! The registry of discovery kinds, with the configuration schema of each.
 
 use super::settings::{Key, Settings, Type};
 use crate::section::Problems;
@@ -8,37 +8,38 @@ use ringscrape_model::networks::Networks;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Which keys of an HTTP client a kind has beside its own.
+/// Which HTTP client keys a discovery kind accepts in addition to its own keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Http {
     /// Credentials, headers, TLS and proxy.
     All,
     /// Only `tls_config`.
     Tls,
-    /// None of them.
+    /// No HTTP client keys.
     None,
 }
 
 /// How a kind of discovery is configured.
 #[derive(Debug)]
 pub struct Schema {
-    /// The job's key without `_sd_configs`.
+    /// The name of the kind: its configuration key without `_sd_configs`.
     pub name: &'static str,
-    /// Its targets and labels in Markdown, for the reference page.
+    /// Describes the kind's targets and labels in Markdown, for the reference page.
     pub about: &'static str,
-    /// Its keys, in several tables so that kinds can share some.
+    /// The kind's keys, in several tables so that kinds can share some.
     pub keys: &'static [&'static [Key]],
-    /// Its keys of an HTTP client.
+    /// The HTTP client keys that the kind accepts.
     pub http: Http,
     /// Checks the rules that the tables cannot express.
     pub check: fn(&Check<'_>),
 }
 
-/// The name and the key of the one kind that finds jobs. It stands at the top of the file.
+/// The name and configuration key of the only kind that discovers whole jobs. The key is at the top
+/// level of the file.
 pub const MONITORS: &str = "kubernetes_monitors";
 
 impl Schema {
-    /// Where its entries stand, for messages and the reference page.
+    /// The path of the kind's entries in the configuration, for messages and the reference page.
     pub fn path(&self) -> String {
         match self.name {
             MONITORS => MONITORS.to_owned(),
@@ -70,9 +71,9 @@ pub struct SdConfig {
     pub settings: Settings,
     /// Credentials, TLS and proxy.
     pub http_client: Arc<HttpClientConfig>,
-    /// Targets that the source may give; `None`: any number.
+    /// The most targets that the source may return; `None` means no limit.
     pub targets_max: Option<u64>,
-    /// Where connections may lead; `None`: anywhere.
+    /// The networks that may be connected to; `None` allows all.
     pub networks: Option<Arc<Networks>>,
 }
 
@@ -82,7 +83,8 @@ fn registry() -> MutexGuard<'static, Vec<(&'static str, &'static Schema)>> {
     SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Lets all configurations that are read from now on use a kind. A second call has no effect.
+/// Makes a kind available to all configurations read from now on. Registering it again has no
+/// effect.
 pub fn register(schema: &'static Schema) {
     let mut known = registry();
     if known.iter().all(|(_, other)| *other != schema) {
@@ -111,7 +113,7 @@ pub fn is_secret_key(name: &str) -> bool {
         .any(|(_, schema)| schema.keys.iter().any(has_it))
 }
 
-/// An entry that has been read, for its kind to check.
+/// A parsed discovery entry, passed to its kind's validation function.
 pub struct Check<'a> {
     pub(super) config: &'a SdConfig,
     pub(super) node: &'a Node,
@@ -128,7 +130,7 @@ impl std::ops::Deref for Check<'_> {
 }
 
 impl Check<'_> {
-    /// Notes a problem at the line of `path`, such as `role` or `selectors.1.label`.
+    /// Reports a problem at the line of `path`, such as `role` or `selectors.1.label`.
     pub fn refuse(&self, path: &str, message: &str) {
         let mut node = self.node;
         for step in path.split('.') {
@@ -140,14 +142,14 @@ impl Check<'_> {
         self.problems.add(node.at, message);
     }
 
-    /// Notes each of `keys` that has no value.
+    /// Reports a problem for each of `keys` that has no value.
     pub fn require(&self, keys: &[&str]) {
         for key in keys.iter().filter(|key| !self.has(key)) {
             self.refuse(key, &format!("`{key}` is missing or empty"));
         }
     }
 
-    /// Notes it if more than one of `keys` is written.
+    /// Reports a problem if more than one of `keys` is set explicitly.
     pub fn at_most_one(&self, keys: &[&str]) {
         let mut written = keys.iter().filter(|key| self.is_written(key));
         if let (Some(first), Some(second)) = (written.next(), written.next()) {
@@ -158,7 +160,7 @@ impl Check<'_> {
         }
     }
 
-    /// Like [`Check::at_most_one`], where the HTTP client's credentials count as another key.
+    /// Like [`Check::at_most_one`], but `keys` also conflict with the HTTP client's credentials.
     pub fn at_most_one_credential(&self, keys: &[&str]) {
         for other in [
             "basic_auth",
@@ -171,7 +173,7 @@ impl Check<'_> {
         }
     }
 
-    /// Whether the entry itself gives `key`, other than as null or an empty text.
+    /// Whether `key` is set explicitly, to something other than null or an empty string.
     pub fn is_written(&self, key: &str) -> bool {
         match self.node.child(key).map(|node| &node.value) {
             None | Some(Value::Null) => false,
@@ -195,7 +197,7 @@ impl Check<'_> {
             }
     }
 
-    /// Notes a problem at `path` if the entry is part of a stored configuration.
+    /// Reports a problem at `path` if the entry is part of a stored configuration.
     pub fn refuse_stored(&self, path: &str, what_to_do: &str) {
         if self.is_stored {
             self.refuse(path, &format!("{NOT_STORED}: {what_to_do}"));

@@ -1,9 +1,9 @@
-//! Describes the keys of a kind of discovery, and gives the values that one entry has for them.
+//! Types for declaring the keys of a discovery kind and for accessing an entry's values.
 
 use ringscrape_model::http_client::Secret;
 use std::time::Duration;
 
-/// What a key holds.
+/// The type of a key's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Type {
     /// Any text.
@@ -24,7 +24,7 @@ pub enum Type {
     Duration,
     /// One of these words.
     Choice(&'static [&'static str]),
-    /// One of these words in any case. The value has the table's spelling.
+    /// One of these words, ignoring case. The value is normalised to the spelling listed here.
     ChoiceAnyCase(&'static [&'static str]),
     /// A list of texts.
     Texts,
@@ -36,7 +36,7 @@ pub enum Type {
     List(&'static [Key]),
 }
 
-/// One row of a kind's table.
+/// The declaration of one configuration key of a discovery kind.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
     /// The key as users write it.
@@ -47,14 +47,14 @@ pub struct Key {
     pub default: &'static str,
     /// Its description on the reference page.
     pub effect: &'static str,
-    /// Whether stored configurations may give it.
+    /// Whether stored configurations may set the key.
     pub may_be_stored: bool,
 }
 
-/// Stands in place of a default for a key that must be given.
+/// The `default` of a key that must be set.
 pub const REQUIRED: &str = "required";
 
-/// Makes a row of a table.
+/// Declares a key with its type and default.
 pub const fn key(name: &'static str, holds: Type, default: &'static str) -> Key {
     let may_be_stored = !matches!(holds, Type::File);
     Key {
@@ -84,7 +84,7 @@ pub const fn refresh_interval(default: &'static str) -> Key {
     key("refresh_interval", Type::Duration, default).doc("Time between two refreshes.")
 }
 
-/// The key `port` of a kind whose API gives only hosts.
+/// The key `port`, for kinds whose API returns hosts without ports.
 pub const fn port(default: &'static str) -> Key {
     key("port", Type::Port, default).doc("The port in `__address__`.")
 }
@@ -94,7 +94,7 @@ pub const FILTERS: Key = key(
     "filters",
     Type::List(&[
         key("name", Type::Text, "").doc("The name of a filter of the API."),
-        key("values", Type::Texts, "").doc("The values that pass it."),
+        key("values", Type::Texts, "").doc("The values that the filter accepts."),
     ]),
     "",
 )
@@ -104,7 +104,7 @@ pub const FILTERS: Key = key(
 pub(crate) enum Setting {
     Text(String),
     Secret(Secret),
-    /// It may hold a password.
+    /// Kept as a secret because a URL may contain a password.
     Url(Secret),
     File(String),
     /// A count, a port, milliseconds, or 1 for `true`.
@@ -194,7 +194,7 @@ impl Settings {
         self.list(key).first().unwrap_or(&NONE)
     }
 
-    /// The secrets, which must be taken out of error messages.
+    /// The values of all secret keys, which must be redacted from error messages.
     pub fn secrets(&self) -> Vec<&str> {
         let mut secrets = Vec::new();
         for (_, value) in &self.0 {

@@ -3,7 +3,7 @@
 use super::*;
 use std::fmt::Write as _;
 
-/// The tree in one line: nothing as `~`, texts in quotation marks.
+/// Formats the tree on one line, with null as `~` and strings in quotes.
 fn show(node: &Node) -> String {
     let list = |items: Vec<String>| items.join(", ");
     match &node.value {

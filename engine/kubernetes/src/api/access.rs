@@ -1,5 +1,5 @@
-//! Takes `api_server`, `kubeconfig_file` or the pod's service account, and gives the current
-//! address and credentials.
+//! Finds the API server's address and credentials, from `api_server`, `kubeconfig_file` or the
+//! pod's service account.
 
 use super::{Login, kubeconfig};
 use ringscrape_discovery::prelude::{Arc, Duration, HttpClientConfig, Source, host_port};
@@ -52,7 +52,7 @@ impl Access {
     }
 }
 
-/// `api_server` may be a bare `host:port`.
+/// Turns `api_server`, which may be a bare `host:port`, into a URL.
 pub(crate) fn server_url(text: &str, http: &HttpClientConfig) -> String {
     match text.is_empty() || text.contains("://") {
         true => text.to_owned(),
@@ -61,7 +61,8 @@ pub(crate) fn server_url(text: &str, http: &HttpClientConfig) -> String {
     }
 }
 
-/// The client reads the token and the certificate again for later requests.
+/// Builds a login from the pod's service account. The token and CA are passed as files, so the
+/// client picks up changes to them.
 fn in_cluster() -> Option<Login> {
     let host = std::env::var("KUBERNETES_SERVICE_HOST").ok()?;
     let port = std::env::var("KUBERNETES_SERVICE_PORT")

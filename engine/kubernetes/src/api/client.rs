@@ -1,7 +1,7 @@
-//! Takes a path of the Kubernetes API, and gives the answer, asked for with current credentials.
+//! Sends requests to the Kubernetes API with the current credentials.
 //!
-//! Each watch has a client and so a connection of its own: an API server limits the streams of one
-//! connection.
+//! Each watch has its own client, and so its own connection, because an API server limits the
+//! number of streams per connection.
 
 use super::access::Cluster;
 use crate::objects::json::OBJECT_BYTES_MAX;
@@ -9,13 +9,13 @@ use bytes::Bytes;
 use ringscrape_discovery::prelude::*;
 
 pub(super) const JSON: &str = "application/json";
-/// How long a server may be silent before or within an answer that is not a watch.
+/// The idle timeout before and during a response, except for watches.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct ApiClient {
     cluster: Arc<Cluster>,
     api: Api,
-    /// The settings that `api` was made with; `None`: it is to be made anew.
+    /// The settings that `api` was built with; `None` forces a rebuild.
     http: Option<Arc<HttpClientConfig>>,
 }
 
@@ -28,13 +28,14 @@ impl ApiClient {
         }
     }
 
-    /// Makes the next request use a new connection, which a load balancer may lead to a healthy
+    /// Makes the next request open a new connection, which a load balancer may route to a healthy
     /// server.
     pub(crate) fn disconnect(&mut self) {
         self.http = None;
     }
 
-    /// Parameters with an empty value are left out.
+    /// Sends a GET request and returns the response with its body unread. Empty parameters are left
+    /// out.
     pub(super) async fn open(
         &mut self,
         path: &str,
@@ -72,7 +73,7 @@ impl ApiClient {
     }
 }
 
-/// The next part of a body. Other sources get their turn first, as a list can take many seconds.
+/// Reads the next chunk of a body. Yields to other sources first, as a list can take many seconds.
 pub(super) async fn next_chunk(
     response: &mut Response,
     silence_max: Duration,

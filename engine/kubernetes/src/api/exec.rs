@@ -1,5 +1,4 @@
-//! Takes the `exec` entry of a kubeconfig, runs its program, and gives the credentials that it
-//! prints.
+//! Runs the `exec` credential plugin of a kubeconfig and parses the credentials that it prints.
 //!
 //! Source: kubernetes.io/docs/reference/config-api/client-authentication.v1.
 
@@ -18,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const LIFETIME_MAX: Duration = Duration::from_secs(3600);
 
-/// Puts the credentials into `http` and returns how long they may be used.
+/// Runs the plugin, stores the credentials in `http`, and returns how long they may be used.
 pub(super) async fn run(
     exec: &Value,
     cluster: Value,
@@ -39,7 +38,7 @@ pub(super) async fn run(
     command.env("KUBERNETES_EXEC_INFO", info.to_string());
     let output = tokio::time::timeout(TIMEOUT, output(command))
         .await
-        .map_err(|_| format!("it did not end within {TIMEOUT:?}"))?
+        .map_err(|_| format!("the plugin did not exit within {TIMEOUT:?}"))?
         .map_err(|cause| cause.to_string())?;
     let status = &serde_json::from_slice::<Value>(&output).unwrap_or_default()["status"];
     let [token, certificate, key] =
@@ -58,7 +57,7 @@ pub(super) async fn run(
         .clamp(Duration::from_secs(1), LIFETIME_MAX))
 }
 
-/// The program's error output goes to ours, as with kubectl.
+/// Runs `command` and returns its stdout. Its stderr is passed through, as kubectl does.
 async fn output(mut command: Command) -> io::Result<Vec<u8>> {
     let mut child = KillOnDrop(
         command

@@ -1,4 +1,4 @@
-//! Takes a kubeconfig file, and gives the server and the credentials of its current context.
+//! Reads the server and credentials of a kubeconfig file's current context.
 //!
 //! Source: kubernetes.io/docs/reference/config-api/kubeconfig.v1.
 
@@ -41,7 +41,7 @@ pub(super) async fn login(path: &Path) -> Result<Login, String> {
     })
 }
 
-/// All scalars become strings.
+/// Converts YAML to JSON. All scalars except null become strings.
 fn to_json(node: &yaml::Node) -> Value {
     match &node.value {
         yaml::Value::Null => Value::Null,
@@ -58,7 +58,7 @@ fn is_true(value: &Value, path: &str) -> bool {
     value.text(path).eq_ignore_ascii_case("true")
 }
 
-/// An entry of `contexts`, `clusters` or `users`.
+/// Finds the entry called `name` in `contexts`, `clusters` or `users`.
 fn named<'a>(file: &'a Value, kind: &str, name: &str) -> Result<&'a Value, String> {
     let found = file
         .items(&format!("{kind}s"))
@@ -123,7 +123,7 @@ fn http_settings(cluster: &Value, user: &Value, folder: &Path) -> Result<HttpCli
     Ok(http)
 }
 
-/// What a plugin with `provideClusterInfo` is told.
+/// Builds the cluster information that is passed to a plugin with `provideClusterInfo`.
 async fn cluster_info(cluster: &Value, http: &HttpClientConfig) -> Result<Value, String> {
     let authority = match &http.tls.ca {
         Some(Source::File { path, .. }) => read_file(path).await?,

@@ -1,4 +1,4 @@
-//! Takes the way to an API server, and gives tables of its objects that are kept up to date.
+//! Access to the Kubernetes API: lists and watches objects, and keeps them in up-to-date tables.
 
 pub(crate) mod access;
 pub(crate) mod client;
@@ -18,11 +18,11 @@ use std::time::Duration;
 struct Login {
     server: String,
     http: Arc<HttpClientConfig>,
-    /// After this time it has to be obtained again.
+    /// How long the login may be used before it must be obtained again.
     lifetime: Duration,
 }
 
-/// `None` for an empty text.
+/// Wraps `text` as an inline value, or returns `None` if it is empty.
 fn inline(text: String) -> Option<Source> {
     (!text.is_empty()).then(|| Source::Inline(Secret::new(text)))
 }

@@ -1,5 +1,5 @@
-//! Takes a store, and keeps it equal to the API server's objects: one list, then watches that each
-//! resume from the last resource version.
+//! Keeps a store in sync with the API server: one list, then watches that each resume from the last
+//! resource version.
 //!
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
@@ -24,14 +24,14 @@ pub(crate) static FAILURES: Metric = Metric::counter(
 
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const PAGE_OBJECTS: &str = "500";
-/// The server ends a watch after so many seconds, and up to 9 more. That is shorter than other
-/// clients ask for, so that a dead connection is noticed within a minute.
+/// The minimum `timeoutSeconds` of a watch; up to 9 s of jitter are added. It is shorter than other
+/// clients use, so that a dead connection is noticed within a minute.
 const WATCH_SECONDS: u64 = 35;
 /// A watch that has lasted this long resets the backoff, even if it had no event.
 const STABLE: Duration = Duration::from_secs(10);
-/// The least time between the starts of two watches.
+/// The minimum time between the starts of two watches.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
-/// What one store of a stored configuration may hold.
+/// The size limit for the objects in one store, if it belongs to a stored configuration.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Reflector {
@@ -43,8 +43,8 @@ pub(super) struct Reflector {
     /// for the newest state, which older servers read from etcd.
     version: String,
     must_list: bool,
-    /// For a stored configuration: the size of the objects when the request began, and of all
-    /// since.
+    /// Only for stored configurations: the store's size when the current request began, plus the
+    /// size of all objects received since.
     stored_bytes: Option<usize>,
     has_warned_of_truncation: bool,
     failures: Arc<AtomicU64>,
@@ -110,7 +110,8 @@ impl Reflector {
                 }
                 self.must_list = true;
             }
-            // If watching is forbidden, listing may still work. Server errors cause no new list.
+            // If watching is forbidden, listing may still work. Server errors do not trigger a new
+            // list.
             self.must_list |= matches!(error.status, Some(403..=405));
             self.failures.fetch_add(1, Relaxed);
             let (what, advice) = (self.store.query.resource.plural(), self.advice(&error));
@@ -158,7 +159,7 @@ impl Reflector {
             .await
     }
 
-    /// The store changes only when the last page is complete.
+    /// Lists all objects, page by page. The store is updated only once the last page is complete.
     async fn list(&mut self) -> Result<()> {
         let (mut records, mut token) = (Vec::new(), String::new());
         for _ in 0..PAGES_MAX {
@@ -167,7 +168,8 @@ impl Reflector {
             } else {
                 String::new()
             };
-            // With `limit` alone, a version would mean exactly that one.
+            // With `limit` and no `resourceVersionMatch`, the server would require exactly this
+            // version.
             let matching = if matches!(&*version, "" | "0") {
                 ""
             } else {
@@ -180,8 +182,8 @@ impl Reflector {
                 ("resourceVersionMatch", matching),
             ];
             let response = self.open(&parameters).await?;
-            // A cache may ignore `limit` and send more than fits into the server's time limit. The
-            // newest state always comes in pages.
+            // The server's cache may ignore `limit` and time out on one huge response. So after a
+            // failure, ask for the newest state, which is always paginated.
             let metadata = self
                 .read_page(response, &mut records)
                 .await
@@ -200,7 +202,7 @@ impl Reflector {
                 break;
             }
         }
-        Err("the pages of the list do not end".into())
+        Err("the list has too many pages or repeats a page".into())
     }
 
     async fn read_page(
@@ -223,7 +225,7 @@ impl Reflector {
         if let Some(bytes) = &mut self.stored_bytes {
             *bytes += record.bytes();
             if *bytes > STORED_BYTES_MAX {
-                return Err("there are too many: give `namespaces` or `selectors`".into());
+                return Err("too many objects: set `namespaces` or `selectors`".into());
             }
         }
         let is_truncated = object["metadata"]["annotations"][OVER_CAPACITY] == "truncated";
@@ -250,7 +252,8 @@ impl Reflector {
         self.set_error(None);
         let mut splitter = Splitter::of_watch();
         while let Some(chunk) = next_chunk(&mut response, Duration::from_secs(seconds + 5)).await? {
-            // The same watch would fail at the same event again.
+            // List again after a bad event, because resuming the watch would fail at the same
+            // event.
             self.take_events(&mut splitter, &chunk)
                 .inspect_err(|error| self.must_list = error.status != Some(429))?;
         }

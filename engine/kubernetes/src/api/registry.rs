@@ -1,5 +1,5 @@
-//! Takes a source's query, and gives the one store that all sources with the same access and query
-//! share, whatever their jobs and roles.
+//! Shares one store among all sources with the same access settings and query, whatever their jobs
+//! and roles.
 
 use super::access::{Access, Cluster};
 use super::client::ApiClient;
@@ -30,7 +30,8 @@ pub(crate) fn client(source: &Source) -> ApiClient {
     ApiClient::new(cluster, source)
 }
 
-/// Starts to list and watch, unless another source does already.
+/// Subscribes to the store for `query`, starting a list and watch unless another source already
+/// has.
 pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) -> Subscription {
     let (registry, key) = (source.shared::<Registry>(), (Access::of(source), query));
     let mut stores = lock(&registry.stores);
@@ -51,7 +52,7 @@ pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) ->
     Subscription::new(store, changed)
 }
 
-/// Completes when only the reflector has held the store at two checks in a row.
+/// Completes once two consecutive checks find that only the reflector still holds the store.
 async fn unused(store: Weak<Store>) {
     let mut checks = 0;
     while checks < 2 {

@@ -1,5 +1,5 @@
-//! Takes the changes that a reflector finds, and gives the current objects and the last error to
-//! all sources that need them.
+//! Holds the current objects and the last error of one query. A reflector updates it, and any
+//! number of sources subscribe to it.
 
 use crate::objects::resource::Resource;
 use crate::objects::table::Table;
@@ -7,7 +7,7 @@ use ringscrape_discovery::prelude::{Source, lock};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::Notify;
 
-/// Which objects are asked for. An empty text selects all.
+/// Selects the objects to list and watch. An empty string selects all.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Query {
     pub(crate) resource: Resource,
@@ -55,7 +55,8 @@ impl Store {
         }
     }
 
-    /// Nobody waits for this lock, since reflectors and sources run on one thread.
+    /// Locks the contents. The lock is never contended, since reflectors and sources share one
+    /// thread.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Contents> {
         lock(&self.contents)
     }
@@ -77,7 +78,7 @@ impl Subscription {
         }
     }
 
-    /// Makes the store's error a part of the source's state.
+    /// Reports a change in the store's error to `source`, as a failure or a recovery.
     pub(crate) fn report(&mut self, source: &Source) {
         let error = self.store.lock().error.clone();
         if error == self.reported {

@@ -1,8 +1,8 @@
-//! Takes the `spec` of an operator's object, and gives it with the key names of a Prometheus
-//! configuration, and with the values of the Secrets and ConfigMaps that it refers to.
+//! Converts the `spec` of a Prometheus Operator object to Prometheus configuration keys, resolving
+//! its references to Secrets and ConfigMaps.
 //!
-//! Nearly all fields are configuration keys in camel case. Unknown ones are converted too, so the
-//! configuration's reader refuses them by name.
+//! Nearly all fields are configuration keys in camel case. Unknown fields are converted too, so
+//! that the configuration parser rejects them by name.
 
 use ringscrape_discovery::prelude::{Json, Value};
 use serde_json::Map;
@@ -10,7 +10,7 @@ use serde_json::Map;
 /// Why a `spec` cannot be converted.
 #[derive(Clone, PartialEq)]
 pub(super) enum SpecError {
-    /// The API server failed to give a Secret or ConfigMap. The object keeps its jobs.
+    /// A Secret or ConfigMap could not be fetched. The object keeps its previous jobs.
     Unavailable,
     /// The object is refused for this reason.
     Invalid(String),
@@ -22,7 +22,7 @@ impl From<String> for SpecError {
     }
 }
 
-/// Gives the value for a resource (`secrets` or `configmaps`), an object's name and a key in it.
+/// Looks up a value by resource (`secrets` or `configmaps`), object name and key.
 pub(super) type Lookup<'a> =
     &'a mut dyn FnMut(&'static str, &str, &str) -> Result<String, SpecError>;
 
@@ -43,7 +43,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("tokenRef", "token"),
 ];
 
-/// Fields whose keys are chosen by the author, or that `jobs` reads as they are.
+/// Fields that are copied unchanged: their keys are user-defined, or `jobs` reads them directly.
 const VERBATIM: &[&str] = &[
     "labels",
     "params",
@@ -54,7 +54,8 @@ const VERBATIM: &[&str] = &[
     "separator",
 ];
 
-/// A reference in any other field is not followed, so a secret cannot end up in a label or a URL.
+/// The only fields in which references to Secrets and ConfigMaps are resolved, so that a secret
+/// cannot end up in a label or a URL.
 const TAKING_REFERENCES: &[&str] = &[
     "accessKey",
     "applicationCredentialSecret",
@@ -73,7 +74,7 @@ const TAKING_REFERENCES: &[&str] = &[
     "username",
 ];
 
-/// Null stands for a value that is not set.
+/// Converts the value of `field`. Returns null if the value is not set.
 pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<Value, SpecError> {
     if VERBATIM.contains(&field) {
         return Ok(value.clone());

@@ -1,5 +1,4 @@
-//! Takes a ServiceMonitor, PodMonitor, Probe or ScrapeConfig, and gives its jobs as entries of
-//! `scrape_configs`.
+//! Converts a ServiceMonitor, PodMonitor, Probe or ScrapeConfig into entries of `scrape_configs`.
 //!
 //! Job names, target labels and the order of rules are those of the Prometheus Operator.
 
@@ -8,10 +7,11 @@ use crate::objects::resource::Resource;
 use ringscrape_discovery::prelude::{Json, Value, json, sanitize};
 use serde_json::Map;
 
-/// Each endpoint is a job with rules of its own.
+/// The most endpoints per monitor, since each becomes a job with its own relabelling rules.
 const ENDPOINTS_MAX: usize = 100;
 
-/// `spec` has been through `fields::convert`. `default_role` is for ServiceMonitors.
+/// Builds the jobs of `object`. `spec` is the output of `fields::convert`; `default_role` is the
+/// discovery role for ServiceMonitors that set none.
 pub(super) fn of(
     object: &Record,
     mut spec: Map<String, Value>,
@@ -40,7 +40,7 @@ pub(super) fn of(
     if endpoints.items("").len() > ENDPOINTS_MAX {
         return Err(format!("it has more than {ENDPOINTS_MAX} endpoints"));
     }
-    // Selecting by rules finds the same targets, and lets all monitors share their watches.
+    // Always select by relabelling: it finds the same targets, and lets all monitors share watches.
     spec.remove("selector_mechanism");
     let mut jobs = Vec::new();
     for (index, endpoint) in endpoints.items("").iter().enumerate() {
@@ -55,8 +55,8 @@ pub(super) fn of(
     Ok(jobs)
 }
 
-/// A job under construction. Fields that are no configuration keys are taken out of `keys` and
-/// become rules.
+/// A job under construction. Fields that are not configuration keys are removed from `keys` and
+/// turned into relabelling rules.
 struct Job<'a> {
     object: &'a Record,
     keys: Map<String, Value>,
@@ -157,7 +157,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Adds the source of targets, and the rules for the selector on objects of kind `selected`.
+    /// Adds a `kubernetes_sd_configs` entry for `role`, and relabelling rules that apply the
+    /// monitor's selector to objects of kind `selected`.
     fn discover(&mut self, role: &str, selected: &str) -> Result<(), String> {
         let [selector, namespaces, attach] =
             ["selector", "namespace_selector", "attach_metadata"].map(|key| self.take(key));
@@ -195,7 +196,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Keeps the chosen port of pods that have not finished. Returns the value of label `endpoint`.
+    /// Adds rules that keep only the configured port and drop finished pods. Returns the value for
+    /// the `endpoint` label.
     fn keep_port(&mut self, name_label: &str) -> String {
         let [name, number, target] =
             ["port", "port_number", "target_port"].map(|key| self.take(key));
@@ -280,7 +282,7 @@ impl Job<'_> {
         self.keys.remove(key).unwrap_or_default()
     }
 
-    /// The object's own rules come last.
+    /// Returns the finished job. The object's own relabelling rules follow the generated ones.
     fn finish(mut self, name: String) -> Value {
         let own = self.take("relabel_configs");
         self.rules.extend_from_slice(own.items(""));

@@ -1,5 +1,5 @@
-//! Takes `kubernetes_monitors`, watches the Prometheus Operator's objects, and gives their jobs to
-//! the control loop. An object that cannot be used has no jobs, and the source's state says why.
+//! Implements `kubernetes_monitors`: watches the Prometheus Operator's objects and passes their
+//! jobs to the control loop. An invalid object gets no jobs, and the source's status says why.
 
 mod fields;
 mod jobs;
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use tokio::sync::{Notify, watch};
 
-/// Changes of objects are collected for this time.
+/// How long changes to objects are batched before the jobs are rebuilt.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Passes defaults from the control loop to the source of `kubernetes_monitors`, and jobs back.
@@ -34,7 +34,8 @@ pub struct MonitorJobs {
 }
 
 impl MonitorJobs {
-    /// Takes over the configuration in force, and returns the jobs if they are known.
+    /// Applies the current configuration's defaults, and returns the jobs if they are already
+    /// known.
     pub fn configure(&self, config: &Config) -> Option<Vec<Arc<ScrapeConfig>>> {
         let defaults = config
             .kubernetes_monitors
@@ -49,7 +50,7 @@ impl MonitorJobs {
         jobs.clone()
     }
 
-    /// Completes when there are other jobs.
+    /// Completes when the jobs have changed.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -70,9 +71,9 @@ impl MonitorJobs {
     }
 }
 
-/// What was made of one object.
+/// The result of translating one object into jobs.
 struct Translated {
-    /// Its `spec` with all secrets. The jobs are made again only if this changes.
+    /// The object's `spec` with its secrets resolved. The jobs are rebuilt only if this changes.
     spec: Result<Value, SpecError>,
     jobs: Vec<Arc<ScrapeConfig>>,
 }
@@ -81,7 +82,7 @@ struct Translator {
     source: Source,
     secrets: Secrets,
     defaults: Option<Global>,
-    /// By kind, namespace and name.
+    /// The translated objects, keyed by `kind/namespace/name`.
     objects: BTreeMap<String, Translated>,
 }
 
@@ -129,7 +130,8 @@ pub(crate) async fn run(source: Source) {
     }
 }
 
-/// `None` until the lists are there. A kind that fails does not hold up the others.
+/// Returns all objects, or `None` while a first list is pending or none has succeeded. A kind whose
+/// list fails does not hold up the others.
 fn objects(subscriptions: &mut [Subscription], source: &Source) -> Option<Vec<Arc<Record>>> {
     let (mut objects, mut is_pending, mut has_list) = (Vec::new(), false, false);
     for subscription in subscriptions {

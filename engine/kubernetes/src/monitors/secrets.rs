@@ -1,7 +1,6 @@
-//! Takes an object's references to Secrets and ConfigMaps of its own namespace, and gives their
-//! values.
+//! Resolves an object's references to Secrets and ConfigMaps in its own namespace.
 //!
-//! They are read by name and not watched, so the agent needs no right to list Secrets.
+//! They are fetched by name and not watched, so the agent needs no permission to list Secrets.
 
 use super::fields::{self, SpecError};
 use crate::api::client::ApiClient;
@@ -15,9 +14,9 @@ use std::time::Instant;
 pub(super) struct Secrets {
     client: ApiClient,
     refresh_interval: Duration,
-    /// What has been read, by API path.
+    /// The cached Secrets and ConfigMaps, by API path.
     known: BTreeMap<String, Reading>,
-    /// The server has failed in this round, and is not asked again before the next.
+    /// Set when the API server fails. No more requests are sent until `end_round` clears it.
     outage: Option<Error>,
 }
 
@@ -41,7 +40,7 @@ impl Secrets {
         }
     }
 
-    /// Reads what `spec` refers to, and then does [`fields::convert`].
+    /// Fetches the Secrets and ConfigMaps that `spec` refers to, then applies [`fields::convert`].
     pub(super) async fn convert(
         &mut self,
         namespace: &str,
@@ -69,7 +68,8 @@ impl Secrets {
         })
     }
 
-    /// The former values stay while the server is down.
+    /// Fetches the object at `path` unless its cached values are fresh. They are kept if the server
+    /// is down.
     async fn refresh(&mut self, path: String, is_base64: bool) {
         let unread = || Reading {
             at: None,
@@ -109,7 +109,8 @@ impl Secrets {
         reading.at = Some(Instant::now());
     }
 
-    /// Forgets what no object has referred to since the last call. Returns the server's failure.
+    /// Evicts cache entries that were not used since the last call. Returns the API server's error,
+    /// if it failed in that time.
     pub(super) fn end_round(&mut self) -> Option<Error> {
         self.known
             .retain(|_, reading| std::mem::take(&mut reading.is_used));

@@ -1,8 +1,8 @@
-//! Takes an object's job as an entry of `scrape_configs`, and gives its validated settings.
+//! Validates a job generated from a Prometheus Operator object, and returns its settings.
 //!
-//! Whoever may create such an object need not be trusted with the agent. So the job is read as one
-//! of a stored configuration: without files, sockets, the node's cloud identity and link-local
-//! addresses. The only thing that it borrows is the access to the cluster that it came from.
+//! Users who may create such objects are not necessarily trusted with the agent's privileges. So
+//! the job is restricted like a stored configuration: no files, sockets, cloud identity of the node
+//! or link-local addresses. It inherits only the access to the cluster that the object came from.
 
 use ringscrape_config::{Config, Global, Problem, ScrapeConfig, read_instance};
 use ringscrape_discovery::prelude::*;
@@ -10,9 +10,11 @@ use ringscrape_model::networks::Networks;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The keys of an entry of `kubernetes_sd_configs` that may use the agent's access.
+/// A `kubernetes_sd_configs` entry that has only these keys may use the agent's cluster
+/// credentials.
 const SELECTING_KEYS: [&str; 4] = ["role", "namespaces", "selectors", "attach_metadata"];
-/// Each entry may hold a copy of all pods, and each namespace takes connections.
+/// Limits per job, since each entry may hold a copy of all pods and each namespace needs
+/// connections.
 const ENTRIES_MAX: usize = 5;
 const NAMESPACES_MAX: usize = 100;
 
@@ -30,7 +32,7 @@ pub(super) fn read(
     let namespaces = entries.iter().flat_map(|one| one.items("namespaces.names"));
     if namespaces.count() > NAMESPACES_MAX {
         return Err(format!(
-            "it names more than {NAMESPACES_MAX} namespaces: select all"
+            "it names more than {NAMESPACES_MAX} namespaces: select all namespaces instead"
         ));
     }
     let only_selects = |entry: &Value| {
@@ -72,12 +74,12 @@ pub(super) fn read(
     Ok(Arc::new(job))
 }
 
-/// JSON is YAML.
+/// Wraps `job` in a configuration file. The output is JSON, which is valid YAML.
 fn file_with(job: Value) -> String {
     format!("{:#}", json!({"scrape_configs": [job]}))
 }
 
-/// Line numbers are left out: they refer to a text that the author has never seen.
+/// Joins the problems into one message, without line numbers: those refer to generated text.
 fn messages(problems: &[Problem]) -> String {
     let messages: Vec<&str> = problems.iter().map(|one| one.message.as_str()).collect();
     messages

@@ -1,8 +1,8 @@
-//! Takes a field of a record, and gives the label that it becomes.
+//! The fields of a record, and the label that each one becomes.
 
 macro_rules! fields {
     ($($field:ident $label:literal,)*) => {
-        /// What a value of a record means. It is stored as one byte.
+        /// Identifies a value in a record. It is stored as one byte.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Field { $($field,)* }
 
@@ -10,15 +10,15 @@ macro_rules! fields {
     };
 }
 
-// The text follows `__meta_kubernetes_`. Fields without one are no labels, or are named in
-// `labels`.
+// Each string is the label name after `__meta_kubernetes_`. An empty string means that the field is
+// not a label, or that the module `labels` builds its name.
 fields! {
     // These begin a section.
     Target "",
     Subset "",
     Port "",
     Member "",
-    // These have a key, which ends the label's name.
+    // These have a key, which is appended to the label name.
     Label "",
     Annotation "",
     NodeAddress "node_address_",

@@ -1,5 +1,5 @@
-//! Takes a record and the tables of related objects, and gives its targets with their service,
-//! pods, nodes, namespace and owners.
+//! Joins an object's record with its service, pods, nodes, namespace and owners to form its
+//! targets.
 //!
 //! Source: Prometheus discovery/kubernetes, pod.go, endpoints.go and endpointslice.go.
 
@@ -12,9 +12,10 @@ use ringscrape_target::{LabelWriter, Object};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What records are joined with.
+/// The related objects and the options for a join.
 pub(crate) struct Related<'a> {
-    /// Objects of a resource without a table are not attached.
+    /// The tables in which related objects are looked up. Resources without a table are not
+    /// attached.
     pub(crate) tables: &'a [(Resource, &'a Table)],
     /// `attach_metadata.job`, which needs no table.
     pub(crate) attaches_job: bool,
@@ -25,10 +26,10 @@ pub(crate) struct Related<'a> {
 /// A record with the records that add labels to its targets.
 pub(super) struct Joined {
     pub(super) record: Arc<Record>,
-    /// What all targets have; for endpoints followed by what each member has.
+    /// The records attached to all targets, followed, for endpoints, by those of each address.
     pub(super) attached: Box<[Arc<Record>]>,
     endpoints: Option<Box<Endpoints>>,
-    /// A related object was not there; it may come later.
+    /// Whether a related object was missing. It may appear later.
     pub(super) is_incomplete: bool,
     has_targets: bool,
     attaches_job: bool,
@@ -41,17 +42,17 @@ struct Endpoints {
     targets: Box<[EndpointTarget]>,
 }
 
-/// One address of endpoints.
+/// One address of an Endpoints or EndpointSlice object.
 struct Member {
     section: Position,
-    /// Its part of `attached`.
+    /// This address's range in `Joined::attached`.
     attached: std::ops::Range<u32>,
 }
 
 enum EndpointTarget {
-    /// A member and a port of the endpoints.
+    /// An index into `members`, and a port that the endpoints object lists.
     Served(u32, Position),
-    /// A member and a port that only its pod declares.
+    /// An index into `members`, and a port that only the member's pod declares.
     Extra(u32, Position),
 }
 
@@ -91,7 +92,7 @@ impl<'a> Lookup<'a> {
     fn endpoints(&mut self, record: &Record) -> Endpoints {
         let common = self.found.len();
         let (mut members, mut targets, mut ports) = (Vec::new(), Vec::new(), Vec::new());
-        // By key: the pod, a member that refers to it, and the port numbers that are served.
+        // For each pod key: the pod, a member that refers to it, and its ports in the endpoints.
         let mut pods = BTreeMap::new();
         for (field, section) in record.sections() {
             match field {
@@ -146,7 +147,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-/// The kind and the key of what a member refers to, and the name of its node.
+/// Returns the kind and key of an endpoint address's `targetRef`, and the name of its node.
 fn reference(record: &Record, member: Position) -> (&str, &str, &str) {
     let is_slice = record.resource == Resource::EndpointSlice;
     let fields = match is_slice {
@@ -164,7 +165,7 @@ fn reference(record: &Record, member: Position) -> (&str, &str, &str) {
     }
 }
 
-/// The first port with this number of the last container that has one.
+/// Finds the pod's port with this number. If several match, the last container's first match wins.
 fn container_port(pod: &Record, number: &str) -> Option<Position> {
     let container = |port| pod.get_in(port, Field::ContainerName);
     let ports = pod.sections().map(|(_, port)| port);
@@ -188,7 +189,7 @@ impl Joined {
         };
         let (mut has_targets, mut endpoints) = (true, None);
         if record.resource == Resource::Pod {
-            // This is how a selector of nodes selects pods.
+            // Pods whose node is not in the table get no targets, which implements node selectors.
             lookup.attach(Resource::Node, ("", record.get(Field::PodNode)));
             has_targets = !lookup.is_incomplete;
             lookup.attach_owner(record);
@@ -197,7 +198,8 @@ impl Joined {
         if record.resource.has_endpoints() {
             let service =
                 lookup.attach(Resource::Service, split_key(record.get(Field::ServiceKey)));
-            // The pods of a dual-stack service are in a slice of each family, and are scraped once.
+            // A dual-stack service has a slice per IP family. Use only the primary family, so that
+            // its pods are scraped once.
             let family = service.map_or("", |service| service.get(Field::PrimaryFamily));
             has_targets =
                 family.is_empty() || ["", family].contains(&record.get(Field::SliceAddressType));

@@ -1,15 +1,15 @@
-//! Takes the body of a list or a watch in arbitrary pieces, and gives one object at a time, without
-//! the fields that no label needs. A list of all pods can be gigabytes.
+//! Splits a streamed list or watch response into objects, and parses each without the fields that
+//! no label needs. It streams because a list of all pods can be gigabytes.
 
 use super::resource::Resource;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// Ten times what etcd stores by default.
+/// The size limit for one object: ten times etcd's default limit.
 pub(crate) const OBJECT_BYTES_MAX: usize = 16 << 20;
 
-/// Finds the ends of the JSON objects at one depth of a text.
+/// Incrementally extracts the JSON objects at one nesting depth of a byte stream.
 #[derive(Default)]
 pub(crate) struct Splitter {
     object_depth: usize,
@@ -24,7 +24,7 @@ pub(crate) struct Splitter {
 }
 
 impl Splitter {
-    /// For `{"metadata": {..}, "items": [{..}, {..}]}`.
+    /// Creates a splitter for a list: `{"metadata": {..}, "items": [{..}, {..}]}`.
     pub(crate) fn of_list() -> Self {
         Self {
             object_depth: 2,
@@ -32,7 +32,7 @@ impl Splitter {
         }
     }
 
-    /// For events that follow each other.
+    /// Creates a splitter for a watch, which is a stream of event objects.
     pub(crate) fn of_watch() -> Self {
         Self {
             is_in_array: true,
@@ -40,8 +40,8 @@ impl Splitter {
         }
     }
 
-    /// Consumes `input` up to the end of the next object and returns that; `None` if more input is
-    /// needed.
+    /// Consumes `input` up to the end of the next object and returns that object, or `None` if more
+    /// input is needed.
     pub(crate) fn next(&mut self, input: &mut &[u8]) -> Result<Option<&[u8]>, String> {
         if self.object.len().max(self.envelope.len()) > OBJECT_BYTES_MAX {
             return Err(format!("an object has more than {OBJECT_BYTES_MAX} bytes"));
@@ -85,7 +85,7 @@ impl Splitter {
         Ok(())
     }
 
-    /// Follows strings and nesting. Returns whether the byte closes an object or an array.
+    /// Tracks string and nesting state. Returns whether `byte` closes an object or an array.
     #[inline(always)]
     fn step(&mut self, byte: u8) -> bool {
         if self.is_in_string {
@@ -105,7 +105,7 @@ impl Splitter {
         false
     }
 
-    /// The `metadata` of a list that has ended.
+    /// Returns the list's `metadata`. Call it after the whole body has been consumed.
     pub(crate) fn list_metadata(&self) -> Result<Value, String> {
         let list: Value = serde_json::from_slice(&self.envelope)
             .map_err(|cause| format!("the list is incomplete or not JSON: {cause}"))?;
@@ -125,7 +125,7 @@ pub(crate) fn parse(resource: Resource, text: &[u8]) -> Result<Value, String> {
     value.map_err(|cause| format!("an object is not valid: {cause}"))
 }
 
-/// Builds a value of the keys that `read` and the watch use, and skips the others.
+/// A deserialiser that keeps only the keys needed by the module `read` and by watch events.
 #[derive(Clone, Copy)]
 struct Pruned {
     keeps_spec: bool,

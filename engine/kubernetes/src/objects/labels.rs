@@ -1,4 +1,4 @@
-//! Takes a record, and gives the `__meta_kubernetes_*` labels of its head and sections.
+//! Writes the `__meta_kubernetes_*` labels of a record.
 
 use super::field::Field;
 use super::record::{Entry, Position, Record, split_key};
@@ -12,14 +12,14 @@ pub(super) fn write_field(field: Field, value: &dyn Fn() -> String, out: &mut La
     out.set(&[PREFIX, field.label().as_bytes()], value);
 }
 
-/// Without a port the host stands alone, even an IPv6 address, as in Prometheus.
+/// Joins host and port. Without a port it returns the bare host, even for IPv6, as Prometheus does.
 pub(super) fn address(host: &str, port: &str) -> String {
     port.parse()
         .map_or_else(|_| host.to_owned(), |port| host_port(host, port))
 }
 
 impl Record {
-    /// Writes what all targets of the object have in common.
+    /// Writes the labels that all targets of the object share.
     pub(super) fn write_head(&self, out: &mut LabelWriter<'_>) {
         out.set(&[PREFIX, b"namespace"], &|| self.namespace().to_owned());
         self.write_section(Position::default(), out);
@@ -31,7 +31,7 @@ impl Record {
         }
     }
 
-    /// Writes what the object adds to the targets of another one.
+    /// Writes the labels that this object adds when it is attached to another object's targets.
     pub(super) fn write_attached(&self, out: &mut LabelWriter<'_>) {
         for entry in self.entries(Position::default()) {
             let is_attached = match entry.field {

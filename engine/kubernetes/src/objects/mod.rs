@@ -1,5 +1,5 @@
-//! Takes the JSON of Kubernetes objects, keeps what labels need of them, and gives their targets.
-//! Nothing here uses a socket or a clock.
+//! Stores Kubernetes objects as compact records and builds their targets' labels. Nothing here uses
+//! a socket or a clock.
 
 pub(crate) mod field;
 pub(crate) mod join;

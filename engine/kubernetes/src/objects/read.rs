@@ -1,7 +1,7 @@
-//! Takes the JSON of an object, and gives its record.
+//! Converts the JSON of a Kubernetes object into a compact record.
 //!
-//! Source of the fields: Prometheus discovery/kubernetes. A key that is read here must be among
-//! those that `json` keeps.
+//! Source of the fields: Prometheus discovery/kubernetes. Every JSON key read here must also be
+//! kept by the module `json`.
 
 use super::field::Field::{self, *};
 use super::record::{Record, Writer};
@@ -17,7 +17,7 @@ const ADDRESS_TYPES: [&str; 6] = [
     "LegacyHostIP",
     "Hostname",
 ];
-/// An annotation up to this length is often an address, a time or an ID of one pod.
+/// Annotations up to this length are assumed to differ per pod, as addresses, times and IDs do.
 const SHORT_ANNOTATION_BYTES: usize = 80;
 
 pub(crate) fn record(resource: Resource, object: &Value, out: &mut Writer) -> Record {
@@ -53,7 +53,7 @@ pub(crate) fn record(resource: Resource, object: &Value, out: &mut Writer) -> Re
     out.finish(resource, has_targets)
 }
 
-/// The key of the object that has this metadata, or that this reference names.
+/// Returns the `namespace/name` key from an object's metadata or from an object reference.
 pub(crate) fn key(metadata: &Value) -> String {
     [text(&metadata["namespace"]), text(&metadata["name"])].join("/")
 }
@@ -81,7 +81,8 @@ fn protocol(port: &Value) -> &str {
     port["protocol"].as_str().unwrap_or("TCP")
 }
 
-/// Guesses which values differ between the pods of one controller. A wrong guess only costs memory.
+/// Writes labels and annotations, guessing which values the pods of one controller can share. A
+/// wrong guess only costs memory.
 fn labels_and_annotations(resource: Resource, object: &Value, out: &mut Writer) {
     let metadata = &object["metadata"];
     let marks = [text(&metadata["name"]), text(&object["status"]["podIP"])];
@@ -129,7 +130,8 @@ fn node(node: &Value, out: &mut Writer) {
     );
     out.own(Instance, &node.text("metadata.name"));
     out.own(ProviderId, &node.text("spec.providerID"));
-    // The last value of a label wins, and it is to be the first address of the type.
+    // In reverse, because the last value set wins and the label needs the first address of each
+    // type.
     for address in addresses.iter().rev() {
         out.add(
             NodeAddress,

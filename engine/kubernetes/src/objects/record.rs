@@ -1,8 +1,8 @@
-//! Takes the fields of one object, and keeps them in a few hundred bytes.
+//! A compact encoding that stores the fields of one Kubernetes object in a few hundred bytes.
 //!
 //! A record is a sequence of fields: a head, then sections such as one for each port. The
 //! *template* holds their order, their keys and the values that similar objects have in common, so
-//! the pods of a deployment share one. Only the remaining values are the record's own.
+//! the pods of a deployment share one template. Only the remaining values are stored per record.
 
 use super::field::Field;
 use super::resource::Resource;
@@ -10,9 +10,9 @@ use ahash::AHashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Set in a field's byte if its value is not in the template.
+/// Flag in a field's tag byte: the value is in the record's `own` buffer, not in the template.
 const OWN: u8 = 0x80;
-/// In a value, precedes the bytes of a hexadecimal digest. UTF-8 never has this byte.
+/// Marks the start of a packed hexadecimal digest in a value. This byte never occurs in UTF-8.
 const DIGEST: u8 = 0xff;
 const DIGEST_DIGITS: usize = 64;
 const HEX: &[u8; 16] = b"0123456789abcdef";
@@ -20,7 +20,7 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 /// One version of an object.
 pub(crate) struct Record {
     pub(crate) resource: Resource,
-    /// Higher for each record that a [`Writer`] makes.
+    /// A sequence number that increases with each record that a [`Writer`] builds.
     pub(super) serial: u64,
     pub(super) target_count: u32,
     template: Arc<[u8]>,
@@ -28,7 +28,7 @@ pub(crate) struct Record {
     is_outdated: AtomicBool,
 }
 
-/// Where a field begins in a record. The default is the head.
+/// The position of a field in a record. The default value is the start of the record.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position {
     template: u32,
@@ -54,7 +54,7 @@ impl Entry<'_> {
 }
 
 impl Record {
-    /// `NAMESPACE/NAME`; the namespace of a node or a namespace is empty.
+    /// The key `NAMESPACE/NAME`. The namespace is empty for nodes and namespaces.
     pub(crate) fn key(&self) -> &str {
         as_text(take(&self.own, &mut 0))
     }
@@ -63,18 +63,19 @@ impl Record {
         split_key(self.key()).0
     }
 
-    /// A value of the head; empty if it is absent.
+    /// Returns an object-level field, one outside any section; empty if it is absent.
     pub(crate) fn get(&self, field: Field) -> &str {
         self.get_in(Position::default(), field)
     }
 
-    /// A value of a section; empty if it is absent. Not for fields that may hold a digest.
+    /// Returns a field of `section`; empty if it is absent. Not for fields that may hold a packed
+    /// digest.
     pub(super) fn get_in(&self, section: Position, field: Field) -> &str {
         let found = self.entries(section).find(|entry| entry.field == field);
         found.map_or("", |entry| as_text(entry.value))
     }
 
-    /// The fields of the head or of one section.
+    /// Iterates over the fields from `at` to the start of the next section.
     pub(super) fn entries(&self, mut at: Position) -> impl Iterator<Item = Entry<'_>> {
         std::iter::from_fn(move || {
             self.next(&mut at)
@@ -104,7 +105,7 @@ impl Record {
         Some(Entry { field, key, value })
     }
 
-    /// About how much memory it takes at most, joined with its pods.
+    /// An approximate upper bound on the record's memory use, including the join with its pods.
     pub(crate) fn bytes(&self) -> usize {
         let count = |wanted| {
             self.sections()
@@ -121,7 +122,7 @@ impl Record {
         self.own == other.own && self.template == other.template
     }
 
-    /// Whether the object was changed or deleted since.
+    /// Whether the object has been changed or deleted since this record was built.
     pub(super) fn is_outdated(&self) -> bool {
         self.is_outdated.load(Relaxed)
     }
@@ -136,24 +137,24 @@ pub(super) fn split_key(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or_default()
 }
 
-/// Makes the records of one store, one after the other.
+/// Builds the records of one store, one at a time, and deduplicates their templates.
 #[derive(Default)]
 pub(crate) struct Writer {
     template: Vec<u8>,
     own: Vec<u8>,
     templates: AHashSet<Arc<[u8]>>,
-    /// Unused templates are freed when there are so many.
+    /// The number of templates at which unused ones are next freed.
     sweep_at: usize,
     serial: u64,
 }
 
 impl Writer {
-    /// Adds a value that similar objects have too.
+    /// Adds a value that similar objects probably share. It is stored in the template.
     pub(super) fn shared(&mut self, field: Field, value: &str) {
         self.add(field, "", value, false);
     }
 
-    /// Adds a value that differs between similar objects. The first must be [`Field::Key`].
+    /// Adds a value that is specific to this object. The first must be [`Field::Key`].
     pub(super) fn own(&mut self, field: Field, value: &str) {
         self.add(field, "", value, true);
     }
@@ -219,7 +220,8 @@ impl Writer {
     }
 }
 
-/// Halves the SHA-256 digest at the end of a value. Container IDs are the largest part of a pod.
+/// Packs a hexadecimal SHA-256 digest at the end of `value` into 32 bytes. Container IDs are the
+/// largest part of a pod's record.
 fn pack_digest(value: &[u8]) -> Option<Vec<u8>> {
     let (prefix, digits) = value.split_at(value.len().checked_sub(DIGEST_DIGITS)?);
     let digit = |byte: u8| match byte {
@@ -234,7 +236,7 @@ fn pack_digest(value: &[u8]) -> Option<Vec<u8>> {
     Some([prefix, &[DIGEST], &digest].concat())
 }
 
-/// Appends bytes after their length, which is a varint.
+/// Appends `bytes`, prefixed with their length as a varint.
 fn put(buffer: &mut Vec<u8>, bytes: &[u8]) {
     let mut length = bytes.len();
     while length >= 0x80 {

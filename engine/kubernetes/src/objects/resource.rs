@@ -1,4 +1,4 @@
-//! Takes a type of Kubernetes object, and gives its names and its path in the API.
+//! The types of Kubernetes objects, with their names and API paths.
 
 use Resource::*;
 use ringscrape_discovery::prelude::escape;
@@ -22,9 +22,9 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    /// Those that have targets.
+    /// The resources that can be a discovery `role`.
     pub(crate) const ROLES: [Self; 6] = [Node, Pod, Service, Endpoints, EndpointSlice, Ingress];
-    /// Those that describe jobs.
+    /// The Prometheus Operator's resources, which describe jobs.
     pub(crate) const MONITORS: [Self; 4] = [ServiceMonitor, PodMonitor, Probe, ScrapeConfig];
 
     fn names(self) -> [&'static str; 3] {
@@ -64,7 +64,7 @@ impl Resource {
         self.names()[1]
     }
 
-    /// The path of the objects of one namespace, or of all if it is empty.
+    /// The API path for listing the objects in `namespace`, or in all namespaces if it is empty.
     pub(crate) fn path(self, namespace: &str) -> String {
         let [_, plural, group] = self.names();
         match namespace {

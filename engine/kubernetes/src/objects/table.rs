@@ -1,7 +1,6 @@
-//! Takes the records of a list and the changes of a watch, and gives the current record of each
-//! key.
+//! Holds the current record of each object, updated from lists and watch events.
 //!
-//! A change of fields that are not kept leaves the former record in place, so it causes no work.
+//! If only discarded fields of an object change, its record stays in place and causes no work.
 
 use super::record::Record;
 use ahash::AHashSet;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Table {
     records: AHashSet<ByKey>,
-    /// The highest serial number that was ever in the table.
+    /// The highest serial number of any record that has been in the table.
     pub(super) serial: u64,
 }
 
@@ -29,7 +28,8 @@ impl Table {
         self.records.len()
     }
 
-    /// The table's record if it is equal, so that a second list needs no second copy.
+    /// Returns the table's existing record if it equals `record`, so that a relist does not double
+    /// the memory used.
     pub(crate) fn deduplicate(&self, record: Record) -> Arc<Record> {
         let equal = self
             .get(record.key())
@@ -48,7 +48,7 @@ impl Table {
         true
     }
 
-    /// Returns whether the key was there.
+    /// Removes a record. Returns whether it was present.
     pub(crate) fn remove(&mut self, key: &str) -> bool {
         self.records
             .take(key)

@@ -1,8 +1,8 @@
-//! Takes the tables of a role as they are now, and gives its list of objects, in which only those
-//! are new whose labels may have changed.
+//! Maintains a role's list of objects incrementally, replacing only those whose labels may have
+//! changed.
 //!
-//! A record is marked when it is replaced, so one pass over the list finds what has to be joined
-//! again. That takes milliseconds, and saves indexes from pods and nodes to their users.
+//! A replaced record is marked as outdated, so one pass over the list finds the objects to join
+//! again. That takes milliseconds, and avoids reverse indexes from pods and nodes to their users.
 
 use super::join::{Joined, Related};
 use super::record::Record;
@@ -16,12 +16,12 @@ pub(crate) struct View {
     pub(crate) list: ObjectList,
     /// The serial number of the role's table at the last update.
     serial: u64,
-    /// The sum of those of the related tables.
+    /// The sum of the related tables' serial numbers at the last update.
     related_serials: u64,
 }
 
 impl View {
-    /// Returns whether the list has changed.
+    /// Brings the list up to date with the tables. Returns whether it has changed.
     pub(crate) fn update(&mut self, table: &Table, related: &Related<'_>) -> bool {
         let revision = self.list.revision();
         let serials = related.tables.iter().map(|(_, table)| table.serial).sum();
