@@ -1,8 +1,8 @@
-//! Runs a node whose clock is 2 s ahead, and checks the warning and that planned changes stay
-//! exact.
+//! Runs a node whose clock is 2 s ahead. Checks that the skew is logged as a warning, and that
+//! joins and leaves still miss and double no scrape.
 //!
-//! Each node takes the slots by its own clock, so a target that moves to a node whose clock is
-//! ahead is scraped that much sooner once; its samples are stamped with their slot all the same.
+//! Each node schedules by its own clock, so a target that moves to the node with the fast clock is
+//! scraped 2 s early once. Its samples still carry the scheduled time.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,7 +45,7 @@ fn clocks_2_s_apart_are_warned_of_and_miss_and_double_nothing() {
     for (name, value) in [
         ("LD_PRELOAD", library.to_str().expect("the path is text")),
         ("FAKETIME", "+2.0"),
-        // Only the wall clock: it is what hosts disagree about.
+        // Fake only the wall clock: that is the clock on which hosts disagree.
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         ("DONT_FAKE_MONOTONIC", "1"),
         ("NO_FAKE_STAT", "1"),

@@ -1,5 +1,5 @@
-//! Runs nodes with one huge target or with tight budgets, and checks their loads and what they
-//! refuse.
+//! Tests load-based placement: runs nodes with one huge target or with tight sample budgets, and
+//! checks their loads and which targets they refuse.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,23 +19,23 @@ const SMALL: Size = Size {
     series: 10,
     interval_s: 5,
 };
-/// 400 times as many, with the series that each scrape adds.
+/// One target with 400 times the series of a `SMALL` one, counting `ADDED_SERIES`.
 const GIANT: Size = Size {
     targets: 1,
     series: 5_995,
     interval_s: 5,
 };
-/// Each scrape adds these.
+/// The number of automatic series (`up` and `scrape_*`) that each scrape adds.
 const ADDED_SERIES: usize = 5;
-/// How long nodes may take to learn costs, to tell each other and to settle.
+/// Time allowed for nodes to measure their targets' costs, gossip them and rebalance.
 const LIMIT: Duration = Duration::from_secs(150);
 
-/// Samples a second of a target.
+/// Samples per second that one target produces.
 fn rate(size: Size) -> f64 {
     (size.series + ADDED_SERIES) as f64 / size.interval_s as f64
 }
 
-/// The highest load in parts of the mean.
+/// The ratio of the highest load to the mean load.
 fn skew(loads: &BTreeMap<String, f64>) -> f64 {
     let mean = loads.values().sum::<f64>() / loads.len() as f64;
     loads.values().copied().fold(0.0, f64::max) / mean
@@ -49,7 +49,7 @@ fn samples(nodes: &[Node]) -> BTreeMap<String, f64> {
         .collect()
 }
 
-/// By node: what it logs a second, over some rounds.
+/// Measures each node's samples per second over `rounds` scrape intervals.
 fn measured(testbed: &Testbed, nodes: &[Node], rounds: u64) -> BTreeMap<String, f64> {
     let before = samples(nodes);
     let began = std::time::Instant::now();
@@ -92,7 +92,7 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
         true => rate(GIANT),
         false => rate(SMALL),
     };
-    // What the ring alone would give.
+    // The loads that plain consistent hashing would give, ignoring costs.
     let ring = Ring::new(["a", "b", "c"].map(|name| (name, 1)));
     let mut unweighted = BTreeMap::<String, f64>::new();
     for target in nodes[0].fleet() {
@@ -141,13 +141,13 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
     testbed.assert_received("at the end");
 }
 
-/// So many that a third of them is a third within a few percent, wherever hashes put them.
+/// Enough targets that the refused share is within a few percent of a third, however they hash.
 const BUDGETED: Size = Size {
     targets: 2_400,
     series: 10,
     interval_s: 5,
 };
-/// Of each node, in samples a second: two nodes have room for two thirds of the targets.
+/// Each node's budget in samples per second. Two nodes have room for two thirds of the targets.
 const BUDGET: f64 = 2_400.0;
 
 #[test]

@@ -1,4 +1,5 @@
-//! Kills a node, and measures how soon others scrape its targets and what is missed.
+//! Kills a node, and measures how soon the other nodes scrape its targets and how many scrapes are
+//! missed.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ const SIZE: Size = Size {
     series: 10,
     interval_s: 10,
 };
-/// The default detection, with what the load of a test machine may add.
+/// The default failure detection time, plus a margin for a busy test machine.
 const DETECTION_MS: f64 = 3_000.0;
 
 #[test]
@@ -32,7 +33,7 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
     let killed_at = Instant::now();
     nodes[1].kill();
     node::wait_shared(&nodes, SIZE.targets);
-    // Each target is scraped by its new owner, and once more: a gap shows at its end.
+    // Wait for two scrapes by the new owner: a gap is only detected by the scrape that follows it.
     testbed.fleet.wait_rounds(2);
 
     let before = Duration::from_secs(2 * SIZE.interval_s);
@@ -55,7 +56,7 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
             .fold(0.0, f64::max);
         assert!(first > 0.0, "{instance} is not scraped any more");
         takeover_ms.push(killed_ago_ms - first);
-        // One interval after its last scrape it was due.
+        // The target was due one interval after its last scrape.
         overdue_ms.push((last - interval_ms - first).max(0.0));
     }
     print_spread(
@@ -72,7 +73,8 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
         seen["slots_missed"], seen["slots_doubled"]
     );
     let missed = seen["slots_missed"].as_u64().unwrap_or(u64::MAX);
-    // A slot is longer than the detection: what was due meanwhile was scraped late, not missed.
+    // The interval exceeds the detection time, so scrapes due meanwhile ran late and were not
+    // missed.
     assert!(missed <= orphans.len() as u64, "{missed} slots missed");
     let survivors = seen["off_grid"].as_array().cloned().unwrap_or_default();
     for off in survivors {

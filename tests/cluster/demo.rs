@@ -1,4 +1,4 @@
-//! Runs the README's three-node example and checks its verdict.
+//! Runs the README's three-node demo and checks that it reports success.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Joins a node with slow discovery, and checks that no slot is missed or doubled.
+//! Adds a node with slow service discovery to a cluster, and checks that no scrape is missed or
+//! doubled.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Runs nodes in network namespaces with losses, cuts and pauses, and checks what is missed or
-//! doubled.
+//! Runs nodes in network namespaces with packet loss, partitions and paused processes, and counts
+//! missed and doubled scrapes.
 //!
-//! Nodes that cannot hear each other cannot agree: in a partition a side that is half of the
-//! cluster or more takes over the rest, which then is scraped twice as long as the cut lasts. That
-//! nothing is missed and that a healed cluster doubles nothing is asserted; the rest is printed.
+//! In a partition, a side with at least half of the nodes takes over the other side's targets,
+//! which are then scraped twice until the partition heals. The tests assert that nothing is missed
+//! and that a healed cluster doubles nothing; other counts are only printed.
 
 use std::sync::Arc;
 use std::thread::sleep;
@@ -28,7 +28,7 @@ const SIZE_OF_CRASHES: Size = Size {
     ..SIZE
 };
 
-/// Nodes on hosts of their own, the fleet and the receiver on another one.
+/// A virtual LAN with one host per node, and one more for the target fleet and the receiver.
 struct Network {
     nodes: Vec<Node>,
     testbed: Testbed,
@@ -36,7 +36,7 @@ struct Network {
 }
 
 impl Network {
-    /// `None`: no namespaces can be made here.
+    /// Returns `None` if network namespaces are not available.
     fn start(nodes: usize, size: Size) -> Option<Self> {
         Self::with_flag(nodes, size, "--cluster.forget-after=0")
     }
@@ -70,7 +70,7 @@ impl Network {
         self.lan.set_between(&all, &all, Wire::default());
     }
 
-    /// Waits until nobody scrapes what another one scrapes, then that nothing more is doubled.
+    /// Waits until no target has two owners, then checks that no further scrape is doubled.
     fn assert_heals(&self, when: &str) {
         node::wait_shared(&self.nodes, SIZE.targets);
         let (doubled, _) = self.testbed.assert_none_missed(&format!("{when}, healed"));

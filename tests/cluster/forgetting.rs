@@ -1,4 +1,5 @@
-//! Kills two of three nodes, and checks that the survivor reports the gap and then closes it.
+//! Kills two of three nodes, and checks that the survivor reports the unscraped targets and then
+//! takes them over.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ const UNSCRAPED: &str = "ringscrape_cluster_unscraped_targets";
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// Both stop within microseconds, so neither helps to declare the other dead.
+/// Stops the nodes within microseconds of each other, so neither helps to declare the other dead.
 fn kill_all_but_the_first(nodes: &mut [Node]) {
     node::wait_settled(&nodes[0]);
     for node in &mut nodes[1..] {

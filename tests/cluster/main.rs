@@ -1,5 +1,5 @@
-//! Runs real nodes between a checking fleet and receiver, and tests that a changing cluster misses,
-//! doubles and loses nothing.
+//! Cluster tests: real nodes scrape a fleet of synthetic targets and write to a verifying receiver.
+//! Membership changes must not miss or double a scrape, or lose a sample.
 
 mod clocks;
 mod costs;
@@ -51,7 +51,7 @@ impl CpuLock {
     }
 }
 
-/// A fleet, a receiver, and the configuration of the nodes between them.
+/// A fleet of targets, a remote-write receiver, and the node configuration that connects them.
 struct Testbed {
     dir: tempfile::TempDir,
     fleet: Fleet,
@@ -61,7 +61,7 @@ struct Testbed {
 }
 
 impl Testbed {
-    /// `place`: where the fleet and the receiver are.
+    /// Starts the fleet and the receiver on the host given by `place`.
     fn new(size: Size, place: &Place) -> Self {
         Self::of(CpuLock::shared(), size, place)
     }
@@ -137,14 +137,15 @@ impl Testbed {
         assert_eq!(doubled, 0, "{when}: slots doubled; {first}");
     }
 
-    /// Everything has been scraped in each slot; gives the slots doubled so far, and examples.
+    /// Asserts that no slot was missed. Returns the number of doubled slots, and example targets.
     fn assert_none_missed(&self, when: &str) -> (u64, String) {
         let (missed, doubled, first) = self.slots(when);
         assert_eq!(missed, 0, "{when}: slots missed; {first}");
         (doubled, first)
     }
 
-    /// Slots missed and doubled so far, printed, and some of the targets.
+    /// Prints and returns the numbers of missed and doubled slots, with up to five affected
+    /// targets.
     fn slots(&self, when: &str) -> (u64, u64, String) {
         let seen = self.fleet.report();
         let slots = |name: &str| seen[name].as_u64().unwrap_or(u64::MAX);
@@ -170,7 +171,8 @@ impl Testbed {
         );
     }
 
-    /// What arrived is what was exposed: no gap, no duplicate, no false or missing marker.
+    /// Asserts that the receiver saw no gap, no duplicate, and no false or missing staleness
+    /// marker.
     fn assert_received(&self, when: &str) {
         let report = self.sink.report();
         eprintln!(

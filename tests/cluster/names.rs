@@ -14,15 +14,15 @@ use ringscrape_tests::{debian, wait};
 
 use crate::CpuLock;
 
-/// The host of the server; the others are nodes.
+/// Index of the DNS server's host; the other hosts run nodes.
 const SERVER: usize = 0;
-/// Address of no host.
+/// An address that no host has.
 const NOBODY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 const LIMIT: Duration = Duration::from_secs(40);
-/// By then a node that could join would have.
+/// Long enough for a node to join, if it can.
 const ROUNDS: Duration = Duration::from_secs(4);
 
-/// `dnsmasq` on a host, which knows the names of the test only.
+/// A `dnsmasq` instance that resolves only the test's names.
 struct Server {
     program: PathBuf,
     lan: Arc<Lan>,
@@ -30,7 +30,7 @@ struct Server {
 }
 
 impl Server {
-    /// Answers from now on: each record as an argument of `dnsmasq`.
+    /// Restarts the server with these A records (`hosts`) and `--srv-host` values (`services`).
     fn start(&mut self, dir: &Path, hosts: &[(Ipv4Addr, &str)], services: &[&str]) {
         self.stop();
         let file = dir.join("hosts");
@@ -60,7 +60,7 @@ impl Server {
     }
 }
 
-/// Members that the node sees, itself among them.
+/// The number of live members that the node sees, including itself.
 fn members(node: &Node) -> u64 {
     node.metric("cluster_node_gossip_alive_peers", &[]) as u64
 }
@@ -104,12 +104,12 @@ fn nodes_find_each_other_by_names() {
     };
     let address = |host: usize| lan.address(host);
 
-    // Nobody answers: a node is a cluster of its own.
+    // No DNS server is running, so the node forms a cluster of its own.
     first.start("dnssrv+_gossip._udp.peers.test");
     first.process().wait_for_log("a join address is not found");
     wait_members(&[first], 1);
 
-    // A service leads to a host and its port, even if the first name server is silent.
+    // An SRV record resolves to a host and port, even if the first name server does not respond.
     let servers = [NOBODY.into(), address(SERVER).into()];
     lan.set_resolvers(2, &servers).unwrap();
     let service = "_gossip._udp.peers.test,first.test,7946";
@@ -117,7 +117,7 @@ fn nodes_find_each_other_by_names() {
     second.start("dnssrv+_gossip._udp.peers.test");
     wait_members(&[first, second], 2);
 
-    // The server is down, then a name leads to nobody, then to nodes: addresses are looked up anew.
+    // DNS is down, then returns an unused address, then the nodes': the name must be re-resolved.
     server.stop();
     third.start("dns+all.test");
     std::thread::sleep(ROUNDS);
@@ -135,7 +135,7 @@ fn nodes_find_each_other_by_names() {
     third.start("dns+all.test:7946");
     wait_members(&[first, second, third], 3);
 
-    // The service leads to other hosts now: one without an address, one that is away, and a node.
+    // New SRV records: a host without an address, an unreachable host, and a running node.
     let services = [
         "_gossip._udp.peers.test,lost.test,7946",
         "_gossip._udp.peers.test,gone.test,7000",

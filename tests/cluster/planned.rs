@@ -1,7 +1,7 @@
 //! Tests that joins, leaves, restarts and reloads miss and double no slot.
 //!
-//! After a change all targets are scraped once before the next one. What a change has missed or
-//! doubled shows in all later reports, and at the latest two rounds after it.
+//! After each change, all targets are scraped once before the next change. The missed and doubled
+//! counts are cumulative, and reflect a change within two scrape intervals.
 
 use ringscrape_tests::load::Size;
 use ringscrape_tests::node::{self, Node};
@@ -15,10 +15,10 @@ pub(crate) const SIZE: Size = Size {
     interval_s: 5,
 };
 
-/// A third of all exchanges of state fail.
+/// Flags that make a third of all gossip state exchanges fail.
 const DROPS: &[&str] = &["--cluster.test-drop-exchanges=0.33"];
 
-/// Three nodes that share the fleet; the first one began alone.
+/// Starts three nodes one after another, and waits until they share the fleet.
 pub(crate) fn three(testbed: &Testbed, flags: &[&str]) -> Vec<Node> {
     let mut nodes = testbed.nodes(&["a", "b", "c"], flags);
     let peers = node::addresses(&nodes);

@@ -14,10 +14,10 @@ use crate::CpuLock;
 
 const TARGETS: usize = 12;
 const INTERVAL_MS: i64 = 4_000;
-/// Most that a phase may be off from half of the interval: places of the grid.
+/// How far the offset between replicas may deviate from half an interval: two phase grid steps.
 const GRID_MS: i64 = 2 * 15;
 
-/// Times of the scrapes of each replica, by `instance` and number.
+/// Scrape timestamps, keyed by `instance` and replica number.
 type Times = BTreeMap<(String, String), Vec<i64>>;
 
 fn scrapes(recorder: &Recorder) -> Times {
@@ -36,7 +36,7 @@ fn scrapes(recorder: &Recorder) -> Times {
     times
 }
 
-/// Where in the interval the slots are: what most scrapes are stamped with.
+/// The most common offset of the timestamps within the scrape interval.
 fn phase_ms(times: &[i64]) -> i64 {
     let mut counts = BTreeMap::<i64, usize>::new();
     for at in times {
@@ -46,7 +46,7 @@ fn phase_ms(times: &[i64]) -> i64 {
     most.expect("there are scrapes").0
 }
 
-/// Slots missed and doubled. A scrape that is late is stamped later than its slot.
+/// Counts missed and doubled slots. A late scrape has a timestamp after the start of its slot.
 fn slots(times: &[i64]) -> (i64, i64) {
     let phase_ms = phase_ms(times);
     let slot = |at: &i64| (at - phase_ms).div_euclid(INTERVAL_MS);
@@ -59,7 +59,7 @@ fn slots(times: &[i64]) -> (i64, i64) {
     (missed, doubled)
 }
 
-/// By `instance` and number of the replica: who scrapes it.
+/// The node that scrapes each replica, keyed by `instance` and replica number.
 fn owners(node: &Node) -> BTreeMap<(String, String), String> {
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let owner = |target: serde_json::Value| {
@@ -74,8 +74,8 @@ fn owners(node: &Node) -> BTreeMap<(String, String), String> {
 fn replicas_go_on_when_a_node_dies() {
     let _lock = CpuLock::shared();
     let dir = temp_dir();
-    // Two replicas are two scrapes in an interval, evenly spread. What is scraped is sent at once:
-    // a node that is killed keeps the rest.
+    // With two replicas, a target sees two evenly spaced scrapes per interval. Samples are sent at
+    // once, because a killed node's unsent samples would never arrive.
     let size = Size {
         targets: TARGETS,
         series: 5,
@@ -147,7 +147,8 @@ fn replicas_go_on_when_a_node_dies() {
         let (missed, doubled) = slots(times);
         if before[replica] == "b" {
             orphans += 1;
-            // Nobody has heard of what it scraped in its last moment.
+            // The other nodes do not know of the killed node's last scrapes, so one may be
+            // repeated.
             assert!(doubled <= 1, "{replica:?}: {times:?}");
             missed_of_dead += missed;
             assert!(

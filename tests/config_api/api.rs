@@ -1,4 +1,4 @@
-//! Uses a real node's API as a client of Grafana Agent does, and checks the answers.
+//! Calls a real node's configuration API as a Grafana Agent client would, and checks the responses.
 
 use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::exporter::{Exporter, Page};

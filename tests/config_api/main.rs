@@ -14,7 +14,7 @@ use ringscrape_tests::files::write_file;
 use ringscrape_tests::{http, wait};
 use serde_json::Value;
 
-/// How long anything may take here.
+/// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// SHA-256 of `abc`, from FIPS 180-2, appendix B.1.
@@ -54,7 +54,7 @@ impl Node {
             .collect()
     }
 
-    /// Waits until a list of the API is as wanted.
+    /// Polls `path` until the `data` field of the response satisfies `wanted`.
     #[track_caller]
     fn wait_for(&self, path: &str, wanted: impl Fn(&Value) -> bool) {
         let mut last = Value::Null;
@@ -65,7 +65,7 @@ impl Node {
         assert!(found.is_some(), "{path} is {last:#}");
     }
 
-    /// A directory with these files.
+    /// Creates the directory `name` with these files.
     fn files(&self, name: &str, files: &[(&str, &str)]) -> PathBuf {
         let path = self.running.dir().join(name);
         std::fs::create_dir_all(&path).expect("cannot make a directory");
@@ -75,7 +75,7 @@ impl Node {
         path
     }
 
-    /// `ringscrape config-sync`, against this node if no other address is given.
+    /// Runs `ringscrape config-sync`, against this node unless `arguments` has an `--address`.
     fn sync(&self, directory: &Path, arguments: &[&str]) -> Output {
         let mut command = cli(&["config-sync"]);
         if !arguments.contains(&"--address") {
@@ -85,7 +85,7 @@ impl Node {
     }
 }
 
-/// A configuration with one job and no endpoint.
+/// A configuration with one job and no remote-write endpoint.
 fn with_job(job: &str) -> String {
     format!("scrape_configs:\n- job_name: {job}\n")
 }

@@ -252,6 +252,6 @@ fn connection_and_usage_errors_have_their_own_exit_codes() {
     let sync = |flags: &[&str]| run(cli(&["config-sync", &address]).arg(dir.path()).args(flags));
     sync(&[]).expect_message(3, "no answer from");
     sync(&["--nonsense"]).expect(2);
-    // An empty owner would delete the configurations that were made by hand.
+    // An empty `--managed-by` would delete the configurations that were created by hand.
     sync(&["--managed-by="]).expect(2);
 }

@@ -1,4 +1,5 @@
-//! Connects to the web server with certificates, passwords or in silence, and checks who is served.
+//! Tests the web server's TLS, client certificates, basic authentication and handling of idle
+//! connections.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -15,12 +16,12 @@ use tempfile::TempDir;
 
 use crate::{LIMIT, Output, TOKEN_HASH, run, with_job};
 
-/// bcrypt of `open sesame`, by crypt(3).
+/// The bcrypt hash of `open sesame`, generated with crypt(3).
 const HASH: &str = "$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy";
 
 const ANN: [&str; 2] = ["-u", "ann:open sesame"];
 
-/// A node with TLS, its authority, and a server's certificate for 127.0.0.1.
+/// A node that serves TLS, and the CA that issued its server certificate for 127.0.0.1.
 struct Secured {
     running: Running,
     authority: Authority,
@@ -28,7 +29,8 @@ struct Secured {
 }
 
 impl Secured {
-    /// `None`: a program is missing.
+    /// Starts a node with this web configuration and tokens file. Returns `None` if `openssl`,
+    /// `curl` or `faketime` is missing.
     fn start(web: &str, tokens: &str) -> Option<Self> {
         for program in ["openssl", "curl", "faketime"] {
             debian::program(program, program)?;
@@ -78,7 +80,8 @@ impl Secured {
         format!("https://{}", self.running.address)
     }
 
-    /// The status and the text that curl gets; 0: none.
+    /// Requests `path` with curl. Returns the status code (0 if there was no response) and the
+    /// output.
     fn curl(&self, path: &str, own: Option<&Issued>, more: &[&str]) -> (u16, String) {
         let mut command = Command::new("curl");
         command.args([
@@ -103,7 +106,8 @@ impl Secured {
         )
     }
 
-    /// `ringscrape` with this node's authority.
+    /// Runs a `ringscrape` command that trusts this node's CA, with `own` as the client
+    /// certificate.
     fn ringscrape(&self, words: &[&str], own: Option<&Issued>) -> Output {
         let mut command = cli(words);
         command.arg("--ca-file").arg(self.authority.file());
@@ -189,7 +193,7 @@ fn clients_verify_the_server_certificate() {
         return;
     };
     let status = ["cluster", "status"];
-    // Without a cluster the answer is empty, but it is not a refusal.
+    // The node is in no cluster, so the command may exit with 1, but the connection succeeds.
     let output = node.ringscrape(&status, None);
     assert!(matches!(output.code, Some(0 | 1)), "{}", output.stderr);
     let port = node.running.address.port();
@@ -209,7 +213,7 @@ fn clients_verify_the_server_certificate() {
     assert_eq!(node.curl("/-/ready", None, &["--tls-max", "1.2"]).0, 200);
 }
 
-/// The names in the certificate that the node shows.
+/// The subject of the certificate that the node presents.
 fn shown(node: &Secured) -> String {
     let (_, text) = node.curl("/-/healthy", None, &["-v", "-k"]);
     let line = text.lines().find(|line| line.contains("subject:"));
@@ -239,7 +243,7 @@ fn certificates_are_renewed_and_bad_ones_refused() {
         shown(&node).ends_with("CN=third")
     });
 
-    // The key of another certificate.
+    // Install a key that does not match the certificate.
     let key = std::fs::read(node.path("server.key")).expect("read");
     std::fs::copy(node.path("ca.key"), node.path("server.key")).expect("copied");
     let loaded = "ringscrape_web_config_last_reload_successful";
@@ -253,7 +257,7 @@ fn certificates_are_renewed_and_bad_ones_refused() {
     });
     assert!(node.metric("ringscrape_web_certificate_expiry_timestamp_seconds", &[]) > 1e9);
 
-    // Replace both the names and the authority while the node runs.
+    // Require client certificates and restrict their names while the node runs.
     let web = IF_GIVEN.replace("VerifyClientCertIfGiven", "RequireAndVerifyClientCert");
     let web = format!("{web}  client_allowed_sans: [good.example]\n");
     let good = node.authority.issue("good", "/CN=x", "DNS:good.example");

@@ -1,14 +1,14 @@
 //! Kills the engine at random moments under load, and checks that no synced sample is lost or out
 //! of order.
 //!
-//! The value of each series tells the target and the number of its scrape, so that the receiver can
-//! see which scrapes arrived, and that none arrived under the labels of another target. No two
-//! targets expose the same series, so whatever is kept by mistake for another one shows. In every
-//! other round the receiver refuses for a while before the kill, so that what must survive is in
-//! the log alone. A round ends with kill -9, with SIGTERM, or with kill -9 of a process that was
-//! stopped (SIGSTOP); or it goes on after SIGSTOP and SIGCONT.
+//! Each sample's value encodes its target and scrape number, so the receiver can tell which scrapes
+//! arrived and whether any arrived under another target's labels. No two targets expose the same
+//! series, so state wrongly reused between targets is detected. In every other round the receiver
+//! rejects writes for a while before the kill, so the pending samples exist only in the write-ahead
+//! log. A round ends with SIGKILL, SIGTERM, or SIGSTOP followed by SIGKILL; after SIGSTOP and
+//! SIGCONT the same process continues.
 //!
-//! `RINGSCRAPE_TEST_KILLS=200` makes more rounds than the few that are the default.
+//! Set `RINGSCRAPE_TEST_KILLS=200` to run more rounds than the default.
 
 mod order;
 mod prometheus;
@@ -28,16 +28,16 @@ use ringscrape_tests::wait;
 const KILLS: usize = 40;
 const TARGETS: u64 = 100;
 const SERIES: usize = 50;
-/// What was scraped at least that long before a kill must arrive: the sync interval of 1 s, and
-/// half a second for the scrape and the sync themselves. What was sent at least that long before it
-/// must not arrive again: cursors are saved as often.
+/// Samples scraped at least this long before a kill must arrive: the sync interval of 1 s, plus
+/// half a second for the scrape and the sync. Samples sent at least this long before a kill must
+/// not be resent, since cursors are saved at the same interval.
 const SYNCED_AFTER: Duration = Duration::from_millis(1500);
 /// A scrape that began this shortly before a stop may be unfinished. It is `scrape_timeout`.
 const SCRAPE_MAX: Duration = Duration::from_millis(900);
-/// How long a round lasts, and how much longer it may.
+/// A round lasts `ROUND_MIN` plus a random time of up to `ROUND_MORE_MS`.
 const ROUND_MIN: Duration = Duration::from_millis(300);
 const ROUND_MORE_MS: u64 = 2400;
-/// How long a process is stopped at most.
+/// The longest pause after SIGSTOP.
 const STOPPED_MS: u64 = 700;
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -60,13 +60,14 @@ struct Interruption {
     to: Instant,
     /// Work that was done at least this long before the interruption must be on disk.
     before: Duration,
-    /// Since when the receiver has refused batches. The cursor stays at the oldest of them, so
-    /// later batches are sent again even if they were accepted.
+    /// When the receiver began rejecting batches. The cursor stays at the oldest rejected batch, so
+    /// later batches are resent even if they were accepted.
     held_since: Option<Instant>,
 }
 
 impl Interruption {
-    /// Earlier interruptions count too, because a stopped process saves nothing.
+    /// Extends `before` by the recent pauses in `interruptions`, because a paused process saves
+    /// nothing.
     fn new(signal: Signal, from: Instant, interruptions: &[Self]) -> Self {
         let before = match signal {
             Signal::Kill | Signal::StopKill => SYNCED_AFTER,
@@ -88,7 +89,7 @@ impl Interruption {
         }
     }
 
-    /// Whether a scrape at this moment need not be in the log.
+    /// Whether a scrape at this time may have been lost to this interruption.
     fn excuses(&self, scrape: Instant) -> bool {
         scrape <= self.to && scrape + self.before > self.from
     }
@@ -124,7 +125,7 @@ fn synced_samples_survive_kills() {
             held_since = held_since.or(Some(Instant::now()));
             recorder.set_unavailable(true);
         }
-        // The moment is random on purpose; nothing is expected of what happens until then.
+        // Sleep for a random time, so that the interruption hits an arbitrary moment.
         std::thread::sleep(ROUND_MIN + Duration::from_millis(random.below(ROUND_MORE_MS)));
         let mut interruption = interrupt(&setup, &mut random, &mut running, &interruptions);
         interruption.held_since = held_since;
@@ -193,8 +194,8 @@ fn interrupt(
     Interruption::new(signal, from, interruptions)
 }
 
-/// The repeated samples that no kill explains, and for the others the longest time between their
-/// first sending and the kill.
+/// Returns the resent samples that no kill explains and, among the explained resends, the longest
+/// time from the first send to the kill.
 fn repeated_without_cause(
     order: &Order,
     arrivals: &[(Instant, usize)],
@@ -254,7 +255,7 @@ fn configuration(exporter: &Exporter, url: &str, targets: u64) -> String {
     )
 }
 
-/// The targets, the receiver and the storage, which outlive each process of the engine.
+/// The targets, the receiver and the storage directory, which persist across engine restarts.
 struct Setup {
     engine: Engine,
     dir: tempfile::TempDir,
@@ -286,8 +287,8 @@ impl Setup {
         running
     }
 
-    /// Waits until the last requests of an ended process are recorded, so that they do not count as
-    /// those of the next one.
+    /// Waits until the last requests of an exited process are recorded, so that they are not
+    /// attributed to the next process.
     fn wait_idle(&self) {
         self.exporter.wait_idle();
         self.recorder.wait_idle();
@@ -309,14 +310,14 @@ impl Setup {
     }
 }
 
-/// The scrapes so far whose loss no interruption excuses.
+/// The scrapes whose samples must arrive: all so far, except those an interruption may have lost.
 fn required_scrapes(exporter: &Exporter, interruptions: &[Interruption]) -> Vec<Served> {
     let mut scrapes = exporter.served();
     scrapes.retain(|scrape| !interruptions.iter().any(|one| one.excuses(scrape.at)));
     scrapes
 }
 
-/// What a target exposes in its scrape of that number.
+/// The sample value that `target` exposes in its scrape `number`.
 fn value_of(target: u64, number: u64) -> u64 {
     target * 1_000_000 + number
 }
@@ -331,7 +332,7 @@ fn scrape_of_value(value: f64) -> (u64, u64) {
     (value / 1_000_000, value % 1_000_000)
 }
 
-/// Required scrapes of which a sample has not arrived, as target and number.
+/// The required scrapes with at least one missing sample, as (target, scrape number).
 fn missing(required: &[Served], samples: &[Sample]) -> Vec<(u64, u64)> {
     let mut arrived: HashMap<(u64, u64), BTreeSet<&str>> = HashMap::new();
     for sample in samples {
@@ -353,7 +354,7 @@ fn target_and_number(scrape: &Served) -> (u64, u64) {
     (target.expect("the path is a number"), scrape.number)
 }
 
-/// Numbers from a seed; `RINGSCRAPE_TEST_SEED` repeats a run's moments.
+/// A seeded random number generator. Set `RINGSCRAPE_TEST_SEED` to reproduce a run's timing.
 struct Random {
     seed: u64,
     state: u64,

@@ -1,5 +1,4 @@
-//! Takes samples in order of arrival, and gives those that are repeated, out of order or
-//! mislabelled.
+//! Finds duplicate, out-of-order and mislabelled samples among those received.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,13 +7,13 @@ use ringscrape_tests::recorder::{Labels, Sample};
 
 use crate::scrape_of;
 
-/// Values of a series by time, with their places in the order of arrival.
+/// One series' samples: timestamp to (value bits, arrival index).
 type Values = HashMap<i64, (u64, usize)>;
 
 /// The anomalies in a sequence of received samples.
 #[derive(Debug, Default)]
 pub(crate) struct Order {
-    /// Samples that had arrived before, unchanged: the places of both in the order of arrival.
+    /// Exact duplicates, as the arrival indices of the original and the repeat.
     pub(crate) again: Vec<(usize, usize)>,
     pub(crate) faults: Vec<String>,
     /// Values of one target under the labels of another.
@@ -24,7 +23,7 @@ pub(crate) struct Order {
 impl Order {
     pub(crate) fn of(samples: &[Sample]) -> Self {
         let mut order = Self::default();
-        // By series: the newest time, and the value of each time with its place.
+        // Per series: the newest timestamp and all samples seen so far.
         let mut seen: HashMap<*const Labels, (i64, Values)> = HashMap::new();
         for (place, sample) in samples.iter().enumerate() {
             if sample.name() == "load" && !sample.is_stale() {

@@ -1,8 +1,8 @@
 //! Kills the engine while it writes to Debian's Prometheus, and checks that PromQL finds every
 //! scrape.
 //!
-//! It refuses a whole request if one sample of it is older than what it has: so what is sent again
-//! after a kill must not cost others their samples, nor many requests.
+//! Prometheus rejects a whole request if one of its samples is out of order. Samples resent after a
+//! kill must therefore neither cause the loss of other samples nor trigger many rejected requests.
 
 use ringscrape_tests::engine::{Engine, sum_of_metric};
 use ringscrape_tests::prometheus::Prometheus;
@@ -12,10 +12,10 @@ use super::*;
 
 const KILLS: usize = 10;
 const TARGETS: u64 = 30;
-/// How many refused requests one restart may cause.
+/// The maximum number of rejected requests per restart.
 const REFUSED_MAX: f64 = 100.0;
 
-/// Requests that it refused so far.
+/// The number of write requests that Prometheus has rejected so far.
 fn refused_requests(receiver: &Prometheus) -> f64 {
     let page = http::get(receiver.address, "/metrics").map(|page| page.text());
     let page = page.unwrap_or_default();
@@ -24,7 +24,7 @@ fn refused_requests(receiver: &Prometheus) -> f64 {
     all(&[writes]) - all(&[writes, "code=\"200\""]) - all(&[writes, "code=\"204\""])
 }
 
-/// Target and number of all scrapes that PromQL finds, one series of each target.
+/// The (target, scrape number) pairs that PromQL finds, querying one series per target.
 fn found(receiver: &Prometheus) -> BTreeSet<(u64, u64)> {
     let samples = receiver.samples("load{i='7'}[30m]").into_iter();
     samples.map(|(_, value)| scrape_of_value(value)).collect()
@@ -48,7 +48,7 @@ fn promql_finds_every_scrape_after_kill_9() {
     let mut running = setup.start(&[]);
     let (mut interruptions, mut refused, mut extra) = (Vec::new(), 0.0, Vec::new());
     for _ in 0..KILLS {
-        // The moment is random on purpose; nothing is expected of what happens until then.
+        // Sleep for a random time, so that the kill hits an arbitrary moment.
         std::thread::sleep(Duration::from_millis(2500 + random.below(1000)));
         let now = refused_requests(&receiver);
         extra.push(now - refused);

@@ -1,14 +1,14 @@
-//! Restarts the engine with other numbers of shards while the receiver refuses, and checks that all
-//! samples arrive in order.
+//! Restarts the engine with different shard counts while the receiver rejects writes, and checks
+//! that all samples arrive in order.
 
 use super::*;
 
-/// A scrape that was answered this shortly before a stop may not have been read.
+/// A scrape served this shortly before shutdown may not have been read by the engine.
 const UNDER_WAY: Duration = Duration::from_millis(300);
-/// How long each engine scrapes.
+/// How long the engine scrapes between restarts.
 const ROUND: Duration = Duration::from_secs(3);
 
-/// How many logs of earlier numbers of shards are on disk.
+/// Counts the write-ahead logs on disk that were left by runs with a different shard count.
 fn former_logs(setup: &Setup) -> usize {
     let entries = std::fs::read_dir(setup.dir.path().join("data/wal"));
     let names = entries
@@ -27,7 +27,7 @@ fn another_number_of_shards_loses_nothing_and_keeps_order() {
     let (exporter, recorder) = (&setup.exporter, &setup.recorder);
     let begin = |shards| setup.start(&[shards, "--remote.flush-deadline=1"]);
 
-    // Some samples arrive before the receiver refuses, so that there are cursors to resume from.
+    // Let some samples through before the outage, so that there are cursors to resume from.
     let mut running = begin("--shards=3");
     recorder.wait_for("w", 1, |sample| sample.name() == "load");
     recorder.set_unavailable(true);
@@ -86,7 +86,7 @@ fn a_stop_sends_what_other_shards_have_logged_before() {
     running.process.signal(libc::SIGTERM);
     std::thread::sleep(Duration::from_secs(1));
     recorder.set_unavailable(false);
-    // A shard that waited for the others until the deadline would take longer than that.
+    // This times out if a shard waits for the other shards until the flush deadline.
     let status = running.process.wait(LIMIT - Duration::from_secs(11));
     assert!(status.success(), "{status}");
 

@@ -1,16 +1,16 @@
-//! Takes a corpus file, and gives its case: configuration, bodies and expected differences.
+//! Parses a corpus file into a test case: configuration, response bodies and expected differences.
 //!
-//! A file is lines of `# description`, one line of attributes, then sections that begin with
-//! `--- KIND [NUMBER] [attribute ...]`:
+//! A file has `# description` lines, one line of attributes, then sections that begin with `---
+//! KIND [NUMBER] [attribute ...]`:
 //!
 //! | section | meaning |
 //! |---|---|
 //! | `job` | keys of the scrape job |
 //! | `global` | keys of `global:`; the case gets a process of its own |
 //! | `remote_write` | keys of the `remote_write` entry; likewise |
-//! | these with `only=ringscrape` or `only=agent` | what the other engine does not get |
-//! | `discovery` | file_sd content; each further one replaces the former |
-//! | `body N` | what scrape N and later ones get, until the next body |
+//! | these with `only=ringscrape` or `only=agent` | keys for that engine only |
+//! | `discovery` | file_sd content; each later section replaces the previous one |
+//! | `body N` | the response body from scrape N on, until the next body |
 //! | `difference ID` | lines by which ringscrape differs, explained in DIFFERENCES.md |
 //!
 //! Attributes of a case: `scrapes=N`, `solo` (own process), `collapsed` (see [`super::compare`]),
@@ -23,13 +23,13 @@ use std::path::Path;
 
 use ringscrape_tests::engine::Engine;
 
-/// Configuration lines, each part for both engines or for one.
+/// Configuration fragments, each for one engine or, with `None`, for both.
 pub(crate) type Keys = Vec<(Option<Engine>, String)>;
 
-/// One configuration with its bodies.
+/// One test case: a job configuration and the response bodies that its targets serve.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Case {
-    /// File name without `.case`: job name, first path element and label to attribute by.
+    /// The file name without `.case`. Also the job name and the first segment of the metrics path.
     pub(crate) name: String,
     pub(crate) scrapes: u64,
     pub(crate) solo: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Case {
     pub(crate) differences: Vec<Difference>,
 }
 
-/// What a target serves from scrape `from` on.
+/// The response that a target serves from scrape number `from` onwards.
 #[derive(Debug, Clone)]
 pub(crate) struct Body {
     pub(crate) from: u64,
@@ -56,7 +56,7 @@ pub(crate) struct Body {
     pub(crate) text: String,
 }
 
-/// Lines in which ringscrape may and must differ from the reference.
+/// Output lines in which ringscrape is expected to differ from the reference Prometheus agent.
 #[derive(Debug, Clone)]
 pub(crate) struct Difference {
     pub(crate) id: String,
@@ -91,7 +91,7 @@ pub(crate) fn read_corpus(folder: &Path) -> Vec<Case> {
 /// Reads one case.
 ///
 /// # Errors
-/// Line number and fault.
+/// If the text is malformed; the message has the line number.
 pub(crate) fn parse(name: &str, text: &str) -> Result<Case, String> {
     let mut case = Case {
         name: name.to_owned(),

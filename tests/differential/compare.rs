@@ -1,11 +1,11 @@
-//! Takes what two engines sent for one case, and gives the lines in which they differ.
+//! Diffs the samples that two engines sent for one test case.
 //!
 //! A sample becomes the line `SERIES @WHEN VALUE`. WHEN is the index of the scrape within its
 //! target (absolute times differ between runs), or `T0+N` for a timestamp that the body gave.
-//! VALUE is the float, with the bits for NaNs; durations are `time`, since they differ always.
-//! A *collapsed* case has no fixed number of scrapes: equal values in a row count as one, and
-//! WHEN is the place in that shortened row. A sample with a timestamp of its own that is sent again
-//! by later scrapes counts once, since the number of these is not fixed.
+//! VALUE is the float, or its bits for a NaN; scrape durations always vary, so they print as
+//! `time`. A *collapsed* case has no fixed number of scrapes: consecutive equal values count as
+//! one, and WHEN is the index in that deduplicated sequence. A sample with an explicit timestamp
+//! counts once however many scrapes resend it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -14,10 +14,10 @@ use ringscrape_tests::recorder::Sample;
 use crate::case::Case;
 use crate::script;
 
-/// The lines of a case, in order of series, then arrival.
+/// Formats a case's samples as lines, sorted by series and then by arrival.
 ///
 /// # Panics
-/// If a sample belongs to no scrape that is known, or a series goes back in time.
+/// If a time token in the case's bodies has a malformed offset.
 pub(crate) fn lines(case: &Case, samples: &[Sample], start_ms: i64, port: u16) -> Vec<String> {
     let explicit: BTreeSet<i64> = script::explicit_times(case).into_iter().collect();
     let clock = Clock::new(samples, start_ms, &explicit);
@@ -51,8 +51,8 @@ pub(crate) fn lines(case: &Case, samples: &[Sample], start_ms: i64, port: u16) -
     lines
 }
 
-/// Series whose samples arrived out of time order; those with times of the body's own are left
-/// out, since the body alone says in which order they come.
+/// Returns the series whose samples arrived out of time order. Samples with explicit timestamps are
+/// skipped, since the response body dictates their order.
 pub(crate) fn disorder(case: &Case, samples: &[Sample], start_ms: i64) -> Vec<String> {
     let explicit = script::explicit_times(case);
     let mut last: HashMap<String, i64> = HashMap::new();
@@ -70,16 +70,16 @@ pub(crate) fn disorder(case: &Case, samples: &[Sample], start_ms: i64) -> Vec<St
     found
 }
 
-/// Whether a scrape began at the very millisecond that a body gives for a sample: then it can't be
-/// told which of the two a time means, and the outcome says nothing of the case.
+/// Whether a scrape time coincides with an explicit timestamp in a body. The two then cannot be
+/// told apart, so the run is inconclusive.
 pub(crate) fn is_ambiguous(case: &Case, samples: &[Sample], start_ms: i64) -> bool {
     let explicit = script::explicit_times(case);
     let mut ups = samples.iter().filter(|sample| sample.name() == "up");
     ups.any(|up| explicit.contains(&(up.timestamp_ms - start_ms)))
 }
 
-/// Lines only in `reference` as `- LINE`, only in `subject` as `+ LINE`; counted, so a line that
-/// occurs twice on one side and once on the other is there once.
+/// Returns lines only in `reference` as `- LINE`, and lines only in `subject` as `+ LINE`. This is
+/// a multiset difference: each surplus occurrence is listed.
 pub(crate) fn difference(reference: &[String], subject: &[String]) -> Vec<String> {
     let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
     for line in reference {
@@ -100,7 +100,7 @@ pub(crate) fn difference(reference: &[String], subject: &[String]) -> Vec<String
 struct Clock<'a> {
     start_ms: i64,
     explicit: &'a BTreeSet<i64>,
-    /// By instance, ascending. If `up` never arrived: all times, under no name.
+    /// Sorted scrape times by instance. If no `up` arrived, all sample times are under the key "".
     times: BTreeMap<String, Vec<i64>>,
 }
 
@@ -131,7 +131,8 @@ impl<'a> Clock<'a> {
         }
     }
 
-    /// `None` for scrapes after the last one that is compared.
+    /// Formats a sample's time as a scrape index or an offset from the run's start. Returns `None`
+    /// for scrapes after the last compared one.
     fn when(&self, case: &Case, sample: &Sample) -> Option<String> {
         let time = sample.timestamp_ms;
         let index_in = |times: &Vec<i64>| times.binary_search(&time).ok().map(|at| at as u64 + 1);
@@ -146,7 +147,7 @@ impl<'a> Clock<'a> {
                 Some(format!("T0{:+}", time - self.start_ms))
             }
             None => {
-                // Scrapes past the last `up` that arrived are of no interest.
+                // Ignore scrapes after the last `up` sample received.
                 let last = self.times.values().filter_map(|times| times.last()).max();
                 if last.is_some_and(|last| time > *last) {
                     return None;

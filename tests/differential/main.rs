@@ -1,5 +1,6 @@
-//! Gives the same configuration and bodies to Debian's Prometheus agent and to ringscrape, and
-//! checks that they send the same series, values and staleness markers, or differ as explained.
+//! Differential tests: runs Debian's Prometheus agent and ringscrape on the same configuration and
+//! responses. Both must send the same series, values and staleness markers, apart from documented
+//! differences.
 
 mod case;
 mod compare;
@@ -27,13 +28,13 @@ fn corpus() -> Vec<Case> {
     cases
 }
 
-/// The targets' port; held while a run lasts.
+/// The targets' port. The lock is held for a whole run.
 static PORT: Mutex<u16> = Mutex::new(0);
 
-/// How often a run is tried. About one in a hundred is ambiguous.
+/// The maximum number of attempts at a run. About one run in a hundred is inconclusive.
 const RUNS_MAX: usize = 5;
 
-/// The first outcome that is not ambiguous, and the targets' port.
+/// Runs the corpus until the outcome is unambiguous. Returns it with the targets' port.
 fn run(engine: Engine) -> (Outcome, u16) {
     let mut port = PORT
         .lock()
@@ -55,7 +56,7 @@ fn run(engine: Engine) -> (Outcome, u16) {
     (outcome, *port)
 }
 
-/// The reference's outcome, made once.
+/// The outcome for the reference Prometheus agent, computed once.
 fn reference() -> &'static Outcome {
     static REFERENCE: OnceLock<Outcome> = OnceLock::new();
     REFERENCE.get_or_init(|| run(Engine::Agent).0)
@@ -66,7 +67,8 @@ fn lines(case: &Case, outcome: &Outcome, port: u16) -> Vec<String> {
     compare::lines(case, samples.map_or(&[], |all| all), outcome.start_ms, port)
 }
 
-/// Runs `engine` and lists, by case, what differs from the reference beyond what `expected` says.
+/// Runs `engine` and lists, per case, the differences from the reference that `expected` does not
+/// cover.
 fn unexplained(engine: Engine, expected: impl Fn(&Case) -> Vec<String>) -> Vec<String> {
     let reference = reference();
     let (outcome, port) = run(engine);
@@ -163,8 +165,8 @@ fn corpus_is_large_enough_and_its_differences_are_explained() {
     );
 }
 
-/// For writing cases, with `RINGSCRAPE_TEST_PRINT` set: prints what the reference sends, or, with
-/// `RINGSCRAPE_TEST_DIFFERENCES` set too, what differs now in the form in which a case states it.
+/// An aid for writing cases. With `RINGSCRAPE_TEST_PRINT` set, prints the reference's samples. With
+/// `RINGSCRAPE_TEST_DIFFERENCES` also set, prints the current differences in case-file syntax.
 #[test]
 fn print_outcome() {
     if std::env::var_os("RINGSCRAPE_TEST_PRINT").is_none() {

@@ -1,4 +1,4 @@
-//! Takes cases and an engine, and gives every sample that the engine sent for each case.
+//! Runs an engine on the test cases and collects the samples that it sends for each.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,24 +18,24 @@ use crate::script;
 const RUN_LIMIT: Duration = Duration::from_secs(90);
 /// How long an engine has to stop and flush.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
-/// Scrapes that a target gets beyond those compared, so that all of these were sent.
+/// Extra scrapes to wait for, to be sure that all compared scrapes have been sent.
 const SCRAPES_EXTRA: u64 = 2;
 
-/// What an engine did with the corpus.
+/// The result of running one engine on the corpus.
 pub(crate) struct Outcome {
     /// Samples by case name, in order of arrival.
     pub(crate) samples: BTreeMap<String, Vec<Sample>>,
-    /// T0, ms since the epoch.
+    /// The start of the run (`T0` in case files), in ms since the epoch.
     pub(crate) start_ms: i64,
     /// Breaches of the remote-write specification.
     pub(crate) violations: Vec<String>,
 }
 
-/// Runs all cases at once: solo ones in a process each, the others as jobs of one process.
-/// `port` is the targets' port, the same in each run, so that labels are comparable.
+/// Runs all cases concurrently: each `solo` case in its own process, the rest as jobs of one
+/// process. `port` is the targets' port, the same in each run, so that labels are comparable.
 ///
 /// # Panics
-/// If an engine does not start, does not finish its scrapes in time or does not stop with 0.
+/// If an engine does not start, does not finish its scrapes in time, or exits with an error.
 pub(crate) fn run(engine: Engine, cases: &[Case], port: u16) -> Outcome {
     let start_ms = now_ms();
     let exporter = serve(cases, port, start_ms);
@@ -192,7 +192,7 @@ fn up_samples(case: &Case, recorder: &Recorder) -> Vec<Sample> {
     })
 }
 
-/// Whether a case was scraped often enough, by what the targets served and what arrived.
+/// Whether every target of the case has been scraped often enough.
 fn is_complete(case: &Case, exporter: &Exporter, recorder: &Recorder) -> bool {
     if case.discovery.len() > 1 {
         return true; // `Discovery::advance` has waited for it.
@@ -206,13 +206,13 @@ fn is_complete(case: &Case, exporter: &Exporter, recorder: &Recorder) -> bool {
     if !ups.is_empty() {
         return ups.values().all(|count| *count >= wanted);
     }
-    // `up` may be relabelled away when sending: then the requests tell.
+    // Write relabelling may drop `up`; in that case count the requests to the target instead.
     hosts()
         .iter()
         .any(|host| exporter.count(*host, &format!("/{}", case.name)) > wanted)
 }
 
-/// The file_sd files and how far each case has come through its versions.
+/// Tracks which version of its file_sd file each case has reached.
 #[derive(Default)]
 struct Discovery {
     steps: HashMap<String, Step>,
@@ -221,7 +221,7 @@ struct Discovery {
 struct Step {
     file: std::path::PathBuf,
     version: usize,
-    /// `up` samples that had arrived when the version was written.
+    /// The number of `up` samples received when this version was written.
     ups_before: usize,
     done: bool,
 }
@@ -245,8 +245,9 @@ impl Discovery {
         );
     }
 
-    /// Goes to the next version where the present one has shown its effect: three scrapes if it
-    /// has targets, markers for every `up` series if it has none. True when all are through.
+    /// Writes each case's next file_sd version once the current one has taken effect: after three
+    /// scrapes, or after `up` goes stale if it lists no targets. Returns true when all cases are
+    /// done.
     fn advance(&mut self, cases: &[Case], recorder: &Recorder, port: u16) -> bool {
         for case in cases {
             let Some(step) = self.steps.get_mut(&case.name).filter(|step| !step.done) else {
@@ -272,7 +273,7 @@ impl Discovery {
     }
 }
 
-/// Replaces a file in one step, as file_sd wants it.
+/// Replaces a file atomically, so that file_sd never reads it half-written.
 fn put(file: &Path, content: &str, port: u16) {
     let draft = file.with_extension("draft");
     std::fs::write(&draft, content.replace("<PORT>", &port.to_string()))

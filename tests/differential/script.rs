@@ -1,4 +1,4 @@
-//! Takes a body's text and a request, and gives the page to serve, with tokens filled in.
+//! Builds the response for a scrape by expanding the tokens in a case's body.
 //!
 //! | token | becomes |
 //! |---|---|
@@ -14,7 +14,7 @@ use ringscrape_tests::server::Request;
 
 use crate::case::{Body, Case};
 
-/// Serves `body` for `request`; `start_ms` is T0.
+/// Builds the response to `request` from `body`. `start_ms` is the start of the run (`T0`).
 ///
 /// # Panics
 /// If the case names an unknown token or fault.
@@ -39,7 +39,7 @@ pub(crate) fn page(body: &Body, request: &Request, start_ms: i64) -> Page {
     }
 }
 
-/// The explicit timestamps that a case's bodies can yield, ms relative to T0.
+/// The explicit timestamps in a case's bodies, in ms relative to the start of the run.
 pub(crate) fn explicit_times(case: &Case) -> Vec<i64> {
     let mut times = Vec::new();
     for body in &case.bodies {

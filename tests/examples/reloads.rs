@@ -1,5 +1,5 @@
-//! Takes numbers of targets, and prints what a first list and a reload of so many cost ringscrape
-//! and Prometheus' agent: time, CPU, memory, and the longest wait for an answer meanwhile.
+//! Benchmarks the initial target load and reloads in ringscrape and the Prometheus agent, for each
+//! target count given. Prints time, CPU, memory and the worst API latency.
 //!
 //!     cargo run --release -p ringscrape-tests --example reloads -- 10000 100000 1000000
 
@@ -11,7 +11,7 @@ use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::{net, wait};
 use serde_json::json;
 
-/// Prometheus needs too much memory for more.
+/// Prometheus needs too much memory beyond this many targets.
 const PROMETHEUS_TARGETS_MAX: u32 = 100_000;
 const TARGETS_PER_GROUP: usize = 100;
 const LIMIT: Duration = Duration::from_secs(300);
@@ -37,7 +37,7 @@ fn run(engine: Engine, count: u32) -> io::Result<()> {
     let dir = tempfile::tempdir()?;
     let port = net::free_address().port();
     let address = |n| format!("{}:{port}", std::net::Ipv4Addr::from(0x7f01_0000 + n));
-    // Each step leaves one target less, which shows when it has taken effect.
+    // Each step removes one target, so the target count shows when the step has taken effect.
     let config = |dropped: &str| {
         format!(
             "global: {{scrape_interval: 1d}}\nscrape_configs:\n- job_name: a\n  \
@@ -73,7 +73,7 @@ fn run(engine: Engine, count: u32) -> io::Result<()> {
     row("reload with another rule", measure(&running, count - 2))
 }
 
-/// Waits until the process has so many targets; the cells of its row.
+/// Waits until the process has `targets` targets, and returns the measurements as table cells.
 fn measure(running: &Running, targets: u32) -> String {
     let (began, cpu_before) = (Instant::now(), running.process.cpu_seconds());
     let is_over = AtomicBool::new(false);
@@ -94,7 +94,7 @@ fn measure(running: &Running, targets: u32) -> String {
             found == f64::from(targets)
         });
         let seconds = began.elapsed().as_secs_f64();
-        // What is freed afterwards belongs to the step, and both pause between two updates.
+        // Include deferred clean-up in this step; both engines also pause between updates.
         std::thread::sleep(Duration::from_secs(5));
         is_over.store(true, Relaxed);
         let [healthy, ready] = waits.map(|wait| wait.join().expect("no panic"));

@@ -1,5 +1,5 @@
-//! Scrapes Debian's node exporter into Debian's Prometheus, and checks that a query finds every
-//! exposed value at its scrape's time and that a stopped exporter ends every series.
+//! Scrapes Debian's node exporter into Debian's Prometheus. Checks that queries find every exposed
+//! value at its scrape time, and that stopping the exporter marks every series stale.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::{debian, exposition, http, net, wait};
 use serde_json::Value;
 
-/// Scrapes before the share of matched samples is measured, and scrapes over which it is.
+/// Warm-up scrapes before the fast-path hit rate is measured over `SCRAPES_MEASURED` scrapes.
 const SCRAPES_FIRST: usize = 4;
 const SCRAPES_MEASURED: usize = 10;
 const LIMIT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ fn every_sample_of_node_exporter_is_found_by_a_query() {
     };
     let receiver = prometheus.address;
 
-    // The target is a page that repeats what node exporter says, so that the text is known.
+    // Scrape through a recording proxy, so that the test knows the exact text of each scrape.
     let pages: Arc<Mutex<Vec<String>>> = Arc::default();
     let kept = Arc::clone(&pages);
     let mut target = Exporter::start(move |_| match http::get(node_address, "/metrics") {
@@ -140,7 +140,8 @@ fn start_node_exporter() -> (Process, SocketAddr) {
     (process, address)
 }
 
-/// Samples that took the fast path and those that took the slow one.
+/// Returns the number of samples matched against the previous scrape (fast path), and the number
+/// fully parsed.
 fn match_counts(running: &Running) -> (f64, f64) {
     let count = |path| running.metric("ringscrape_match_samples_total", &[path]);
     (count("path=\"matched\""), count("path=\"parsed\""))
@@ -161,7 +162,7 @@ fn expected(page: &str, engine: Engine, instance: SocketAddr) -> BTreeMap<Vec<St
             for (name, value) in line.labels {
                 let is_bound = name == "le" || name == "quantile";
                 let is_integer = value.bytes().all(|byte| byte.is_ascii_digit());
-                // Bounds are floats in Prometheus 3; see corpus/DIFFERENCES.md.
+                // Prometheus 3 normalises `le` and `quantile` to floats; see corpus/DIFFERENCES.md.
                 let normalised = engine == Engine::Ringscrape && is_bound && is_integer;
                 labels.push(format!(
                     "{name}={value}{}",
@@ -174,7 +175,7 @@ fn expected(page: &str, engine: Engine, instance: SocketAddr) -> BTreeMap<Vec<St
         .collect()
 }
 
-/// Compares all that is stored at one scrape's time with what the scrape must have yielded.
+/// Asserts that the samples stored at one scrape's timestamp are exactly the expected ones.
 fn compare(receiver: SocketAddr, time: i64, expected: &BTreeMap<Vec<String>, f64>, is_first: bool) {
     let mut found = at(receiver, time);
     let total = expected.len() as f64;
@@ -241,7 +242,7 @@ fn at(receiver: SocketAddr, time: i64) -> BTreeMap<Vec<String>, f64> {
     found
 }
 
-/// Times (ms) and values of `up` over the last minutes.
+/// Timestamps (ms) and values of `up` over the last ten minutes.
 fn ups(receiver: SocketAddr) -> Vec<(i64, f64)> {
     let path = "/api/v1/query?query=up%7Bjob%3D%22node%22%7D%5B10m%5D";
     let Ok(answer) = http::get(receiver, path) else {

@@ -1,4 +1,4 @@
-//! Runs a file and an instance in the form of Grafana Agent, and checks that they work unchanged.
+//! Checks that a Grafana Agent configuration file and instance configuration work unchanged.
 
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::etcd::Etcd;
@@ -64,7 +64,7 @@ remote_write:
     });
     node.put_config("agent", &instance).expect(200);
 
-    // A second node without the flag is told what is missing.
+    // A second node started without `--cluster.enabled` logs that the flag is needed.
     let second = Running::start_temp(Engine::Ringscrape, &file, &[]);
     let advice = "start every node with --cluster.enabled";
     second.process.wait_for_log(advice);
@@ -72,7 +72,7 @@ remote_write:
     let log = node.process.wait_for_log("makes no cluster");
     assert!(!log.contains("another node"), "{log}");
 
-    // The node starts again without etcd: what it knew last runs.
+    // Restarted without etcd, the node runs the last configurations that it saw.
     drop(etcd);
     node.process.terminate(LIMIT);
     receiver.clear();

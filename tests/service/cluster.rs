@@ -11,7 +11,7 @@ use ringscrape_tests::{net, wait};
 
 use super::{LIMIT, delete, status};
 
-/// How soon a change has to be effective on all nodes.
+/// The deadline for a change to take effect on all nodes.
 const SOON: Duration = Duration::from_secs(2);
 const TARGETS: usize = 12;
 
@@ -30,7 +30,7 @@ fn start(name: &str, gossip: SocketAddr, join: SocketAddr) -> Running {
     )
 }
 
-/// A job with targets that differ in their path.
+/// A configuration with one job, whose targets differ only in their metrics path.
 fn config(target: SocketAddr, url: &str, job: &str, more: &str) -> String {
     let groups: Vec<String> = (0..TARGETS)
         .map(|n| format!("{{targets: ['{target}'], labels: {{__metrics_path__: /{job}/{n}}}}}"))
@@ -46,7 +46,8 @@ remote_write: [{{url: '{url}'}}]
     )
 }
 
-/// All nodes run the text of this revision or a later one, and all its targets have an owner.
+/// Once all nodes run the same revision of configuration `name`, with `job` and all its targets,
+/// returns the number of nodes that own targets.
 fn is_effective(nodes: &[Running], name: &str, job: &str) -> Option<usize> {
     let view = status(nodes[0].address, name)?;
     let applied = view["applied"].as_object()?;
@@ -71,7 +72,7 @@ fn each_change_is_effective_on_all_nodes_within_two_seconds() {
     for node in &mut nodes {
         node.wait_ready();
     }
-    // Nodes that wait for a store that waits for members would all run into their timeout.
+    // If nodes waited for the store while the store waited for members, all would time out.
     let has_timed_out = |node: &Running| {
         node.process
             .log()
@@ -85,7 +86,7 @@ fn each_change_is_effective_on_all_nodes_within_two_seconds() {
     wait::until_some("the first one runs on all", LIMIT, || {
         is_effective(&nodes, "first", "first").filter(|owners| *owners > 1)
     });
-    // Effective on one node only is not yet on all: its targets have to be shared.
+    // A change has taken effect only once its targets are spread over several nodes.
     let soon = |what: &str, name: &str, job: &str| {
         let began = Instant::now();
         wait::until_some(what, SOON, || {

@@ -12,14 +12,14 @@ use ringscrape_tests::engine::Running;
 use ringscrape_tests::http;
 use serde_json::Value;
 
-/// How long anything may take here that has no limit of its own.
+/// The default timeout for waits in these tests.
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn delete(node: &Running, name: &str) -> http::Response {
     node.send("DELETE", &format!("/agent/api/v1/config/{name}"), "")
 }
 
-/// How a configuration is doing on all nodes, as the node at `address` says.
+/// The cluster-wide status of a configuration, as reported by the node at `address`.
 fn status(address: SocketAddr, name: &str) -> Option<Value> {
     let path = format!("/api/v1/cluster/configs?name={name}");
     let answer = http::get(address, &path).ok()?;

@@ -1,5 +1,5 @@
-//! Adds, changes and deletes configurations on a node with a local store, and checks that they take
-//! effect and that a bad one harms no other.
+//! Adds, changes and deletes configurations on a node with a local store. Checks that they take
+//! effect and that a bad configuration does not affect the others.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use ringscrape_tests::wait;
 
 use super::{LIMIT, delete, status};
 
-/// How soon a change has to be effective.
+/// The deadline for a change to take effect.
 const SOON: Duration = Duration::from_secs(2);
 
 const SERVICE: &str = "scraping_service:
@@ -68,20 +68,21 @@ fn configurations_come_change_and_go_beside_those_of_the_file() {
     );
     assert_eq!(view["jobs"][0], "jx");
 
-    // Another job and another receiver within the time that a change may take.
+    // Change the job and the receiver; this must take effect within `SOON`.
     node.put_config("x", &own("/x2", "jx2", "")).expect(200);
     wait::until_some("the change runs", SOON, || {
         let view = status(address, "x")?;
         (view["jobs"][0] == "jx2" && view["targets"] == 1).then_some(())
     });
     receiver.wait_for("/x2", 1, is_up("jx2"));
-    // The old series end at the old receiver.
+    // The staleness markers of the old series go to the old receiver.
     receiver.wait_for("/x", 1, |sample| sample.name() == "m" && sample.is_stale());
     delete(&node, "x").expect(200);
     wait::until_true("it is gone", SOON, || status(address, "x").is_none());
     delete(&node, "x").expect(404);
 
-    // If a reload gives the file the same name, the file wins and the stored one reports why.
+    // If a reloaded file has the same job name, the file wins and the stored configuration says
+    // why.
     node.reload(&file.replace("of-file", "jy")).expect(200);
     let view = status(address, "y").unwrap();
     assert_eq!(view["is_running"], false);
@@ -129,7 +130,8 @@ fn a_bad_configuration_harms_only_itself() {
     ] {
         assert_contains(&node.put_config("bad", &yaml).expect(400).text(), reason);
     }
-    // Too many targets, an endpoint that takes nothing, and a target outside of the networks.
+    // Too many targets, an unreachable remote-write endpoint, and a target outside
+    // `allow_networks`.
     let many = "scrape_configs:
 - job_name: many
   scrape_interval: 1s
@@ -156,7 +158,7 @@ remote_write: [{url: 'http://127.0.0.1:1/'}]
     receiver.clear();
     receiver.wait_for("/good", 2, is_up("good"));
     assert_eq!(forbidden.scrapes(), 0);
-    // The node starts again with all of it.
+    // The node can restart with these bad configurations in its store.
     node.process.terminate(LIMIT);
     receiver.clear();
     node.restart();

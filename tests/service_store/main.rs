@@ -1,5 +1,5 @@
-//! Makes the etcd of three nodes fail in several ways, and checks that scraping goes on and that
-//! all nodes converge.
+//! Kills, pauses and disconnects the etcd behind a three-node cluster, and checks that scraping
+//! continues and that all nodes converge.
 
 mod proxy;
 
@@ -19,7 +19,7 @@ use ringscrape_tests::wait;
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// How soon a change has to be effective on all nodes.
+/// The deadline for a change to take effect on all nodes.
 const SOON: Duration = Duration::from_secs(2);
 const CONFIGS: usize = 200;
 const SIZE: Size = Size {
@@ -28,7 +28,7 @@ const SIZE: Size = Size {
     interval_s: 10,
 };
 
-/// Starts one node for each address of etcd.
+/// Starts three nodes, each using one of the etcd `endpoints`.
 fn start_nodes(dir: &Path, endpoints: [SocketAddr; 3]) -> [Node; 3] {
     let mut nodes = [0, 1, 2].map(|index| {
         let store = json!({"store": "etcd", "etcd": {"endpoints": [endpoints[index]]}});
@@ -42,7 +42,8 @@ fn start_nodes(dir: &Path, endpoints: [SocketAddr; 3]) -> [Node; 3] {
     nodes
 }
 
-/// Waits until all nodes run the same revision of a configuration, later than `before`. Returns it.
+/// Waits until all nodes run the same revision of `name`, newer than `before`, and returns that
+/// revision.
 #[track_caller]
 fn wait_applied(nodes: &[Node], limit: Duration, name: &str, before: u64) -> u64 {
     let state = || format!("{:?}", nodes[0].config_status(name));

@@ -1,4 +1,4 @@
-//! Takes a server's address, and gives a TCP proxy to it that a test can cut.
+//! A TCP proxy whose connections a test can cut.
 
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -23,7 +23,7 @@ impl Proxy {
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 if !is_cut.load(SeqCst) {
-                    // A server that is not there: the stream is closed.
+                    // If the server is unreachable, the client's connection is closed.
                     let _ = join(stream, target, &open);
                 }
             }
@@ -31,7 +31,8 @@ impl Proxy {
         proxy
     }
 
-    /// Closes and refuses all connections, or lets them pass again.
+    /// Closes all connections and rejects new ones if `is_cut`; otherwise accepts connections
+    /// again.
     pub(crate) fn cut(&self, is_cut: bool) {
         self.is_cut.store(is_cut, SeqCst);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,9 +1,9 @@
-//! Takes names, and gives certificates and keys in PEM, made by Debian's `openssl`.
+//! Generates PEM certificates and keys for tests with Debian's `openssl`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// An authority, in a directory with all that it issues.
+/// A certificate authority. Its own files and those it issues share one directory.
 #[derive(Debug)]
 pub struct Authority {
     directory: PathBuf,
@@ -31,7 +31,7 @@ impl Authority {
     /// Creates a certificate authority in `directory`.
     ///
     /// # Panics
-    /// If `openssl` cannot.
+    /// If `openssl` fails.
     pub fn new(directory: &Path, name: &str) -> Self {
         let authority = Self {
             directory: directory.to_owned(),
@@ -53,11 +53,11 @@ impl Authority {
         self.issued(&self.name).certificate
     }
 
-    /// A certificate for `subject` (`/O=Example/CN=ci`) with alternative names
-    /// (`DNS:a,IP:127.0.0.1`), in force for two days.
+    /// Issues a certificate for `subject` (`/O=Example/CN=ci`) with alternative names
+    /// (`DNS:a,IP:127.0.0.1`), valid for two days.
     ///
     /// # Panics
-    /// If `openssl` cannot.
+    /// If `openssl` fails.
     pub fn issue(&self, file: &str, subject: &str, names: &str) -> Issued {
         self.sign(file, subject, names, Command::new("openssl"))
     }
@@ -65,7 +65,7 @@ impl Authority {
     /// A certificate that expired some days ago.
     ///
     /// # Panics
-    /// If `openssl` cannot, or Debian's `faketime`.
+    /// If `openssl` or `faketime` fails.
     pub fn issue_expired(&self, file: &str, subject: &str, names: &str) -> Issued {
         let mut then = Command::new("faketime");
         then.args(["-f", "-10d", "openssl"]);

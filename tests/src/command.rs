@@ -1,4 +1,4 @@
-//! Takes a command, runs it to its end, and gives its exit code and output as text.
+//! Runs commands to completion and captures their exit code and output.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 /// The result of a command.
 #[derive(Debug)]
 pub struct Output {
-    /// `None` if a signal ended it.
+    /// The exit code; `None` if the process was killed by a signal.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,
@@ -35,7 +35,7 @@ impl Output {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 #[track_caller]
 pub fn run(command: &mut Command) -> Output {
     let output = command.output().expect("cannot start the program");
@@ -46,14 +46,14 @@ pub fn run(command: &mut Command) -> Output {
     }
 }
 
-/// The program under test with its first arguments.
+/// A command that runs the `ringscrape` binary with these arguments.
 pub fn cli(arguments: &[&str]) -> Command {
     let mut command = Command::new(crate::engine::ringscrape());
     command.args(arguments);
     command
 }
 
-/// A command that has `dir` as its working and home directory. `line` is split at blanks.
+/// A command that has `dir` as its working and home directory. `line` is split at whitespace.
 pub fn command_in(dir: &Path, line: &str) -> Command {
     let mut words = line.split_whitespace();
     let mut command = Command::new(words.next().expect("a program"));

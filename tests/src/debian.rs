@@ -1,13 +1,13 @@
-//! Takes the name of a Debian program, and gives its path or the reason why a test cannot run.
+//! Locates the Debian programs that tests need, and skips a test if one is missing.
 
 use std::path::PathBuf;
 
-/// The path of an installed program, looked up in `PATH` and where Debian has servers.
+/// The path of an installed program, looked up in `PATH` and `/usr/sbin`.
 ///
-/// `None` after printing why: the caller returns, which skips its test.
+/// If it is missing, prints why and returns `None`; the caller should then skip its test.
 ///
 /// # Panics
-/// If the program is missing and the environment has `CI=true`: there a skip would hide a hole.
+/// If the program is missing and `CI=true` is set, since CI must not skip tests silently.
 pub fn program(name: &str, package: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)

@@ -1,4 +1,4 @@
-//! Takes a configuration, and gives a running engine: ringscrape or Debian's Prometheus agent.
+//! Starts and controls the engine under test: ringscrape or Debian's Prometheus agent.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,8 +25,8 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// What a suite is about: ringscrape, or the reference if `RINGSCRAPE_TEST_SUBJECT=agent`,
-    /// which shows that the suite itself is right.
+    /// The engine under test: ringscrape, or the Prometheus agent if
+    /// `RINGSCRAPE_TEST_SUBJECT=agent`, which validates the test suite itself.
     pub fn subject() -> Self {
         match std::env::var("RINGSCRAPE_TEST_SUBJECT").as_deref() {
             Ok("agent") => Self::Agent,
@@ -42,7 +42,7 @@ impl Engine {
         }
     }
 
-    /// Whether it can run here; says why not. See [`debian::program`].
+    /// Whether the engine is installed; prints the reason if not. See [`debian::program`].
     pub fn is_there(self) -> bool {
         match self {
             Self::Ringscrape => true,
@@ -50,7 +50,7 @@ impl Engine {
         }
     }
 
-    /// The command that starts it, without a configuration.
+    /// The command that starts this engine, without a configuration.
     pub fn command(self) -> Command {
         match self {
             Self::Ringscrape => {
@@ -76,11 +76,11 @@ pub struct Running {
     pub process: Process,
     /// Where its API listens.
     pub address: SocketAddr,
-    /// Its configuration file, in a directory that holds its storage as well.
+    /// The path of the configuration file. The storage is in the same directory.
     pub config: PathBuf,
     engine: Engine,
     command: Command,
-    /// Set if the directory is removed with this value.
+    /// The temporary directory, if this value owns it and removes it on drop.
     own_dir: Option<TempDir>,
 }
 
@@ -98,8 +98,8 @@ impl Running {
         Self::start_on(engine, dir, &path, net::free_address(), &flags)
     }
 
-    /// Starts the engine on a configuration file that is there already, with no flags but the
-    /// necessary ones and `extra`.
+    /// Starts the engine on an existing configuration file, with only the required flags and
+    /// `extra`.
     ///
     /// # Panics
     /// If the process cannot be started.
@@ -171,7 +171,7 @@ impl Running {
         self
     }
 
-    /// Starts the ended process again with the same flags, and waits until it is ready.
+    /// Restarts the exited process with the same flags, and waits until it is ready.
     pub fn restart(&mut self) {
         self.process = Process::spawn(self.engine.name(), &mut self.command);
         self.wait_ready();
@@ -193,27 +193,27 @@ impl Running {
         self.send("PUT", &format!("/agent/api/v1/config/{name}"), text)
     }
 
-    /// Sends a request that must be answered.
+    /// Sends a request to the engine's API. Panics if there is no response.
     pub fn send(&self, method: &str, path: &str, body: &str) -> http::Response {
         http::send(self.address, method, path, &[], body).expect("the engine answers")
     }
 
-    /// `GET path` of its API.
+    /// Sends `GET path` to the engine's API.
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If the engine does not respond.
     pub fn get(&self, path: &str) -> io::Result<http::Response> {
         http::get(self.address, path)
     }
 
-    /// The sum of one of its own metrics over all label sets that contain each of `labels`
-    /// (`name="value"`); 0 if there is none.
+    /// Sums one of the engine's own metrics over the series that have all `labels`
+    /// (`name="value"`). Returns 0 if none match.
     pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
         sum_of_metric(&self.metrics(), name, labels)
     }
 
-    /// Waits until [`Self::metric`] is at least `least`, and returns it. A metric changes a moment
-    /// after the event that it counts.
+    /// Waits until [`Self::metric`] is at least `least`, and returns the value. Metrics lag
+    /// slightly behind the events that they count.
     #[track_caller]
     pub fn wait_for_metric(&self, name: &str, labels: &[&str], least: f64) -> f64 {
         let what = format!("{name}{labels:?} reaches {least}");
@@ -238,8 +238,8 @@ impl Running {
     }
 }
 
-/// Own metrics that are above zero and whose name has one of each group of words; a group lists
-/// its words with `|` between them.
+/// Returns the sample lines of `text` with a value above zero whose metric name contains a word
+/// from every group. A group is a list of words separated by `|`.
 pub fn metrics_above_zero(text: &str, groups: &[&str]) -> Vec<String> {
     text.lines()
         .filter(|line| !line.starts_with('#'))
@@ -257,7 +257,7 @@ pub fn metrics_above_zero(text: &str, groups: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// The sum of the samples called `name` in an exposition whose label text holds each of `labels`.
+/// Sums the samples of metric `name` in the exposition `text` that have all `labels`.
 pub fn sum_of_metric(text: &str, name: &str, labels: &[&str]) -> f64 {
     text.lines()
         .filter_map(|line| {
@@ -277,8 +277,8 @@ pub fn sum_of_metric(text: &str, name: &str, labels: &[&str]) -> f64 {
 
 /// The path of the `ringscrape` binary that belongs to these tests.
 ///
-/// `RINGSCRAPE_BIN` if set (the test command sets it), else built once with cargo in the profile
-/// that this test binary was built in.
+/// Uses `RINGSCRAPE_BIN` if set (the test command sets it). Otherwise builds the binary once with
+/// cargo, in the same profile as this test binary.
 ///
 /// # Panics
 /// If it cannot be built.

@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::process::Process;
 use crate::{debian, http, net};
 
-/// A server with its data.
+/// An etcd server and its data directory.
 pub struct Etcd {
     dir: PathBuf,
     /// Where clients connect.
@@ -17,7 +17,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts it and waits until it answers. `None`: etcd is not installed.
+    /// Starts etcd and waits until it is healthy. Returns `None` if etcd is not installed.
     pub fn start(dir: &Path) -> Option<Self> {
         debian::program("etcd", "etcd-server")?;
         let mut etcd = Self {
@@ -30,7 +30,7 @@ impl Etcd {
         Some(etcd)
     }
 
-    /// Starts it (again) with the data that it has.
+    /// Starts or restarts etcd on its existing data directory.
     pub fn run(&mut self) {
         let url = format!("http://{}", self.address);
         let peer = format!("http://{}", self.peer);

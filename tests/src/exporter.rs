@@ -1,4 +1,4 @@
-//! Takes a script of pages, and gives an HTTP target that serves their exact bytes and faults.
+//! A mock scrape target: a closure chooses the exact response bytes and faults for each scrape.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -12,10 +12,10 @@ use flate2::write::GzEncoder;
 
 use crate::server::{After, Request, Server, answer, response_head};
 
-/// Most bytes an endless body sends, so that a test that should stop reading cannot run for ever.
+/// The cap on an endless body, so that a test ends even if the client never stops reading.
 pub const ENDLESS_BYTES_MAX: u64 = 10 << 30;
 
-/// One scrape as the script sees it.
+/// A scrape request, as passed to the exporter's closure.
 #[derive(Debug)]
 pub struct Scrape<'a> {
     /// 1 for the first request of this host and path, then 2, …
@@ -24,7 +24,7 @@ pub struct Scrape<'a> {
     pub request: &'a Request,
 }
 
-/// What a scrape gets.
+/// The response to one scrape.
 #[derive(Debug, Clone)]
 pub struct Page {
     /// Status code.
@@ -40,32 +40,32 @@ pub struct Page {
 /// How a page is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Whole, with Content-Length.
+    /// No fault: the full body with Content-Length.
     None,
-    /// Whole, chunked in pieces of that many bytes.
+    /// Chunked transfer encoding, with chunks of this many bytes.
     Chunked(usize),
-    /// Whole, gzip with Content-Encoding.
+    /// The body is gzip-compressed, with a Content-Encoding header.
     Gzip,
-    /// Whole and plain, but said to be gzip.
+    /// The body is uncompressed, but Content-Encoding claims gzip.
     FalseGzip,
-    /// Whole, without a length, ended by closing.
+    /// No Content-Length; closing the connection ends the body.
     UntilClose,
-    /// Whole, after that long.
+    /// The full response, after this delay.
     Delay(Duration),
-    /// Nothing, until the client gives up.
+    /// No response; the connection stays open until the client gives up.
     Hang,
     /// The connection is closed without an answer.
     CloseBefore,
-    /// Full Content-Length, that many bytes of body, then closed.
+    /// Announces the full Content-Length, but closes after this many body bytes.
     CloseAfter(usize),
     /// The body over and over, up to [`ENDLESS_BYTES_MAX`].
     Endless,
-    /// The body repeated until that many bytes, gzip.
+    /// A gzip bomb: the body is repeated until it decompresses to this many bytes.
     Bomb(u64),
 }
 
 impl Page {
-    /// A page in text format 0.0.4, delivered whole.
+    /// A 200 response in text format 0.0.4, without faults.
     pub fn text(body: impl Into<Vec<u8>>) -> Self {
         Self {
             status: 200,
@@ -90,7 +90,7 @@ impl Page {
         self
     }
 
-    /// The same page with another delivery.
+    /// The same page, delivered with `fault`.
     #[must_use]
     pub fn with(mut self, fault: Fault) -> Self {
         self.fault = fault;
@@ -103,9 +103,9 @@ impl Page {
 pub struct Served {
     /// Local host and path.
     pub target: (IpAddr, String),
-    /// The number within that target, from 1.
+    /// The scrape's sequence number for its target, starting at 1.
     pub number: u64,
-    /// When the request was there.
+    /// When the request arrived.
     pub at: Instant,
 }
 
@@ -170,7 +170,7 @@ impl Exporter {
         }
     }
 
-    /// The first address.
+    /// The address of the first listener.
     pub fn address(&self) -> SocketAddr {
         self.server.address()
     }
@@ -196,8 +196,8 @@ impl Exporter {
         crate::wait::until_true(&what, Duration::from_secs(90), || self.scrapes() >= count);
     }
 
-    /// A value for `static_configs`: `count` targets with the paths `/0`, `/1` and so on, and their
-    /// number in `label`.
+    /// Builds a `static_configs` value with `count` targets at the paths `/0`, `/1` and so on. Each
+    /// target has its index in the label `label`.
     pub fn static_configs(&self, count: u64, label: &str) -> serde_json::Value {
         let group = |n: u64| {
             let labels =
@@ -226,7 +226,7 @@ impl Exporter {
         self.server.wait_idle();
     }
 
-    /// Stops serving; connects are refused from here on.
+    /// Stops serving; new connections are refused.
     pub fn stop(&mut self) {
         self.done.store(true, Ordering::SeqCst);
         self.server.stop();

@@ -1,6 +1,6 @@
-//! Takes a body in text format 0.0.4, and gives its samples, as a simple oracle for tests.
+//! A simple parser for text format 0.0.4, used as an oracle in tests.
 //!
-//! It reads what well-behaved exporters write and refuses the rest, which is what an oracle needs.
+//! It only needs to accept the output of well-behaved exporters, and rejects everything else.
 
 /// One sample line.
 #[derive(Debug, Clone, PartialEq)]
@@ -13,7 +13,7 @@ pub struct Line {
     pub value: f64,
 }
 
-/// Reads a whole body.
+/// Parses a whole body.
 ///
 /// # Errors
 /// Names the first line that is not understood.

@@ -1,8 +1,8 @@
-//! Takes metric families field by field, and gives the bytes of a delimited protobuf body.
+//! Builds bodies in the delimited protobuf exposition format, field by field.
 //!
 //! Source: `io/prometheus/client/metrics.proto` of <https://github.com/prometheus/client_model>.
 
-/// The Content-Type of such a body.
+/// The Content-Type of the delimited protobuf format.
 pub const CONTENT_TYPE: &str =
     "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited";
 
@@ -19,7 +19,7 @@ pub const HISTOGRAM: u64 = 4;
 /// `MetricType.GAUGE_HISTOGRAM`.
 pub const GAUGE_HISTOGRAM: u64 = 5;
 
-/// A message in the making: each call adds a field with a number below 16.
+/// A protobuf message builder. Field numbers must be below 16.
 #[derive(Debug, Clone, Default)]
 pub struct Message(Vec<u8>);
 
@@ -73,7 +73,7 @@ impl Message {
     }
 }
 
-/// A family with its length in front.
+/// Encodes a length-prefixed `MetricFamily`.
 pub fn family(name: &str, help: &str, kind: u64, metrics: &[Message]) -> Vec<u8> {
     let mut family = Message::default();
     family = family.text(1, name).text(2, help).number(3, kind);

@@ -1,4 +1,4 @@
-//! Gives tests temporary directories and files, and panics if they cannot be made.
+//! Helpers that create temporary directories and files, and panic on failure.
 
 use std::path::Path;
 

@@ -1,10 +1,10 @@
-//! Takes an address and a path, and gives the whole answer over one plain HTTP/1.1 connection.
+//! A minimal blocking HTTP/1.1 client without TLS, using one connection per request.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// An answer, unchunked.
+/// An HTTP response, with any chunked encoding removed.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// Status code.
@@ -37,7 +37,7 @@ impl Response {
     /// The body as JSON.
     ///
     /// # Panics
-    /// If it isn't.
+    /// If the body is not valid JSON.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|error| panic!("not JSON ({error}): {}", self.text()))
@@ -47,7 +47,7 @@ impl Response {
 /// `GET path`.
 ///
 /// # Errors
-/// If nobody listens, or no whole answer comes within 10 s.
+/// If the connection fails, the response is incomplete, or the server is silent for 10 s.
 pub fn get(address: SocketAddr, path: &str) -> io::Result<Response> {
     request(address, "GET", path, &[])
 }
@@ -60,7 +60,7 @@ pub fn post(address: SocketAddr, path: &str) -> io::Result<Response> {
     request(address, "POST", path, &[])
 }
 
-/// Any request without a body.
+/// Sends a request without a body.
 ///
 /// # Errors
 /// As [`get`].
@@ -73,7 +73,7 @@ pub fn request(
     send(address, method, path, headers, "")
 }
 
-/// Any request with a body.
+/// Sends a request with a body.
 ///
 /// # Errors
 /// As [`get`].

@@ -1,7 +1,7 @@
-//! Takes a number of hosts, and gives network namespaces whose losses and delays a test controls.
+//! A virtual LAN of network namespaces, with packet loss and delay under the test's control.
 //!
-//! Each host is a namespace with one TUN device; a thread of the test passes the packets between
-//! them, or does not. Nothing leaves the namespaces. Needs the right to make namespaces (root).
+//! Each host is a namespace with one TUN device, and a thread in the test process forwards or drops
+//! the packets between them. No traffic leaves the namespaces. Creating them requires root.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -16,17 +16,17 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Largest packet passed on, bytes; the devices' MTU is below it.
+/// The largest packet that can be forwarded; above the devices' MTU.
 const PACKET_BYTES_MAX: usize = 2048;
-/// How long the thread sleeps at most before it looks whether the link is gone.
+/// How often the forwarding thread checks whether the `Lan` has been dropped.
 const POLL_MS: i32 = 20;
 
-/// What happens to the packets from one host to another.
+/// The loss and delay applied to packets from one host to another.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wire {
-    /// Share that is lost, 0 to 1.
+    /// The fraction of packets dropped, from 0 to 1.
     pub loss: f64,
-    /// How much later the others arrive.
+    /// The delay added to each delivered packet.
     pub delay: Duration,
 }
 
@@ -38,14 +38,14 @@ impl Wire {
     };
 }
 
-/// From one host to another.
+/// The link settings for one direction between two hosts.
 #[derive(Debug, Clone, Copy)]
 struct Path {
     wire: Wire,
     packet_bytes_max: usize,
 }
 
-/// Namespaces on one link. Dropping it removes them.
+/// A set of connected network namespaces, which are removed on drop.
 #[derive(Debug)]
 pub struct Lan {
     names: Vec<String>,
@@ -55,7 +55,7 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// `hosts` namespaces that reach each other without loss or delay.
+    /// Creates `hosts` namespaces that reach each other without loss or delay.
     ///
     /// # Errors
     /// If namespaces or devices cannot be made here; the text says what failed.
@@ -100,7 +100,7 @@ impl Lan {
         address_of(host)
     }
 
-    /// What happens from now on to packets from `from` to `to`.
+    /// Sets the loss and delay for packets from host `from` to host `to`.
     pub fn set_path(&self, from: usize, to: usize, path: Wire) {
         if let Ok(mut paths) = self.paths.lock() {
             paths[from][to].wire = path;
@@ -124,8 +124,8 @@ impl Lan {
         }
     }
 
-    /// Lets the programs that run on a host from now on look names up at an address: they see a
-    /// `resolv.conf` of their own.
+    /// Sets the DNS server for programs later started on `host`, by giving the namespace its own
+    /// `resolv.conf`.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -150,7 +150,8 @@ impl Lan {
         PathBuf::from("/etc/netns").join(&self.names[host])
     }
 
-    /// A command that runs on a host; its process is the program's own.
+    /// A command that runs `program` in the host's namespace. The child's PID is that of `program`
+    /// itself.
     pub fn command(&self, host: usize, program: &std::path::Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.names[host]]);
@@ -158,13 +159,13 @@ impl Lan {
         command
     }
 
-    /// Runs `work` on a host: the sockets that it opens are there.
+    /// Runs `work` in the host's namespace, so that the sockets it opens belong to that host.
     ///
     /// # Errors
     /// If the namespace cannot be entered.
     ///
     /// # Panics
-    /// If `work` does.
+    /// If `work` panics.
     pub fn within<T: Send>(&self, host: usize, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         let file = PathBuf::from("/run/netns").join(&self.names[host]);
         std::thread::scope(|scope| {
@@ -241,7 +242,7 @@ fn open_device(name: &str, host: usize) -> io::Result<File> {
 
 fn pass_packets(mut devices: Vec<File>, paths: &Mutex<Vec<Vec<Path>>>, ended: &AtomicBool) {
     let mut buffer = [0; PACKET_BYTES_MAX];
-    // The receiver and the bytes of each delayed packet, by due time and number.
+    // Delayed packets as (destination host, bytes), keyed by due time and sequence number.
     let mut delayed = BTreeMap::<(Instant, u64), (usize, Vec<u8>)>::new();
     let mut number = 0_u64;
     let mut polled: Vec<libc::pollfd> = devices
@@ -296,8 +297,8 @@ fn destination(packet: &[u8], hosts: usize) -> Option<usize> {
     (0..hosts).find(|host| is_ipv4 && address_of(*host).octets() == address)
 }
 
-/// From 0 to 1, the same in each run. Source: Steele et al., Fast Splittable Pseudorandom Number
-/// Generators, 2014 (SplitMix64).
+/// Maps `number` to a deterministic pseudo-random value from 0 to 1. Source: Steele et al., Fast
+/// Splittable Pseudorandom Number Generators, 2014 (SplitMix64).
 fn random(number: u64) -> f64 {
     let mut z = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -315,7 +316,7 @@ mod tests {
         arrive_of(lan, 1)
     }
 
-    /// The same with datagrams of so many bytes.
+    /// Sends 100 datagrams of `bytes` bytes from host 0 to host 1 and counts those that arrive.
     fn arrive_of(lan: &Lan, bytes: usize) -> usize {
         let to = (lan.address(1), 9_000);
         let receiver = lan.within(1, || UdpSocket::bind(to)).unwrap().unwrap();

@@ -1,13 +1,13 @@
-//! Starts real processes and scripted peers, and gives tests what was scraped, sent and answered.
+//! The harness for the end-to-end tests: runs real processes against mock targets and receivers.
 //!
-//! The harness under the suites of this crate. It knows nothing of the engine's code: every suite
-//! drives the built binary as a user would, so each one can also be run against Debian's
-//! `prometheus` (see [`engine::Engine`]), which proves the suite itself.
+//! The harness does not use the engine's code. Every suite drives the built binary as a user would,
+//! so it can also be run against Debian's `prometheus` (see [`engine::Engine`]) to validate the
+//! suite itself.
 //!
 //! **Invariants**
 //! 1. Traffic stays on loopback.
-//! 2. A process started here is ended by its own id, at the latest when its value is dropped.
-//! 3. Waiting is for a condition, with a deadline and a description of what was missing.
+//! 2. A process started here is killed by its PID, at the latest when its value is dropped.
+//! 3. Every wait polls a condition, has a deadline, and describes the condition if it times out.
 
 pub mod certificates;
 pub mod command;

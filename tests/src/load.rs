@@ -1,4 +1,5 @@
-//! Starts a fleet of exporters that checks its scrapes, and a receiver that checks every sample.
+//! Wrappers for `ringscrape load`: a fleet of exporters that detects missed and doubled scrapes,
+//! and a receiver that verifies every sample.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -13,12 +14,12 @@ use crate::wait;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// What is scraped and how often.
+/// The dimensions of a test load: targets, series and scrape interval.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
     /// The number of targets.
     pub targets: usize,
-    /// The series of each target.
+    /// The number of series per target.
     pub series: usize,
     /// The scrape interval.
     pub interval_s: u64,
@@ -57,12 +58,12 @@ impl Tool {
     }
 }
 
-/// `ringscrape load fleet`.
+/// A running `ringscrape load fleet`: synthetic targets that record when they are scraped.
 pub struct Fleet {
     tool: Tool,
-    /// What it serves.
+    /// The number of targets and series served, and the expected scrape interval.
     pub size: Size,
-    /// Its targets, for `file_sd_configs`.
+    /// The file that lists the fleet's targets, for `file_sd_configs`.
     pub targets_file: PathBuf,
 }
 
@@ -89,7 +90,7 @@ impl Fleet {
         }
     }
 
-    /// Its statistics since the start.
+    /// The fleet's scrape statistics since it started.
     pub fn report(&self) -> Value {
         self.tool.get("/report")
     }
@@ -156,7 +157,7 @@ impl Fleet {
     }
 }
 
-/// `ringscrape load sink`.
+/// A running `ringscrape load sink`: a remote-write receiver that verifies the fleet's samples.
 pub struct Sink(Tool);
 
 impl Sink {
@@ -176,7 +177,7 @@ impl Sink {
         format!("http://{}/api/v1/write", self.0.address)
     }
 
-    /// Its statistics and findings so far.
+    /// The receiver's statistics and the defects that it has found so far.
     pub fn report(&self) -> Value {
         self.0.get("/report")
     }

@@ -1,27 +1,27 @@
-//! Gives tests free loopback ports, which stay reserved for the process that asked.
+//! Allocates free loopback ports, which stay reserved until the test process exits.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
-/// Ports below those that the kernel gives to outgoing connections, which come and go by the
-/// thousand while tests run: one of these would be in the way of a node that starts again.
+/// The port range lies below the kernel's ephemeral ports, so that an outgoing connection cannot
+/// take the port of a node that is restarting.
 const FIRST: u16 = 10_000;
 const COUNT: u16 = 20_000;
 
-/// Reserves ports against other test processes, even while nothing listens on them. Each claim is a
-/// socket with the port in its name, which the kernel removes with this process.
+/// Reserves ports against other test processes, even while nothing listens on them. Each claim is
+/// an abstract Unix socket named after the port, which the kernel releases when this process exits.
 static CLAIMS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
-/// A loopback address whose port nobody listens on, for TCP or UDP. No test gets the same as
-/// another one, whether of this process or of one that runs beside it.
+/// A loopback address whose port is free for both TCP and UDP. No other test gets the same port, in
+/// this process or in a concurrent one.
 ///
 /// # Panics
 /// If loopback has no free port.
 pub fn free_address() -> SocketAddr {
     let mut claims = CLAIMS.lock().unwrap_or_else(PoisonError::into_inner);
-    // Other test processes begin elsewhere, and need not look through the same ports.
+    // Start at an offset derived from the PID, so that concurrent processes probe different ports.
     let begin = std::process::id().wrapping_mul(97) as usize + claims.len();
     for number in 0..usize::from(COUNT) {
         let port = FIRST + ((begin + number) % usize::from(COUNT)) as u16;
@@ -54,7 +54,7 @@ mod tests {
         distinct.sort_unstable();
         distinct.dedup();
         assert_eq!(distinct.len(), ports.len());
-        // As another process would find them.
+        // A second claim, as another process would make, must fail.
         assert!(ports.iter().all(|port| claim(*port).is_none()));
     }
 }

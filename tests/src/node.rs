@@ -1,4 +1,4 @@
-//! Takes a name and addresses, and starts a clustered node as a user would.
+//! Starts and controls ringscrape cluster nodes through their command line and HTTP API.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,13 +18,13 @@ use crate::wait;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// One node, running or not.
+/// A cluster node, which may be running or stopped.
 pub struct Node {
-    /// Its name in the cluster.
+    /// The node's name in the cluster.
     pub name: String,
     dir: PathBuf,
     place: Place,
-    /// Its address for other nodes.
+    /// The address on which the node listens for other nodes.
     pub gossip: SocketAddr,
     /// The address of its API and pages.
     pub web: SocketAddr,
@@ -34,7 +34,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Not started yet. `config` is its configuration file's text.
+    /// Prepares a node without starting it. `config` is the text of its configuration file.
     pub fn new(dir: &Path, name: &str, config: &str, flags: &[&str], place: Place) -> Self {
         let dir = dir.join(name);
         fs::create_dir_all(&dir).expect("cannot make a node's directory");
@@ -51,18 +51,18 @@ impl Node {
         }
     }
 
-    /// Sets an environment variable of its next start.
+    /// Sets an environment variable for the node's next start.
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Starts it with these join addresses, and waits until it is ready.
+    /// Starts the node with these join addresses, and waits until it is ready.
     pub fn start(&mut self, join: &str) {
         self.spawn(join);
         self.wait_ready();
     }
 
-    /// Starts it without waiting. `join` is the value of `--cluster.join-addresses`.
+    /// Starts the node without waiting. `join` is the value of `--cluster.join-addresses`.
     pub fn spawn(&mut self, join: &str) {
         let mut command = self.place.command();
         command.current_dir(&self.dir);
@@ -82,19 +82,19 @@ impl Node {
         process.wait_serving(|| self.place.get(self.web, "/-/ready"));
     }
 
-    /// Its running process.
+    /// The node's process. Panics if the node is not running.
     pub fn process(&self) -> &Process {
         self.running.as_ref().expect("the node runs")
     }
 
-    /// Ends it as a service manager would: it leaves by plan. Waits for its end.
+    /// Sends SIGTERM, so that the node leaves the cluster gracefully, and waits for it to exit.
     pub fn stop(&mut self) {
         let mut process = self.running.take().expect("the node runs");
         let status = process.terminate(LIMIT);
         assert!(status.success(), "{} ended with {status}", self.name);
     }
 
-    /// kill -9.
+    /// Kills the node with SIGKILL.
     pub fn kill(&mut self) {
         self.running.take().expect("the node runs").kill();
     }
@@ -110,7 +110,7 @@ impl Node {
         self.send("POST", "/-/reload", &[], "").expect(200);
     }
 
-    /// Sends a request that must be answered.
+    /// Sends a request to the node's API. Panics if there is no response.
     pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
         let request = || http::send(self.web, method, path, headers, body);
         self.place.request(request).expect("the node answers")
@@ -159,7 +159,7 @@ impl Node {
         (answer.status == 200).then_some(answer)
     }
 
-    /// The `instance` of each target that it scrapes.
+    /// The `instance` label of each target that this node scrapes.
     pub fn instances(&self) -> Vec<String> {
         let answer = self.get("/api/v1/targets?state=active");
         let json = answer.expect("the node lists its targets").json();
@@ -185,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Changes that members plan, and that have not taken effect; `None` without an answer.
+    /// The members' pending ownership changes; `None` if the node does not respond.
     fn planned_changes(&self) -> Option<Vec<Value>> {
         let json = self.get("/api/v1/cluster")?.json();
         let members = json["data"]["members"].as_array()?;
@@ -193,19 +193,19 @@ impl Node {
         Some(changes.filter(|change| !change.is_null()).collect())
     }
 
-    /// How many targets it scrapes.
+    /// The number of targets that this node scrapes.
     pub fn targets(&self) -> u64 {
         self.metric("prometheus_target_scrape_pool_targets", &[]) as u64
     }
 
-    /// A metric of its own; 0 if there is none, or no answer.
+    /// Sums one of the node's own metrics; 0 if the metric is absent or the node does not respond.
     pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
         let answer = self.get("/metrics");
         answer.map_or(0.0, |answer| sum_of_metric(&answer.text(), name, labels))
     }
 }
 
-/// Nodes on loopback that have the same configuration and are not started yet.
+/// Prepares nodes on loopback with the same configuration, without starting them.
 pub fn on_loopback(dir: &Path, names: &[&str], config: &str, flags: &[&str]) -> Vec<Node> {
     let node = |name: &&str| Node::new(dir, name, config, flags, Place::Loopback);
     names.iter().map(node).collect()
@@ -242,7 +242,8 @@ pub fn wait_converged(nodes: &[Node]) -> BTreeMap<String, u64> {
     })
 }
 
-/// Waits until a node knows of no planned change. Owners then stay the same for some seconds.
+/// Waits until the node knows of no pending ownership change. Owners are then stable for a few
+/// seconds.
 pub fn wait_settled(node: &Node) {
     let planned = || node.planned_changes();
     let state = || format!("{:?}", planned());

@@ -20,7 +20,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// The binary under test.
+    /// A command that runs the `ringscrape` binary in this place.
     pub fn command(&self) -> Command {
         match self {
             Self::Loopback => Command::new(ringscrape()),
@@ -28,7 +28,7 @@ impl Place {
         }
     }
 
-    /// Address that it is reached at.
+    /// The IP address of this place.
     pub fn ip(&self) -> Ipv4Addr {
         match self {
             Self::Loopback => Ipv4Addr::LOCALHOST,
@@ -36,7 +36,8 @@ impl Place {
         }
     }
 
-    /// An address there; on a host of its own no other process takes ports.
+    /// A listen address: `port` in a namespace, which no other test shares, or any free port on
+    /// loopback.
     pub fn address(&self, port: u16) -> SocketAddr {
         match self {
             Self::Loopback => net::free_address(),
@@ -44,7 +45,7 @@ impl Place {
         }
     }
 
-    /// Runs `request` so that its sockets are opened there.
+    /// Runs `request` in this place's network namespace.
     pub fn request(
         &self,
         request: impl FnOnce() -> io::Result<Response> + Send,
@@ -55,7 +56,7 @@ impl Place {
         }
     }
 
-    /// `GET path` from there.
+    /// Sends `GET path` from this place's network namespace.
     pub fn get(&self, address: SocketAddr, path: &str) -> io::Result<Response> {
         self.request(|| http::get(address, path))
     }

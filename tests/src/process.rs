@@ -1,4 +1,4 @@
-//! Takes a command line, and gives a child process whose output is kept and that is killed on drop.
+//! A child process wrapper that captures output and kills the child on drop.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -15,7 +15,8 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// Lines of output shown when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
 
-/// A running child. Dropping it kills it by its id; while panicking, its last output is printed.
+/// A running child process. Dropping it kills the child and, during a panic, prints its last
+/// output.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -26,7 +27,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command`; `name` is what messages call it. Standard output and error are collected.
+    /// Starts `command` and captures stdout and stderr. `name` identifies the process in messages.
     ///
     /// # Panics
     /// If the program cannot be started.
@@ -60,10 +61,11 @@ impl Process {
         self.log.lock().map(|log| log.clone()).unwrap_or_default()
     }
 
-    /// The output once it has `text`. A line arrives a moment after what it reports.
+    /// Waits until the output contains `text`, then returns all output. Log lines lag slightly
+    /// behind the events that they report.
     ///
     /// # Panics
-    /// If it does not come.
+    /// If `text` does not appear in time.
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) -> String {
         self.wait_for_line(&[text]);
@@ -102,7 +104,7 @@ impl Process {
             .collect()
     }
 
-    /// User and system time; see proc_pid_stat(5).
+    /// User plus system CPU time in seconds; see proc_pid_stat(5).
     pub fn cpu_seconds(&self) -> f64 {
         let words = self.proc_words("stat");
         words[13..15]
@@ -112,7 +114,7 @@ impl Process {
             / 100.0
     }
 
-    /// A size of proc_pid_status(5), such as `VmRSS:`.
+    /// Reads a memory field of proc_pid_status(5), such as `VmRSS:`, in megabytes.
     pub fn megabytes(&self, name: &str) -> f64 {
         let mut words = self
             .proc_words("status")
@@ -133,11 +135,12 @@ impl Process {
             return;
         }
         let id = i32::try_from(self.child.id()).expect("BUG: a process id fits in i32");
-        // SAFETY: plain system call; the child is not reaped yet, so the id is still its own.
+        // SAFETY: plain system call; the child is not reaped yet, so its PID cannot have been
+        // reused.
         unsafe { libc::kill(id, signal) };
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     ///
     /// # Panics
     /// If it does not end within `limit`.
@@ -151,7 +154,7 @@ impl Process {
         status
     }
 
-    /// SIGTERM, then waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
     /// If it does not end within `limit`.
@@ -160,10 +163,10 @@ impl Process {
         self.wait(limit)
     }
 
-    /// SIGKILL, then waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Panics
-    /// If the process table does not let go of it within 10 s.
+    /// If the process has not exited after 10 s.
     pub fn kill(&mut self) -> ExitStatus {
         self.signal(libc::SIGKILL);
         self.wait(Duration::from_secs(10))

@@ -1,4 +1,4 @@
-//! Starts Debian's Prometheus as a remote-write receiver, and gives the results of its queries.
+//! Runs Debian's Prometheus as a remote-write receiver, and queries it.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::files::temp_dir;
 use crate::process::Process;
 use crate::{debian, http, net};
 
-/// How long it may take to stop.
+/// How long Prometheus may take to shut down.
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// A Prometheus server with a temporary storage.
@@ -27,7 +27,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with additional `flags`, and waits until it is ready. `None`: it is not installed.
+    /// Starts Prometheus with additional `flags`, and waits until it is ready. Returns `None` if it
+    /// is not installed.
     ///
     /// # Panics
     /// If it does not become ready.
@@ -54,17 +55,18 @@ impl Prometheus {
         })
     }
 
-    /// Stops it, and keeps its storage.
+    /// Stops Prometheus, keeping its storage.
     pub fn stop(&mut self) {
         self.process.terminate(LIMIT);
     }
 
-    /// Starts it again after [`Self::stop`].
+    /// Restarts Prometheus after [`Self::stop`].
     pub fn resume(&mut self) {
         self.process = spawn(&mut self.command, self.address);
     }
 
-    /// The labels and the value of each sample that a query gives; none if it does not answer.
+    /// Runs a query and returns each sample's labels and value; empty if Prometheus does not
+    /// respond.
     pub fn samples(&self, query: &str) -> Vec<(Value, f64)> {
         let query: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let answer = http::get(self.address, &format!("/api/v1/query?query={query}"));

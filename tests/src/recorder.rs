@@ -1,4 +1,4 @@
-//! Answers remote-write requests as scripted, and gives the received samples by request path.
+//! A mock remote-write receiver with scripted responses, which records samples by request path.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,15 +12,15 @@ use crate::write_request;
 
 pub use crate::write_request::{Histogram, Labels, Series};
 
-/// The bits that mark a series as ended. Source: Prometheus `model/value`.
+/// The NaN bit pattern of a staleness marker. Source: Prometheus `model/value`.
 pub const STALE_BITS: u64 = 0x7ff0_0000_0000_0002;
 
 /// One received sample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
-    /// Names and values in the order in which they were sent.
+    /// Label names and values, in the order in which they were sent.
     pub labels: Arc<Labels>,
-    /// The float's bits, so that NaNs stay apart.
+    /// The value as raw bits, so that different NaNs can be told apart.
     pub value_bits: u64,
     /// Milliseconds since the epoch.
     pub timestamp_ms: i64,
@@ -35,7 +35,7 @@ impl Sample {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The metric name, or nothing.
+    /// The metric name, or an empty string.
     pub fn name(&self) -> &str {
         self.label("__name__").unwrap_or("")
     }
@@ -51,21 +51,21 @@ impl Sample {
     }
 }
 
-/// What a request is answered with.
+/// A scripted response to a remote-write request.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// Status code; only 2xx answers record the samples.
     pub status: u16,
-    /// Waited before answering.
+    /// How long to wait before responding.
     pub delay: Duration,
     /// Retry-After in seconds, if any.
     pub retry_after: Option<u32>,
-    /// The body, as an explanation.
+    /// The response body, such as an error message.
     pub body: String,
 }
 
 impl Answer {
-    /// An immediate answer with that status and no more.
+    /// An immediate response with this status and an empty body.
     pub fn status(status: u16) -> Self {
         Self {
             status,
@@ -103,17 +103,18 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Takes everything and answers 204.
+    /// Starts a receiver that accepts every request with 204.
     pub fn start() -> Self {
         Self::scripted(|_| Answer::status(204))
     }
 
-    /// Answers request number 1, 2, … as `script` says.
+    /// Starts a receiver that calls `script` with the request number (from 1) to choose each
+    /// response.
     pub fn scripted(script: impl Fn(u64) -> Answer + Send + Sync + 'static) -> Self {
         Self::scripted_on(0, script)
     }
 
-    /// Answers each request according to its content.
+    /// Starts a receiver that calls `script` with the request to choose each response.
     pub fn judging(script: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
         Self::start_on(0, move |_, request| script(request))
     }
@@ -167,12 +168,12 @@ impl Recorder {
         self.lock().is_unavailable = is_unavailable;
     }
 
-    /// Where it listens.
+    /// The address on which the receiver listens.
     pub fn address(&self) -> SocketAddr {
         self.server.address()
     }
 
-    /// The URL to write to; `path` keeps writers apart.
+    /// The remote-write URL for `path`. Samples are recorded separately for each path.
     pub fn url(&self, path: &str) -> String {
         format!("http://{}/{path}", self.address())
     }
@@ -205,7 +206,7 @@ impl Recorder {
         histograms.cloned().unwrap_or_default()
     }
 
-    /// Hands the samples written to `path` so far to `look`, without a copy.
+    /// Calls `look` with the samples written to `path` so far, without copying them.
     pub fn with<T>(&self, path: &str, look: impl FnOnce(&[Sample]) -> T) -> T {
         let state = self.lock();
         look(
@@ -216,14 +217,15 @@ impl Recorder {
         )
     }
 
-    /// For each request to `path` that was taken: when, and how many samples there were with it.
+    /// For each accepted request to `path`: its arrival time, and the total number of samples
+    /// received up to and including it.
     pub fn arrivals(&self, path: &str) -> Vec<(Instant, usize)> {
         let state = self.lock();
         let arrivals = state.arrivals.get(&format!("/{path}"));
         arrivals.cloned().unwrap_or_default()
     }
 
-    /// Counts what `pick` accepts among the samples written to `path`.
+    /// Counts the samples written to `path` that match `pick`.
     pub fn count(&self, path: &str, pick: impl Fn(&Sample) -> bool) -> usize {
         self.with(path, |samples| samples.iter().filter(|s| pick(s)).count())
     }
@@ -252,7 +254,7 @@ impl Recorder {
         self.server.wait_idle();
     }
 
-    /// Closes the receiver; connects are refused from here on.
+    /// Stops the receiver; new connections are refused.
     pub fn stop(&mut self) {
         self.server.stop();
     }
@@ -266,7 +268,7 @@ impl Recorder {
 
 impl State {
     fn record(&mut self, request: &Request) {
-        // Remote write 1.0, or the same compressed as VictoriaMetrics takes it.
+        // Expect remote write 1.0 with snappy, or VictoriaMetrics' variant with zstd.
         let is_zstd = request.header("content-encoding") == Some("zstd");
         let (encoding, version) = if is_zstd {
             ("zstd", ("x-victoriametrics-remote-write-version", "1"))
@@ -335,10 +337,11 @@ impl State {
     }
 }
 
-/// The series of a request: remote write 1.0, or the same compressed as VictoriaMetrics takes it.
+/// Decodes the series of a remote-write 1.0 request, compressed with snappy or (as for
+/// VictoriaMetrics) zstd.
 ///
 /// # Errors
-/// Says what is malformed.
+/// If the body is malformed.
 pub fn decode(request: &Request) -> Result<Vec<Series>, String> {
     let encoding = request.header("content-encoding").unwrap_or("none");
     let plain = if encoding == "zstd" {

@@ -1,6 +1,6 @@
-//! Takes a handler, and gives an HTTP/1.1 server on loopback with one thread per connection.
+//! A minimal HTTP/1.1 server on loopback, with one thread per connection.
 //!
-//! Written for tests: the handler writes the answer's bytes itself, so it can break any rule.
+//! The handler writes the raw response bytes itself, so a test can violate the protocol on purpose.
 
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Largest request body taken, bytes.
+/// The largest request body accepted.
 const REQUEST_BYTES_MAX: u64 = 256 << 20;
 
 /// One request as received.
@@ -23,21 +23,21 @@ pub struct Request {
     pub target: String,
     /// Header fields in order; names in lower case.
     pub headers: Vec<(String, String)>,
-    /// The body, by Content-Length.
+    /// The request body, as delimited by Content-Length.
     pub body: Vec<u8>,
-    /// The address it came in on.
+    /// The local address on which the request arrived.
     pub local: SocketAddr,
 }
 
 impl Request {
-    /// The target without its query.
+    /// The request target without its query string.
     pub fn path(&self) -> &str {
         self.target
             .split_once('?')
             .map_or(self.target.as_str(), |(path, _)| path)
     }
 
-    /// What follows the `?`, or nothing.
+    /// The query string without the `?`; empty if there is none.
     pub fn query(&self) -> &str {
         self.target.split_once('?').map_or("", |(_, query)| query)
     }
@@ -51,7 +51,7 @@ impl Request {
     }
 }
 
-/// Whether a connection serves another request.
+/// What to do with the connection after a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum After {
     /// Wait for the next request.
@@ -133,7 +133,7 @@ impl Server {
         self.addresses[0]
     }
 
-    /// Waits until all connections are served and closed. For use after the clients have ended.
+    /// Waits until all connections are served and closed. Call this after the clients have exited.
     pub fn wait_idle(&self) {
         // Connections are accepted in order, so once this one is closed none is left in the queue.
         let mut last = TcpStream::connect(self.address()).expect("the server listens");
@@ -170,10 +170,10 @@ impl Drop for Server {
     }
 }
 
-/// Writes a whole answer with its Content-Length.
+/// Writes a complete response with a Content-Length header.
 ///
 /// # Errors
-/// When the peer is gone.
+/// If the client has disconnected.
 pub fn answer(
     stream: &mut TcpStream,
     status: u16,

@@ -1,4 +1,4 @@
-//! Polls a condition until a deadline, and gives its value or fails with what was missing.
+//! Helpers that poll a condition until it holds or a timeout expires.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ const POLL_MAX: Duration = Duration::from_millis(200);
 /// The pause is the time waited so far divided by this, so that long waits cost little.
 const POLL_PART: u32 = 20;
 
-/// Polls `condition` until it gives a value.
+/// Polls `condition` until it returns `Some`, and returns that value.
 ///
 /// # Panics
-/// If `limit` passes first; the text names `what` and what `state` says of the situation then.
+/// If `limit` expires first. The message includes `what` and the result of `state`.
 #[track_caller]
 pub fn until<T>(
     what: &str,
@@ -31,13 +31,13 @@ pub fn until_some<T>(what: &str, limit: Duration, condition: impl FnMut() -> Opt
     until(what, limit, String::new, condition)
 }
 
-/// Like [`until_some`], for a condition without a value.
+/// Like [`until_some`], for a boolean condition.
 #[track_caller]
 pub fn until_true(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
     until_some(what, limit, || condition().then_some(()));
 }
 
-/// Polls `condition` until it gives a value or `limit` passes.
+/// Polls `condition` until it returns `Some`; returns `None` once `limit` expires.
 pub fn within<T>(limit: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let began = Instant::now();
     loop {

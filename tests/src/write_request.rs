@@ -1,4 +1,4 @@
-//! Takes the body of a remote-write 1.0 request, and gives its series, decoded strictly.
+//! A strict decoder for remote-write 1.0 request bodies.
 //!
 //! Source: `prompb/types.proto` of Prometheus and the remote-write 1.0 specification:
 //! `WriteRequest{timeseries=1, metadata=3}`, `TimeSeries{labels=1, samples=2, exemplars=3}`,
@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-/// Names and values in the order in which they were sent.
+/// Label names and values, in the order in which they were sent.
 pub type Labels = Vec<(String, String)>;
 
 /// One series of a request.
@@ -20,25 +20,25 @@ pub struct Series {
     pub histograms: Vec<Histogram>,
 }
 
-/// A native histogram without its timestamp; what is not there is 0.
+/// A native histogram without its timestamp. Fields whose value is 0 are omitted.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Histogram {
-    /// Numbers by field: counts, schema and the reset hint.
+    /// Varint fields (counts, schema and reset hint), keyed by protobuf field number.
     pub numbers: BTreeMap<u64, u64>,
-    /// Bits of doubles by field: counts, sum and zero threshold.
+    /// The bits of double fields (counts, sum and zero threshold), keyed by protobuf field number.
     pub doubles: BTreeMap<u64, u64>,
-    /// Spans by field: offset and length.
+    /// Bucket spans as (offset, length), keyed by protobuf field number.
     pub spans: BTreeMap<u64, Vec<(i64, u64)>>,
-    /// Differences of counts by field.
+    /// Delta-encoded bucket counts, keyed by protobuf field number.
     pub deltas: BTreeMap<u64, Vec<i64>>,
-    /// Bits of counts, and of custom bounds, by field.
+    /// The bits of float bucket counts and custom bounds, keyed by protobuf field number.
     pub counts: BTreeMap<u64, Vec<u64>>,
 }
 
 /// Decodes an uncompressed request.
 ///
 /// # Errors
-/// Says what is malformed.
+/// If the protobuf is malformed or has an unexpected field.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Series>, String> {
     let mut all = Vec::new();
     for field in Fields(bytes) {
@@ -213,7 +213,7 @@ mod tests {
     fn a_series_by_hand() {
         let labels = vec![("__name__".into(), "a".into()), ("b".into(), "c".into())];
         let samples = vec![(1.5f64.to_bits(), 1000)];
-        // The trailing `1a 00` inside the series is an empty exemplar, which is passed over.
+        // The trailing `1a 00` inside the series is an empty exemplar, which is skipped.
         let histograms = Vec::new();
         let series = Series {
             labels,

@@ -1,6 +1,7 @@
-//! Takes the body of a remote-write 2.0 request, and gives its symbols and series unchanged.
+//! Decodes a remote-write 2.0 request body, leaving symbol references unresolved.
 //!
-//! Only what is no protobuf of this schema is an error here, so that a test can look at each rule.
+//! Only protobuf schema errors are rejected, so that tests can check each rule of the
+//! specification.
 //! Source: `prompb/io/prometheus/write/v2/types.proto` of Prometheus.
 
 use crate::write_request::{Fields, Histogram, Value, decode_histogram};
@@ -8,7 +9,7 @@ use crate::write_request::{Fields, Histogram, Value, decode_histogram};
 /// A decoded `io.prometheus.write.v2.Request`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Request {
-    /// All texts, in order.
+    /// The symbol table.
     pub symbols: Vec<String>,
     /// All series, in order.
     pub series: Vec<Series>,
@@ -29,7 +30,7 @@ pub struct Series {
     pub metadata: Option<(u64, u64, u64)>,
 }
 
-/// One exemplar; what is not there is `None`.
+/// One exemplar; absent fields are `None`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Exemplar {
     /// The indexes of label names and values in the symbols.
@@ -41,7 +42,8 @@ pub struct Exemplar {
 }
 
 impl Request {
-    /// The symbol at an index, or an empty text if there is none; `bad_refs` counts those.
+    /// The symbol at index `place`, or "" if that is out of range; `bad_refs` counts such
+    /// references.
     pub fn symbol(&self, place: u64) -> &str {
         let found = usize::try_from(place).ok();
         found
@@ -58,7 +60,7 @@ impl Request {
         series.labels_refs.chunks(2).map(pair).collect()
     }
 
-    /// References to symbols that are not there.
+    /// Counts the symbol references that are out of range.
     pub fn bad_refs(&self) -> usize {
         let all = self.series.iter().flat_map(|series| {
             let exemplars = series.exemplars.iter();
@@ -76,7 +78,7 @@ impl Request {
 /// Decodes an uncompressed request.
 ///
 /// # Errors
-/// Says what is malformed.
+/// If the protobuf is malformed or has an unexpected field.
 pub fn decode(bytes: &[u8]) -> Result<Request, String> {
     let mut request = Request::default();
     for field in Fields(bytes) {
@@ -108,7 +110,7 @@ fn decode_series(bytes: &[u8]) -> Result<Series, String> {
     Ok(series)
 }
 
-/// Packed, or one by one: both mean the same.
+/// Appends symbol references, accepting both packed and unpacked encoding.
 fn put_refs(refs: &mut Vec<u64>, value: Value<'_>) -> Result<(), String> {
     match value {
         Value::Varint(place) => refs.push(place),

@@ -1,4 +1,4 @@
-//! Gives expositions to `check metrics` and compares its answers with those of promtool.
+//! Compares the output and exit codes of `check metrics` with those of promtool.
 
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -15,7 +15,8 @@ const WITH_FINDINGS: &str = "# TYPE a_counter counter\na_counter{le=\"1\",myLabe
     # TYPE b_total gauge\nb_total{quantile=\"1\"} 1\n# TYPE c_sum gauge\nc_sum 1\n\
     # TYPE d_bucket gauge\nd_bucket 1\ne:inCamel 1\nf_ms 1\ng_kilobits 1\nh_hours_total 1\n";
 
-/// Exit code, the words of the table, and the lines of standard error.
+/// Runs `check metrics` on `body`. Returns the exit code, stdout with whitespace normalised, and
+/// stderr.
 fn check(program: &Path, flags: &[&str], body: &str) -> (Option<i32>, String, String) {
     let mut input = tempfile::tempfile().expect("cannot make a temporary file");
     input

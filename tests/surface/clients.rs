@@ -1,6 +1,7 @@
-//! Runs remote write and discovery with TLS, credentials and proxies, and sees what servers get.
+//! Tests remote write and discovery with TLS, credentials and proxies, by inspecting the requests
+//! that servers receive.
 //!
-//! Every secret here has `hush` in it, and each test ends by looking for that word.
+//! Every secret here contains `hush`, and each test ends by checking that this word has not leaked.
 
 mod check;
 mod clouds;
@@ -25,7 +26,8 @@ use tempfile::TempDir;
 
 use crate::LIMIT;
 
-/// A folder for a test, if the program and these of Debian are there.
+/// A temporary directory, or `None` if ringscrape is not under test or one of `programs` is
+/// missing.
 fn folder(programs: &[&str]) -> Option<TempDir> {
     crate::ringscrape()?;
     for program in programs {
@@ -34,7 +36,7 @@ fn folder(programs: &[&str]) -> Option<TempDir> {
     Some(temp_dir())
 }
 
-/// Replaces a file in one step.
+/// Replaces a file atomically.
 fn write(dir: &Path, name: &str, text: &str) {
     write_file(dir.join("new"), text);
     std::fs::rename(dir.join("new"), dir.join(name)).expect("cannot rename a file");
@@ -44,8 +46,8 @@ fn read(dir: &Path, name: &str) -> String {
     std::fs::read_to_string(dir.join(name)).unwrap_or_default()
 }
 
-/// The program, with nothing of this machine's environment, and with every service of a cloud at
-/// `cloud`, so that no default address is ever asked.
+/// A `ringscrape` command with a cleared environment and all cloud endpoints pointed at the mock
+/// `cloud`, so that no real metadata service is contacted.
 fn command(dir: &Path, cloud: SocketAddr) -> Command {
     let mut command = Command::new(engine::ringscrape());
     command.env_clear().current_dir(dir).env("HOME", dir);
@@ -62,7 +64,8 @@ fn command(dir: &Path, cloud: SocketAddr) -> Command {
     command
 }
 
-/// A configuration in the making. Each endpoint and source has its name as the end of its URL.
+/// A configuration builder. The URL of each remote-write endpoint and discovery source ends in its
+/// name.
 #[derive(Default)]
 struct Setup {
     endpoints: String,
@@ -126,7 +129,7 @@ impl Agent<'_> {
             .unwrap_or_default()
     }
 
-    /// Waits until the overview has `text` about an endpoint.
+    /// Waits until the entry of endpoint `name` in `/api/v1/overview` contains `text`.
     fn shows(&self, name: &str, text: &str) {
         let shown = || {
             let overview: Value = self.get("/api/v1/overview").parse().unwrap_or_default();
@@ -158,7 +161,8 @@ impl Agent<'_> {
         }
     }
 
-    /// No sample was given up, and no secret is shown or stored.
+    /// Asserts that no sample was dropped, and that no secret appears in the API, the log or the
+    /// storage.
     fn finish(mut self) {
         let failed = "prometheus_remote_storage_samples_failed_total";
         assert_eq!(

@@ -33,7 +33,7 @@ fn check_config_reports_errors_and_lint_findings() {
     assert_contains(&both.stderr, "ok: good.yml");
     check(&dir, "config --lint=all --lint-fatal good.yml")
         .expect_message(3, "is scraped every 10m");
-    // A service that starts after this check must not be kept from it by one list of targets.
+    // A broken target file must not fail the check, which may gate the start of a service.
     write(&dir, "t.yml", "- targets: [");
     check(&dir, "config good.yml").expect_message(0, "t.yml: ");
     check(&dir, "config --lint-fatal good.yml").expect(3);

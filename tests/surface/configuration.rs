@@ -9,7 +9,7 @@ use ringscrape_tests::net;
 
 use crate::{LIMIT, ringscrape, subject};
 
-/// Starts on `config`, expects a refusal, and that the message has each of `words`.
+/// Asserts that the engine refuses to start on `config`, with an error that contains all `words`.
 fn refused(config: &str, words: &[&str]) {
     let Some(engine) = subject() else { return };
     let mut running = Running::start_temp(engine, config, &[]);

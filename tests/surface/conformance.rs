@@ -1,13 +1,14 @@
-//! Checks the engine's requests against each rule that remote write 2.0 makes for senders.
+//! Checks the engine's requests against the sender requirements of remote write 2.0.
 //!
-//! Source: <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>, 2.0-rc.4: what a sender
-//! MUST and MUST NOT; each case names the section it is of. The engine runs twice: to a receiver of
-//! 2.0 that fails now and then, and to one that takes 1.0 alone; all cases look at what these got.
+//! Source: <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>, 2.0-rc.4. The tests cover
+//! its MUST and MUST NOT rules, grouped by section. The engine runs twice: against a 2.0 receiver
+//! that sometimes fails, and against a 1.0-only receiver. All tests inspect the requests of these
+//! two runs.
 //!
-//! The engine deviates on purpose, so that one bad series does not cost other samples. A request
-//! that gets 400 is split and sent in parts. 401, 403 and 404 count as faults of the configuration
-//! and are retried slowly. An error's text is searched for "out of order" if a sample may have
-//! arrived before.
+//! The engine deviates on purpose, so that one bad series does not cause the loss of other samples.
+//! A request that gets 400 is split and sent in parts. 401, 403 and 404 count as configuration
+//! errors and are retried slowly. If a sample may have been delivered before, the error body is
+//! searched for "out of order".
 
 mod run;
 
@@ -21,7 +22,7 @@ use ringscrape_tests::write_request_v2::{self as v2, Series};
 use self::run::{CONTENT_TYPE, FAILING, Seen, V1_RUN, V2_RUN};
 use crate::{LIMIT, ringscrape};
 
-/// Looks at every request of the run with 2.0, and at its message.
+/// Calls `look` with each request of the 2.0 run and its decoded message.
 fn every_request(look: impl Fn(&Seen, &v2::Request)) {
     let Some(run) = &*V2_RUN else { return };
     assert!(run.seen.len() > 10, "{} requests", run.seen.len());
@@ -30,7 +31,7 @@ fn every_request(look: impl Fn(&Seen, &v2::Request)) {
     }
 }
 
-/// Looks at every series of the run with 2.0 that was taken, and at its labels.
+/// Calls `look` with the labels and contents of each series accepted in the 2.0 run.
 fn every_series(look: impl Fn(&[(String, String)], &Series)) {
     let Some(run) = &*V2_RUN else { return };
     let all = run.series();
@@ -40,11 +41,11 @@ fn every_series(look: impl Fn(&[(String, String)], &Series)) {
     }
 }
 
-// "Protocol".
+// Specification section "Protocol".
 
 #[test]
 fn the_body_is_a_protobuf_message_in_binary_form_compressed_with_snappy_blocks() {
-    // Both decoders are strict; the framed format begins with ff 06 00 00 "sNaPpY".
+    // Decoding has checked the rest; snappy's framed format would begin with ff 06 00 00 "sNaPpY".
     every_request(|seen, _| assert!(!seen.request.body.starts_with(&[0xff, 6, 0, 0])));
 }
 
@@ -125,12 +126,12 @@ fn the_user_agent_names_the_sender_and_its_version() {
     });
 }
 
-// "Response".
+// Specification section "Response".
 
 #[test]
 fn the_body_of_a_success_is_ignored() {
     let Some(run) = &*V2_RUN else { return };
-    // Each success came with a text that reads as an error.
+    // Every 200 response had a body that looks like an error.
     let mut taken = BTreeSet::new();
     for seen in run.seen.iter().filter(|seen| seen.status == 200) {
         assert!(
@@ -157,7 +158,7 @@ fn what_is_refused_with_4xx_is_not_sent_again_as_it_was() {
     assert_eq!(later.iter().filter(same).count(), 0);
 }
 
-// "Retries & Backoff".
+// Specification section "Retries & Backoff".
 
 #[test]
 fn a_5xx_is_retried() {
@@ -184,7 +185,7 @@ fn retries_back_off() {
     for times in attempts.values() {
         let mut pause_ms = 100;
         for pair in times.windows(2) {
-            // `min_backoff`, doubled each time.
+            // The pause is at least `min_backoff`, doubled after each retry.
             assert!(
                 pair[1] - pair[0] >= Duration::from_millis(pause_ms),
                 "{times:?}"
@@ -195,11 +196,11 @@ fn retries_back_off() {
     assert!(repeated >= FAILING.len());
 }
 
-// "Protobuf Message".
+// Specification section "Protobuf Message".
 
 #[test]
 fn timestamps_are_int64_milliseconds_and_values_float64() {
-    // The decoder takes nothing else; and they are times of today.
+    // The decoder enforces the types; check that the timestamps are plausible as milliseconds.
     every_series(|_, series| {
         for (_, timestamp_ms, _) in &series.samples {
             assert!((1_600_000_000_000..4_000_000_000_000).contains(timestamp_ms));
@@ -225,7 +226,7 @@ fn every_series_has_samples_or_histograms_and_not_both() {
     });
 }
 
-// "Symbols".
+// Specification section "Symbols".
 
 #[test]
 fn symbols_begin_with_the_empty_text() {
@@ -245,7 +246,7 @@ fn references_point_to_symbols_that_are_there() {
     every_request(|_, message| assert_eq!(message.bad_refs(), 0));
 }
 
-// "Series Labels".
+// Specification section "Series Labels".
 
 #[test]
 fn the_complete_set_of_labels_goes_with_each_sample() {
@@ -266,7 +267,7 @@ fn the_complete_set_of_labels_goes_with_each_sample() {
 fn labels_are_sorted_unique_and_not_empty() {
     every_series(|labels, _| {
         assert!(labels.is_sorted_by(|a, b| a.0 < b.0), "{labels:?}");
-        // `empty=""` is exposed.
+        // The target exposes `empty=""`, which must not be sent.
         for (name, value) in labels {
             assert!(!name.is_empty() && !value.is_empty(), "{labels:?}");
         }
@@ -276,12 +277,12 @@ fn labels_are_sorted_unique_and_not_empty() {
 #[test]
 fn names_and_values_are_utf_8() {
     let Some(run) = &*V2_RUN else { return };
-    // The decoder takes nothing else.
+    // The decoder rejects invalid UTF-8.
     let mut labels = run.series().into_iter().flat_map(|(labels, _)| labels);
     assert!(labels.any(|label| label == ("a".to_owned(), "größer".to_owned())));
 }
 
-// "Samples and Histogram Samples".
+// Specification section "Samples and Histogram Samples".
 
 #[test]
 fn samples_of_a_series_are_sent_in_timestamp_order() {
@@ -299,7 +300,7 @@ fn samples_of_a_series_are_sent_in_timestamp_order() {
 #[test]
 fn a_series_that_ends_gets_a_stale_marker() {
     let Some(run) = &*V2_RUN else { return };
-    // One is no longer exposed, the other's target fails.
+    // `gone` disappears from its target; the target of `short` starts failing.
     for name in ["gone", "short"] {
         let samples = run.samples(name);
         let (last, before) = samples.split_last().expect("samples");
@@ -323,7 +324,7 @@ fn the_stale_marker_is_used_for_nothing_else() {
     );
 }
 
-// "Exemplars".
+// Specification section "Exemplars".
 
 #[test]
 fn exemplars_have_a_value_and_a_timestamp() {
@@ -337,7 +338,7 @@ fn exemplars_have_a_value_and_a_timestamp() {
     }
 }
 
-// What the specification only asks for (SHOULD), and what is relied on.
+// Behaviour that the specification only recommends (SHOULD), but that receivers rely on.
 
 #[test]
 fn metadata_goes_with_the_series() {

@@ -1,4 +1,4 @@
-//! Converts settings of vmagent and Alloy, runs the results, and checks what reaches the receiver.
+//! Converts vmagent and Alloy configurations, runs the results, and checks the samples received.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::LIMIT;
 
-/// The value of the variable `SITE`, which must not be expanded again.
+/// The value of the environment variable `SITE`; its `$b` must not be expanded a second time.
 const SITE: &str = "a$b";
 
 struct Setup {
@@ -50,7 +50,8 @@ impl Setup {
         command
     }
 
-    /// Checks the exit code, and gives the file and the notes.
+    /// Runs `ringscrape convert` and checks the exit code. Returns the converted file and the notes
+    /// on stderr.
     fn convert(&self, line: &str, code: i32) -> (String, String) {
         let output = run(&mut self.command(program(), &format!("convert {line}"))).expect(code);
         (output.stdout, output.stderr)

@@ -1,4 +1,5 @@
-//! Runs the program on a registry of services, and checks its samples, status API and metrics.
+//! Runs ringscrape with a mock Consul registry, and checks its samples, discovery status and
+//! metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,6 +1,6 @@
 //! Sends to a receiver that fails in many ways, and checks that every acceptable sample arrives.
 //!
-//! What it has stored without saying so may come again; what it has acknowledged may not.
+//! Samples stored but not acknowledged may be resent; acknowledged samples must not be.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
@@ -20,24 +20,24 @@ use crate::ringscrape;
 
 const TARGETS: u64 = 20;
 const SERIES: u64 = 30;
-/// Scrapes of each target that must arrive.
+/// The number of scrapes per target that must arrive.
 const SCRAPES: u64 = 12;
-/// `remote_timeout`, and how long an answer takes that is to come too late.
+/// The `remote_timeout`. `TOO_LATE` is a response delay that exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const TOO_LATE: Duration = Duration::from_millis(1300);
 /// The series that the receiver rejects.
 const POISON: &str = "poison";
 
-/// What becomes of a request.
+/// How the receiver handles a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
     /// Answered with status 500.
     Fails,
     /// 429 with Retry-After.
     Limited,
-    /// Taken or not, but not answered in time.
+    /// Not answered within the timeout; `true` if the samples are stored anyway.
     Late(bool),
-    /// Taken or not, and the connection closed instead of an answer.
+    /// The connection is closed without a response; `true` if the samples are stored anyway.
     Closed(bool),
     /// Accepted, or answered with 400 if it has the rejected series.
     Answered,
@@ -58,7 +58,8 @@ fn fate(number: u64) -> Fate {
     }
 }
 
-/// A sample: series, timestamp, value bits; and whether its request was acknowledged.
+/// The receiver's state. Each sample is (labels, timestamp, value bits, whether it was
+/// acknowledged).
 #[derive(Default)]
 struct Stored {
     samples: Vec<(Labels, i64, u64, bool)>,
@@ -125,7 +126,7 @@ fn receiver(stored: Arc<Mutex<Stored>>) -> Server {
     })
 }
 
-/// The series that have the first scrapes.
+/// Counts the series for which all of the first `SCRAPES` scrapes have arrived.
 fn complete(stored: &Stored) -> usize {
     let mut numbers: HashMap<&Labels, BTreeSet<u64>> = HashMap::new();
     for (labels, _, bits, _) in &stored.samples {
@@ -139,10 +140,10 @@ fn complete(stored: &Stored) -> usize {
     numbers.values().filter(have_all).count()
 }
 
-/// What came again after an acknowledgement, or with a time before that of a sample before it.
+/// Lists the samples that were resent after being acknowledged, or that arrived out of order.
 fn disorder(stored: &Stored) -> Vec<String> {
     let mut found = Vec::new();
-    // By series: the times, with whether the sample was acknowledged.
+    // Per series: each timestamp seen, and whether its sample was acknowledged.
     let mut seen: HashMap<&Labels, BTreeMap<i64, bool>> = HashMap::new();
     for (labels, timestamp_ms, _, acknowledged) in &stored.samples {
         let times = seen.entry(labels).or_default();
@@ -162,7 +163,7 @@ fn disorder(stored: &Stored) -> Vec<String> {
 #[test]
 fn all_but_the_poison_arrives_once_through_every_fault() {
     let Some(engine) = ringscrape() else {
-        return; // The reference gives up what gets a 429 or a 400.
+        return; // The Prometheus agent drops requests that get 429 or 400.
     };
     let exporter = Exporter::start(|scrape| {
         let mut body = String::new();
@@ -202,7 +203,7 @@ fn all_but_the_poison_arrives_once_through_every_fault() {
         let stored = look();
         (complete(&stored) == expected && stored.refused > 0).then_some(())
     });
-    // Both counters keep rising, so they are compared within one page.
+    // Both counters keep rising, so read them from the same `/metrics` response.
     let refused = wait::until_some("only refused samples have failed", limit, || {
         let page = running.metrics();
         let name = "ringscrape_remote_storage_samples_refused_total";

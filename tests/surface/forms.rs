@@ -11,7 +11,7 @@ use ringscrape_tests::{net, wait};
 
 use crate::LIMIT;
 
-/// Ways to write a label's value in YAML, between ` ¦ `; a further line is indented as needed.
+/// YAML spellings of a label value, separated by ` ¦ `. Continuation lines are indented on use.
 const YAML_VALUES: &str = "a ¦ a b ¦ a  b ¦ a#b ¦ a #b ¦ a:b ¦ a,b ¦ a[0] ¦ a{b} ¦ -a ¦ a- ¦ a'b ¦ \
     a\"b ¦ a\\b ¦ a*b ¦ a&b ¦ a!b ¦ a%b ¦ a@b ¦ a|b ¦ a>b ¦ a? ¦ $a ¦ ${A} ¦ (a) ¦ /a/b ¦ C:\\a ¦ \
     http://a/b?c=d#e ¦ = ¦ ä ¦ 東京 ¦ 🚀 ¦ a\tb ¦ 0 ¦ -0 ¦ 7 ¦ +7 ¦ -7 ¦ 007 ¦ 089 ¦ 0x1F ¦ 0o17 ¦ \
@@ -25,7 +25,7 @@ const YAML_VALUES: &str = "a ¦ a b ¦ a  b ¦ a#b ¦ a #b ¦ a:b ¦ a,b ¦ a[0]
     |\na\nb ¦ |-\na\nb ¦ |+\na\n ¦ >\na\nb ¦ >-\na\n\nb ¦ >- # why\na ¦ !!str 1.0 ¦ !!int 7 ¦ \
     !!float 1.5 ¦ !!binary aGk= ¦ !own a ¦ &name a";
 
-/// Ways to write a list of groups in YAML; `@` is the address.
+/// YAML spellings of a list of target groups; `@` stands for the address.
 const YAML_LISTS: &[&str] = &[
     "- targets: ['@']",
     "- targets: [\"@\"]",
@@ -84,7 +84,7 @@ const JSON_LISTS: &[&str] = &[
 
 type Saving = (&'static str, fn(&str) -> Vec<u8>);
 
-/// Ways to save a text. Prometheus reads JSON in the first four only.
+/// File encodings and layouts. Prometheus accepts only the first four for JSON.
 const SAVINGS: &[Saving] = &[
     ("plain", |text| text.into()),
     ("CRLF", |text| text.replace('\n', "\r\n").into()),
@@ -99,7 +99,7 @@ const SAVINGS: &[Saving] = &[
     }),
 ];
 
-/// Ways to write settings of a job that show in its targets.
+/// Spellings of job settings whose effect is visible in the job's targets.
 const SETTINGS: &[&str] = &[
     "scrape_interval: 1h30m",
     "scrape_interval: '90m'",
@@ -131,7 +131,8 @@ fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         .collect()
 }
 
-/// A configuration with one job for each form, and a description of each by its job's name.
+/// Writes the target files. Returns a configuration that covers every syntax variant, and a
+/// description of each variant keyed by `job` label.
 fn write_forms(dir: &Path, address: &str) -> (String, BTreeMap<String, String>) {
     let mut jobs = Vec::new();
     let mut files = Vec::new();
@@ -167,7 +168,7 @@ fn write_forms(dir: &Path, address: &str) -> (String, BTreeMap<String, String>) 
         let _ = writeln!(config, "- job_name: job{number}\n  {job}");
         forms.insert(format!("job{number}"), job);
     }
-    // Prometheus takes an inotify instance for each job with files, so one job has them all.
+    // Prometheus uses one inotify instance per file_sd job, so put all files in one job.
     config += "- job_name: files\n  file_sd_configs: [files: [file*.yml, file*.json]]\n  \
                relabel_configs:\n  \
                - {source_labels: [__meta_filepath], regex: '.*/(.*)', target_label: job}\n";

@@ -15,9 +15,9 @@ use ringscrape_tests::wait;
 
 use crate::{LIMIT, ringscrape};
 
-/// Scrapes with all families; then one is gone.
+/// The number of scrapes that expose all families; later ones omit `gone` and `gauge_h`.
 const SCRAPES: u64 = 3;
-/// `Accept` of a job with native histograms.
+/// The `Accept` header expected from a job with native histograms.
 const ACCEPT: &str = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;\
     encoding=delimited;q=0.6,\
     application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.5,\
@@ -32,7 +32,8 @@ fn span(offset: i64, length: u64) -> Message {
     new().signed(1, offset).number(2, length)
 }
 
-/// 100 observations around 1: schema 3, empty buckets, spans that touch, values below zero.
+/// A native histogram of 100 observations around 1, with schema 3, empty buckets, adjacent spans
+/// and negative values.
 fn native() -> Message {
     let message = new()
         .number(1, 100)
@@ -93,7 +94,8 @@ fn body(with_all: bool) -> Vec<u8> {
         family("g", "A gauge.", GAUGE, &[new().inner(2, &value(-1.5))]),
         family("u", "", UNTYPED, &[new().inner(5, &value(f64::INFINITY))]),
         family("s", "A summary.", SUMMARY, &[new().inner(4, &summary)]),
-        // A family each: the reference decides by the first of a family what all of it is.
+        // Separate families: the Prometheus agent infers a family's histogram kind from its first
+        // metric.
         histogram("h_classic", &classic),
         histogram("h_native", &native()),
         histogram("h_both", &classic_buckets(native())),
@@ -111,10 +113,11 @@ fn body(with_all: bool) -> Vec<u8> {
     families.concat()
 }
 
-/// By series: the distinct values, and the distinct native histograms.
+/// The distinct float values and distinct native histograms of each series.
 type Outcome = BTreeMap<Vec<(String, String)>, (BTreeSet<u64>, Vec<Histogram>)>;
 
-/// Scrapes until `gone` is gone; the outcome and what was asked for.
+/// Scrapes until the series `gone` is stale. Returns the received data and the `Accept` header
+/// sent.
 fn run(engine: Engine) -> (Outcome, String) {
     let accepted = Arc::new(Mutex::new(String::new()));
     let seen = Arc::clone(&accepted);
@@ -150,7 +153,7 @@ fn run(engine: Engine) -> (Outcome, String) {
     let mut outcome = Outcome::new();
     for sample in recorder.samples("w") {
         let changes = ["scrape_duration_seconds", "scrape_series_added"];
-        // Markers at the end of the run are as they are.
+        // Ignore the staleness markers that shutdown may produce.
         let is_end = sample.is_stale() && !["gone", "gauge_h"].contains(&sample.name());
         if !changes.contains(&sample.name()) && !is_end {
             let entry = outcome.entry((*sample.labels).clone()).or_default();

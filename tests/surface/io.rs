@@ -17,14 +17,14 @@ use ringscrape_tests::recorder::Recorder;
 
 use crate::{LIMIT, one_job, ringscrape};
 
-/// What keeps a process from io_uring.
+/// How the host restricts the process's use of io_uring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Host {
     /// The process is not restricted.
     Open,
-    /// The default profile of container runtimes.
+    /// The default seccomp profile of container runtimes, which blocks io_uring.
     Filtered,
-    /// `ulimit -l 64`.
+    /// Too little lockable memory: `ulimit -l 64`.
     LittleLocked,
 }
 
@@ -105,11 +105,11 @@ fn the_demo_verifies_all_samples_under_the_profile_of_containers() {
     assert_eq!(is_zero("samples/s"), is_zero("verified"), "{first}");
 }
 
-/// A control group that may use one and a half of the cores; it ends with the value.
+/// A cgroup with a CPU quota of 1.5 cores, removed on drop.
 struct Group(PathBuf);
 
 impl Group {
-    /// `None`: none can be made here.
+    /// Returns `None` if no such cgroup can be created here.
     fn new() -> Option<Self> {
         let name = format!("ringscrape-test-{}", std::process::id());
         let files: [(&str, &[(&str, &str)]); 2] = [
@@ -127,7 +127,8 @@ impl Group {
             std::fs::create_dir(&group.0).ok()?;
             let set = |(file, text): &(&str, &str)| {
                 let path = group.0.join(file);
-                // In a plain folder none of them would be there.
+                // The file is missing if `root` is an ordinary directory rather than a cgroup
+                // mount.
                 path.exists() && std::fs::write(path, text).is_ok()
             };
             settings.iter().all(set).then_some(group)

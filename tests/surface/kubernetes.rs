@@ -1,4 +1,4 @@
-//! Takes API servers with a small cluster's objects, and checks the targets that the engine finds.
+//! Tests Kubernetes discovery against API servers that hold the objects of a small cluster.
 
 mod access;
 mod faults;
@@ -14,7 +14,7 @@ use ringscrape_tests::kubernetes::{ApiServer, Prometheus};
 use ringscrape_tests::wait;
 use serde_json::Value;
 
-/// Longer than the longest backoff, and than it takes to notice a dead watch.
+/// Longer than both the maximum backoff and the time to detect a dead watch.
 const LIMIT: Duration = Duration::from_secs(90);
 const META: &str = "__meta_kubernetes_";
 
@@ -22,7 +22,7 @@ fn cluster() -> Vec<Value> {
     serde_json::from_str(include_str!("kubernetes/cluster.json")).expect("a list of objects")
 }
 
-/// A job with one entry of `kubernetes_sd_configs`, whose scrapes all end at `proxy`.
+/// A job with one `kubernetes_sd_configs` entry, whose scrapes all go to `proxy`.
 fn job(name: &str, entry: &str, proxy: &ApiServer) -> String {
     format!(
         "- {{job_name: {name}, proxy_url: '{}', kubernetes_sd_configs: [{{{entry}}}]}}\n",
@@ -30,7 +30,7 @@ fn job(name: &str, entry: &str, proxy: &ApiServer) -> String {
     )
 }
 
-/// The same, where the proxy is the API server too.
+/// Like `job`, with `api` as both the API server and the scrape proxy.
 fn job_at(api: &ApiServer, name: &str, keys: &str) -> String {
     job(name, &format!("api_server: '{}', {keys}", api.url()), api)
 }
@@ -76,7 +76,7 @@ impl Agent {
         )
     }
 
-    /// The errors of all sources.
+    /// The distinct last errors of all discovery sources.
     fn errors(&self) -> String {
         distinct(&self.list("/api/v1/discovery", "sources"), "/lastError")
     }
@@ -110,7 +110,7 @@ fn distinct(items: &[Value], pointer: &str) -> String {
     values.join(" ")
 }
 
-/// The lists that the server was asked for, sorted, without their further pages.
+/// The list requests that the server has received, sorted, without continuation pages.
 fn lists(api: &ApiServer) -> Vec<String> {
     let mut requests = api.state().requests.clone();
     requests.retain(|one| one.contains("limit=") && !one.contains("continue="));

@@ -43,7 +43,7 @@ impl Setup {
         });
     }
 
-    /// Replaces the configuration by one whose job has another name.
+    /// Rewrites the configuration file with the job renamed to `job`.
     fn write(&self, job: &str) {
         let config = one_job(&self.recorder.url("w"), self.exporter.address());
         let config = config.replace("job_name: one", &format!("job_name: {job}"));
@@ -150,7 +150,7 @@ fn graceful_stop_by_either_signal_sends_all_and_ends_with_0() {
         setup.running.process.signal(signal);
         let status = setup.running.process.wait(LIMIT);
         assert!(status.success(), "signal {signal}: {status}");
-        // All scrapes but one that the stop may have interrupted.
+        // Every scrape must arrive, except one that the shutdown may have interrupted.
         let served = setup.exporter.served().len();
         let arrived = setup.count("one");
         assert!(

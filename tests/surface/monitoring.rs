@@ -1,5 +1,5 @@
-//! Lets a real Prometheus scrape a process that is first healthy and then has many faults, and
-//! checks which alerts fire and that dashboard queries give data.
+//! Tests the alerts and dashboards: a real Prometheus scrapes a ringscrape process that starts
+//! healthy and is then given many faults.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/deploy/monitoring");
-/// Replaces the windows of minutes.
+/// Replaces the rules' range windows of several minutes, to keep the test short.
 const WINDOW: &str = "[30s]";
 
-/// The alerts of Prometheus' mixin that concern an agent and fire when one counter rises.
+/// The Prometheus mixin's alerts that apply to an agent and fire when one counter increases.
 const MIXIN_COUNTERS: [(&str, &str); 9] = [
     ("SDRefreshFailure", "sd_refresh_failures"),
     ("KubernetesListWatchFailures", "sd_kubernetes_failures"),
@@ -42,7 +42,7 @@ const MIXIN_COUNTERS: [(&str, &str); 9] = [
     ("TargetSyncFailure", "target_sync_failed"),
 ];
 
-/// The others. As there, both sides of an operator must have the same labels.
+/// The mixin's other alerts. As in the mixin, both sides of an operator must have the same labels.
 const MIXIN_CONDITIONS: [(&str, &str); 4] = [
     ("BadConfig", "prometheus_config_last_reload_successful == 0"),
     (
@@ -61,7 +61,7 @@ const MIXIN_CONDITIONS: [(&str, &str); 4] = [
     ),
 ];
 
-/// What the mixin's dashboards show of an agent besides, with the values that must hold here.
+/// The other metrics on the mixin's dashboards, as queries that must return data in this test.
 const MIXIN_PANELS: [&str; 17] = [
     "prometheus_build_info{version!=''} == 1",
     "process_start_time_seconds < time()",
@@ -85,7 +85,7 @@ const MIXIN_PANELS: [&str; 17] = [
      >= ignoring (consumer) prometheus_wal_watcher_current_segment > 0",
 ];
 
-/// Our alerts that the faults here cause; `alerts_test.yml` has the others.
+/// The ringscrape alerts that this test triggers; `alerts_test.yml` covers the others.
 const OWN: [&str; 6] = [
     "ReloadFailed",
     "DiscoveryFailing",

@@ -1,4 +1,5 @@
-//! Asks a running process what an operator asks, and checks its answers, its log and its stop.
+//! Tests the operator's view of a running process: status API, diagnostic commands, log and
+//! shutdown.
 
 use ringscrape_tests::command::{assert_contains, cli, run};
 use ringscrape_tests::engine::{Engine, Running};
@@ -15,7 +16,7 @@ fn data(running: &Running, path: &str) -> Value {
     answer.expect(200).json()["data"].take()
 }
 
-/// Whether a command succeeded, and all that it printed.
+/// Runs a subcommand against `running`. Returns whether it succeeded, and its output.
 fn command(running: &Running, arguments: &[&str]) -> (bool, String) {
     let output = run(cli(arguments).arg(format!("--address={}", running.address)));
     (output.code == Some(0), output.text())

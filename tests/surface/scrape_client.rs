@@ -188,7 +188,7 @@ fn redirects_take_no_secret_to_another_host_or_out_of_tls() {
          if ($arg_to = other) {{ return 302 https://localhost:{}$uri; }}",
         tls.port()
     )]);
-    // The system's authorities.
+    // Make the test CA the system trust store.
     site.environment
         .push(("SSL_CERT_FILE", "ca.pem".to_owned()));
     let secrets =
@@ -283,7 +283,7 @@ fn proxies_forward_tunnel_and_refuse() {
         &[&proxy("socks5://me:hush@", socks)],
         "SOCKS5*target refused",
     );
-    // As a proxy nginx answers by itself, whatever the host.
+    // Used as a proxy, nginx answers the request itself, whichever host it names.
     site.job(
         nowhere,
         &[

@@ -1,4 +1,4 @@
-//! Runs jobs with the keys and features that change a scrape, and looks at what is received.
+//! Tests the job settings and feature flags that affect scraping, by checking the samples received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use ringscrape_tests::write_request_v2::{Series, decode};
 
 use crate::{LIMIT, one_job};
 
-/// Series of remote write 2.0, each with its job and name.
+/// Series received by remote write 2.0, as (job, metric name, series).
 type Received = Arc<Mutex<Vec<(String, String, Series)>>>;
 
 /// One exporter, the engine, and a receiver of each version of remote write.
@@ -26,8 +26,8 @@ struct Setup {
 }
 
 impl Setup {
-    /// `head`: the file after `global:` and its interval. `jobs`: name, which is also the path,
-    /// and keys.
+    /// `head` is YAML inserted after the global scrape interval. Each of `jobs` is a name, which is
+    /// also its metrics path, and extra settings.
     fn start(
         head: &str,
         jobs: &[(&str, &str)],
@@ -60,7 +60,7 @@ impl Setup {
         }
     }
 
-    /// What has come by remote write 1.0, without markers, once that is `count` samples or more.
+    /// Waits for at least `count` matching non-stale samples by remote write 1.0, and returns them.
     fn samples(&self, job: &str, name: &str, count: usize) -> Vec<Sample> {
         let is_it =
             |one: &Sample| one.label("job") == Some(job) && one.name() == name && !one.is_stale();
@@ -68,7 +68,7 @@ impl Setup {
         self.v1.samples("w").into_iter().filter(is_it).collect()
     }
 
-    /// What has come by remote write 2.0, once that is `count` series or more.
+    /// Waits for at least `count` matching series by remote write 2.0, and returns them.
     fn series(&self, job: &str, name: &str, count: usize) -> Vec<Series> {
         let found = || -> Vec<Series> {
             let all = self.v2.lock().expect("BUG: never poisoned");
@@ -205,7 +205,7 @@ fn failed_scrapes_are_logged_and_never_wait_for_the_file() {
         .wait_for_metric("ringscrape_scrape_failure_log_lines_lost_total", &[], 1.0);
     let refused = setup.running.send("POST", "/-/reload", "").text();
     assert_contains(&refused, "`scrape_failure_log_file` of job");
-    // To open a pipe that nobody reads takes for ever.
+    // Opening a FIFO that has no reader blocks forever; scraping must continue regardless.
     replace("mkfifo");
     setup.samples("b", "up", setup.samples("b", "up", 1).len() + 3);
     assert!(setup.running.process.terminate(LIMIT).success());
@@ -228,8 +228,8 @@ fn samples_within_the_out_of_order_window_are_sent() {
         .wait_for_metric("ringscrape_samples_dropped_total", &["out_of_order"], 1.0);
 }
 
-/// A counter and a histogram that started at 1,500 s, in the format that is asked for first. In
-/// protobuf the histogram has native buckets too.
+/// Serves a counter and a histogram with a start time of 1,500 s, in the client's preferred format.
+/// In protobuf the histogram has native buckets too.
 fn counter_and_histogram(scrape: &Scrape<'_>) -> Page {
     let new = Message::default;
     let accept = scrape.request.header("accept").unwrap_or_default();
@@ -253,7 +253,7 @@ fn counter_and_histogram(scrape: &Scrape<'_>) -> Page {
     Page::text(families.concat()).typed(CONTENT_TYPE)
 }
 
-/// The schema of custom buckets, -53, as it is encoded.
+/// The custom-buckets schema, -53, zigzag-encoded.
 const CUSTOM: u64 = 105;
 
 fn converted() -> Histogram {
@@ -308,7 +308,7 @@ fn classic_histograms_are_converted_by_job_and_by_target() {
         &["invalid_histogram"],
         1.0,
     );
-    // Remote write 1.0 gets the native one only.
+    // Remote write 1.0 cannot carry custom buckets, so it gets only the real native histogram.
     setup.running.wait_for_metric(
         "prometheus_remote_storage_samples_dropped_total",
         &["nhcb_in_rw1"],

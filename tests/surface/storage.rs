@@ -38,7 +38,7 @@ impl SmallDisk {
             return Some(Self(at.to_owned()));
         }
         let error = std::io::Error::last_os_error();
-        // No failure under CI=true: a container may well lack this permission.
+        // Skip even under CI=true: a container may well lack this permission.
         eprintln!("skipped: cannot mount a small file system: {error}");
         None
     }
@@ -97,8 +97,8 @@ fn a_full_disk_stops_neither_scraping_nor_sending_and_heals() {
     assert!(running.process.terminate(LIMIT).success());
 }
 
-/// The receiver refuses, the disk is full: what is scraped meanwhile is in memory only, until space
-/// returns. After a kill all of it comes from the disk.
+/// While the receiver is down and the disk is full, new samples are held only in memory. Once space
+/// is freed they must be written, so that they survive a kill.
 #[test]
 fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
     let Some(engine) = subject() else { return };
@@ -125,7 +125,7 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
     // All unsent records are rewritten in one step.
     running.wait_for_metric("ringscrape_wal_rewritten_records_total", &[], 1.0);
     let required = exporter.scrapes();
-    // By then they are synced.
+    // Four more scrapes leave enough time for the rewritten records to be synced.
     exporter.wait_for_scrapes(required + 4);
     running.process.kill();
     recorder.set_unavailable(false);
@@ -146,7 +146,7 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
 
 #[test]
 fn a_storage_path_is_held_by_one_process() {
-    // The reference says so as well, but does not end.
+    // The Prometheus agent also reports the lock but does not exit, so test only ringscrape.
     let Some(engine) = ringscrape() else { return };
     let dir = temp_dir();
     let recorder = Recorder::start();
@@ -164,7 +164,7 @@ fn a_storage_path_is_held_by_one_process() {
     assert_contains(&log, &path.to_string_lossy());
     assert!(first.process.is_alive());
     first.process.kill();
-    // The lock goes with its process, however it ended.
+    // The lock is released when its process dies, even by SIGKILL.
     second.restart();
     assert!(second.process.terminate(LIMIT).success());
 }

@@ -11,10 +11,11 @@ use serde_json::Value;
 
 use crate::{LIMIT, ringscrape, start_between, subject};
 
-/// What the engine may hold while hostile bodies pour in, bytes.
+/// The limit on the engine's resident memory while it scrapes hostile targets.
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 
-/// Job, further keys, words of the reason (the reference's own words differ, so ours only).
+/// Each bad job's name, extra settings, and expected words in its error (checked only for
+/// ringscrape).
 const BAD: &[(&str, &str, &[&str])] = &[
     (
         "endless",
@@ -89,7 +90,8 @@ fn each_hostile_target_fails_alone_and_says_why() {
     };
     let mut resident = 0;
     for (job, _, _) in BAD {
-        // The reference takes what it can read of any type.
+        // The Prometheus agent parses a body regardless of its Content-Type, so that scrape
+        // succeeds.
         let bad_value = f64::from(u8::from(engine == Engine::Agent && *job == "wrong_type"));
         let state = || {
             format!(
@@ -115,8 +117,8 @@ fn each_hostile_target_fails_alone_and_says_why() {
     }
 }
 
-/// Waits until each failed target's `lastError` has its words. On a busy machine a single scrape
-/// may time out instead.
+/// Waits until each failed target's `lastError` contains the expected words. This polls because, on
+/// a busy machine, a scrape may time out instead.
 fn check_reasons(running: &Running) {
     let status = |job: &str| {
         let list = running.send("GET", &format!("/api/v1/targets?scrapePool={job}"), "");
@@ -166,7 +168,8 @@ fn targets_in_the_json_of_prometheus() {
     assert_eq!(plain(&lists[0]), plain(&lists[1]));
 }
 
-/// The target list of an engine once both targets were scraped, and its filtered variants checked.
+/// Starts an engine, waits until both targets are scraped, checks the `state` filters, and returns
+/// the full target list.
 fn list_of(engine: Engine, config: &str) -> Value {
     let running = Running::start_temp(engine, config, &[]).ready();
     let list = |query: &str| Some(running.get(&format!("/api/v1/targets{query}")).ok()?.json());
@@ -190,7 +193,7 @@ fn list_of(engine: Engine, config: &str) -> Value {
     whole
 }
 
-/// What must be equal: all but times, and the labels and texts that differ by version.
+/// Removes the fields that may differ: times, and version-dependent labels and error texts.
 fn plain(list: &Value) -> Value {
     let mut list = list.clone();
     assert_eq!(list["status"], "success");
@@ -211,7 +214,7 @@ fn plain(list: &Value) -> Value {
                 labels.retain(|name, _| !name.contains("histograms"));
                 labels.retain(|name, _| !name.contains("_to_nhcb"));
             }
-            // Later versions say of a dropped target which job it belongs to.
+            // Only newer Prometheus versions report `scrapePool` for dropped targets.
             if group == "droppedTargets" {
                 target.remove("scrapePool");
             }

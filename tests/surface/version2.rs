@@ -8,13 +8,13 @@ use ringscrape_tests::wait;
 
 use crate::{LIMIT, ringscrape};
 
-/// Scrapes of each target that must arrive.
+/// The number of scrapes per target that must arrive.
 const SCRAPES: u64 = 5;
 
 #[test]
 fn every_sample_arrives_as_2_0() {
     let Some(engine) = ringscrape() else {
-        return; // The receiver checks our own.
+        return; // This test applies only to ringscrape.
     };
     let dir = temp_dir();
     let size = Size {
@@ -41,6 +41,6 @@ fn every_sample_arrives_as_2_0() {
     let report = sink.report();
     assert_eq!(report["verified"], true, "{report}");
     assert_eq!(report["protocols"][0]["protocol"], "snappy 2.0", "{report}");
-    // HELP and TYPE came with the series, TYPE also with `up` and the like.
+    // Every series carries metadata; even `up` and the `scrape_*` series have a type.
     assert_eq!(report["metadata"], report["samples"], "{report}");
 }

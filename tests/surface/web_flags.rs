@@ -6,7 +6,7 @@ use ringscrape_tests::{http, net};
 
 use crate::LIMIT;
 
-/// A process that is ready at `prefix`.
+/// Starts ringscrape and waits until `{prefix}/-/ready` answers 200.
 fn start(flags: &[&str], prefix: &str) -> Running {
     let mut running = Running::start_temp(Engine::Ringscrape, "", flags);
     let ready = || http::get(running.address, &format!("{prefix}/-/ready"));

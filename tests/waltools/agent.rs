@@ -16,13 +16,13 @@ use tempfile::TempDir;
 
 use crate::wal_with as wal;
 
-/// How long anything may take here.
+/// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Scrapes that the agent logs at least.
+/// The minimum number of scrapes in the agent's log.
 const SCRAPES: u64 = 8;
 const SERIES: u64 = 40;
 
-/// The log of an agent that has ended, and how many scrapes it was answered.
+/// The write-ahead log of a stopped Prometheus agent, and the number of scrapes served to it.
 struct Backlog {
     dir: TempDir,
     scrapes: u64,
@@ -30,7 +30,7 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// `None` where there is no Debian prometheus.
+    /// Runs the agent without a receiver. Returns `None` if Debian's Prometheus is not installed.
     fn make() -> Option<Self> {
         if !Engine::Agent.is_there() {
             return None;
@@ -53,11 +53,11 @@ impl Backlog {
             net::free_address(),
             exporter.address()
         );
-        // It would wait a minute for its receiver.
+        // By default the agent would wait a minute for its receiver at shutdown.
         let flags = ["--storage.remote.flush-deadline=1s"];
         let mut agent = Running::start(Engine::Agent, dir.path(), &config, &flags).ready();
         exporter.wait_for_scrapes(SCRAPES);
-        // While it runs its log can be looked at.
+        // A dry run can read the log while the agent is still running.
         let to = format!("--remote-write.url=http://{}/", net::free_address());
         let dry_run = ["import", "--since=0", "--dry-run", "--output=json"];
         let output = wal(&dry_run, &dir.path().join("data"), &[&to]);
@@ -77,14 +77,14 @@ impl Backlog {
     }
 }
 
-/// Runs the import; what it says as JSON.
+/// Runs `wal import`, checks the exit code, and returns its JSON output.
 fn import(data: &Path, more: &[&str], code: i32) -> serde_json::Value {
     let output = wal(&["import", "--output=json"], data, more);
     output.expect(code).stdout.parse().expect("JSON")
 }
 
-/// What has arrived of `x`: by series the values, in order of arrival, without repetitions. Times
-/// rise with them.
+/// The received values of metric `x` per series, in order of arrival and deduplicated. Asserts that
+/// timestamps ascend.
 fn arrived(recorder: &Recorder, path: &str) -> BTreeMap<String, Vec<u64>> {
     let mut found: BTreeMap<String, Vec<(i64, u64)>> = BTreeMap::new();
     for sample in recorder.samples(path) {
@@ -127,7 +127,7 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
     assert_eq!(found.len() as u64, SERIES);
     let wanted: Vec<u64> = (1..=backlog.scrapes).collect();
     for (series, values) in &found {
-        // The last scrape may have been answered and not been logged when the agent ended.
+        // The last scrape may have been served but not yet logged when the agent stopped.
         let logged = &wanted[..values.len().max(wanted.len() - 1)];
         assert_eq!(values, logged, "series {series}");
     }
@@ -141,7 +141,7 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
     assert_eq!(ends, [false, false, false, false, true]);
     assert_eq!(recorder.violations(), Vec::<String>::new());
 
-    // By a configuration file, from the fourth scrape on.
+    // Import with endpoints from a configuration file, starting at the fourth scrape.
     let fourth = samples.iter().find(|s| s.name() == "x" && s.value() == 4.0);
     let fourth_ms = fourth.expect("the fourth scrape").timestamp_ms;
     let config = backlog.dir.path().join("new.yml");
@@ -166,7 +166,7 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
             .all(|sample| sample.label("cluster") == Some("c1"))
     );
 
-    // As the receiver says.
+    // Import with `--ask`, which queries the receiver for the time to resume from.
     let instance = backlog.instance.clone();
     let server = Exporter::start(move |scrape| {
         assert_contains(scrape.request.query(), "up");

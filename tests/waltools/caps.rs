@@ -7,7 +7,7 @@ use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::recorder::{Answer, Recorder};
 use ringscrape_tests::{net, wait};
 
-/// How long anything may take here.
+/// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(90);
 const CAP_BYTES: u64 = 1_500_000;
 
@@ -54,9 +54,9 @@ fn a_cap_is_announced_at_80_percent_and_the_warning_ends() {
     assert!(running.process.terminate(LIMIT).success());
 }
 
-/// Series of a scrape, the number of the scrape included.
+/// Series per scrape, including the `number` series that counts scrapes.
 const SERIES: u64 = 4_000;
-/// The least size of one scrape in the log. Its values do not compress.
+/// The minimum size of one scrape in the log, since its values do not compress.
 const SCRAPE_BYTES: u64 = 8 * SERIES;
 
 #[test]
@@ -114,8 +114,8 @@ fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does(
     let missing: Vec<u64> = (all.iter().copied())
         .filter(|number| *number <= last && got.binary_search(number).is_err())
         .collect();
-    // The newest 2 MB are there, and each sample that is not was counted: some of a scrape that
-    // was sent in parts, and the five that describe each scrape, blur it.
+    // The newest 2 MB arrived, and every lost sample was counted. The count is approximate because
+    // of partly sent scrapes and the five automatic series.
     let kept = got.iter().filter(|number| **number <= last).count() as u64;
     assert!(kept * SCRAPE_BYTES > 3 << 19, "{kept} of {last}");
     let (missing, lost) = (missing.len() as f64 * (SERIES + 5) as f64, lost());

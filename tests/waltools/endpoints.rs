@@ -10,14 +10,14 @@ use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::{net, wait};
 use tempfile::TempDir;
 
-/// How long anything may take here.
+/// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// An engine that scrapes a counter of its scrapes, five times a second.
+/// A receiver, and a target that is scraped five times a second and exposes its scrape count.
 struct Setup {
     exporter: Exporter,
     recorder: Recorder,
-    /// An endpoint that is down.
+    /// The URL of an endpoint that is down.
     dead: String,
     dir: TempDir,
 }
@@ -50,11 +50,11 @@ impl Setup {
         running.reload(&self.config(endpoints)).expect(200);
     }
 
-    /// Waits until so many more scrapes are written to the file.
+    /// Waits until `count` more scrapes have been written to the log file.
     fn log_more(&self, running: &Running, count: f64) {
         let records = "ringscrape_wal_records_total";
         running.wait_for_metric(records, &[], running.metric(records, &[]) + count);
-        // Records reach the file a quarter of a second after they are due, cursors a second.
+        // Records are flushed within a quarter of a second, cursors within a second.
         std::thread::sleep(Duration::from_millis(1_500));
     }
 
@@ -66,7 +66,7 @@ impl Setup {
         numbers
     }
 
-    /// Waits until all scrapes from `first` to one after this moment have arrived, but for those in
+    /// Waits until all scrapes from `first` to shortly after now have arrived, except those in
     /// `gaps`.
     fn wait_for_all(&self, path: &str, first: u64, gaps: &[RangeInclusive<u64>]) {
         let last = self.exporter.scrapes() + 3;
@@ -87,7 +87,8 @@ impl Setup {
     }
 }
 
-/// Scrapes that may be missing after a kill: a record is in the file a quarter of a second later.
+/// The scrape numbers that a kill may lose, since records are flushed up to a quarter of a second
+/// late.
 fn around(killed_at: u64) -> RangeInclusive<u64> {
     killed_at.saturating_sub(2)..=killed_at + 1
 }
@@ -114,7 +115,7 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
         first_new.is_none_or(|first| first + 1 >= added_at),
         "{first_new:?}, {added_at}"
     );
-    // Another kill, when the backlog is through: nothing of it is sent again.
+    // Kill again once the backlog is delivered: none of it may be resent.
     std::thread::sleep(Duration::from_millis(1_500));
     running.process.kill();
     let killed_again_at = setup.exporter.scrapes();
@@ -123,7 +124,7 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
     setup.wait_for_all("all", killed_again_at + 2, &[]);
     let first = setup.arrived("all").first().copied();
     assert!(first > Some(added_at), "{first:?} after {added_at}");
-    // It goes and comes back: it lacks what was scraped meanwhile, and nothing else.
+    // Remove the endpoint and add it back: it must miss only the scrapes in between.
     let gone_at = setup.exporter.scrapes();
     setup.reload(&running, &dead);
     setup.log_more(&running, 5.0);
@@ -145,20 +146,20 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
 fn a_renamed_or_recredentialed_endpoint_goes_on_where_it_stood() {
     let setup = Setup::new();
     let address = setup.recorder.address();
-    // While it is down: no name, and credentials in the URL.
+    // Start with an unreachable endpoint that has no name and has credentials in its URL.
     let port = net::free_address().port();
     let mut running = setup.start(&format!("- {{url: 'http://u:p@127.0.0.1:{port}/w'}}\n"));
     setup.log_more(&running, 10.0);
-    // Other credentials and a name, by a reload; then a kill.
+    // Reload with new credentials and a name, then kill the engine.
     let named = format!("- {{url: 'http://u:q@127.0.0.1:{port}/w', name: first}}\n");
     setup.reload(&running, &named);
     setup.log_more(&running, 5.0);
     running.process.kill();
     let killed_at = setup.exporter.scrapes();
-    // Another name and another URL, where the receiver is.
+    // Restart with another name and the URL of the running receiver.
     let renamed = format!("- {{url: 'http://{address}/w', name: second, former_names: [first]}}\n");
     let mut running = setup.start(&renamed);
-    // The records of the very first time name the URL only, which nothing names any more.
+    // Even the first records must arrive, though they identify the endpoint only by its old URL.
     setup.wait_for_all("w", 1, &[around(killed_at)]);
     assert!(running.process.terminate(LIMIT).success());
     assert_eq!(setup.recorder.violations(), Vec::<String>::new());

@@ -1,4 +1,4 @@
-//! Takes a number of scrapes, and gives a storage path that holds them with known times and values.
+//! Generates a storage directory whose write-ahead log holds scrapes with known times and values.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,8 +25,9 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// `scrapes` scrapes, 10 s apart, in turn of `host-0` and `host-1` of job `node`, each with
-    /// the series `up` and `load`; the second one is also for endpoint `second`.
+    /// Writes `scrapes` scrapes, 10 s apart, alternating between `host-0` and `host-1` of job
+    /// `node`. Each has the series `up` and `load`. All go to endpoint `first`; those of `host-1`
+    /// also to `second`.
     pub(crate) fn new(scrapes: u32) -> Self {
         let dir = temp_dir();
         let shard = dir.path().join("wal/shard-000");
@@ -88,7 +89,7 @@ impl Fixture {
         self.path().join(format!("wal/shard-000/{number:020}.wal"))
     }
 
-    /// Saves cursors: endpoint, what it acknowledged, what was sent to it.
+    /// Saves cursors, each given as (endpoint, acknowledged position, highest sent position).
     pub(crate) fn save_cursors(&self, cursors: &[(&str, Position, Position)]) {
         let mut set = CursorSet::default();
         for (endpoint, low_water, highest_sent) in cursors {
@@ -101,7 +102,7 @@ impl Fixture {
         written.expect("cannot write cursors");
     }
 
-    /// Flips a bit of a file.
+    /// Flips one bit at `offset` in a segment file.
     pub(crate) fn damage(&self, segment: u64, offset: u32) {
         let path = self.segment(segment);
         let mut bytes = std::fs::read(&path).expect("a segment");
@@ -129,7 +130,7 @@ fn route(endpoints: &[&str]) -> Arc<Route> {
     })
 }
 
-/// `load` and `up`, with both labels of the target.
+/// A layout with the series `up` and `load`, each carrying both target labels.
 fn layout() -> Arc<Layout> {
     let mut bytes = Vec::new();
     let mut entries = Vec::new();

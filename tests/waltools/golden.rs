@@ -8,7 +8,7 @@ use ringscrape_tests::files::{temp_dir, write_file};
 use crate::fixture::{BEGIN_MS, Fixture};
 use crate::{json, printed, wal};
 
-/// 30 scrapes in 3 segments: `first` has 15 of them, `second` has no cursor.
+/// 30 scrapes in 3 segments. Endpoint `first` has acknowledged 15 of them; `second` has no cursor.
 fn fixture() -> Fixture {
     let log = Fixture::new(30);
     log.save_cursors(&[("first", log.positions[15], log.positions[18])]);
@@ -104,7 +104,7 @@ fn verify_locates_and_explains_damage() {
     let text = printed(&["verify"], log.path(), 1);
     assert_contains(&text, "checksum: what stood here is lost");
     assert_contains(&text, "29 scrapes");
-    // Reading changes nothing.
+    // `verify` is read-only: it quarantines nothing.
     assert!(!log.path().join("wal/shard-000/quarantine").exists());
 }
 
@@ -168,7 +168,7 @@ fn dump_prints_what_was_asked_for() {
 #[test]
 fn cut_says_first_what_it_removes_and_then_does() {
     let log = fixture();
-    // Within the second segment.
+    // This time falls within the second segment.
     let before = format!("--before={}", BEGIN_MS / 1_000 + 170);
     let plan = json(&["cut", &before], log.path(), 1);
     assert_eq!(plan["done"], false);
@@ -189,7 +189,7 @@ fn cut_says_first_what_it_removes_and_then_does() {
     assert!(!log.segment(1).exists() && log.segment(2).exists());
     let stats = json(&["stats"], log.path(), 0);
     assert_eq!(stats["samples"], 40);
-    // Record 17 is the first that is not older.
+    // Record 17 is the first one at or after the `--before` time.
     assert_eq!(stats["endpoints"][0]["unsent"]["samples"], 26);
     assert_eq!(stats["endpoints"][1]["unsent"]["samples"], 14);
     assert_eq!(

@@ -13,24 +13,24 @@ use std::path::Path;
 use ringscrape_tests::command::{Output, cli, run};
 use ringscrape_tests::exporter::{Exporter, Page};
 
-/// Runs `ringscrape wal` to its end.
+/// Runs `ringscrape wal` on `dir` to completion.
 fn wal(arguments: &[&str], dir: &Path) -> Output {
     wal_with(arguments, dir, &[])
 }
 
-/// The same with arguments after the folder.
+/// Runs `ringscrape wal` on `dir`, with the arguments `more` after the directory.
 fn wal_with(arguments: &[&str], dir: &Path, more: &[&str]) -> Output {
     run(cli(&["wal"]).args(arguments).arg(dir).args(more))
 }
 
-/// What it prints, if it exits with `code`; the folder's path is replaced by `DIR`.
+/// Runs `ringscrape wal`, checks the exit code, and returns stdout with `dir` replaced by `DIR`.
 #[track_caller]
 fn printed(arguments: &[&str], dir: &Path, code: i32) -> String {
     let text = wal(arguments, dir).expect(code).stdout;
     text.replace(&*dir.to_string_lossy(), "DIR")
 }
 
-/// What it prints with `--output=json`.
+/// Like `printed`, but adds `--output=json` and parses the result.
 #[track_caller]
 fn json(arguments: &[&str], dir: &Path, code: i32) -> serde_json::Value {
     let mut arguments = arguments.to_vec();

@@ -11,12 +11,13 @@ use ringscrape_tests::{net, wait};
 
 use super::{noisy_exporter, printed};
 
-/// How long anything may take here.
+/// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(90);
-/// Series of the job whose endpoint is healthy, and of the one whose endpoint is down.
+/// Series per scrape: `MANY` for the job with the healthy endpoint, `FEW` for the job whose
+/// endpoint is down.
 const MANY: u64 = 2_000;
 const FEW: u64 = 50;
-/// Scrapes of each target in each run.
+/// The number of scrapes of each target between restarts.
 const SCRAPES: u64 = 25;
 
 fn config(exporter: &Exporter, job: &str, receiver: &str) -> String {
@@ -29,7 +30,7 @@ fn config(exporter: &Exporter, job: &str, receiver: &str) -> String {
     )
 }
 
-/// Sizes of the segments' files but the newest one, oldest first (bytes).
+/// The sizes in bytes of all segment files except the newest, oldest first.
 fn closed(dir: &Path) -> Vec<u64> {
     let entries = std::fs::read_dir(dir).expect("the log is there");
     let mut files: Vec<_> = entries
@@ -57,7 +58,7 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
     );
     let own = config(&few, "few", &format!("http://127.0.0.1:{port}/d"));
     let shard = dir.path().join("data/wal/shard-000");
-    // Each start begins a segment.
+    // Each restart opens a new segment.
     let mut stops = Vec::new();
     let mut running =
         Running::start(Engine::Ringscrape, dir.path(), &file, &["--shards=1"]).ready();
@@ -104,12 +105,12 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
         numbers.windows(2).all(|pair| pair[0] < pair[1]),
         "not once, or not in order: {numbers:?}"
     );
-    // What was asked for at a stop may not have been logged.
+    // A scrape in flight at shutdown may not have been logged.
     let is_at_stop = |number: &u64| stops.iter().any(|at| number.abs_diff(*at) <= 1);
     let missing: Vec<u64> = (1..=last)
         .filter(|number| !is_at_stop(number) && numbers.binary_search(number).is_err())
         .collect();
-    // A scrape that took too long has no number, and says so.
+    // A scrape that timed out has no `number` sample, but reports `up` = 0.
     let failed = back.count("d", |one| one.name() == "up" && one.value() == 0.0);
     assert!(
         missing.len() <= failed,

@@ -1,4 +1,4 @@
-//! Takes addresses and clicks, and gives what a headless Chromium then shows.
+//! Drives a headless Chromium: opens URLs, clicks, and checks the page contents.
 //!
 //! Speaks the DevTools protocol on descriptors 3 and 4: JSON messages that end with a zero byte.
 

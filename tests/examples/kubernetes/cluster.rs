@@ -1,7 +1,7 @@
-//! Takes a number of pods, and gives the objects of such a cluster and its changes.
+//! Generates the objects of a synthetic Kubernetes cluster, and simulates pod churn.
 //!
-//! A service has 15 pods and a node 30. A pod has two containers and 6 kB of JSON. A tenth of the
-//! services ask to be scraped, and the pods of another tenth.
+//! There are 15 pods per service and 30 per node. A pod has two containers and 6 kB of JSON. A
+//! tenth of the services are annotated for scraping, and so are the pods of another tenth.
 
 use ringscrape_tests::kubernetes::State;
 use serde_json::{Value, json};
@@ -12,10 +12,10 @@ const PODS_PER_SERVICE: usize = 15;
 const PODS_PER_NODE: usize = 30;
 
 pub(crate) struct Cluster {
-    /// The number of the pod in each place.
+    /// The ID of the current pod at each position; a replacement pod gets a new ID.
     pods: Vec<usize>,
     replaced: usize,
-    /// Split at `@`: text and names of variables take turns.
+    /// The pod JSON split at `@`, so that literal text and variable names alternate.
     template: Vec<String>,
 }
 
@@ -82,13 +82,13 @@ impl Cluster {
         cluster
     }
 
-    /// How many targets the usual jobs discover, and how many they keep.
+    /// The number of targets that `usual_jobs` discovers, and the number kept after relabelling.
     pub(crate) fn targets(&self) -> (usize, usize) {
         let (pods, nodes) = (self.pods.len(), self.pods.len() / PODS_PER_NODE);
         (2 * nodes + 6 * pods, 2 * nodes + pods / 5)
     }
 
-    /// Replaces one pod, in the seven events that this takes.
+    /// Replaces one pod, which produces seven watch events.
     pub(crate) fn replace_pod(&mut self, state: &mut State) {
         let place = self.replaced * 7919 % self.pods.len();
         let service = place / PODS_PER_SERVICE;

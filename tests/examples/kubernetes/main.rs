@@ -1,12 +1,12 @@
-//! Takes a number of pods, and prints what the usual Kubernetes jobs cost ringscrape and
-//! Prometheus' agent: at the start, and while 1 % of the pods are replaced each minute.
+//! Benchmarks Kubernetes discovery with typical jobs in ringscrape and the Prometheus agent: at
+//! startup, and while 1 % of the pods are replaced each minute.
 //!
 //!     cargo run --release -p ringscrape-tests --example kubernetes -- PODS [CHURN_S [PATIENCE_S]]
 //!
-//! `RINGSCRAPE_BIN` and `RINGSCRAPE_TEST_PROMETHEUS` name the programs. All figures are of the
-//! whole process. Discovered targets have an interval of a day, so that the CPU is discovery's; 20
-//! others are scraped each second to show missed slots. In the first row a last rule drops all
-//! targets: its memory is discovery's.
+//! `RINGSCRAPE_BIN` and `RINGSCRAPE_TEST_PROMETHEUS` name the binaries. All figures are for the
+//! whole process. Discovered targets have a one-day interval, so the CPU time is spent on
+//! discovery; 20 static targets are scraped every second to reveal missed scrapes. In the first row
+//! a final relabel rule drops all targets, which isolates the memory used by discovery.
 
 mod cluster;
 
@@ -20,7 +20,7 @@ use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::kubernetes::{ApiServer, Prometheus, usual_jobs};
 
 const SCRAPED: usize = 20;
-/// A process is given up beyond this, before the machine runs out of memory.
+/// A run is aborted above this resident size, before the machine runs out of memory.
 const MEGABYTES_MAX: f64 = 12_000.0;
 
 fn main() -> io::Result<()> {
@@ -120,7 +120,8 @@ struct Trial {
 }
 
 impl Trial {
-    /// Notes how long the control thread takes to answer. False: the process has grown too large.
+    /// Sleeps 100 ms, then times a request to `/-/ready`. Returns false if the process uses too
+    /// much memory.
     fn tick(&mut self) -> bool {
         sleep(Duration::from_millis(100));
         let asked = Instant::now();
@@ -129,7 +130,7 @@ impl Trial {
         self.running.process.megabytes("VmRSS:") < MEGABYTES_MAX
     }
 
-    /// The seconds until a metric is above `base`, and until it is so by `count`.
+    /// Returns the seconds until `metric` exceeds `base`, and until it reaches `base + count`.
     fn wait_for(
         &mut self,
         metric: &str,
@@ -149,8 +150,8 @@ impl Trial {
         [first, None]
     }
 
-    /// Calls `replace` at a rate, and returns the share of a core in percent. The first seconds are
-    /// not counted: the start is still being cleared up, and the first changes are held back.
+    /// Calls `replace` at the given rate, and returns the CPU usage in percent of a core. The first
+    /// 5 s are a warm-up: startup work is still finishing and the first updates are delayed.
     fn churn(&mut self, time: Duration, per_second: f64, replace: &mut dyn FnMut()) -> f64 {
         let [_, percent] = [Duration::from_secs(5), time].map(|time| {
             let (began, cpu, mut replaced) =

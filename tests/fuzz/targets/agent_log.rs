@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to the reader of an agent's log, which must not panic or pass its limits.
+//! Fuzzes the Prometheus agent WAL reader, which must not panic or exceed its limits.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| ringscrape_wal::fuzz::agent(data));

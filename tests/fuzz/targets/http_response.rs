@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to the HTTP response reader, which must not panic or pass its limits.
+//! Fuzzes the HTTP response parser, which must not panic or exceed its limits.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| ringscrape_fetch::fuzz::http_response(data));

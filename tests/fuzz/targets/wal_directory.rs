@@ -1,4 +1,4 @@
-//! Gives a directory of arbitrary files to log recovery, readers and tools, which must not panic.
+//! Fuzzes WAL recovery, readers and tools with a directory of arbitrary files; they must not panic.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| ringscrape_wal::fuzz::directory(data));

@@ -1,5 +1,5 @@
-//! Kills, partitions and adds nodes that replicate the store, and checks that confirmed writes
-//! stay, that all converge and that unchanged jobs keep running.
+//! Tests the gossip-replicated configuration store by killing, partitioning and adding nodes:
+//! acknowledged writes persist, all nodes converge, and unchanged jobs keep running.
 
 mod nodes;
 
@@ -15,10 +15,11 @@ use ringscrape_tests::wait;
 
 use super::LIMIT;
 
-/// Less than what a change takes on the network, and more than a comparison does.
+/// A packet size limit that lets version checks through, but not the replication of a write.
 const SMALL_PACKET_BYTES: usize = 900;
 
-/// A job without targets; `padding` is what keeps the text from being small when compressed.
+/// A job without targets, with `padding` random digits so that the text stays large when
+/// compressed.
 fn config(job: &str, padding: usize) -> String {
     // Source: Marsaglia, Xorshift RNGs, 2003.
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -37,7 +38,7 @@ fn revision(answer: &Response) -> u64 {
     tag.trim_matches('"').parse().expect("it is a number")
 }
 
-/// Three nodes that share the fleet.
+/// Starts three nodes and waits until they share the fleet. `None` without network namespaces.
 fn start() -> Option<Net> {
     let mut net = Net::new()?;
     (0..3).for_each(|node| net.start(node));
@@ -53,7 +54,7 @@ fn start() -> Option<Net> {
     Some(net)
 }
 
-/// Nothing was missed or doubled after `before`.
+/// Asserts that no slot was missed or doubled since `before`.
 fn assert_same(before: &Slots, net: &Net, when: &str) {
     let after = net.slots();
     assert_eq!(after.missed, before.missed, "{when}: slots missed");
@@ -133,7 +134,7 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
     let Some(net) = start() else {
         return;
     };
-    // Of two concurrent first writes, this node's wins.
+    // Isolate the node whose write wins when two nodes create the same name concurrently.
     let rank = |node: &usize| Version::after(0, &Arc::from(name(*node).as_str()));
     let minor = (0..3).max_by_key(rank).expect("there are three");
     let [one, other] = [(minor + 1) % 3, (minor + 2) % 3];
@@ -171,7 +172,7 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
     assert!(revision(&x) < of_minor && of_minor < revision(&y));
     net.wait_shared(&[one, other]);
     net.fleet.wait_rounds(2);
-    // A change that all agreed on before the cut may have given it others since.
+    // An ownership change agreed before the partition may since have given the node more targets.
     own.extend(net.nodes[minor].instances());
 
     net.heal();
@@ -203,7 +204,7 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
     assert_eq!(foreign, None, "doubled though nobody was cut off from it");
     assert!(before.doubled.len() < TARGETS);
 
-    // The audit log has both changes, and which one is gone.
+    // The audit log records both conflicting writes, and which of them lost.
     let is_logged = |words: &[&str]| {
         let all: String = (0..3).map(|node| net.nodes[node].process().log()).collect();
         all.lines()
@@ -218,7 +219,7 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
         let words = ["audit:", "action=\"lost\"", config, &lost, &winner];
         wait::until_true(&format!("{words:?} is logged"), LIMIT, || is_logged(&words));
     }
-    // The names are quoted there.
+    // These log lines put the configuration name in quotes.
     let of_x = format!("revision={}", revision(&x));
     let words = ["configuration changed", "config=\"x\"", &of_x];
     net.nodes[one].process().wait_for_line(&words);

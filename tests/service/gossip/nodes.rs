@@ -1,5 +1,5 @@
-//! Starts nodes that replicate the store and a fleet of targets in network namespaces, and gives
-//! tests their state and the missed or doubled slots.
+//! Test setup for the gossip store: runs nodes and a fleet of targets in network namespaces, and
+//! reports missed and doubled scrapes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) fn name(node: usize) -> String {
 }
 
 impl Net {
-    /// A fleet, and no nodes yet. `None`: no namespaces can be made here.
+    /// Starts the fleet but no nodes yet. Returns `None` if network namespaces are not available.
     pub(super) fn new() -> Option<Self> {
         let (lan, dir) = (Lan::or_skip(NODES + 1)?, temp_dir());
         let host = |number| Place::Host(lan.clone(), number);
@@ -65,7 +65,7 @@ impl Net {
         self.lan.set_between(&[node], &others, Wire::CUT);
     }
 
-    /// From now on only small packets of this node reach the others.
+    /// Drops this node's packets to other nodes if they exceed `packet_bytes_max`.
     pub(super) fn narrow(&self, node: usize, packet_bytes_max: usize) {
         for other in (0..NODES).filter(|other| *other != node) {
             self.lan.set_packet_bytes_max(node, other, packet_bytes_max);

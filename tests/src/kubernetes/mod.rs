@@ -1,5 +1,5 @@
-//! Takes Kubernetes objects and faults, and gives an API server on loopback that lists and watches
-//! as kubernetes.io/docs/reference/using-api/api-concepts describes.
+//! A mock Kubernetes API server on loopback with fault injection. It implements list and watch as
+//! described in kubernetes.io/docs/reference/using-api/api-concepts.
 //!
 //! It is also an HTTP proxy that answers every scrape itself, so made-up pod addresses are never
 //! connected to.
@@ -16,7 +16,8 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// The `scrape_configs` of most manuals. `access` are the keys that lead to the API server.
+/// The Kubernetes `scrape_configs` found in most tutorials. `access` holds the YAML keys for
+/// connecting to the API server.
 pub fn usual_jobs(access: &str, proxy: &str) -> String {
     include_str!("usual_jobs.yml")
         .replace("$ACCESS", access)
@@ -30,22 +31,23 @@ pub enum Fault {
     Status(u16),
     /// Requests for single objects get this status.
     Get(u16),
-    /// Lists end after half their items.
+    /// List responses are truncated after half their items.
     HalfList,
     /// Each page after the first gets this status.
     NextPage(u16),
-    /// Requests and running watches get nothing more, even after the fault has ended.
+    /// Requests and open watches hang, and stay hung after the fault is cleared.
     Hang,
 }
 
-/// What a test may read and change while the server runs.
+/// The server state, which a test may read and change while the server runs.
 #[derive(Debug, Default)]
 pub struct State {
     /// The current fault.
     pub fault: Option<Fault>,
-    /// How many connections have fallen to [`Fault::Hang`].
+    /// The number of connections that [`Fault::Hang`] has stalled.
     pub hanging: usize,
-    /// If set, pages have at most so many items. Else version 0 is listed whole, as from a cache.
+    /// The maximum items per list page. If unset, the request's `limit` applies, except that
+    /// `resourceVersion=0` returns everything, like the real watch cache.
     pub page_max: Option<usize>,
     /// If set, requests without this bearer token get 401.
     pub token: Option<String>,
@@ -53,9 +55,9 @@ pub struct State {
     pub requests: Vec<String>,
     /// The URL and the `Authorization` of each scrape so far.
     pub scrapes: BTreeMap<String, String>,
-    /// By `RESOURCE/NAMESPACE/NAME`.
+    /// The objects as JSON, keyed by `RESOURCE/NAMESPACE/NAME`.
     objects: BTreeMap<String, Arc<str>>,
-    /// Type, key and object; the first has version `compacted + 2`.
+    /// Watch events as (type, key, object). The first has resource version `compacted + 2`.
     events: Vec<(&'static str, String, Arc<str>)>,
     compacted: usize,
 }
@@ -90,7 +92,8 @@ impl State {
         self.put_text(key, &object.to_string());
     }
 
-    /// As [`State::put`] for JSON that has `$VERSION`. `key` is `RESOURCE/NAMESPACE/NAME`.
+    /// Like [`State::put`], for JSON text with a `$VERSION` placeholder. `key` is
+    /// `RESOURCE/NAMESPACE/NAME`.
     pub fn put_text(&mut self, key: String, text: &str) {
         let text =
             Arc::<str>::from(text.replacen("$VERSION", &(self.version() + 1).to_string(), 1));
@@ -115,7 +118,7 @@ impl State {
         object
     }
 
-    /// Forgets all events: a watch that has not had them gets error 410.
+    /// Discards the event history; a watch that still needs those events gets error 410.
     pub fn compact(&mut self) {
         self.compacted += std::mem::take(&mut self.events).len();
     }
@@ -135,7 +138,7 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Starts it with these objects.
+    /// Starts the server with these objects.
     pub fn start(objects: &[Value]) -> Self {
         let shared = Arc::<Shared>::default();
         objects.iter().for_each(|object| shared.lock().put(object));
@@ -145,12 +148,12 @@ impl ApiServer {
         }
     }
 
-    /// Its URL as an API server and as a proxy.
+    /// The server's URL, for use both as API server and as scrape proxy.
     pub fn url(&self) -> String {
         format!("http://{}", self.server.address())
     }
 
-    /// Watches see all changes at once when the guard is dropped.
+    /// Locks the state. Watches see all changes at once when the guard is dropped.
     pub fn state(&self) -> MutexGuard<'_, State> {
         let state = self.shared.lock();
         self.shared.changed.notify_all();
@@ -176,7 +179,7 @@ fn listen(shared: Arc<Shared>, port: u16) -> Server {
     )
 }
 
-/// The parameters of a list or a watch, and the beginning of the keys that it is about.
+/// A list or watch request: the prefix of the object keys it covers, and its query parameters.
 struct Query {
     prefix: String,
     parameters: BTreeMap<String, String>,
@@ -187,7 +190,8 @@ impl Query {
         self.parameters.get(name).map_or("", String::as_str)
     }
 
-    /// Knows selectors of the form `a=b,c=d`.
+    /// Whether the JSON object `text` matches the label and field selectors. Supports only
+    /// `a=b,c=d`.
     fn selects(&self, text: &str) -> bool {
         let terms = |name| {
             self.get(name)
@@ -271,7 +275,8 @@ impl Shared {
         }
     }
 
-    /// All pages have the version of the first, so the watch repeats what changed in between.
+    /// Serves one page of a list. All pages report the first page's resource version, so the
+    /// following watch replays any changes made during paging.
     fn list(&self, query: &Query, stream: &mut TcpStream) -> io::Result<()> {
         let state = self.lock();
         let (version, first) = match (query.get("continue").split_once(' '), state.fault) {
@@ -359,7 +364,7 @@ fn hang(mut state: MutexGuard<'_, State>, stream: &mut TcpStream) -> io::Result<
     stream.read_exact(&mut [0])
 }
 
-/// The body ends with the connection, so only its JSON tells whether it is complete.
+/// Writes a response without Content-Length, so truncation shows only as invalid JSON.
 fn answer(stream: &mut TcpStream, code: u16, body: &str) -> io::Result<()> {
     let retry = if code == 429 {
         "Retry-After: 1\r\n"
@@ -383,7 +388,7 @@ fn parse(text: &str) -> Value {
     serde_json::from_str(text).expect("objects are JSON")
 }
 
-/// For ASCII only.
+/// Percent-decodes a URL component. Handles ASCII only.
 fn decode(text: &str) -> String {
     let text = text.replace('+', " ");
     let mut parts = text.split('%');

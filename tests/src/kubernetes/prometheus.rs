@@ -1,5 +1,5 @@
-//! Takes the environment, and gives a Prometheus that has Kubernetes discovery. That of Debian 12
-//! is built without it.
+//! Finds and starts a Prometheus binary that has Kubernetes discovery, which Debian 12's build
+//! lacks.
 
 use std::env;
 use std::path::PathBuf;
@@ -12,12 +12,13 @@ use crate::net;
 #[derive(Debug)]
 pub struct Prometheus {
     program: PathBuf,
-    /// Whether it is of version 2, which lacks some keys and labels.
+    /// Whether this is Prometheus 2, which lacks some configuration keys and meta labels.
     pub is_version_2: bool,
 }
 
 impl Prometheus {
-    /// `RINGSCRAPE_TEST_PROMETHEUS`, or else the first one on `PATH` that knows Kubernetes.
+    /// Uses `RINGSCRAPE_TEST_PROMETHEUS`, or else the first `prometheus` on `PATH` with Kubernetes
+    /// discovery.
     pub fn find() -> Option<Self> {
         let knows_kubernetes = |program: &PathBuf| {
             let found = Command::new("grep")
@@ -33,7 +34,7 @@ impl Prometheus {
                 .find(knows_kubernetes)?,
         };
         let output = Command::new(&program).arg("--help").output().ok()?;
-        // Not every build knows its version number.
+        // Detect the version from the help text: some builds report no version number.
         let help = [output.stdout, output.stderr].concat();
         let is_version_2 = !String::from_utf8_lossy(&help).contains("--[no-]agent");
         Some(Self {
@@ -42,10 +43,10 @@ impl Prometheus {
         })
     }
 
-    /// Starts it as an agent.
+    /// Starts Prometheus in agent mode with the configuration `text`.
     pub fn start(&self, text: &str) -> Running {
         let address = net::free_address();
-        // Early agents do not start without an endpoint. No sample is sent to it.
+        // Older agents require a remote-write endpoint, so add one that drops all samples.
         let endpoint =
             format!("{{url: 'http://{address}/', write_relabel_configs: [action: drop]}}");
         let config = format!("remote_write: [{endpoint}]\n{text}");

@@ -1,4 +1,5 @@
-//! Gives `check config` a file that names certificates and credentials, and reads what it says.
+//! Runs `check config` on a file that refers to certificates and credentials, and checks its
+//! output.
 
 use ringscrape_tests::command::run;
 

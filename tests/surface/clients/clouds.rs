@@ -1,4 +1,4 @@
-//! Runs `sigv4`, `azuread` and `google_iam` against one mock of all their services.
+//! Tests `sigv4`, `azuread` and `google_iam` against a mock of the clouds' credential services.
 
 use ringscrape_tests::server::Request;
 use serde_json::json;
@@ -9,7 +9,7 @@ use super::{Setup, folder, read, write};
 
 const UUID: &str = "00000000-0000-0000-0000-000000000001";
 
-/// What it issues is named after how it was asked for.
+/// Mocks the clouds' credential services. Each credential's name shows how it was requested.
 fn services(request: &Request) -> Option<(u16, String)> {
     let has = |name, value| request.header(name) == Some(value);
     let keys = |id| {

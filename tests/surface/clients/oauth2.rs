@@ -1,4 +1,5 @@
-//! Fetches tokens of OAuth 2.0 by each grant type from a mock, and sees them used and renewed.
+//! Fetches OAuth 2.0 tokens from a mock with each grant type, and checks that they are used and
+//! renewed.
 
 use std::path::Path;
 
@@ -13,17 +14,17 @@ use super::servers::{Mock, TRUSTING, authority, nginx, run};
 use super::{Setup, folder, write};
 use crate::LIMIT;
 
-/// Makes `rsa.key` and `rsa.pem`.
+/// The command that creates `rsa.key` and `rsa.pem`.
 pub(super) const RSA: &str =
     "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -keyout rsa.key -out rsa.pem";
 
-/// A field of a form, as it is encoded there.
+/// The value of a form field in the request body, still URL-encoded.
 pub(super) fn field<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
     let mut pairs = str::from_utf8(&request.body).ok()?.split('&');
     pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Head and claims of an assertion, once openssl has found it signed by `rsa.key`.
+/// Verifies with openssl that a JWT was signed with `rsa.key`, and returns its header and claims.
 pub(super) fn verified(dir: &Path, assertion: Option<&str>, digest: &str) -> [Value; 2] {
     let decode = |text| BASE64_URL_SAFE_NO_PAD.decode(text).expect("base64");
     let parts: Vec<_> = assertion.expect("an assertion").split('.').collect();
@@ -122,7 +123,8 @@ fn tokens_are_fetched_by_each_grant_type_and_renewed() {
     wait::until_true("a long one is used again", LIMIT, || {
         mock.all("basic").len() > 1
     });
-    // The place of the secret is remembered.
+    // The client remembers whether the secret goes in the header or the form, so it probes only
+    // once.
     assert_eq!(
         [issuer.all("basic").len(), issuer.all("form").len()],
         [1, 3]

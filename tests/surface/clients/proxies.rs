@@ -1,4 +1,4 @@
-//! Sends and discovers through tinyproxy, and through proxies that speak TLS and SOCKS.
+//! Tests remote write and discovery through tinyproxy, an HTTPS proxy and a SOCKS proxy.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use ringscrape_tests::net;
 use super::servers::{Mock, TRUSTING, authority, nginx, serve};
 use super::{Setup, folder, write};
 
-/// Serves one client of SOCKS 5 that has the password and asks for `to`.
+/// Serves one SOCKS 5 client, which must send the right password and connect to `to`.
 fn socks(mut client: TcpStream, to: SocketAddr) -> io::Result<u64> {
     let connect = [&[5, 1, 0, 1, 127, 0, 0, 1], &to.port().to_be_bytes()[..]].concat();
     let steps: [(&[u8], &[u8]); 3] = [
@@ -22,7 +22,7 @@ fn socks(mut client: TcpStream, to: SocketAddr) -> io::Result<u64> {
         assert_eq!(found, expected);
         client.write_all(answer)?;
     }
-    // The mock's other address tells that the request came this way.
+    // Forward to the mock's second address, so the test can tell that the proxy was used.
     io::copy(
         &mut client,
         &mut TcpStream::connect(("127.0.0.2", to.port()))?,
@@ -63,7 +63,7 @@ fn requests_go_through_the_proxy_that_the_keys_choose() {
         Setup::default(),
         format!("proxy_url: 'http://ann:hush@{address}', {TRUSTING}"),
     );
-    // Leads to the mock too, but does not count as loopback, for which no proxy would be used.
+    // 0.0.0.0 also reaches the mock, but does not count as loopback, which would bypass the proxy.
     let far = format!("http://0.0.0.0:{}", to.port());
     setup
         .variables

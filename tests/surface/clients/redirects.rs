@@ -1,4 +1,4 @@
-//! Redirects remote write and discovery, and sees where samples and secrets go.
+//! Redirects remote-write and discovery requests, and checks where samples and secrets are sent.
 
 use ringscrape_tests::server::Request;
 use ringscrape_tests::wait;
@@ -7,7 +7,7 @@ use super::servers::{Mock, TRUSTING, authority, nginx};
 use super::{Setup, folder};
 use crate::LIMIT;
 
-/// `/307/2/rest` leads to `/rest` at 127.0.0.2.
+/// Redirects `/STATUS/N/rest` to `/rest` at 127.0.0.N with that status code.
 pub(super) fn redirect(request: &Request) -> Option<(u16, String)> {
     let mut parts = request.path().splitn(4, '/').skip(1);
     let (status, host, rest) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);

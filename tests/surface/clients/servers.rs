@@ -1,4 +1,4 @@
-//! Starts the servers that clients are tested against: Debian's, and a mock that keeps requests.
+//! Servers for the HTTP client tests: Debian's nginx and others, and a mock that records requests.
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::LIMIT;
 pub(super) const TRUSTING: &str = "tls_config: {ca_file: ca.pem}";
 pub(super) const ANN: &str = "basic_auth: {username: ann, password: hush-password}";
 
-/// Listens on 127.0.0.1 and 127.0.0.2.
+/// An HTTP server on 127.0.0.1 and 127.0.0.2 that records its requests.
 pub(super) struct Mock {
     pub(super) address: SocketAddr,
     pub(super) url: String,
@@ -25,8 +25,8 @@ pub(super) struct Mock {
 }
 
 impl Mock {
-    /// `script` gives status and body, or the location of a redirect; else the answer is good for
-    /// remote write and for discovery.
+    /// `script` returns the status and the body, or for a 3xx status the redirect location. `None`
+    /// means 200 with `[]`, which suits both remote write and discovery.
     pub(super) fn start(script: fn(&Request) -> Option<(u16, String)>) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (hosts, kept) = (
@@ -63,7 +63,7 @@ impl Mock {
             .collect()
     }
 
-    /// Waits for one with `text` in a header field.
+    /// Waits for a request to `/name` whose header `field` contains `text`.
     pub(super) fn gets(&self, name: &str, field: &str, text: &str) -> Request {
         let last = || format!("{:?}", self.all(name).pop().map(|one| one.headers));
         wait::until(&format!("{name} has {field}: {text}"), LIMIT, last, || {
@@ -78,19 +78,19 @@ impl Mock {
     }
 }
 
-/// Makes `ca.pem`, and `server.pem` with `server.key`.
+/// Creates a CA (`ca.pem`) and a server certificate (`server.pem`, `server.key`).
 pub(super) fn authority(dir: &Path) -> Authority {
     let authority = Authority::new(dir, "ca");
     authority.issue("server", "/CN=server", "IP:127.0.0.1,DNS:server.test");
     authority
 }
 
-/// Runs a command line that must succeed; its output.
+/// Runs a command line, asserts that it succeeds, and returns its stdout.
 pub(super) fn run(dir: &Path, line: &str) -> String {
     command::run(&mut command_in(dir, line)).expect(0).stdout
 }
 
-/// Starts a command line, and waits until it listens.
+/// Starts a server from a command line, and waits until it listens on `address`.
 pub(super) fn serve(dir: &Path, line: &str, address: SocketAddr) -> Process {
     let process = Process::spawn(line, &mut command_in(dir, line));
     wait::until_true("the server listens", LIMIT, || {
@@ -99,8 +99,8 @@ pub(super) fn serve(dir: &Path, line: &str, address: SocketAddr) -> Process {
     process
 }
 
-/// nginx before a mock, which it tells about the connection in `x-tls`. Each server has the name of
-/// its certificate and more directives; their URLs are returned.
+/// Starts nginx as a TLS proxy in front of `mock`, passing the connection details in the `x-tls`
+/// header. Each of `servers` is a certificate name and extra directives. Returns the servers' URLs.
 pub(super) fn nginx<const N: usize>(
     dir: &Path,
     mock: &Mock,

@@ -1,4 +1,5 @@
-//! Stores configurations with credentials and proxies, which must stay within `allow_networks`.
+//! Tests stored configurations with credentials and proxies, which may only connect within
+//! `allow_networks`.
 
 use ringscrape_tests::http;
 

@@ -1,4 +1,5 @@
-//! Sends to nginx, Prometheus and VictoriaMetrics over HTTPS, with each key of TLS and credentials.
+//! Tests every TLS and credential setting by sending over HTTPS to nginx, Prometheus and
+//! VictoriaMetrics.
 
 use ringscrape_tests::{net, wait};
 

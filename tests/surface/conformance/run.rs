@@ -1,4 +1,4 @@
-//! Runs the engine against a scripted receiver of remote write 2.0 or 1.0, and gives its requests.
+//! Runs the engine against a scripted remote-write 2.0 or 1.0 receiver, and records the requests.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -12,13 +12,14 @@ use ringscrape_tests::write_request_v2::{self as v2, Series};
 use crate::{LIMIT, ringscrape};
 
 pub(super) const CONTENT_TYPE: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
-/// Scrapes that must have been sent when the run ends.
+/// The number of scrapes to wait for before stopping the engine.
 const SCRAPES: u64 = 9;
-/// Which requests get 500; after how many the next one that is new gets 400.
+/// The indices of the requests that get 500. From index `REFUSED_AFTER` on, the first request that
+/// is not a retry gets 400.
 pub(super) const FAILING: std::ops::Range<usize> = 2..5;
 const REFUSED_AFTER: usize = 7;
 
-/// A request, what it was answered, and when it came.
+/// A received request, with the response status and the arrival time.
 pub(super) struct Seen {
     pub(super) request: Request,
     pub(super) status: u16,
@@ -36,15 +37,15 @@ impl Seen {
     }
 }
 
-/// What a receiver got, and what the engine says of it.
+/// The requests received in one run, and the engine's count of failed samples.
 pub(super) struct Run {
     pub(super) seen: Vec<Seen>,
-    /// Samples that the engine has given up.
+    /// The number of samples that the engine dropped as failed.
     pub(super) failed: f64,
 }
 
 impl Run {
-    /// All series of requests that were taken, with their labels, in the order of arrival.
+    /// The series of all accepted requests, with their labels, in order of arrival.
     pub(super) fn series(&self) -> Vec<(Vec<(String, String)>, Series)> {
         let taken = self.seen.iter().filter(|seen| seen.status < 300);
         let series = taken.flat_map(|seen| {
@@ -75,7 +76,8 @@ pub(super) static V2_RUN: LazyLock<Option<Run>> =
 pub(super) static V1_RUN: LazyLock<Option<Run>> =
     LazyLock::new(|| ringscrape().map(|it| run(it, false)));
 
-/// `gone` is exposed up to the third scrape; the other target answers no more after it.
+/// Serves two targets. After the third scrape, one drops the series `gone` and `/short` returns
+/// 500.
 fn exporter() -> Exporter {
     Exporter::start(|scrape| {
         let number = scrape.number;
@@ -145,7 +147,7 @@ fn run(engine: Engine, takes_v2: bool) -> Run {
         ];
         // A receiver of 1.0 does not send these headers.
         let headers = if is_v2 { &headers[..] } else { &[] };
-        // The text of a success means nothing, whatever it is.
+        // The body looks like an error on purpose: senders must ignore the body of a success.
         server::answer(stream, status, headers, b"error: out of order sample")
     });
     let address = exporter.address();

@@ -1,12 +1,13 @@
-//! Gives a test's process a seccomp filter like the default profile of container runtimes.
+//! A seccomp filter that imitates the default profile of container runtimes.
 //!
-//! The profile allows by name; here are the calls that it leaves out on a kernel of today, for a
-//! container without capabilities. Source: Docker's manual, "Seccomp security profiles for Docker",
-//! and the profile's own list. Where it looks at arguments (`clone`, `personality`), this allows.
+//! The real profile is an allow list. This filter denies the system calls that it omits on a
+//! current kernel, for a container without capabilities. Source: Docker's manual, "Seccomp security
+//! profiles for Docker", and the profile itself. Calls that it filters by argument (`clone`,
+//! `personality`) are allowed here.
 
 use std::io;
 
-/// Refused with EPERM.
+/// The system calls that fail with EPERM.
 const REFUSED: [libc::c_long; 43] = [
     libc::SYS_acct,
     libc::SYS_add_key,
@@ -53,10 +54,10 @@ const REFUSED: [libc::c_long; 43] = [
     libc::SYS_migrate_pages,
 ];
 
-/// Statements of the filter: one a call, and five around them.
+/// The filter's length in BPF instructions: one per denied call, plus five.
 const STATEMENTS: usize = REFUSED.len() + 5;
 
-/// Puts this process, and what it starts, under the profile. Allocates nothing.
+/// Applies the filter to this process and its children. Does not allocate.
 pub(super) fn apply() -> io::Result<()> {
     let statement = |code: u32, jt: usize, k: u32| libc::sock_filter {
         code: code as u16,
@@ -67,14 +68,14 @@ pub(super) fn apply() -> io::Result<()> {
     let is = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
     let answer = libc::BPF_RET | libc::BPF_K;
     let mut filter = [statement(answer, 0, libc::SECCOMP_RET_ALLOW); STATEMENTS];
-    // The number of the system call stands first in what the filter sees.
+    // Load the system call number, the first field of `seccomp_data`.
     filter[0] = statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0);
     let last = STATEMENTS - 1;
     for (index, call) in REFUSED.iter().enumerate() {
         let at = index + 1;
         filter[at] = statement(is, last - at - 1, *call as u32);
     }
-    // glibc takes clone for it then.
+    // Fail `clone3` with ENOSYS, so that glibc falls back to `clone`.
     let at = REFUSED.len() + 1;
     filter[at] = statement(is, last - at - 2, libc::SYS_clone3 as u32);
     filter[last - 1] = statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);

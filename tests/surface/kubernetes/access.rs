@@ -1,4 +1,4 @@
-//! Takes kubeconfigs and the environment of a pod, and checks what the engine asks for with them.
+//! Tests how the engine accesses the API server: kubeconfig credentials and `own_node` selectors.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::*;
 
-/// Writes a kubeconfig, and returns the key that names it.
+/// Writes a kubeconfig, and returns the `kubeconfig_file` setting that points to it.
 pub(super) fn kubeconfig(path: &Path, cluster: Value, user: Value) -> String {
     let file = json!({
         "current-context": "b",
@@ -23,7 +23,7 @@ pub(super) fn kubeconfig(path: &Path, cluster: Value, user: Value) -> String {
     format!("kubeconfig_file: '{}'", path.display())
 }
 
-/// All that `check service-discovery` prints of job `j`. `command` runs the program.
+/// Runs `check service-discovery` for job `j` through `command`, and returns its output.
 pub(super) fn check(command: &mut Command, jobs: &str) -> String {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     write_file(&file, format!("scrape_configs:\n{jobs}"));

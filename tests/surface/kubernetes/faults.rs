@@ -1,5 +1,5 @@
-//! Takes an API server that fails, and checks that targets stay, the state says why, and changes
-//! arrive afterwards.
+//! Tests API server failures: targets are kept, the discovery status shows the error, and updates
+//! resume after recovery.
 
 use ringscrape_tests::kubernetes::Fault;
 
@@ -12,7 +12,7 @@ fn start() -> (ApiServer, Agent) {
     api.state().page_max = Some(2);
     let agent = Agent::start(&job_at(&api, "j", "role: pod"));
     agent.expect("j", "pod_name", PODS);
-    // Only a watch can bring this.
+    // Make a change that only a watch can deliver, to be sure that the watch is running.
     api.state().patch(
         "pods/shop/web-2",
         "/status/conditions/1/status",

@@ -1,4 +1,4 @@
-//! Takes the Prometheus Operator's objects, and checks the jobs that they become.
+//! Checks the scrape jobs generated from the Prometheus Operator's custom resources.
 
 use super::*;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -25,7 +25,7 @@ fn section(api: &ApiServer) -> String {
     )
 }
 
-/// Waits until a job's targets are these, each as its URL and its labels.
+/// Waits until the job's targets equal `expected`, each formatted as its URL and labels.
 fn expect_targets(agent: &Agent, job: &str, expected: &[&str]) {
     let look = || {
         let line = |one: &Value| format!("{} {}", one["scrapeUrl"], one["labels"]).replace('"', "");
@@ -200,12 +200,12 @@ fn secrets_are_followed_and_a_refused_object_harms_no_other() {
     api.state().delete("scrapeconfigs/shop/bad");
     agent.expect_no_error();
 
-    // Other settings start another source, which cannot read the Secret at first.
+    // Changing the settings starts a new discovery source, which at first cannot read the Secret.
     api.state().fault = Some(Fault::Get(503));
     agent.reload(&section(&api).replace("1s", "1h"));
     let attempts = || {
         let mut sources = agent.list("/api/v1/discovery", "sources");
-        // The former source has counted more failures: one for each refusal.
+        // Skip the old source, which has more failures: one per object rejected above.
         sources.retain(|one| matches!(one["failures"].as_u64(), Some(2..8)));
         distinct(&sources, "/lastError")
     };

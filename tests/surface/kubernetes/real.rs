@@ -1,5 +1,5 @@
-//! Takes a real kube-apiserver with etcd, and checks targets against Prometheus, a service account
-//! with the manual's RBAC rules, a custom resource, and a restart.
+//! Tests against a real kube-apiserver with etcd: compares targets with Prometheus, and covers the
+//! documented RBAC rules, a custom resource and an API server restart.
 
 mod chart;
 
@@ -18,8 +18,8 @@ use serde_json::json;
 use super::access::{check, kubeconfig};
 use super::*;
 
-/// Repeats the call until it succeeds, as the server may still be starting. `input` is the file
-/// `in`.
+/// Runs `kubectl` until it succeeds, as the server may still be starting. `input` is written to the
+/// file `in`.
 fn kubectl(dir: &Path, arguments: &str, input: &str) -> String {
     write_file(dir.join("in"), input);
     let line = format!("kubectl --kubeconfig=admin {arguments}");
@@ -72,7 +72,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 ";
 
-/// Creates the service account `shop/agent` with the manual's role, and returns a token of it.
+/// Creates the service account `shop/agent` with the documented ClusterRole, and returns its token.
 fn service_account(dir: &Path) -> String {
     let manual = include_str!("../../../engine/docs/kubernetes.md");
     let role = manual

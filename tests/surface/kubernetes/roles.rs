@@ -1,4 +1,4 @@
-//! Takes jobs of all roles, and checks their labels against Prometheus and through changes.
+//! Tests every Kubernetes discovery role: its labels match Prometheus' and follow object changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +16,20 @@ const ROLES: [&str; 6] = [
     "endpointslice",
     "ingress",
 ];
-/// Parts of the names of labels that came after Prometheus 3.5.
+/// Substrings of the label names added after Prometheus 3.5, which the comparison ignores.
 const NEWER: [&str; 2] = ["_node_condition_", "_histograms"];
-/// The `summary` of Prometheus 3.5 for `compared_jobs`. `RINGSCRAPE_TEST_SUBJECT=agent` rewrites
-/// it.
+/// The file with Prometheus 3.5's recorded `summary` for `compared_jobs`. Run with
+/// `RINGSCRAPE_TEST_SUBJECT=agent` to regenerate it.
 const RECORDED: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/surface/kubernetes/prometheus.txt"
 );
 
-/// The usual jobs, and jobs that drop all targets so that duplicates are shown too.
+/// `usual_jobs`, plus jobs that drop all targets, so that the API lists duplicates too.
 pub(super) fn compared_jobs(access: &str, proxy: &ApiServer) -> String {
     let mut jobs = usual_jobs(access, &proxy.url());
     let variants = [
-        // Version 3.5 keeps a pod whose node is unknown; the newest versions and we do not.
+        // Prometheus 3.5 keeps a pod whose node is unknown; newer versions and ringscrape do not.
         "pod, attach_metadata: {node: true}, selectors: [{role: pod, label: app=web}]",
         "endpoints, attach_metadata: {node: true}",
         "endpointslice, attach_metadata: {node: true}",
@@ -46,8 +46,8 @@ pub(super) fn compared_jobs(access: &str, proxy: &ApiServer) -> String {
     jobs
 }
 
-/// A line for each active target, and for each dropped target of the jobs `j0`, `j1` and so on. The
-/// latter lines have only the labels that differ from the line before.
+/// Formats one line per active target, and one per dropped target of the jobs `j0`, `j1` and so on.
+/// A dropped target's line has only the labels that differ from the previous line.
 pub(super) fn summary(agent: &Agent) -> String {
     let active = agent.list("/api/v1/targets?state=active", "activeTargets");
     let mut lines: Vec<_> = active
@@ -83,7 +83,7 @@ pub(super) fn summary(agent: &Agent) -> String {
     lines.concat()
 }
 
-/// Waits until the usual jobs have their targets and the summary is the expected one.
+/// Waits until the jobs of `usual_jobs` have their targets and `summary` equals `expected`.
 pub(super) fn expect_summary(ours: &Agent, expected: &dyn Fn() -> String) {
     let difference = || {
         std::thread::sleep(Duration::from_secs(1));

@@ -1,4 +1,5 @@
-//! Sends to receivers that refuse some series, or all for a while, and checks what still arrives.
+//! Sends to receivers that reject some series, or reject everything for a while, and checks which
+//! samples still arrive.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -12,7 +13,7 @@ use ringscrape_tests::wait;
 
 use crate::{LIMIT, one_job, ringscrape, start_between};
 
-/// Each target's samples are the number of its scrape.
+/// Serves `series` series, each with the scrape number as its value.
 fn exporter_of(series: u32) -> Exporter {
     Exporter::start(move |scrape| {
         let line = |n| format!("x{{n=\"{n}\"}} {}\n", scrape.number);
@@ -24,7 +25,7 @@ fn is_of(sample: &Sample, target: &str, series: &str) -> bool {
     sample.label("i") == Some(target) && sample.label("n") == Some(series)
 }
 
-/// Whether the first so many scrapes of a series have arrived.
+/// Whether the first `count` scrapes of the series selected by `pick` have arrived.
 fn has_first(recorder: &Recorder, count: usize, pick: impl Fn(&Sample) -> bool) -> bool {
     let found: BTreeSet<u64> = recorder.with("w", |samples| {
         let own = samples.iter().filter(|sample| pick(sample));
@@ -60,7 +61,7 @@ fn series_that_are_refused_in_every_scrape_hold_up_no_other_target() {
         exporter.static_configs(TARGETS, "i")
     );
     let mut running = Running::start_temp(engine, &config, &[]).ready();
-    // All valid series arrive, even those of the target with the refused ones.
+    // All valid series arrive, including those of the target that has rejected series.
     let others = (0..TARGETS).filter(|i| *i != 3).map(|i| (i, LIMIT));
     for (target, limit) in others.chain([(3, 4 * LIMIT)]) {
         let target = target.to_string();
@@ -144,7 +145,7 @@ fn a_receiver_that_fails_at_zstd_gets_snappy() {
 fn a_log_that_cannot_be_written_ends_nothing() {
     let Some(engine) = ringscrape() else { return };
     let exporter = Exporter::counting();
-    // The log reports the refusal.
+    // Reject the first request, so that the engine has something to log.
     let recorder = Recorder::scripted(|number| match number {
         1 => Answer::status(400),
         _ => Answer::status(204),

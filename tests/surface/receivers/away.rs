@@ -1,8 +1,8 @@
 //! Moves targets between nodes during a receiver's outage, and checks that PromQL finds every
 //! scrape.
 //!
-//! Debian's `prometheus` with its defaults takes no sample that is older than what it has of the
-//! series: so the nodes must send in turn what they have of a target.
+//! By default Debian's `prometheus` rejects out-of-order samples, so a target's successive owners
+//! must send their backlogs one after another.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use crate::ringscrape;
 const TARGETS: u64 = 60;
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// The target and the number of each scrape that the receiver has.
+/// The (target, scrape number) pairs that the receiver has stored.
 fn stored_scrapes(receiver: &Prometheus) -> BTreeSet<(u64, u64)> {
     let scrapes = receiver
         .samples("x[30m]")
@@ -32,7 +32,7 @@ fn stored_scrapes(receiver: &Prometheus) -> BTreeSet<(u64, u64)> {
     scrapes.collect()
 }
 
-/// The target and the number of each scrape that the exporter has served.
+/// The (target, scrape number) pairs that the exporter has served.
 fn served_scrapes(exporter: &Exporter) -> BTreeSet<(u64, u64)> {
     let target = |path: &str| path[1..].parse().unwrap_or(u64::MAX);
     let served = exporter.served().into_iter();
@@ -48,13 +48,13 @@ fn configuration(exporter: &Exporter, receiver: SocketAddr) -> String {
     )
 }
 
-/// Lengthens the outage if the environment asks for it.
+/// Extra seconds of outage, from `RINGSCRAPE_TEST_OUTAGE_S`; 0 by default.
 fn longer() -> u64 {
     let given = std::env::var("RINGSCRAPE_TEST_OUTAGE_S").ok();
     given.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Lets time pass in which nothing is expected to happen but scrapes.
+/// Waits for `rounds` more scrapes of every target.
 fn scrape_for(exporter: &Exporter, rounds: u64) {
     let host = exporter.address().ip();
     let least = || {
@@ -97,7 +97,7 @@ fn an_outage_with_a_planned_restart_a_join_and_a_leave_loses_nothing() {
     scrape_for(&exporter, 3);
     c.start(&join);
     scrape_for(&exporter, 3);
-    // The node remembers whose backlog its targets wait for.
+    // After a restart, a node must still hold back targets whose previous owner has a backlog.
     b.stop();
     b.start(&join);
     scrape_for(&exporter, 5 + longer());
@@ -133,7 +133,7 @@ fn an_outage_with_a_planned_restart_a_join_and_a_leave_loses_nothing() {
     b.stop();
     a.stop();
     let mut all = served_scrapes(&exporter);
-    // The last scrape of each may have been under way when the last node ended.
+    // Each target's last scrape may have been in flight when the last node stopped.
     for i in 0..TARGETS {
         let last = all.range((i, 0)..(i + 1, 0)).next_back().copied();
         all.remove(&last.expect("each was scraped"));

@@ -1,4 +1,5 @@
-//! Replaces files and restarts servers under a running engine, which follows without a reload.
+//! Replaces credential files and restarts servers, and checks that the engine adapts without a
+//! reload.
 
 use super::site::{Site, TLS, UP, https};
 use ringscrape_tests::net::free_address;

@@ -1,4 +1,4 @@
-//! Sets up a folder with certificates, servers and jobs, and runs an engine on them.
+//! Test setup for scrape client settings: a directory with certificates, servers and jobs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,12 +13,13 @@ use ringscrape_tests::process::Process;
 use ringscrape_tests::{debian, http, net, wait};
 use tempfile::TempDir;
 
-/// What is expected of a target that is up. Of others: parts of the error, with `*` between them.
+/// The expectation for a healthy target. For a failing target, give fragments of the error
+/// separated by `*`.
 pub(super) const UP: &str = "health=up";
 pub(super) const TLS: &str = "scheme: https, tls_config: {ca_file: ca.pem}";
 pub(super) const CLIENT: &str = "cert_file: client.pem, key_file: client.key";
 pub(super) const BASIC: &str = "basic_auth: {username: me, password: hush}";
-/// bcrypt of `hush`, which all secrets here begin with.
+/// The bcrypt hash of `hush`. All secrets in these tests begin with that word.
 pub(super) const PASSWORD_HASH: &str =
     "$2b$04$daCJ.SxVRkveol9LBaC.8u7ENuTpcy16KJJQPelKMEMl9AIqtCuG.";
 
@@ -30,10 +31,10 @@ pub(super) fn https(keys: &str) -> String {
 pub(super) struct Site {
     pub(super) servers: Vec<Process>,
     pub(super) authority: Authority,
-    /// All that the engine has.
+    /// The engine's entire environment; nothing is inherited.
     pub(super) environment: Vec<(&'static str, String)>,
     pub(super) targets_per_job: usize,
-    /// For each job.
+    /// The expected health or error of each job, in order.
     pub(super) expected: Vec<&'static str>,
     jobs: String,
     locations: String,
@@ -86,7 +87,8 @@ impl Site {
         self.servers.push(Process::spawn(line, &mut command));
     }
 
-    /// The `metrics_path` at which nginx answers 401 unless its `variables` match `pattern`.
+    /// Adds an nginx location that answers 401 unless `variables` match `pattern`. Returns the
+    /// `metrics_path` setting for it.
     pub(super) fn demand(&mut self, variables: &str, pattern: &str) -> String {
         let path = self.locations.len();
         self.locations += &format!(
@@ -155,7 +157,8 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Waits until each target has been seen as is expected of its job. No secret shows meanwhile.
+    /// Waits until every target has shown its job's `expected` state. Also asserts that no secret
+    /// leaks into the API or the log.
     #[track_caller]
     pub(super) fn expect(&self, expected: &[&str]) {
         let of_job = |job| (0..self.targets_per_job).map(move |n| ((job, n), String::new()));

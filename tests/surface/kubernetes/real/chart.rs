@@ -1,5 +1,5 @@
-//! Takes a real kube-apiserver, installs the Helm chart in a `restricted` namespace, and checks
-//! that its pods are admitted, its role suffices and its configuration is valid.
+//! Installs the Helm chart in a `restricted` namespace of a real kube-apiserver. Checks that its
+//! pods are admitted, its RBAC role is sufficient and its configuration is valid.
 
 use ringscrape_tests::command::{cli, command_in, run};
 use ringscrape_tests::files::write_file;
@@ -23,7 +23,7 @@ pub(super) fn check_chart(dir: &Path) {
         let mut pod = get(dir, &format!("{name} {name}"))["spec"]["template"].take();
         (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
         pod["metadata"]["name"] = name.as_str().into();
-        // No controller runs that would add the claim.
+        // Add the volume claim by hand, since no StatefulSet controller is running.
         if let ("StatefulSet", Some(volumes)) = (kind, pod["spec"]["volumes"].as_array_mut()) {
             volumes.push(json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}}));
         }
@@ -50,7 +50,7 @@ pub(super) fn check_chart(dir: &Path) {
     assert_eq!(key(), before, "an upgrade keeps the cluster's key");
 }
 
-/// Installs or upgrades a release that is named after its kind, and gives that name.
+/// Installs or upgrades a release named after the workload `kind`, and returns that name.
 fn install(dir: &Path, kind: &str) -> String {
     let name = kind.to_lowercase();
     let line = format!(
@@ -67,7 +67,7 @@ fn get(dir: &Path, object: &str) -> Value {
         .expect("it is JSON")
 }
 
-/// What the server has against creating `pod`; empty if it is admitted.
+/// The server's error for a dry-run creation of `pod`; empty if the pod is admitted.
 fn refusal(dir: &Path, pod: &Value) -> String {
     write_file(dir.join("pod"), pod.to_string());
     let line = "kubectl --kubeconfig=admin -n chart create --dry-run=server -f pod";
