@@ -78,6 +78,28 @@ fn the_file_of_a_server_runs_and_what_is_not_done_is_named() {
 }
 
 #[test]
+fn a_file_that_ran_with_a_release_runs_with_a_warning_unless_strict() {
+    let Some(engine) = ringscrape() else { return };
+    let exporter = ringscrape_tests::exporter::Exporter::counting();
+    let recorder = ringscrape_tests::recorder::Recorder::start();
+    let config = crate::one_job(&recorder.url("w"), exporter.address())
+        .replace("static_configs: [", "static_configs: [null, ")
+        .replace(
+            "queue_config: {",
+            "queue_config: {capacity: 0, min_shards: 0, ",
+        );
+    let running = Running::start_temp(engine, &config, &[]).ready();
+    let parts = ["`static_configs`", "`capacity: 0`", "`min_shards: 0`"];
+    running.process.wait_for_line(&parts);
+    recorder.wait_for("w", 1, |sample| sample.name() == "x");
+    let mut strict = Running::start_temp(engine, &config, &["--config.strict"]);
+    assert!(!strict.process.wait(LIMIT).success());
+    for part in parts {
+        strict.process.wait_for_line(&[part, "--config.strict"]);
+    }
+}
+
+#[test]
 fn a_missing_file() {
     let Some(engine) = subject() else { return };
     let dir = temp_dir();

@@ -1,31 +1,45 @@
-//! Takes the YAML of a file, and reports mistakes that the readers of its sections accept.
-//!
-//! Stored configurations skip these checks, so that those already in a store keep running.
+//! Checks that apply to configuration files but not to stored configurations, so that those already
+//! in a store keep running.
 
 use super::remote_write::MAX_SHARDS_DEFAULT;
 use super::section::Problems;
 use super::units::parse_count;
-use super::yaml::{Node, Value};
+use super::yaml::{At, Node, Value};
+use std::path::Path;
 
-/// Checks the jobs and endpoints under `root`.
+/// Refuses URLs under `root` that contain an unexpanded variable.
 pub(crate) fn check(root: &Node, problems: &Problems) {
     for job in items(root, "scrape_configs") {
         check_urls(job, problems);
         for source in items(job, "http_sd_configs") {
             check_urls(source, problems);
         }
+    }
+    for endpoint in items(root, "remote_write") {
+        check_urls(endpoint, problems);
+    }
+}
+
+/// Settings that Prometheus refuses and ringscrape ignores, one phrase each. They cause a warning
+/// and not an error, because files that have them ran with a released version.
+pub(crate) fn ignored_settings(path: &Path, root: &Node) -> Vec<String> {
+    let mut found = Vec::new();
+    for job in items(root, "scrape_configs") {
         for group in items(job, "static_configs") {
             if matches!(group.value, Value::Null) {
-                problems.add(group.at, "empty entry in `static_configs`");
+                let phrase = "an empty entry in `static_configs` is ignored";
+                found.push((group.at, phrase.to_owned()));
             }
         }
     }
     for endpoint in items(root, "remote_write") {
-        check_urls(endpoint, problems);
         if let Some(queue) = endpoint.child("queue_config") {
-            check_queue(queue, problems);
+            check_queue(queue, &mut found);
         }
     }
+    let path = path.display();
+    let with_place = |(At { line, column }, phrase)| format!("{phrase} ({path}:{line}:{column})");
+    found.into_iter().map(with_place).collect()
 }
 
 fn check_urls(client: &Node, problems: &Problems) {
@@ -46,7 +60,7 @@ fn check_urls(client: &Node, problems: &Problems) {
     }
 }
 
-fn check_queue(queue: &Node, problems: &Problems) {
+fn check_queue(queue: &Node, found: &mut Vec<(At, String)>) {
     let count = |key| match queue.child(key)? {
         Node {
             at,
@@ -56,15 +70,16 @@ fn check_queue(queue: &Node, problems: &Problems) {
     };
     for key in ["capacity", "min_shards"] {
         if let Some((0, at)) = count(key) {
-            problems.add(at, format!("`{key}` must be 1 or more"));
+            found.push((
+                at,
+                format!("`{key}: 0` is ignored, as it must be 1 or more"),
+            ));
         }
     }
     let max = count("max_shards").map_or(MAX_SHARDS_DEFAULT.into(), |(max, _)| max);
     if let Some((min, at)) = count("min_shards").filter(|(min, _)| *min > max) {
-        problems.add(
-            at,
-            format!("`min_shards` {min} is more than `max_shards`, {max}"),
-        );
+        let phrase = format!("`min_shards: {min}` is lowered to `max_shards`, which is {max}");
+        found.push((at, phrase));
     }
 }
 

@@ -77,6 +77,8 @@ impl Config {
         let jobs = scrape::read(&fields, &self.defaults, folder, &self.scrape_configs);
         problems.finish().map_err(in_file)?;
         self.scrape_configs.extend(jobs);
+        let ignored = file_checks::ignored_settings(path, &root);
+        self.not_done.extend(ignored);
         Ok(())
     }
 }

@@ -1,5 +1,4 @@
-//! Takes a Prometheus configuration file, and gives validated settings or errors with file and
-//! line.
+//! Reads and validates a Prometheus configuration file. Errors name the file, line and column.
 //!
 //! Nothing is ignored silently. Unknown keys, unusable values and keys of Prometheus that this
 //! version lacks are refused, and sections that only a server uses cause a warning. Keys are listed
@@ -45,6 +44,8 @@ pub use global::Global;
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
 pub use model::*;
+#[doc(hidden)]
+pub use reference::key_paths;
 pub use reference::reference;
 pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
@@ -59,7 +60,7 @@ impl Config {
     /// `external_labels` only. Blocks on the disk.
     ///
     /// # Errors
-    /// The file can't be read, is not YAML, or holds what can't be used; all problems at once.
+    /// The file can't be read, is not YAML, or has invalid settings. All problems are reported.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         Self::load_with(path.as_ref(), Features::default())
     }
@@ -76,7 +77,7 @@ impl Config {
         let mut config = Self::parse_with(path, &text, features, &|name| {
             let value = std::env::var(name).ok();
             if value.is_none() {
-                tracing::warn!("external_labels name ${name}, which is not set: taken as empty");
+                tracing::warn!("external_labels refers to ${name}, which is not set; using \"\"");
             }
             value
         })?;
@@ -84,7 +85,7 @@ impl Config {
         config.add_job_files()?;
         if !config.not_done.is_empty() {
             let not_done = config.not_done.join("; ");
-            tracing::warn!("the configuration is also for a server, and here {not_done}");
+            tracing::warn!("parts of the configuration have no effect: {not_done}");
         }
         Ok(config)
     }
@@ -92,7 +93,7 @@ impl Config {
     /// Applies `--config.strict`, which refuses what Prometheus in agent mode refuses.
     ///
     /// # Errors
-    /// The file has sections that only a server uses.
+    /// The file has sections that only a server uses, or settings that are ignored.
     pub fn strictly(self, path: &Path) -> Result<Self, ConfigError> {
         if self.not_done.is_empty() {
             return Ok(self);
@@ -134,13 +135,15 @@ impl Config {
         file_checks::check(&root, &problems);
         let folder = path.parent().unwrap_or(Path::new(""));
         let global = global::read(&file, folder, variable, features);
+        let mut not_done = server::not_done(&file, global.naming.validation);
+        not_done.extend(file_checks::ignored_settings(path, &root));
         let config = Self {
             scrape_configs: scrape::read(&file, &global, folder, &[]),
             remote_write: remote_write::read(&file, &global, folder),
             external_labels: global.external_labels.clone(),
             scraping_service: service::read(&file, folder),
             kubernetes_monitors: scrape::monitors(&file, &global, folder),
-            not_done: server::not_done(&file, global.naming.validation),
+            not_done,
             scrape_config_files: job_files::patterns(&file, folder),
             defaults: global,
             texts: Vec::new(),

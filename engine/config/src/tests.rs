@@ -116,6 +116,31 @@ fn what_a_server_would_do_is_named() {
 }
 
 #[test]
+fn settings_that_a_release_accepted_are_refused_only_if_strict() {
+    let text = "scrape_configs: [{job_name: a, static_configs: [null]}]\n\
+                remote_write:\n\
+                - {url: 'http://h/a', queue_config: {capacity: 0, min_shards: 0}}\n\
+                - {url: 'http://h/b', queue_config: {min_shards: 4, max_shards: 2}}\n\
+                - {url: 'http://h/c', queue_config: {min_shards: 51}}\n";
+    let config = read("c.yml", text).unwrap();
+    assert_eq!(
+        config.not_done,
+        [
+            "an empty entry in `static_configs` is ignored (c.yml:1:49)",
+            "`capacity: 0` is ignored, as it must be 1 or more (c.yml:3:48)",
+            "`min_shards: 0` is ignored, as it must be 1 or more (c.yml:3:63)",
+            "`min_shards: 4` is lowered to `max_shards`, which is 2 (c.yml:4:50)",
+            "`min_shards: 51` is lowered to `max_shards`, which is 50 (c.yml:5:50)",
+        ]
+    );
+    let endpoints = config.remote_write.iter();
+    let least = endpoints.map(|endpoint| endpoint.queue.requests_in_flight_min);
+    assert_eq!(least.collect::<Vec<_>>(), [1, 2, 50]);
+    let refused = config.strictly(Path::new("c.yml")).unwrap_err();
+    assert_eq!(refused.problem_count(), 5);
+}
+
+#[test]
 fn defaults_are_those_of_prometheus() {
     let config = good("scrape_configs: [{job_name: a}]\nremote_write: [{url: 'http://h/w'}]\n");
     let job = &config.scrape_configs[0];

@@ -68,7 +68,7 @@ export function overview(main) {
     sources.some((one) => one.state === "failing") ? notice(["A source of targets is failing: see ",
       pageLink("service-discovery", {}, "service discovery"), "."], true) : null,
     view.notDone.length > 0
-      ? notice(`The configuration is also for a server, and here ${view.notDone.join("; ")}.`)
+      ? notice(`Parts of the configuration have no effect: ${view.notDone.join("; ")}.`)
       : null);
     fill(moreDown, list.matched > DOWN_SHOWN
       ? pageLink("targets", { state: "down" }, "Show all that are down") : null);
