@@ -4,9 +4,9 @@
 mod answers;
 mod away;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::{Duration, Instant};
 
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::Exporter;
@@ -48,46 +48,63 @@ fn unreachable_at_first() {
     assert!(running.process.terminate(LIMIT).success());
 }
 
-/// The first `refusals` requests get `answer`; then all must arrive, from the first scrape on.
-fn retried(answer: Answer, refusals: u64) {
-    let Some(engine) = subject() else { return };
+#[test]
+fn answer_429_is_retried_after_what_it_asks_for() {
+    let Some(engine) = ringscrape() else {
+        return; // Prometheus drops such a request by default.
+    };
     let exporter = Exporter::counting();
-    let recorder = Recorder::scripted(move |number| {
-        if number <= refusals {
-            answer.clone()
-        } else {
-            Answer::status(200)
+    let arrivals = Arc::new(Mutex::new(Vec::new()));
+    let shared = Arc::clone(&arrivals);
+    let recorder = Recorder::scripted(move |_| {
+        let mut arrivals = shared.lock().unwrap();
+        arrivals.push(Instant::now());
+        match arrivals.len() {
+            1 | 2 => Answer {
+                retry_after: Some(2),
+                ..Answer::status(429)
+            },
+            _ => Answer::status(200),
         }
     });
     let mut running = start_between(engine, &exporter, &recorder);
     wait_for_all_from_the_first(&mut running, &recorder, 4);
-    assert!(recorder.requests().1 >= refusals);
+    // Only a lower bound, so a busy machine cannot fail this. Plain backoff would wait 30 ms.
+    for pair in arrivals.lock().unwrap()[..3].windows(2) {
+        let pause = pair[1] - pair[0];
+        assert!(pause >= Duration::from_millis(1_900), "{pause:?}");
+    }
     assert!(running.process.terminate(LIMIT).success());
 }
 
 #[test]
-fn answer_429_is_retried_after_what_it_asks_for() {
-    if ringscrape().is_none() {
-        return; // The reference drops by default.
-    }
-    retried(
-        Answer {
-            retry_after: Some(1),
-            ..Answer::status(429)
-        },
-        2,
-    );
-}
-
-#[test]
 fn a_slow_receiver_delays_nothing_but_itself() {
-    retried(
-        Answer {
-            delay: Duration::from_secs(2),
-            ..Answer::status(503)
-        },
-        1,
+    let Some(engine) = subject() else { return };
+    let exporter = Exporter::counting();
+    let gate = Arc::new(RwLock::new(()));
+    let shared = Arc::clone(&gate);
+    let slow = Recorder::scripted(move |number| {
+        let _open = shared.read();
+        Answer::status(if number == 1 { 503 } else { 200 })
+    });
+    let closed = gate.write().unwrap();
+    let quick = Recorder::start();
+    let both = format!(
+        "remote_write:\n- url: {}\n  remote_timeout: 5m\n",
+        slow.url("w")
     );
+    let config = one_job(&quick.url("w"), exporter.address()).replace("remote_write:\n", &both);
+    let mut running = Running::start_temp(engine, &config, &[]).ready();
+    wait::until_true("the slow receiver holds a request", LIMIT, || {
+        slow.requests().0 > 0
+    });
+    // Scrapes go on, and reach the other receiver, while that request is unanswered.
+    let count = exporter.scrapes() as usize + 3;
+    wait_for_all_from_the_first(&mut running, &quick, count);
+    assert_eq!(numbers(&slow), [0.0; 0]);
+    drop(closed);
+    wait_for_all_from_the_first(&mut running, &slow, count);
+    assert!(running.process.terminate(LIMIT).success());
 }
 
 #[test]
@@ -111,7 +128,7 @@ fn answer_400_drops_counts_and_says_why() {
 #[test]
 fn a_receiver_that_does_not_take_2_0_gets_all_as_1_0() {
     let Some(engine) = ringscrape() else {
-        return; // The reference gives the samples up.
+        return; // Prometheus drops the samples.
     };
     let exporter = Exporter::counting();
     let recorder = Recorder::scripted(|number| match number {
@@ -124,7 +141,7 @@ fn a_receiver_that_does_not_take_2_0_gets_all_as_1_0() {
     assert!(config.contains(second));
     let mut running = Running::start_temp(engine, &config, &[]);
     wait_for_all_from_the_first(&mut running, &recorder, 4);
-    // The recorder takes nothing but 1.0.
+    // The recorder accepts only remote write 1.0.
     assert_eq!(recorder.violations(), [""; 0]);
     assert_eq!(recorder.requests().1, 1);
     running

@@ -1,12 +1,12 @@
 //! Sends to Debian's VictoriaMetrics with zstd and snappy, and checks that every scrape is stored.
 //!
-//! Versions before 1.88 do not take zstd, and refuse it as a body that they cannot read: then
-//! `auto` must have gone over to snappy, and nothing must have been lost.
+//! Versions before 1.88 refuse zstd as a body that they cannot read. Then `auto` must fall back to
+//! snappy without losing anything.
 
 use std::net::SocketAddr;
 use std::process::Command;
 
-use ringscrape_tests::engine::Running;
+use ringscrape_tests::engine::{Running, sum_of_metric};
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::process::Process;
@@ -29,8 +29,8 @@ fn stored(address: SocketAddr) -> Vec<f64> {
     lines.flatten().filter_map(|value| value.as_f64()).collect()
 }
 
-/// Sends with this `compression` and expects one of these to be in use.
-fn all_is_stored(configured: &str, used: &[&str]) {
+/// Sends with this `compression`, and checks what is stored and which compression is in use.
+fn all_is_stored(configured: &str) {
     let Some(engine) = ringscrape() else { return };
     let Some(program) = debian::program("victoria-metrics", "victoria-metrics") else {
         return;
@@ -43,6 +43,15 @@ fn all_is_stored(configured: &str, used: &[&str]) {
         .arg(format!("-storageDataPath={}/stored", dir.path().display()));
     let mut receiver = Process::spawn("victoria-metrics", &mut command);
     receiver.wait_serving(|| http::get(address, "/health"));
+    // This is how vmagent asks for zstd. An older receiver counts the question as an error.
+    let asked = http::send(
+        address,
+        "POST",
+        "/api/v1/write?get_vm_proto_version=1",
+        &[],
+        "",
+    );
+    let takes_zstd = asked.expect("an answer").text() == "1";
     let exporter = Exporter::counting();
     let url = format!("http://{address}/api/v1/write");
     let with = format!("  compression: {configured}\n  queue_config");
@@ -54,13 +63,19 @@ fn all_is_stored(configured: &str, used: &[&str]) {
         assert!(running.process.is_alive(), "the engine ended");
         (stored(address).get(..wanted.len())? == wanted).then_some(())
     });
-    let is_used = |compression: &&str| {
-        let label = format!("compression=\"{compression}\"");
-        running.metric("ringscrape_remote_storage_compression", &[&label]) > 0.0
+    let offers_zstd = configured == "auto";
+    let used = match offers_zstd && takes_zstd {
+        true => "compression=\"zstd\"",
+        false => "compression=\"snappy\"",
     };
-    wait::until_true("the compression is shown", LIMIT, || {
-        used.iter().any(is_used)
-    });
+    running.wait_for_metric("ringscrape_remote_storage_compression", &[used], 1.0);
+    if offers_zstd && !takes_zstd {
+        // One error is the question above; any further one is a zstd request.
+        wait::until_true("the receiver has refused zstd", LIMIT, || {
+            let page = http::get(address, "/metrics").expect("an answer").text();
+            sum_of_metric(&page, "vm_http_request_errors_total", &[]) > 1.0
+        });
+    }
     let refused = running.metric("prometheus_remote_storage_samples_failed_total", &[]);
     assert_eq!(refused, 0.0);
     assert!(running.process.terminate(LIMIT).success());
@@ -68,10 +83,10 @@ fn all_is_stored(configured: &str, used: &[&str]) {
 
 #[test]
 fn zstd_is_offered_and_everything_is_stored() {
-    all_is_stored("auto", &["zstd", "snappy"]);
+    all_is_stored("auto");
 }
 
 #[test]
 fn snappy_is_taken_and_everything_is_stored() {
-    all_is_stored("snappy", &["snappy"]);
+    all_is_stored("snappy");
 }

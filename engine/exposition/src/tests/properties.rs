@@ -43,6 +43,7 @@ fn any_text() -> impl Strategy<Value = String> {
         3 => "[a-z0-9/._-]{0,10}",
         1 => "[\\\\\"n\n{},=# ü€\r\t]{0,8}",
         1 => "[0-9]{1,3}(\\.[0-9]{1,3})?",
+        1 => "-?[0-9]{1,2}e-?[0-9]|inf|nan",
     ]
 }
 
@@ -216,7 +217,23 @@ fn body(dialect: Dialect) -> impl Strategy<Value = Body> {
     })
 }
 
-/// Labels as a series must show them: no empty ones, sorted, bounds in the form of a float.
+/// The expected form of an `le` or `quantile` value. Prometheus 3.5 stores `1e6` as `1e+06`,
+/// `1e5` as `100000.0`, `1e-5` as `1e-05` and `-0` as `0.0`.
+fn as_prometheus_writes(number: f64) -> String {
+    match number.abs() {
+        _ if number.is_nan() => "NaN".to_owned(),
+        f64::INFINITY => format!("{number:+}").replace("inf", "Inf"),
+        0.0 => "0.0".to_owned(),
+        1e-4..1e6 => format!("{number:?}"),
+        _ => {
+            let text = format!("{number:e}");
+            let (digits, exponent) = text.split_once('e').unwrap();
+            format!("{digits}e{:+03}", exponent.parse::<i32>().unwrap())
+        }
+    }
+}
+
+/// The expected labels of a series: sorted, without empty ones, with normalised bounds.
 fn meaning(labels: &[(String, String)], kind: FamilyKind) -> String {
     let mut builder = LabelsBuilder::new();
     for (name, value) in labels {
@@ -229,7 +246,7 @@ fn meaning(labels: &[(String, String)], kind: FamilyKind) -> String {
             .parse::<f64>()
             .ok()
             .filter(|_| bound && !value.is_empty());
-        let text = number.map_or(value.clone(), |number| format!("{number:?}"));
+        let text = number.map_or(value.clone(), as_prometheus_writes);
         builder.set_text(name, &text);
     }
     shown(&builder)
