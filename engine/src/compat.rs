@@ -1,91 +1,15 @@
-//! Maps the paths and names of release 0.1.0 to the present crates.
+//! Keeps the released paths of this crate working, whichever crate defines an item today.
 //!
-//! When a released item is renamed, its deprecated alias goes into the module of its old path here.
+//! Every name is listed, so an item that becomes `pub` in another crate does not appear here by
+//! itself. When a released item is renamed, its deprecated alias goes into the module of its path.
 
-pub use ringscrape_api as api;
-pub use ringscrape_config as config;
-pub use ringscrape_exposition as parse;
-pub use ringscrape_fetch as fetch;
-pub use ringscrape_metrics as metrics;
-pub use ringscrape_model::{labels, relabel};
-pub use ringscrape_scrape::matcher;
-pub use ringscrape_shard::memory;
+mod samples;
+mod serving;
+mod targets;
 
-/// Re-exports [`ringscrape_service`].
-pub mod service {
-    pub use ringscrape_service::*;
-
-    /// Re-exports [`ringscrape_service::apply`].
-    pub mod apply {
-        pub use ringscrape_service::apply::*;
-
-        /// The former name of [`CatalogEntry`].
-        #[deprecated = "renamed to `CatalogEntry`"]
-        pub type Known = CatalogEntry;
-    }
-}
-
-/// Re-exports [`ringscrape_target`].
-pub mod target {
-    pub use ringscrape_target::*;
-
-    /// The former name of [`TargetCache`].
-    #[deprecated = "renamed to `TargetCache`"]
-    pub type Known = TargetCache;
-}
-
-/// Re-exports [`ringscrape_shard::schedule`].
-pub mod schedule {
-    #[allow(deprecated)]
-    pub use self::slots::Turns;
-    pub use ringscrape_shard::schedule::*;
-
-    /// Re-exports [`ringscrape_shard::schedule::slots`].
-    pub mod slots {
-        pub use ringscrape_shard::schedule::slots::*;
-
-        /// The former name of [`SlotProgress`].
-        #[deprecated = "renamed to `SlotProgress`"]
-        pub type Turns = SlotProgress;
-    }
-}
-
-/// Re-exports [`ringscrape_scrape`].
-pub mod scrape {
-    pub use ringscrape_scrape::*;
-
-    /// The former name of [`BodyReader`].
-    #[deprecated = "renamed to `BodyReader`"]
-    pub type Walk = BodyReader;
-}
-
-/// Re-exports [`ringscrape_shard::log`].
-pub mod log {
-    pub use ringscrape_shard::log::*;
-
-    /// Re-exports [`ringscrape_shard::log::files`].
-    pub mod files {
-        pub use ringscrape_shard::log::files::*;
-
-        // A type alias could not be used as the value of this unit struct.
-        #[deprecated = "renamed to `FileSystem`"]
-        pub use ringscrape_shard::log::files::FileSystem as GlommioDisk;
-    }
-}
-
-/// Re-exports [`ringscrape_remote_write`].
-pub mod remote_write {
-    pub use ringscrape_remote_write::*;
-
-    /// Re-exports [`ringscrape_remote_write::post`].
-    pub mod post {
-        pub use ringscrape_remote_write::post::*;
-
-        /// The former name of [`PosterReply`].
-        #[deprecated = "renamed to `PosterReply`"]
-        pub type ToShard = PosterReply;
-    }
-}
+pub use samples::{fetch, log, matcher, memory, parse, remote_write, schedule, scrape};
+pub use serving::{api, metrics, service};
+pub use targets::{client, config, discovery, labels, relabel, target};
 
 /// Entry points for fuzzers.
 pub mod fuzz {

@@ -1,9 +1,52 @@
-//! Takes a Prometheus configuration, scrapes its targets and sends the samples by remote write.
-
-pub mod discovery;
+//! Scrapes the targets of a Prometheus configuration and sends their samples by remote write.
+//!
+//! The entry points below are meant for other programs. The other public items stay compatible
+//! (see `docs/compatibility.md`), but are internals of the `ringscrape` program.
+//!
+//! # Checking a configuration
+//!
+//! ```
+//! use ringscrape_engine::config::Config;
+//! use std::path::Path;
+//!
+//! ringscrape_engine::discovery::register_kinds();
+//! let read = |text| Config::parse(Path::new("prometheus.yml"), text, &|_variable| None);
+//!
+//! let config = read("scrape_configs: [{job_name: node, scrape_interval: 15s}]").unwrap();
+//! assert_eq!(config.scrape_configs[0].scrape_interval_ms, 15_000);
+//!
+//! let error = read("scrape_config: []").unwrap_err();
+//! assert!(error.to_string().starts_with("prometheus.yml:1:1: "));
+//! ```
+//!
+//! # Running the engine
+//!
+//! [`run`] blocks until SIGTERM or SIGINT, and logs through `tracing`.
+//!
+//! ```no_run
+//! use ringscrape_engine::{RunOptions, SyncPolicy};
+//!
+//! ringscrape_engine::run(RunOptions {
+//!     config_file: "prometheus.yml".into(),
+//!     storage_path: "data".into(),
+//!     retention_bytes_max: 10 << 30,
+//!     retention_age_ms_max: 0,
+//!     sync: "1s".parse::<SyncPolicy>()?,
+//!     listen_address: "127.0.0.1:9095".parse()?,
+//!     web_config_file: None,
+//!     lifecycle: false,
+//!     reads_configs: false,
+//!     config_tokens_file: None,
+//!     flush_deadline_ms: 10_000,
+//!     shards: None,
+//!     cluster: None,
+//! })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod compat;
 mod control;
+mod discovery_kinds;
 mod follow;
 mod options;
 mod resolve;
@@ -18,7 +61,6 @@ pub(crate) use ringscrape_runtime::task;
 pub(crate) use ringscrape_server as server;
 
 pub use compat::*;
-pub use ringscrape_client as client;
 
 pub use control::trial::ConfigTrial;
 pub use options::{MoreOptions, RunError, RunOptions};
