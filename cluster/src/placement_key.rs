@@ -6,8 +6,7 @@ use crate::key::TargetKey;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The maximum number of replicas of a target.
-pub const REPLICAS_MAX: u8 = 8;
+pub use ringscrape_base::key::REPLICAS_MAX;
 
 /// The distance between replicas on the ring. The golden ratio keeps any few of them far apart.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;

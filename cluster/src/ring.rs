@@ -10,8 +10,7 @@ use crate::key::TargetKey;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Tokens per unit of weight.
-pub const TOKENS_PER_WEIGHT: u32 = 128;
+pub use ringscrape_base::key::TOKENS_PER_WEIGHT;
 
 /// The `owners` lookup table is indexed by this many more bits than `first`. About one lookup in
 /// ten then has to search the tokens.

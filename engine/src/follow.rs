@@ -20,8 +20,8 @@ pub(crate) async fn reload_on_change(file: PathBuf, interval_ms: u64) {
         if now.is_some() && now != known {
             known = now;
             info!(file = %file.display(), "the configuration has changed, and is read again");
-            // SAFETY: the control loop handles this signal, by reloading.
-            unsafe { libc::raise(libc::SIGHUP) };
+            // The control loop reloads on this signal, and raising a valid one cannot fail.
+            let _ = nix::sys::signal::raise(nix::sys::signal::SIGHUP);
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::remote_write::post::{PostError, Poster, PosterReply, ShardRequest};
 use crate::remote_write::source::{LogSource, Next};
 use crate::remote_write::{Notice, Now, QueueOptions, QueueStats, ShardQueue};
 use crate::task;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;

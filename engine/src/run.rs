@@ -11,6 +11,8 @@ use crate::service::settings::ServiceSettings;
 use crate::service::store::{self, GossipLinks, StorePlace};
 use crate::storage::Storage;
 use crate::{follow, task};
+use nix::sched::{CpuSet, sched_getaffinity};
+use nix::unistd::Pid;
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::{self, Io};
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
@@ -231,15 +233,9 @@ fn shards_default(cores: &[usize]) -> usize {
 
 /// Numbers of the cores that this process may run on.
 fn usable_cores() -> Vec<usize> {
-    // SAFETY: cpu_set_t is plain data for which all zeroes is the empty set.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    let size = std::mem::size_of::<libc::cpu_set_t>();
-    // SAFETY: `set` is valid for writes of `size` bytes.
-    let known = unsafe { libc::sched_getaffinity(0, size, &raw mut set) } == 0;
-    let cores: Vec<usize> = (0..libc::CPU_SETSIZE as usize)
-        // SAFETY: the index is below CPU_SETSIZE.
-        .filter(|core| known && unsafe { libc::CPU_ISSET(*core, &set) })
-        .collect();
+    let set = sched_getaffinity(Pid::from_raw(0)).unwrap_or_default();
+    let is_usable = |core: &usize| set.is_set(*core) == Ok(true);
+    let cores: Vec<usize> = (0..CpuSet::count()).filter(is_usable).collect();
     if cores.is_empty() { vec![0] } else { cores }
 }
 
@@ -248,7 +244,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_a_core_to_run_on() {
-        assert!(!usable_cores().is_empty());
+    fn only_the_cores_of_the_affinity_mask_are_used() {
+        let all = usable_cores();
+        let parallelism = std::thread::available_parallelism().unwrap();
+        assert!(all.len() >= parallelism.get(), "{all:?}");
+        let last = *all.last().unwrap();
+        let pinned = std::thread::spawn(move || {
+            let mut set = CpuSet::new();
+            set.set(last).unwrap();
+            nix::sched::sched_setaffinity(Pid::from_raw(0), &set).unwrap();
+            let cores = usable_cores();
+            (shards_default(&cores), cores)
+        });
+        assert_eq!(pinned.join().unwrap(), (1, vec![last]));
     }
 }

@@ -16,12 +16,13 @@ mod kubernetes;
 mod lifecycle;
 mod monitoring;
 mod operating;
-mod readme;
 mod receivers;
+mod routes;
 mod scrape_client;
 mod scrape_keys;
 mod storage;
 mod targets;
+mod tutorial;
 mod version2;
 mod victoria;
 mod web_flags;
@@ -32,7 +33,7 @@ use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::recorder::Recorder;
 
-/// How long anything may take here.
+/// The timeout of every wait in this suite.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// The engine under test, unless it cannot run here.
@@ -41,7 +42,7 @@ fn subject() -> Option<Engine> {
     engine.is_there().then_some(engine)
 }
 
-/// The engine under test if it is ours: for what the reference does otherwise or not at all.
+/// The engine under test if it is ringscrape, for behaviour in which Prometheus differs.
 fn ringscrape() -> Option<Engine> {
     subject().filter(|engine| *engine == Engine::Ringscrape)
 }

@@ -83,21 +83,7 @@ pub struct Family {
     pub kind: FamilyKind,
 }
 
-/// TYPE of a metric family, numbered as `MetricMetadata.type` of remote write 1.0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[repr(u8)]
-#[allow(missing_docs)]
-pub enum FamilyKind {
-    #[default]
-    Unknown = 0,
-    Counter = 1,
-    Gauge = 2,
-    Histogram = 3,
-    GaugeHistogram = 4,
-    Summary = 5,
-    Info = 6,
-    StateSet = 7,
-}
+pub use ringscrape_base::series::FamilyKind;
 
 /// Consecutive entries of one block.
 #[derive(Debug, Clone)]

@@ -56,11 +56,7 @@ impl Process {
             .stdin(Stdio::null())
             .stdout(file)
             .stderr(copy);
-        if let Some(core) = core {
-            sys::pin_child(&mut command, core);
-        }
-        let child = command
-            .spawn()
+        let child = sys::spawn(&mut command, core)
             .map_err(Error::io(format!("start {} ({name})", program.display())))?;
         Ok(Process {
             name: name.to_owned(),
@@ -103,7 +99,7 @@ impl Process {
     /// Sends SIGTERM and kills the process after `timeout`. Fails unless it exited cleanly.
     pub(crate) fn stop(&mut self, timeout: Duration) -> Result<(), Error> {
         self.check()?;
-        sys::send_signal(self.child.id(), libc::SIGTERM);
+        sys::terminate(&self.child);
         let end = Instant::now() + timeout;
         loop {
             match self.child.try_wait() {

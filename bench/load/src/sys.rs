@@ -1,160 +1,106 @@
-//! Wraps the system calls that the standard library lacks in safe functions.
+//! The system calls that the load tool needs and the standard library lacks.
 
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::net::TcpStream;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd};
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sched::{CpuSet, sched_setaffinity};
+use nix::sys::epoll::{self, EpollCreateFlags, EpollFlags, EpollTimeout};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
+use nix::time::ClockId;
+use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use crate::error::Error;
 
-/// An epoll instance; level triggered.
-pub(crate) struct Epoll(OwnedFd);
+/// A level-triggered epoll instance.
+pub(crate) struct Epoll(epoll::Epoll);
 
+/// A set of epoll events.
+pub(crate) type Interest = EpollFlags;
 /// Reading is possible or the peer has closed.
-pub(crate) const READABLE: u32 = libc::EPOLLIN as u32 | libc::EPOLLRDHUP as u32;
+pub(crate) const READABLE: Interest = Interest::EPOLLIN.union(Interest::EPOLLRDHUP);
 /// Writing is possible.
-pub(crate) const WRITABLE: u32 = libc::EPOLLOUT as u32;
+pub(crate) const WRITABLE: Interest = Interest::EPOLLOUT;
 /// The peer has closed its sending side or the connection is gone.
-pub(crate) const HUNG_UP: u32 =
-    libc::EPOLLRDHUP as u32 | libc::EPOLLHUP as u32 | libc::EPOLLERR as u32;
+pub(crate) const HUNG_UP: Interest = Interest::EPOLLRDHUP
+    .union(Interest::EPOLLHUP)
+    .union(Interest::EPOLLERR);
 
-/// Which events are ready on which token.
-pub(crate) type Event = libc::epoll_event;
-
-/// Turns the negative result of a failed system call into its error.
-fn check(result: libc::c_int) -> io::Result<libc::c_int> {
-    match result {
-        0.. => Ok(result),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
+/// A token and the events that are ready on it.
+pub(crate) type Event = epoll::EpollEvent;
 
 impl Epoll {
     pub(crate) fn new() -> io::Result<Epoll> {
-        // SAFETY: no pointers; the result is checked before it is owned.
-        let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
-        // SAFETY: the call above returned a new descriptor that nobody else owns.
-        Ok(Epoll(unsafe { OwnedFd::from_raw_fd(fd) }))
+        Ok(Epoll(epoll::Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?))
     }
 
-    pub(crate) fn add(&self, fd: &impl AsRawFd, interest: u32, token: u64) -> io::Result<()> {
-        self.control(libc::EPOLL_CTL_ADD, fd, interest, token)
+    pub(crate) fn add(&self, fd: &impl AsFd, interest: Interest, token: u64) -> io::Result<()> {
+        Ok(self.0.add(fd, Event::new(interest, token))?)
     }
 
-    pub(crate) fn change(&self, fd: &impl AsRawFd, interest: u32, token: u64) -> io::Result<()> {
-        self.control(libc::EPOLL_CTL_MOD, fd, interest, token)
+    pub(crate) fn change(&self, fd: &impl AsFd, interest: Interest, token: u64) -> io::Result<()> {
+        Ok(self.0.modify(fd, &mut Event::new(interest, token))?)
     }
 
-    /// Call this before closing. Between fork and exec a child holds a copy of the descriptor,
-    /// which keeps its events coming.
-    pub(crate) fn remove(&self, fd: &impl AsRawFd) -> io::Result<()> {
-        self.control(libc::EPOLL_CTL_DEL, fd, 0, 0)
-    }
-
-    fn control(&self, op: i32, fd: &impl AsRawFd, events: u32, token: u64) -> io::Result<()> {
-        let mut event = Event { events, u64: token };
-        // SAFETY: `event` is valid for the call; the kernel copies it.
-        let result =
-            unsafe { libc::epoll_ctl(self.0.as_raw_fd(), op, fd.as_raw_fd(), &raw mut event) };
-        check(result).map(drop)
+    /// Call this before closing `fd`. Between fork and exec a child holds a copy of the descriptor,
+    /// so epoll would keep reporting its events.
+    pub(crate) fn remove(&self, fd: &impl AsFd) -> io::Result<()> {
+        Ok(self.0.delete(fd)?)
     }
 
     /// Waits for at most `timeout_ms` and returns how many of `events` are filled; 0 on a signal.
     pub(crate) fn wait(&self, events: &mut [Event], timeout_ms: i32) -> io::Result<usize> {
-        // SAFETY: the pointer and the length describe one valid slice.
-        let count = unsafe {
-            libc::epoll_wait(
-                self.0.as_raw_fd(),
-                events.as_mut_ptr(),
-                events.len() as i32,
-                timeout_ms,
-            )
-        };
-        match check(count) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(0),
-            result => result.map(|count| count as usize),
+        let timeout = EpollTimeout::try_from(timeout_ms).unwrap_or(EpollTimeout::NONE);
+        match self.0.wait(events, timeout) {
+            Err(Errno::EINTR) => Ok(0),
+            result => Ok(result?),
         }
     }
 }
 
-/// Asks the kernel to stamp what arrives on connections accepted from this listener.
-pub(crate) fn stamp_arrivals(listener: &impl AsRawFd) -> io::Result<()> {
-    let on: libc::c_int = 1;
-    // SAFETY: the pointer and the size describe `on`, which outlives the call.
-    let result = unsafe {
-        libc::setsockopt(
-            listener.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_TIMESTAMPNS,
-            (&raw const on).cast(),
-            size_of::<libc::c_int>() as libc::socklen_t,
-        )
-    };
-    check(result).map(drop)
+/// Asks the kernel to timestamp the data that arrives on connections accepted from this listener.
+pub(crate) fn stamp_arrivals(listener: &impl AsFd) -> io::Result<()> {
+    Ok(setsockopt(listener, sockopt::ReceiveTimestampns, &true)?)
 }
 
-/// Receives into `buffer`; the second value is the kernel's arrival time in ns since the Unix epoch
-/// where it gives one.
+/// A buffer for one timestamp control message, aligned for `cmsghdr`.
+#[repr(align(8))]
+struct Control([u8; 64]);
+
+/// Receives into `buffer`. Returns the length and, if the kernel gives it, the arrival time in
+/// nanoseconds since the Unix epoch.
 pub(crate) fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<(usize, Option<u64>)> {
-    // Aligned for cmsghdr; large enough for one timestamp.
-    let mut control = [0u64; 16];
-    let mut parts = libc::iovec {
-        iov_base: buffer.as_mut_ptr().cast(),
-        iov_len: buffer.len(),
-    };
-    // SAFETY: all-zero is a valid msghdr.
-    let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = &raw mut parts;
-    message.msg_iovlen = 1;
-    message.msg_control = control.as_mut_ptr().cast();
-    message.msg_controllen = size_of_val(&control);
-    // SAFETY: `message` points to one valid buffer and one valid control area, both outlive the
-    // call.
-    let length = unsafe { libc::recvmsg(stream.as_raw_fd(), &raw mut message, 0) };
-    if length < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the kernel has filled `message`; the macros stay inside its control area.
-    let stamp = unsafe {
-        let header = libc::CMSG_FIRSTHDR(&raw const message);
-        if !header.is_null()
-            && (*header).cmsg_level == libc::SOL_SOCKET
-            && (*header).cmsg_type == libc::SO_TIMESTAMPNS
-        {
-            let time: libc::timespec = std::ptr::read_unaligned(libc::CMSG_DATA(header).cast());
-            Some(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
-        } else {
-            None
+    let (mut parts, mut control) = ([IoSliceMut::new(buffer)], Control([0; 64]));
+    let control = Some(&mut control.0[..]);
+    let message = recvmsg::<()>(stream.as_raw_fd(), &mut parts, control, MsgFlags::empty())?;
+    let stamp = match message.cmsgs().ok().and_then(|mut all| all.next()) {
+        Some(ControlMessageOwned::ScmTimestampns(time)) => {
+            u64::try_from(Duration::from(time).as_nanos()).ok()
         }
+        _ => None,
     };
-    Ok((length as usize, stamp))
+    Ok((message.bytes, stamp))
 }
 
-/// Raises the soft limit of open files to the hard one and returns it.
+/// Raises the soft limit of open files to the hard one, and returns the limit in force.
 pub(crate) fn raise_open_files() -> u64 {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+        return 1024;
     };
-    // SAFETY: the pointer is valid for both calls.
-    unsafe {
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) != 0 {
-            return 1024;
-        }
-        let before = limit.rlim_cur;
-        limit.rlim_cur = limit.rlim_max;
-        if libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) == 0 {
-            limit.rlim_max
-        } else {
-            before
-        }
-    }
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)
 }
 
 /// Raises the limit of open files and refuses a run that would need more.
 ///
 /// # Errors
-/// `Invalid` naming both numbers and the remedy.
+/// `Invalid`, naming both numbers and the remedy.
 pub(crate) fn need_open_files(needed: u64, what: &str) -> Result<(), Error> {
     let limit = raise_open_files();
     if needed <= limit {
@@ -166,68 +112,52 @@ pub(crate) fn need_open_files(needed: u64, what: &str) -> Result<(), Error> {
     )))
 }
 
-static SIGNALLED: AtomicBool = AtomicBool::new(false);
-
-extern "C" fn note_signal(_: libc::c_int) {
-    SIGNALLED.store(true, Ordering::Relaxed);
-}
+static SIGNALLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// From now on SIGINT and SIGTERM make [`signalled`] true instead of ending the process.
 pub(crate) fn catch_signals() {
-    for signal in [libc::SIGINT, libc::SIGTERM] {
-        let handler: extern "C" fn(libc::c_int) = note_signal;
-        // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
-        unsafe { libc::signal(signal, handler as libc::sighandler_t) };
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        signal_hook::flag::register(signal as i32, Arc::clone(&SIGNALLED))
+            .expect("BUG: SIGINT and SIGTERM can be caught");
     }
 }
 
-/// Whether SIGINT or SIGTERM has come since [`catch_signals`].
+/// Whether SIGINT or SIGTERM has arrived since [`catch_signals`].
 pub(crate) fn signalled() -> bool {
     SIGNALLED.load(Ordering::Relaxed)
 }
 
-/// Keeps the calling thread, and threads and processes that it starts from now on, on one core.
+/// Pins the calling thread to one core. Threads and processes that it starts inherit this.
 pub(crate) fn pin_thread(core: usize) -> io::Result<()> {
-    if core >= libc::CPU_SETSIZE as usize {
-        return Err(io::Error::from_raw_os_error(libc::EINVAL));
-    }
-    // SAFETY: all-zero is an empty set; `core` is inside of it.
-    let set = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(core, &mut set);
-        set
+    let mut set = CpuSet::new();
+    set.set(core)?;
+    Ok(sched_setaffinity(Pid::from_raw(0), &set)?)
+}
+
+/// Starts `command`, pinned to `core` if given.
+pub(crate) fn spawn(command: &mut Command, core: Option<usize>) -> io::Result<Child> {
+    let Some(core) = core else {
+        return command.spawn();
     };
-    // SAFETY: the pointer and the size describe `set`.
-    check(unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) }).map(drop)
+    // The child inherits the affinity of the thread that starts it.
+    std::thread::scope(|scope| {
+        let starter = scope.spawn(|| pin_thread(core).and_then(|()| command.spawn()));
+        starter.join().expect("BUG: spawning does not panic")
+    })
 }
 
-/// Makes a command start its program on one core.
-pub(crate) fn pin_child(command: &mut std::process::Command, core: usize) {
-    use std::os::unix::process::CommandExt as _;
-    // SAFETY: between fork and exec the closure makes one system call and allocates nothing.
-    unsafe { command.pre_exec(move || pin_thread(core)) };
-}
-
-/// Sends `signal` to a process that this one has started.
-pub(crate) fn send_signal(pid: u32, signal: i32) {
-    // SAFETY: no pointers; a process that is gone yields an error that does not matter.
-    unsafe { libc::kill(pid as libc::pid_t, signal) };
+/// Sends SIGTERM to a child process. It is no error if the child has ended.
+pub(crate) fn terminate(child: &Child) {
+    let _ = kill(Pid::from_raw(child.id() as i32), Signal::SIGTERM);
 }
 
 /// Clock ticks per second, the unit of CPU times in `/proc/PID/stat`.
 pub(crate) fn ticks_per_second() -> f64 {
-    // SAFETY: no pointers.
-    let ticks = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    if ticks > 0 { ticks as f64 } else { 100.0 }
+    sysconf(SysconfVar::CLK_TCK).ok().flatten().unwrap_or(100) as f64
 }
 
 /// CPU seconds (user and system) that the calling thread has used.
 pub(crate) fn thread_cpu_seconds() -> f64 {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: the pointer is valid for the call.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    time.map_or(0.0, |time| Duration::from(time).as_secs_f64())
 }

@@ -1,5 +1,6 @@
 //! Turns an exposition body into the target, blocks and values that the log stores.
 
+use ringscrape_base::varint::{put_varint, varint_len};
 use std::sync::Arc;
 
 use ringscrape_engine::labels::{LabelsBuilder, Value};
@@ -186,27 +187,14 @@ fn block(entries: &[LabelsBuilder], families: Vec<Family>) -> Block {
 
 /// One `labels` field of a remote write 1.0 series.
 fn put_label(out: &mut Vec<u8>, name: &str, value: &str) {
-    let field = |text: &str| 1 + varint_len(text.len()) + text.len();
+    let field = |text: &str| 1 + varint_len(text.len() as u64) + text.len();
     out.push(0x0a);
-    put_varint(out, field(name) + field(value));
+    put_varint(out, (field(name) + field(value)) as u64);
     for (tag, text) in [(0x0a, name), (0x12, value)] {
         out.push(tag);
-        put_varint(out, text.len());
+        put_varint(out, text.len() as u64);
         out.extend_from_slice(text.as_bytes());
     }
-}
-
-fn varint_len(value: usize) -> usize {
-    let bits = (usize::BITS - value.leading_zeros()).max(1) as usize;
-    bits.div_ceil(7)
-}
-
-fn put_varint(out: &mut Vec<u8>, mut value: usize) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 #[cfg(test)]

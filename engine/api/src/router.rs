@@ -119,8 +119,8 @@ async fn quit(context: State<Context>, request: Request) -> Response {
     refusal(&context, &request, "stopping", "SIGTERM").unwrap_or_else(|| {
         // Raise the signal in a separate task, which runs after the response has been written.
         ringscrape_runtime::task::spawn(async {
-            // SAFETY: a signal to this process, which the control loop handles.
-            unsafe { libc::raise(libc::SIGTERM) };
+            // The control loop handles this signal, and raising a valid one cannot fail.
+            let _ = nix::sys::signal::raise(nix::sys::signal::SIGTERM);
         });
         "ringscrape is stopping.\n".into_response()
     })

@@ -2,7 +2,7 @@
 
 use super::KeyLabels;
 use super::section::{Fields, Section, key};
-use ringscrape_cluster::placement_key::REPLICAS_MAX;
+use ringscrape_base::key::REPLICAS_MAX;
 
 /// `clustering` of a job.
 pub(crate) const CLUSTERING: Section = Section::new(

@@ -2,7 +2,7 @@
 
 use super::Global;
 use crate::scraping_service::{Networks, ServiceSettings};
-use ringscrape_cluster::TargetKey;
+use ringscrape_base::key::TargetKey;
 use ringscrape_model::http_client::{HttpClientConfig, Secret};
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::Rules;

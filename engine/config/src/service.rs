@@ -168,7 +168,7 @@ fn tokens(fields: &Fields<'_>) -> u32 {
         let message = "`replication_factor` is always 1: one node scrapes a target";
         ring.refuse("replication_factor", message);
     }
-    let default = ringscrape_cluster::ring::TOKENS_PER_WEIGHT;
+    let default = ringscrape_base::key::TOKENS_PER_WEIGHT;
     let given = fields.count_from_1("num_tokens").unwrap_or(default);
     if given != default {
         let message = format!("`num_tokens` is always {default}: nodes must have equal rings");

@@ -1,21 +1,27 @@
 //! Takes the outcome of a refresh, and gives the pause before the next one.
 
 use crate::error::Error;
+use ringscrape_base::backoff;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN_MS: u64 = 1_000;
+const BACKOFF_MAX_MS: u64 = 60_000;
+const BACKOFF_MAX: Duration = Duration::from_millis(BACKOFF_MAX_MS);
 
 /// A random duration of up to a tenth of `whole`.
 fn jitter(whole: Duration) -> Duration {
     whole / 10_000 * (RandomState::new().hash_one(0) % 1_000) as u32
 }
 
-/// Pauses after failures: a second at first, doubled up to a minute.
-#[derive(Debug, Default)]
-pub struct Backoff {
-    last: Duration,
+/// The shared backoff with discovery's bounds (one second to one minute), jitter and a timer.
+#[derive(Debug)]
+pub struct Backoff(backoff::Backoff);
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self(backoff::Backoff::new(BACKOFF_MIN_MS, BACKOFF_MAX_MS))
+    }
 }
 
 impl Backoff {
@@ -26,17 +32,17 @@ impl Backoff {
 
     /// Starts again at the shortest pause.
     pub fn reset(&mut self) {
-        self.last = Duration::ZERO;
+        self.0.reset();
     }
 
     /// `Retry-After` is followed up to a minute or `interval`, whichever is longer.
     fn pause(&mut self, error: &Error, interval: Duration) -> Duration {
-        self.last = (self.last * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        let pause = Duration::from_millis(self.0.pause_ms(None));
         let asked = error
             .retry_after
             .unwrap_or_default()
             .min(interval.max(BACKOFF_MAX));
-        (self.last - jitter(self.last)).min(interval).max(asked)
+        (pause - jitter(pause)).min(interval).max(asked)
     }
 }
 

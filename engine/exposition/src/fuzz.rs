@@ -1,7 +1,7 @@
 //! Parses arbitrary bytes and panics if an invariant of the parser is broken, for fuzzers and
 //! property tests.
 
-use ringscrape_wal::definition::FamilyKind;
+use ringscrape_base::series::FamilyKind;
 
 use crate::{
     Dialect, Exemplar, Next, ParseError, Piece, ValueLine, comments, empty_labels, exemplar_labels,

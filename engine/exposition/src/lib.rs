@@ -37,7 +37,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-use ringscrape_wal::definition::FamilyKind;
+use ringscrape_base::series::FamilyKind;
 
 pub use number::{NORMAL_NAN, bound};
 use ringscrape_model::labels::LabelsBuilder;

@@ -6,7 +6,7 @@
 //! blank lines, and no comments except HELP, TYPE, UNIT and the final `# EOF`, after which nothing
 //! may follow. Label values and HELP texts may contain NUL.
 
-use ringscrape_wal::definition::FamilyKind;
+use ringscrape_base::series::FamilyKind;
 
 use super::label_list::{self, Style};
 use super::scan::{Input, Name, Span, Stop};

@@ -5,31 +5,12 @@
 
 use std::ops::Range;
 
+pub use ringscrape_base::varint::{put_varint, varint_len};
+
 /// Bytes that do not follow the wire form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed protobuf")]
 pub struct Malformed;
-
-/// Bytes that `value` takes as a varint.
-#[inline]
-pub fn varint_len(value: u64) -> usize {
-    // 7 bits a byte; `| 1` gives zero one byte.
-    ((70 - (value | 1).leading_zeros()) / 7) as usize
-}
-
-/// Appends `value` as a varint.
-#[inline]
-pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    let mut bytes = [0_u8; 10];
-    let mut len = 0;
-    while value >= 0x80 {
-        bytes[len] = value as u8 | 0x80;
-        value >>= 7;
-        len += 1;
-    }
-    bytes[len] = value as u8;
-    out.extend_from_slice(&bytes[..=len]);
-}
 
 /// Appends a length-delimited field.
 pub fn put_bytes(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {

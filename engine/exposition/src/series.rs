@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use ringscrape_wal::definition::FamilyKind;
+use ringscrape_base::series::FamilyKind;
 
 use super::label_list::{self, Style};
 use super::scan::{Input, Name, Part, Span, Stop, unescape, unescape_name};

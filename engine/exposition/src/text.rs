@@ -10,7 +10,7 @@
 //! become part of a metric name, and a blank must separate name and value (Prometheus accepts
 //! `a+1`).
 
-use ringscrape_wal::definition::FamilyKind;
+use ringscrape_base::series::FamilyKind;
 
 use super::label_list::{self, Style};
 use super::number::{self, NumberError};

@@ -4,14 +4,13 @@
 //! may read its bytes a tick later.
 
 use super::driver::{Driver, EVENTS_MAX, Event, OpenError, Received};
-use super::socket::{
-    check, errno, is_quiet, open, receive_with_time, retry, socket_error, unix_address,
-};
+use super::socket::{errno, is_quiet, open, receive_with_time, retry, socket_error, unix_address};
 use super::wake::LoopWaker;
+use nix::sys::epoll::{self, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use socket2::{SockAddr, Socket};
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +23,8 @@ const HEADROOM_BYTES: usize = 8 * 1024;
 /// The epoll driver.
 #[derive(Debug)]
 pub struct Epoll {
-    epoll: OwnedFd,
-    events: Vec<libc::epoll_event>,
+    epoll: epoll::Epoll,
+    events: Vec<EpollEvent>,
     buffer: Box<[u8]>,
     waker: Arc<LoopWaker>,
 }
@@ -36,12 +35,9 @@ impl Epoll {
     /// # Errors
     /// epoll_create1(2) or eventfd(2) failed: too many open files, or no memory.
     pub fn new() -> io::Result<Epoll> {
-        // SAFETY: no pointers are passed.
-        let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
         Ok(Epoll {
-            // SAFETY: the fd was just made and is owned by nobody else.
-            epoll: unsafe { OwnedFd::from_raw_fd(fd) },
-            events: vec![libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX],
+            epoll: epoll::Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
+            events: vec![EpollEvent::empty(); EVENTS_MAX],
             buffer: vec![0; HEADROOM_BYTES + RECEIVE_BYTES].into(),
             waker: LoopWaker::new()?,
         })
@@ -56,15 +52,12 @@ impl Epoll {
             _ => {}
         }
         // Register after connect, because an unconnected socket reports a hang-up.
-        let flags = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
-        let mut event = libc::epoll_event {
-            events: flags as u32,
-            u64: token,
-        };
-        let (epoll, fd) = (self.epoll.as_raw_fd(), socket.as_raw_fd());
-        // SAFETY: `event` lives through the call; both fds are open.
-        check(unsafe { libc::epoll_ctl(epoll, libc::EPOLL_CTL_ADD, fd, &mut event) })
-            .map_err(socket_error)?;
+        let flags = EpollFlags::EPOLLIN
+            | EpollFlags::EPOLLOUT
+            | EpollFlags::EPOLLRDHUP
+            | EpollFlags::EPOLLET;
+        let added = self.epoll.add(&socket, EpollEvent::new(flags, token));
+        added.map_err(|errno| OpenError::Socket(errno as i32))?;
         Ok(socket)
     }
 }
@@ -72,7 +65,7 @@ impl Epoll {
 impl AsFd for Epoll {
     /// Readable when there are events: to be watched by the shard's loop.
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.epoll.as_fd()
+        self.epoll.0.as_fd()
     }
 }
 
@@ -117,26 +110,19 @@ impl Driver for Epoll {
     }
 
     fn events(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
-        let room = &mut self.events;
-        let fd = self.epoll.as_raw_fd();
-        let count = retry(|| {
-            // SAFETY: `room` is `EVENTS_MAX` events long, which is the count given.
-            check(unsafe { libc::epoll_wait(fd, room.as_mut_ptr(), EVENTS_MAX as i32, 0) })
-        })?;
-        events.extend(self.events[..count as usize].iter().map(|event| {
-            let flags = event.events as i32;
-            Event {
-                token: event.u64,
-                closed: flags & (libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR) != 0,
-                readable: flags & libc::EPOLLIN != 0,
-            }
+        let count = retry(|| Ok(self.epoll.wait(&mut self.events, EpollTimeout::ZERO)?))?;
+        let closed = EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
+        events.extend(self.events[..count].iter().map(|event| Event {
+            token: event.data(),
+            closed: event.events().intersects(closed),
+            readable: event.events().contains(EpollFlags::EPOLLIN),
         }));
         Ok(())
     }
 
     fn wait(&mut self, timeout: Option<Duration>, wake_on_readable: bool) -> io::Result<()> {
         // The waker is not in the epoll set, so that a shard can sleep through arriving bytes.
-        let sockets = wake_on_readable.then(|| self.epoll.as_fd());
+        let sockets = wake_on_readable.then(|| self.epoll.0.as_fd());
         self.waker.wait(timeout, sockets)
     }
 

@@ -3,8 +3,12 @@
 //! All wake-ups between two waits share one system call. None is lost: data published before a
 //! wake-up is visible after the wait that it ends.
 
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, ppoll};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use nix::sys::time::TimeSpec;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
@@ -13,7 +17,7 @@ use std::time::Duration;
 /// Ends the wait of one driver. `Waker::from(Arc<LoopWaker>)` makes it a task's waker.
 #[derive(Debug)]
 pub struct LoopWaker {
-    event: OwnedFd,
+    event: EventFd,
     /// A wake-up is in the eventfd, or about to be.
     is_signalled: AtomicBool,
 }
@@ -24,14 +28,8 @@ impl LoopWaker {
     /// # Errors
     /// eventfd(2) failed: too many open files, or no memory.
     pub(super) fn new() -> io::Result<Arc<LoopWaker>> {
-        // SAFETY: no pointers are passed.
-        let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
         Ok(Arc::new(LoopWaker {
-            // SAFETY: the fd was just made and is owned by nobody else.
-            event: unsafe { OwnedFd::from_raw_fd(fd) },
+            event: EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?,
             is_signalled: AtomicBool::new(false),
         }))
     }
@@ -41,10 +39,8 @@ impl LoopWaker {
         if self.is_signalled.swap(true, Ordering::AcqRel) {
             return;
         }
-        let one = 1_u64;
-        // Fails only when the counter is full: then it is readable, which is all that matters.
-        // SAFETY: eight bytes are read from `one`, which lives through the call.
-        unsafe { libc::write(self.event.as_raw_fd(), (&raw const one).cast(), 8) };
+        // This fails only if the counter is full, and then the eventfd is readable anyway.
+        let _ = self.event.write(1);
     }
 
     /// Waits until woken, until `timeout` (nothing: for ever), or, if `also` is given, until that
@@ -57,33 +53,19 @@ impl LoopWaker {
         timeout: Option<Duration>,
         also: Option<BorrowedFd<'_>>,
     ) -> io::Result<()> {
-        let poll = |fd| libc::pollfd {
-            fd,
-            events: libc::POLLIN,
-            revents: 0,
-        };
-        // ppoll ignores a negative descriptor.
-        let also = also.map_or(-1, |fd| fd.as_raw_fd());
-        let mut polled = [poll(self.event.as_raw_fd()), poll(also)];
-        let timeout = timeout.map(|timeout| libc::timespec {
-            tv_sec: libc::time_t::try_from(timeout.as_secs()).unwrap_or(libc::time_t::MAX),
-            tv_nsec: timeout.subsec_nanos().into(),
+        let own = self.event.as_fd();
+        let mut polled = [own, also.unwrap_or(own)].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let count = 1 + usize::from(also.is_some());
+        let timeout = timeout.map(|timeout| {
+            let seconds = timeout.as_secs().try_into().unwrap_or(libc::time_t::MAX);
+            TimeSpec::new(seconds, timeout.subsec_nanos().into())
         });
-        let timeout = timeout
-            .as_ref()
-            .map_or(std::ptr::null(), std::ptr::from_ref);
-        // SAFETY: two pollfds, the count given, and a timespec or null live through the call; no
-        // signal mask is given.
-        let count = unsafe { libc::ppoll(polled.as_mut_ptr(), 2, timeout, std::ptr::null()) };
-        if count < 0 {
-            let error = io::Error::last_os_error();
+        match ppoll(&mut polled[..count], timeout, None) {
             // A signal ends the wait, because the caller may have to handle it.
-            return match error.kind() {
-                io::ErrorKind::Interrupted => Ok(()),
-                _ => Err(error),
-            };
-        }
-        if polled[0].revents != 0 {
+            Err(Errno::EINTR) => return Ok(()),
+            result => result?,
+        };
+        if polled[0].any() != Some(false) {
             self.clear();
         }
         Ok(())
@@ -106,9 +88,7 @@ impl LoopWaker {
     /// Consumes the wake-up. The eventfd is read first, so that a concurrent wake-up merges with
     /// this one. In the other order the flag could stay set forever.
     fn clear(&self) {
-        let mut count = 0_u64;
-        // SAFETY: eight bytes are written to `count`, which lives through the call.
-        unsafe { libc::read(self.event.as_raw_fd(), (&raw mut count).cast(), 8) };
+        let _ = self.event.read();
         self.is_signalled.swap(false, Ordering::AcqRel);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::options::{ClusterOptions, GOSSIP_PORT, GossipError};
 use nix::net::if_::InterfaceFlags;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// The configured listen address, or [`GOSSIP_PORT`] on the API's host.
 pub(super) fn listen_address(options: &ClusterOptions, api_address: SocketAddr) -> SocketAddr {
@@ -130,7 +130,7 @@ fn interfaces() -> Result<Vec<(String, IpAddr)>, GossipError> {
     let found = up.filter_map(|entry| {
         let address = entry.address?;
         let ip = match address.as_sockaddr_in() {
-            Some(v4) => Ipv4Addr::from(v4.ip()).into(),
+            Some(v4) => v4.ip().into(),
             None => address.as_sockaddr_in6()?.ip().into(),
         };
         Some((entry.interface_name, ip))

@@ -177,12 +177,8 @@ fn http_address(api: SocketAddr, gossip: SocketAddr) -> Arc<str> {
 }
 
 fn host_name() -> Result<Arc<str>, GossipError> {
-    let mut bytes = [0_u8; 256];
-    // SAFETY: `gethostname` writes at most `bytes.len() - 1` bytes, which fit in `bytes`.
-    let failed = unsafe { libc::gethostname(bytes.as_mut_ptr().cast(), bytes.len() - 1) } != 0;
-    let len = bytes.iter().position(|byte| *byte == 0).unwrap_or_default();
-    match std::str::from_utf8(&bytes[..len]) {
-        Ok(name) if !failed && !name.is_empty() => Ok(Arc::from(name)),
+    match nix::unistd::gethostname().unwrap_or_default().to_str() {
+        Some(name) if !name.is_empty() => Ok(Arc::from(name)),
         _ => Err(GossipError::Flag {
             flag: "--cluster.node-name",
             reason: "required, because this host has no name".to_owned(),

@@ -1,5 +1,8 @@
 //! Reads the process's CPU time, memory and open files from the kernel.
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::unistd::{SysconfVar, sysconf};
+
 /// What `/proc/self` says. A figure that cannot be read is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct ProcessFigures {
@@ -31,43 +34,25 @@ impl ProcessFigures {
 
 /// Soft and hard limit of open file descriptors.
 pub fn nofile_limits() -> (u64, u64) {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: `limit` is a valid rlimit that the call fills.
-    let ok = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0;
-    if ok {
-        (limit.rlim_cur, limit.rlim_max)
-    } else {
-        (0, 0)
-    }
+    getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((0, 0))
 }
 
 /// Raises the soft limit of open file descriptors to the hard one, as far as the system allows.
 pub fn raise_nofile_limit() {
     let (soft, hard) = nofile_limits();
     if soft < hard {
-        let limit = libc::rlimit {
-            rlim_cur: hard,
-            rlim_max: hard,
-        };
-        // SAFETY: `limit` is a valid rlimit. A refusal leaves the limit as it was, and the limit
-        // in force is what the callers read.
-        unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) };
+        // If this fails the old limit stays, and callers read the limit in force.
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
 }
 
 fn ticks_per_second() -> f64 {
-    // SAFETY: sysconf takes no pointers.
-    let ticks = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    if ticks > 0 { ticks as f64 } else { 100.0 }
+    sysconf(SysconfVar::CLK_TCK).ok().flatten().unwrap_or(100) as f64
 }
 
 fn page_bytes() -> u64 {
-    // SAFETY: sysconf takes no pointers.
-    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    u64::try_from(bytes).unwrap_or(4096)
+    let bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten();
+    bytes.map_or(4096, |bytes| bytes as u64)
 }
 
 /// utime and stime are fields 14 and 15 of proc(5) stat, counted after the name in parentheses.

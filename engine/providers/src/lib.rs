@@ -1,7 +1,7 @@
-//! Takes the entries of `*_sd_configs`, asks the services that they name, and gives their targets.
+//! Service discovery for registries, orchestrators and clouds.
 //!
-//! Each kind is one file, named below; `nomad.rs` is a short example. Keys, defaults and
-//! labels are those of Prometheus.
+//! Each kind is one file and one entry in [`KINDS`]; `nomad.rs` is a short example. Keys,
+//! defaults and labels are those of Prometheus.
 
 #[cfg(test)]
 mod common_tests;
@@ -55,5 +55,39 @@ mod vultr;
 
 use ringscrape_discovery::prelude::Kind;
 
-/// The `KIND` of each module above that has one. `build.rs` writes the list.
-pub static KINDS: &[&Kind] = include!(concat!(env!("OUT_DIR"), "/kinds.rs"));
+/// All kinds of discovery in this crate.
+pub static KINDS: &[&Kind] = &[
+    &aws::KIND,
+    &azure::KIND,
+    &consul::KIND,
+    &digitalocean::KIND,
+    &dns::KIND,
+    &docker::KIND,
+    &dockerswarm::KIND,
+    &ec2::KIND,
+    &ecs::KIND,
+    &elasticache::KIND,
+    &eureka::KIND,
+    &gce::KIND,
+    &hetzner::KIND,
+    &ionos::KIND,
+    &kuma::KIND,
+    &lightsail::KIND,
+    &linode::KIND,
+    &marathon::KIND,
+    &msk::KIND,
+    &nerve::KIND,
+    &nomad::KIND,
+    &oci::KIND,
+    &openstack::KIND,
+    &outscale::KIND,
+    &ovhcloud::KIND,
+    &puppetdb::KIND,
+    &rds::KIND,
+    &scaleway::KIND,
+    &serverset::KIND,
+    &stackit::KIND,
+    &triton::KIND,
+    &uyuni::KIND,
+    &vultr::KIND,
+];

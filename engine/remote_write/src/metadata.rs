@@ -7,6 +7,7 @@
 
 use super::encode::put_metadata;
 use ahash::{AHashMap, AHashSet};
+use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_wal::definition::{Family, FamilyKind, Id, Layout};
 use std::sync::OnceLock;
 
@@ -14,18 +15,6 @@ use std::sync::OnceLock;
 pub const FAMILIES_PER_REQUEST_MAX: usize = 2_000;
 /// The maximum number of families stored. Further ones are ignored and counted.
 const FAMILIES_MAX: usize = 100_000;
-/// The automatic series. No target exposes their metadata, and receivers of 2.0 may refuse series
-/// without a type.
-const AUTOMATIC_NAMES: [&str; 8] = [
-    "up",
-    "scrape_duration_seconds",
-    "scrape_samples_scraped",
-    "scrape_samples_post_metric_relabeling",
-    "scrape_series_added",
-    "scrape_timeout_seconds",
-    "scrape_sample_limit",
-    "scrape_body_size_bytes",
-];
 /// A family is forgotten after this many metadata intervals without being seen. Several are needed
 /// because a scrape interval may be longer than the metadata interval.
 const ROUNDS_KEPT: u64 = 10;
@@ -140,6 +129,7 @@ fn automatic(metric: &str) -> Option<&'static Family> {
             kind: FamilyKind::Gauge,
             ..Family::default()
         };
+        // No target exposes their metadata, and 2.0 receivers may refuse series without a type.
         AUTOMATIC_NAMES.iter().map(gauge).collect()
     });
     families.iter().find(|family| *family.name == *metric)

@@ -3,6 +3,10 @@
 //! Status codes mean what the Prometheus remote write specifications say, with two differences:
 //! nothing is dropped that may still be accepted, and a refused request is searched for its cause.
 
+use std::time::UNIX_EPOCH;
+
+pub use ringscrape_base::backoff::Backoff;
+
 /// How a request ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SendResult {
@@ -151,41 +155,7 @@ fn stored_the_rest(reason: &str) -> bool {
     .any(|id| reason.contains(id))
 }
 
-/// The pause before each further attempt: doubles from `min` to `max`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backoff {
-    next_ms: u64,
-    min_ms: u64,
-    max_ms: u64,
-}
-
-impl Backoff {
-    /// Starts at `min_ms` (at least 1), ends at `max_ms` (at least `min_ms`).
-    pub fn new(min_ms: u64, max_ms: u64) -> Self {
-        let min_ms = min_ms.max(1);
-        Self {
-            next_ms: min_ms,
-            min_ms,
-            max_ms: max_ms.max(min_ms),
-        }
-    }
-
-    /// The next pause. `Retry-After` replaces it, and the following one is twice that, up to the
-    /// maximum. Zero is ignored: with skewed clocks every date would mean "retry at once".
-    pub fn pause_ms(&mut self, retry_after_ms: Option<u64>) -> u64 {
-        let delay_ms = retry_after_ms.filter(|delay_ms| *delay_ms > 0);
-        let pause_ms = delay_ms.unwrap_or(self.next_ms);
-        self.next_ms = pause_ms.saturating_mul(2).clamp(self.min_ms, self.max_ms);
-        pause_ms
-    }
-
-    /// Back to the first pause.
-    pub fn reset(&mut self) {
-        self.next_ms = self.min_ms;
-    }
-}
-
-/// Reads a `Retry-After` header: seconds, or an HTTP date (IMF-fixdate), which is compared with
+/// Reads a `Retry-After` header: seconds, or an HTTP date, which is compared with
 /// `now_unix_ms`. `None` if it is neither; a date that has passed is 0.
 ///
 /// Source: RFC 9110, sections 5.6.7 and 10.2.3.
@@ -199,32 +169,10 @@ pub fn retry_after_ms(header: &str, now_unix_ms: i64) -> Option<u64> {
     Some(date_unix_ms.saturating_sub(now_unix_ms).max(0) as u64)
 }
 
-/// `Sun, 06 Nov 1994 08:49:37 GMT` as Unix ms.
+/// An HTTP date such as `Sun, 06 Nov 1994 08:49:37 GMT`, in milliseconds since the Unix epoch.
 fn http_date_unix_ms(text: &str) -> Option<i64> {
-    const MONTHS: &str = "JanFebMarAprMayJunJulAugSepOctNovDec";
-    let mut words = text.get(5..)?.split_ascii_whitespace();
-    let day: i64 = words.next()?.parse().ok()?;
-    let month = words.next()?;
-    let year: i64 = words.next()?.parse().ok()?;
-    let mut clock = words.next()?.splitn(3, ':').map(str::parse::<i64>);
-    if words.next() != Some("GMT") || month.len() != 3 {
-        return None;
-    }
-    let month = MONTHS.find(month).filter(|at| at % 3 == 0)? as i64 / 3 + 1;
-    let mut part = |max: i64| clock.next()?.ok().filter(|part| (0..=max).contains(part));
-    let (hour, minute, second) = (part(23)?, part(59)?, part(60)?);
-    if !(1..=31).contains(&day) || !(1970..=9999).contains(&year) {
-        return None;
-    }
-    // Days from civil, counting years from March: Howard Hinnant, "chrono-Compatible Low-Level
-    // Date Algorithms".
-    let shifted_year = if month <= 2 { year - 1 } else { year };
-    let era = shifted_year / 400;
-    let year_of_era = shifted_year - era * 400;
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = era * 146_097 + day_of_era - 719_468;
-    Some((((days * 24 + hour) * 60 + minute) * 60 + second) * 1_000)
+    let date = httpdate::parse_http_date(text).ok()?;
+    i64::try_from(date.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
 #[cfg(test)]
@@ -305,22 +253,6 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_up_to_its_maximum() {
-        let mut backoff = Backoff::new(30, 200);
-        let pauses: Vec<u64> = (0..5).map(|_| backoff.pause_ms(None)).collect();
-        assert_eq!(pauses, [30, 60, 120, 200, 200]);
-        backoff.reset();
-        assert_eq!(backoff.pause_ms(Some(50)), 50);
-        assert_eq!(backoff.pause_ms(None), 100);
-        assert_eq!(backoff.pause_ms(Some(10_000)), 10_000);
-        assert_eq!(backoff.pause_ms(None), 200);
-        // An overloaded receiver is not asked without a pause, whatever it says.
-        backoff.reset();
-        let pauses: Vec<u64> = (0..4).map(|_| backoff.pause_ms(Some(0))).collect();
-        assert_eq!(pauses, [30, 60, 120, 200]);
-    }
-
-    #[test]
     fn retry_after_is_seconds_or_a_date() {
         let now_unix_ms = 784_111_777_000; // Sun, 06 Nov 1994 08:49:37 GMT
         let cases = [
@@ -332,6 +264,8 @@ mod tests {
             ("Mon, 07 Nov 1994 08:49:37 GMT", Some(86_400_000)),
             ("Sat, 05 Nov 1994 08:49:37 GMT", Some(0)),
             ("Thu, 01 Jan 1970 00:00:00 GMT", Some(0)),
+            ("Sunday, 06-Nov-94 08:50:37 GMT", Some(60_000)),
+            ("Sun Nov  6 08:50:37 1994", Some(60_000)),
             ("", None),
             ("-1", None),
             ("1.5", None),

@@ -1,5 +1,6 @@
 //! The only place that asks the operating system what time it is.
 
+use nix::time::ClockId;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Milliseconds since the Unix epoch, from the wall clock. A clock before 1970 reads as 0.
@@ -22,11 +23,7 @@ pub fn monotonic_ms() -> u64 {
 
 /// Microseconds on a clock that never steps; its zero is arbitrary.
 pub fn monotonic_us() -> u64 {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: `time` is a valid timespec that the call fills; CLOCK_MONOTONIC always exists.
-    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
+    let time = ClockId::CLOCK_MONOTONIC.now();
+    let time = time.expect("BUG: Linux always has CLOCK_MONOTONIC");
+    time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }

@@ -2,7 +2,7 @@
 
 use super::figures::Figures;
 use super::identity::Identity;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

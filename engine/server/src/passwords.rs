@@ -145,8 +145,8 @@ impl LoginCache {
 }
 
 fn verify_all(called: &Receiver<()>, queue: &Mutex<FairQueue<Check>>) {
-    // SAFETY: a plain system call; 0 is the calling thread. If it fails, only latency suffers.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
+    // Lowers the priority of this thread only. If that fails, only latency suffers.
+    let _ = rustix::process::setpriority_process(None, 19);
     while called.recv().is_ok() {
         let Some((from, check)) = locked(queue).next() else {
             continue;

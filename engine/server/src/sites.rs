@@ -6,7 +6,7 @@ use super::passwords::{Passwords, Verdict};
 use axum::http::{HeaderName, HeaderValue};
 use ringscrape_config::read_web;
 use ringscrape_config::web_settings::{Pem, TlsSettings, WebSettings};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -7,8 +7,8 @@
 //! settings therefore share a cursor, and different settings never do. After a change the old
 //! endpoint keeps sending its backlog for a while.
 
+use ringscrape_base::key::TargetKey;
 use ringscrape_client::reach;
-use ringscrape_cluster::TargetKey;
 use ringscrape_config::scraping_service::{InstanceLimits, Networks, ServiceSettings};
 use ringscrape_config::{
     Config, Endpoint, Global, InstanceConfig, ScrapeConfig, ScrapeRules, StartAt, endpoint_hash,

@@ -30,7 +30,7 @@ use marks::Marks;
 use predecessors::Predecessors;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::{CostReport, ToShard};
 use std::path::Path;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use crate::remote_write::request::Form;
 use crate::remote_write::{Compression, Message};
 use crate::storage::{read_json, replace_file};
 use crate::task;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

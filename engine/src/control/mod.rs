@@ -50,7 +50,7 @@ use reconcile::Changed;
 use relabelling::Relabelling;
 use reloading::{Loaded, Reloader};
 use ringscrape_runtime::background::Background;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use routes::Routes;
 pub(crate) use service::Service;

@@ -3,7 +3,7 @@
 
 use crate::metrics::ShardFigures;
 use crate::metrics::endpoints::by_identity;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

@@ -12,7 +12,7 @@ use crate::metrics::endpoints::{EndpointParts, by_identity};
 use crate::metrics::shards::sum_by_name;
 use crate::remote_write::LastAnswer;
 use crate::task;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;

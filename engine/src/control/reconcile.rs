@@ -13,7 +13,7 @@ use super::service::{ReloadedService, Service};
 use crate::config::{Config, remote_write};
 use crate::discovery::JobUpdate;
 use crate::remote_write::post::PostError;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use crate::service::instance::InstanceRules;
 use crate::service::settings::{ServiceSettings, StoreKind};
 use crate::service::status::{NodeConfig, NodeConfigs};
 use crate::service::store::StoreHandle;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Counts a store's requests, and gives the counts and its state for `/metrics`.
 
 use super::{StoreError, StoreHandle};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 #[derive(Debug, Clone, Copy)]

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 
 /// Flags of `prometheus --agent` that have no effect here, and whether each takes a value.
-const NO_EFFECT: &[(&str, bool)] = &[
+pub(crate) const NO_EFFECT: &[(&str, bool)] = &[
     ("agent", false),
     ("auto-gomaxprocs", false),
     ("auto-gomemlimit", false),

@@ -1,6 +1,6 @@
-//! Takes the command line of `ringscrape`, runs the command, and gives its exit code.
-//!
-//! A library, so that it is compiled beside the engine, and only linked after it.
+//! The `ringscrape` command line: parses the arguments and runs the command.
+
+#![forbid(unsafe_code)]
 
 mod check;
 mod cluster;
@@ -10,10 +10,14 @@ mod convert;
 mod explain;
 mod flag_values;
 mod flags;
+mod generate;
 mod http;
 mod logfmt;
 mod logging;
 mod options;
+mod panics;
+#[cfg(test)]
+mod released;
 mod text;
 mod wal;
 
@@ -23,8 +27,9 @@ use http::Failure;
 use options::{Cli, Command, LoadCommand};
 use std::process::ExitCode;
 
-/// Does what the command line of this process says.
+/// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
+    panics::print_backtraces();
     ringscrape_engine::discovery::register_kinds();
     let filtered = flags::filter(std::env::args_os())
         .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));
@@ -49,6 +54,7 @@ pub fn main() -> ExitCode {
         Command::Explain(arguments) => explain::run(&arguments).unwrap_or_else(Failure::report),
         Command::Convert { from } => convert::run(&from),
         Command::Wal(arguments) => wal::run(&arguments),
+        Command::Generate { what } => generate::run(&what),
         Command::Load { what } => load(what).unwrap_or_else(fail),
         Command::Demo(arguments) => ringscrape_load::demo::run(arguments).unwrap_or_else(fail),
     }

@@ -13,9 +13,16 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
+const VERSION: &str = concat!(
+    env!("CARGO_PKG_VERSION"),
+    " (",
+    env!("RINGSCRAPE_COMMIT"),
+    ")"
+);
+
 /// Scrapes Prometheus metrics from many targets and forwards them by remote write, losing nothing.
 #[derive(Debug, Parser)]
-#[command(name = "ringscrape", version, propagate_version = true)]
+#[command(name = "ringscrape", version = VERSION, propagate_version = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -51,6 +58,11 @@ pub(crate) enum Command {
     },
     /// Show the whole pipeline at work: fake exporters, the engine and a verifying receiver.
     Demo(ringscrape_load::DemoArgs),
+    /// Generate shell completions or man pages.
+    Generate {
+        #[command(subcommand)]
+        what: crate::generate::GenerateCommand,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,4 +1,4 @@
-//! Takes the program and `tools/deploy/debian` and gives a Debian package under `target/debian`.
+//! Builds a Debian package under `target/debian` from the program and `tools/deploy/debian`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::report::Report;
-use crate::run;
+use crate::{licences, run};
 
 /// Files of the repository, their places in the package, and their modes.
 const FILES: [(&str, &str, u32); 10] = [
@@ -42,9 +42,19 @@ const FILES: [(&str, &str, u32); 10] = [
     ("LICENSE", "usr/share/doc/ringscrape/copyright", 0o644),
 ];
 
-/// Builds the program as users get it, and packs it.
+/// Shells, and where each looks for completions.
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "usr/share/bash-completion/completions/ringscrape"),
+    ("zsh", "usr/share/zsh/vendor-completions/_ringscrape"),
+    (
+        "fish",
+        "usr/share/fish/vendor_completions.d/ringscrape.fish",
+    ),
+];
+
+/// Builds the program with the release profile, and packs it.
 pub(crate) fn run(root: &Path, report: &mut Report) {
-    let built = run::shown(&mut run::cargo(root, &["build", "--release"]));
+    let built = run::shown(&mut run::cargo(root, &["build", "--release", "--locked"]));
     report.step("build", &built);
     if !built.is_empty() {
         return;
@@ -63,10 +73,10 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     }
 }
 
-/// Packs a program into `folder`, and gives the package's path.
+/// Packs a program into `folder`, and returns the package's path.
 ///
 /// # Errors
-/// A file cannot be copied, or `dpkg` cannot do it.
+/// A file cannot be copied, or a command fails.
 fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
     let tree = folder.join("ringscrape");
     let _ = fs::remove_dir_all(&tree);
@@ -82,6 +92,18 @@ fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
         put(&root.join(from), to, mode)?;
     }
     put(program, "usr/bin/ringscrape", 0o755)?;
+    let generated = folder.join("generated");
+    let texts = "usr/share/doc/ringscrape/third-party-licences.txt";
+    licences::write(root, &generated)?;
+    put(&generated, texts, 0o644)?;
+    for (shell, to) in COMPLETIONS {
+        let script = run::output(Command::new(program).args(["generate", "completions", shell]))?;
+        fs::write(&generated, script).map_err(|error| error.to_string())?;
+        put(&generated, to, 0o644)?;
+    }
+    let pages = tree.join("usr/share/man/man1");
+    run::output(Command::new(program).args(["generate", "man"]).arg(&pages))?;
+    run::output(Command::new("gzip").args(["-9nr"]).arg(&pages))?;
     let of_dpkg = |program: &str, words: &[&str]| run::output(Command::new(program).args(words));
     let architecture = of_dpkg("dpkg", &["--print-architecture"])?;
     // The package depends on the libc that the program was linked with.
@@ -107,7 +129,7 @@ fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
     );
     let package = folder.join(name);
     let mut command = Command::new("dpkg-deb");
-    command.args(["--build", "--root-owner-group"]);
+    command.args(["--build", "--root-owner-group", "-Zgzip"]);
     run::output(command.arg(&tree).arg(&package))?;
     Ok(package)
 }
@@ -117,15 +139,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_package_has_program_service_and_configuration() {
+    fn the_package_has_program_service_manual_and_licences() {
         if run::output(Command::new("dpkg-deb").arg("--version")).is_err() {
             eprintln!("skipped: no dpkg-deb here");
             return;
         }
         let root = crate::root();
         let folder = std::env::temp_dir().join(format!("ringscrape-deb-{}", std::process::id()));
-        // Any program will do.
-        let program = std::env::current_exe().expect("a process knows its own path");
+        let Some(program) = std::env::var_os("RINGSCRAPE_BIN").map(PathBuf::from) else {
+            return eprintln!(
+                "skipped: RINGSCRAPE_BIN names no program; `cargo xtask test` sets it"
+            );
+        };
         let package = pack(&root, &program, &folder);
         let look = |words: &[&str]| {
             let package = package.as_ref().expect("it is packed");
@@ -142,6 +167,10 @@ mod tests {
             "./usr/bin/ringscrape",
             "./etc/ringscrape/ringscrape.yml",
             "./lib/systemd/system/ringscrape.service",
+            "./usr/share/man/man1/ringscrape.1.gz",
+            "./usr/share/man/man1/ringscrape-run.1.gz",
+            "./usr/share/bash-completion/completions/ringscrape",
+            "./usr/share/doc/ringscrape/third-party-licences.txt",
         ] {
             assert!(contents.contains(file), "{contents}");
         }

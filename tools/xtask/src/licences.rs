@@ -1,132 +1,98 @@
-//! Takes `cargo metadata` and reports dependencies whose licence is not allowed.
+//! Collects the licence texts of the crates in the program, for packages and images to carry.
 
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::report::Report;
 use crate::run;
 
-/// Licences, by SPDX identifier, that a dependency may be under.
-const ALLOWED: &[&str] = &[
-    "0BSD",
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "BSL-1.0",
-    "CC0-1.0",
-    "ISC",
-    "MIT",
-    "MIT-0",
-    "NCSA",
-    "Unicode-3.0",
-    "Unlicense",
-    "Zlib",
+const INTRODUCTION: &str = "\
+ringscrape contains the Rust standard library (MIT OR Apache-2.0) and the crates below, all
+unchanged. The source of each is on crates.io under the name and version given.
+";
+/// File names that hold a licence begin with one of these, in any case.
+const NAMES: [&str; 6] = [
+    "license",
+    "licence",
+    "copying",
+    "copyright",
+    "notice",
+    "unlicense",
 ];
+/// How deep to look in a crate. Bundled C libraries have their licences in subfolders.
+const DEPTH: usize = 2;
 
-/// Dependencies let in by name, with the licence that was looked at.
-const EXCEPTIONS: &[(&str, &str)] = &[
-    // Copyleft by file: used unchanged, through glommio, it asks nothing of our files.
-    ("bitmaps", "MPL-2.0+"),
-    // Copyleft by file, and used unchanged.
-    ("foca", "MPL-2.0"),
-];
-
-/// Checks the whole workspace, the fuzz targets included.
-pub(crate) fn run(root: &Path, report: &mut Report) {
-    let fuzz = root.join("tests").join("fuzz");
-    let mut complaints = Vec::new();
-    for project in [root, &fuzz] {
-        match run::metadata(project, &[]) {
-            Ok(metadata) => complaints.extend(refused(&metadata)),
-            Err(error) => complaints.push(error),
+/// Writes the list of crates, then each distinct licence text with the crates that carry it.
+///
+/// # Errors
+/// Cargo fails, or the file cannot be written.
+pub(crate) fn write(root: &Path, file: &Path) -> Result<(), String> {
+    let mut page = format!("{INTRODUCTION}\n");
+    let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, package) in linked_crates(root)? {
+        let licence = package["license"].as_str().unwrap_or("see its text below");
+        let _ = writeln!(page, "{name}: {licence}");
+        let manifest = Path::new(package["manifest_path"].as_str().unwrap_or_default());
+        let folder = manifest.parent().unwrap_or(manifest);
+        let files = licence_files(folder, DEPTH);
+        if files.is_empty() {
+            let authors = package["authors"].as_array().into_iter().flatten();
+            let authors: Vec<&str> = authors.filter_map(Value::as_str).collect();
+            let authors = authors.join(", ");
+            let _ = writeln!(
+                page,
+                "    (comes without a licence file; authors: {authors})"
+            );
+        }
+        for path in files {
+            let text = std::fs::read(&path).map_err(|error| format!("{name}: {error}"))?;
+            let inner = path.strip_prefix(folder).unwrap_or(&path).display();
+            let text = String::from_utf8_lossy(&text).trim_end().to_owned();
+            let carriers = texts.entry(text).or_default();
+            carriers.push(format!("{name}: {inner}"));
         }
     }
-    complaints.sort();
-    complaints.dedup();
-    report.step("licences", &complaints);
+    let rule = "=".repeat(80);
+    for (text, carriers) in texts {
+        let carriers = carriers.join("\n");
+        let _ = write!(page, "\n{rule}\n{carriers}\n{rule}\n\n{text}\n");
+    }
+    std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
-fn refused(metadata: &Value) -> Vec<String> {
-    let packages = metadata["packages"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    packages
-        .iter()
-        .filter(|package| !package["source"].is_null())
-        .filter_map(|package| {
-            let name = format!("{} {}", text(&package["name"]), text(&package["version"]));
-            match package["license"].as_str() {
-                None => Some(format!("{name} names no licence")),
-                Some(licence) if EXCEPTIONS.contains(&(text(&package["name"]), licence)) => None,
-                Some(licence) => match is_allowed(licence) {
-                    Ok(true) => None,
-                    Ok(false) => Some(format!("{name} is under {licence}, not on the list")),
-                    Err(error) => Some(format!("{name}: cannot read {licence:?}: {error}")),
-                },
+/// The metadata of the third-party crates that the program links, by name and version.
+fn linked_crates(root: &Path) -> Result<BTreeMap<String, Value>, String> {
+    let mut tree = run::cargo(root, &["tree", "--locked", "--package=ringscrape"]);
+    let tree = run::output(tree.args(["--edges=normal,no-proc-macro", "--prefix=none"]))?;
+    let linked: BTreeSet<&str> = tree.lines().collect();
+    let metadata = run::metadata(root, &["--locked"])?;
+    let packages = metadata["packages"].as_array().into_iter().flatten();
+    let named = packages.filter_map(|package| {
+        let (name, version) = (package["name"].as_str()?, package["version"].as_str()?);
+        // Our own crates do not match, because cargo prints their path too.
+        let name = format!("{name} v{version}");
+        linked.contains(&*name).then(|| (name, package.clone()))
+    });
+    Ok(named.collect())
+}
+
+fn licence_files(folder: &Path, depth: usize) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let (path, name) = (entry.path(), entry.file_name().to_ascii_lowercase());
+        let name = name.to_string_lossy();
+        if path.is_dir() {
+            if depth > 0 {
+                files.extend(licence_files(&path, depth - 1));
             }
-        })
-        .collect()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("?")
-}
-
-/// Whether an SPDX expression can be satisfied with licences of the list.
-///
-/// Source: SPDX specification 2.3, annex D; `/` is the older notation for `OR`.
-fn is_allowed(expression: &str) -> Result<bool, String> {
-    let spaced = expression
-        .replace('(', " ( ")
-        .replace(')', " ) ")
-        .replace('/', " OR ");
-    let words: Vec<&str> = spaced.split_whitespace().collect();
-    let mut rest = words.as_slice();
-    let allowed = either(&mut rest)?;
-    match rest {
-        [] => Ok(allowed),
-        [word, ..] => Err(format!("unexpected {word}")),
+        } else if NAMES.iter().any(|start| name.starts_with(start)) && !name.ends_with(".rs") {
+            files.push(path);
+        }
     }
-}
-
-fn either(rest: &mut &[&str]) -> Result<bool, String> {
-    let mut allowed = both(rest)?;
-    while rest.first() == Some(&"OR") {
-        *rest = &rest[1..];
-        allowed |= both(rest)?;
-    }
-    Ok(allowed)
-}
-
-fn both(rest: &mut &[&str]) -> Result<bool, String> {
-    let mut allowed = single(rest)?;
-    while rest.first() == Some(&"AND") {
-        *rest = &rest[1..];
-        allowed &= single(rest)?;
-    }
-    Ok(allowed)
-}
-
-fn single(rest: &mut &[&str]) -> Result<bool, String> {
-    let (word, after) = rest.split_first().ok_or("ends too early")?;
-    *rest = after;
-    if *word == "(" {
-        let allowed = either(rest)?;
-        let (close, after) = rest.split_first().ok_or("a parenthesis is open")?;
-        *rest = after;
-        return if *close == ")" {
-            Ok(allowed)
-        } else {
-            Err(format!("unexpected {close}"))
-        };
-    }
-    if let ["WITH", exception, after @ ..] = *rest {
-        *rest = after;
-        return Ok(ALLOWED.contains(&format!("{word} WITH {exception}").as_str()));
-    }
-    Ok(ALLOWED.contains(word))
+    files.sort();
+    files
 }
 
 #[cfg(test)]
@@ -134,38 +100,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions() {
-        let cases = [
-            ("MIT", true),
-            ("GPL-3.0", false),
-            ("MIT OR GPL-3.0", true),
-            ("MIT AND GPL-3.0", false),
-            ("GPL-3.0 OR MIT AND Zlib", true),
-            ("(GPL-3.0 OR MIT) AND Zlib", true),
-            ("(GPL-3.0 OR LGPL-2.1) AND Zlib", false),
-            ("MIT/Apache-2.0", true),
-            ("Apache-2.0 WITH LLVM-exception", true),
-            ("MIT WITH LLVM-exception", false),
-        ];
-        for (expression, expected) in cases {
-            assert_eq!(is_allowed(expression), Ok(expected), "{expression}");
+    fn linked_crates_and_their_c_libraries_are_covered() {
+        let file = std::env::temp_dir().join(format!("ringscrape-licences-{}", std::process::id()));
+        write(&crate::root(), &file).unwrap();
+        let page = std::fs::read_to_string(&file).unwrap();
+        std::fs::remove_file(file).unwrap();
+        for part in [
+            "\nfoca v",
+            "Mozilla Public License",
+            ": zstd/LICENSE\n",
+            ": libdeflate/COPYING\n",
+        ] {
+            assert!(page.contains(part), "{part:?} is missing");
         }
-        for broken in ["", "MIT OR", "(MIT", "MIT Zlib", "MIT )"] {
-            assert!(is_allowed(broken).is_err(), "{broken:?}");
+        for absent in ["\nproptest v", "\nsyn v", "\nringscrape-wal v"] {
+            assert!(
+                !page.contains(absent),
+                "{absent:?} is not a linked dependency"
+            );
         }
-    }
-
-    #[test]
-    fn own_packages_are_left_out_and_others_named() {
-        let metadata = serde_json::json!({"packages": [
-            {"name": "own", "version": "1", "source": null, "license": null},
-            {"name": "good", "version": "1", "source": "r", "license": "MIT"},
-            {"name": "bad", "version": "2", "source": "r", "license": "AGPL-3.0"},
-            {"name": "bitmaps", "version": "1", "source": "r", "license": "MPL-2.0+"},
-            {"name": "none", "version": "3", "source": "r", "license": null},
-        ]});
-        let complaints = refused(&metadata);
-        assert_eq!(complaints.len(), 2);
-        assert!(complaints[0].starts_with("bad 2") && complaints[1].starts_with("none 3"));
     }
 }

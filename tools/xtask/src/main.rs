@@ -1,20 +1,24 @@
-//! Takes `cargo xtask COMMAND`, runs that chore, and ends with a summary line.
+//! `cargo xtask`: runs the repository's tests, checks and packaging, and prints a summary line.
+
+#![forbid(unsafe_code)]
 
 mod bounded;
-mod compiler;
 mod cost;
 mod counts;
 mod deb;
+mod deny;
 mod fuzz;
 mod instructions;
 mod licences;
 mod packages;
+mod public_items;
 mod report;
 mod run;
 mod simulations;
 mod suites;
 mod test;
 mod tidy;
+mod tools;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -27,24 +31,23 @@ Usage: cargo xtask COMMAND
 
 Commands:
   test [--quick | --deep]
-                   format, tidy, clippy, licences, build, tests; --quick leaves out the tests that
-                   run whole processes, --deep adds long simulations, fuzzing, instruction counts
-                   and more kills and random cases
-  tidy             the rules of this repository that no other tool checks
-  licences         the licences of all dependencies
-  fuzz [SECONDS]   each fuzz target for that long, or for as long as in `test`
-  cost             writes the README's cost section and chart from the newest bench/records
+                   check format, tidy, licences and clippy, and run the tests. --quick skips the
+                   tests that start whole processes; --deep adds long simulations, fuzzing,
+                   instruction counts, advisories, the public items, and more random cases
+  tidy             check the rules of this repository that no other tool checks
+  deny             check the licences and security advisories of dependencies, with cargo-deny
+  public-items     compare the crates' public items with the last release, with cargo-semver-checks
+  fuzz [SECONDS]   run each fuzz target (default: 20 seconds each)
+  cost             write the README's cost section and chart from the newest bench/records
   instructions [--update]
-                   instructions per sample of the hot paths against bench/micro/instructions.toml,
-                   or written to it; needs valgrind
-  packages         installs the Debian packages that the tests use
-  deb              a Debian package of the program, under target/debian
+                   compare the hot paths' instructions per sample with
+                   bench/micro/instructions.toml, or update that file; needs valgrind
+  packages         install the Debian packages that the tests use
+  licences FILE    write the licence texts of the program's dependencies to a file
+  deb              build a Debian package of the program, under target/debian
 ";
 
 fn main() -> ExitCode {
-    if let Some(failure) = compiler::exec_if_wrapping() {
-        return failure;
-    }
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let root = root();
@@ -54,7 +57,15 @@ fn main() -> ExitCode {
         ["test", "--deep"] => test::run(&root, test::Extent::Deep, &mut report),
         ["test", "--quick"] => test::run(&root, test::Extent::Quick, &mut report),
         ["tidy"] => tidy::run(&root, &mut report),
-        ["licences"] => licences::run(&root, &mut report),
+        ["deny"] => {
+            deny::licences(&root, &mut report);
+            deny::advisories(&root, &mut report);
+        }
+        ["public-items"] => public_items::run(&root, &mut report),
+        ["licences", file] => {
+            let written = licences::write(&root, Path::new(file));
+            report.step("licence texts", written.err().as_slice());
+        }
         ["instructions"] => instructions::run(&root, Purpose::Compare, &mut report),
         ["instructions", "--update"] => instructions::run(&root, Purpose::Update, &mut report),
         ["cost"] => cost::write(&root, &mut report),
@@ -80,8 +91,8 @@ fn usage() -> ExitCode {
     ExitCode::from(2)
 }
 
-/// The root of the workspace, from where this package lies in it: as cargo says now, since a binary
-/// may have been built elsewhere.
+/// The workspace root. Cargo's current value is preferred, since the binary may have been built in
+/// another checkout.
 fn root() -> PathBuf {
     let built = || env!("CARGO_MANIFEST_DIR").into();
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(built);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::instructions::{self, Purpose};
 use crate::report::Report;
 use crate::suites::{self, Built, Environment, Suite};
-use crate::{compiler, fuzz, licences, packages, run, simulations, tidy};
+use crate::{deny, fuzz, packages, public_items, run, simulations, tidy};
 
 /// One profile for everything, so that nothing is built twice.
 const PROFILE: &str = "checked";
@@ -61,7 +61,10 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
         let mut format = run::cargo(root, &["fmt", "--all", "--check"]);
         report.step("format", &run::shown(&mut format));
         tidy::run(root, report);
-        licences::run(root, report);
+        deny::licences(root, report);
+        if extent == Extent::Deep {
+            deny::advisories(root, report);
+        }
     });
     tests(root, extent, report);
     if extent == Extent::Deep {
@@ -71,7 +74,7 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     }
 }
 
-/// Builds and runs all tests, each suite as soon as it is built. The build also runs clippy.
+/// Builds and runs all tests, each suite as soon as it is built.
 fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let environment = environment(root, extent);
     let limit = environment.time_limit;
@@ -98,11 +101,16 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             let mut command = cargo(root, &ALL);
             let complaints =
                 suites::build(&mut command, |built, cargo| dispatcher.take(built, cargo));
-            report.step("build and clippy", &complaints);
+            report.step("build", &complaints);
             complaints.is_empty()
         });
         drop(dispatcher);
         if is_built {
+            report.timed("clippy", |report| {
+                let mut clippy = cargo(root, &["clippy", "--workspace", "--all-targets"]);
+                clippy.args(["--quiet", "--", "--deny=warnings"]);
+                report.step("clippy", &run::shown(&mut run::in_idle_time(&clippy)));
+            });
             let words = ["test", "--workspace", "--doc"];
             let mut command = run::in_idle_time(&cargo(root, &words));
             suites::run("documentation", &mut command, limit, report);
@@ -116,7 +124,8 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             report.timed("instructions", |report| {
                 instructions::run(root, Purpose::CompareIfInstalled, report);
             });
-            // Ahead of fuzzing, which reports what went wrong.
+            report.timed("public items", |report| public_items::run(root, report));
+            // Built early to use idle time. The fuzzing step builds again and reports failures.
             report.timed("fuzz build", |_| fuzz::build(root));
         }
         for lane in lanes {
@@ -149,38 +158,44 @@ struct Dispatcher {
     driving: Option<Sender<Suite>>,
     /// The runner of unit tests.
     unit: Sender<Suite>,
-    /// Suites that were built before the program that they drive.
+    /// Suites that were built before the program, which they may start.
     early: Vec<Suite>,
     is_program_built: bool,
 }
 
 impl Dispatcher {
-    /// `cargo`: its process, which goes on building what is left.
+    /// `cargo` is the id of the process that builds the remaining targets.
     fn take(&mut self, built: Built, cargo: u32) {
         match built {
-            Built::Program(path) if path.ends_with(PROGRAM) && self.driving.is_some() => {
+            Built::Program(path) if path.ends_with(PROGRAM) => {
                 self.is_program_built = true;
-                run::make_idle(cargo);
+                if self.driving.is_some() {
+                    run::make_idle(cargo);
+                }
             }
             Built::Program(_) => {}
-            Built::Tests(suite) if suite.drives_processes() => self.early.push(suite),
-            Built::Tests(suite) => {
-                let _runner_is_gone = self.unit.send(suite);
-            }
+            Built::Tests(suite) => self.early.push(suite),
         }
-        if let Some(driving) = self.driving.as_ref().filter(|_| self.is_program_built) {
-            self.early.sort_by_key(Suite::rank);
-            for suite in self.early.drain(..) {
-                let _runner_is_gone = driving.send(suite);
+        if !self.is_program_built {
+            return;
+        }
+        self.early.sort_by_key(Suite::rank);
+        for suite in self.early.drain(..) {
+            let runner = match suite.drives_processes() {
+                true => self.driving.as_ref(),
+                false => Some(&self.unit),
+            };
+            if let Some(runner) = runner {
+                let _runner_is_gone = runner.send(suite);
             }
         }
     }
 }
 
-/// Cargo with the profile and the compiler of the tests.
+/// A cargo command with the profile of the tests.
 fn cargo(root: &Path, words: &[&str]) -> Command {
     let mut command = run::cargo(root, words);
-    compiler::wrap(command.args(["--profile", PROFILE]));
+    command.args(["--profile", PROFILE]);
     command
 }
 

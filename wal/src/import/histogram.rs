@@ -5,6 +5,7 @@
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec/>.
 
 use super::bytes::Bytes;
+use ringscrape_base::varint::put_varint;
 
 /// The schema of native histograms with custom bucket bounds.
 const SCHEMA_CUSTOM: i64 = -53;
@@ -86,14 +87,6 @@ fn put_buckets(out: &mut Vec<u8>, field: u32, bytes: &mut Bytes<'_>, is_float: b
 
 fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
-}
-
-pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 fn put_number(out: &mut Vec<u8>, field: u32, value: u64) {

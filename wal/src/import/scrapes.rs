@@ -3,11 +3,12 @@
 //! Samples of one `job` and `instance` that were appended together form a scrape. A series thus
 //! always belongs to one target, and sending each target in order keeps every series in order.
 
-use super::histogram::{put_bytes, put_varint};
+use super::histogram::put_bytes;
 use super::record::{self, Kind, RecordFault, Sample, Visitor};
 use crate::definition::{Block, BlockEntry, BlockLabels, Id, Layout, Route, Run, Target, next_id};
 use crate::scrape::{Exemplar, OptionalColumns, Scrape, SideBytes, SideTimestamp};
 use ahash::AHashMap;
+use ringscrape_base::varint::put_varint;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

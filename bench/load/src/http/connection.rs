@@ -93,7 +93,7 @@ pub(crate) struct Connection {
     pub(crate) wanted: usize,
     pub(crate) state: State,
     /// Events that epoll reports for it.
-    pub(crate) interest: u32,
+    pub(crate) interest: crate::sys::Interest,
     /// Distinguishes successive connections that reuse one table slot.
     pub(crate) generation: u32,
 }

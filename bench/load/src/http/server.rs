@@ -17,7 +17,7 @@ pub(crate) use super::connection::{Delivery, Reply};
 use super::request::{Parsed, Request, parse};
 use super::stream::Stream;
 use crate::error::Error;
-use crate::sys::{self, Epoll, Event, HUNG_UP, READABLE, WRITABLE};
+use crate::sys::{self, Epoll, Event, HUNG_UP, Interest, READABLE, WRITABLE};
 
 /// What a server does with its requests.
 pub(crate) trait Handler {
@@ -102,7 +102,7 @@ struct Server<'h, H> {
 
 impl<H: Handler> Server<'_, H> {
     fn run(&mut self, stop: &dyn Fn() -> bool) -> Result<(), Error> {
-        let mut events = vec![Event { events: 0, u64: 0 }; 1024];
+        let mut events = vec![Event::empty(); 1024];
         // Mean time between events, as an exponential average over some 20 of them.
         let mut gap = Duration::from_secs(1);
         let mut last = Instant::now();
@@ -115,7 +115,7 @@ impl<H: Handler> Server<'_, H> {
                 .wait(&mut events, self.timeout_ms())
                 .map_err(Error::io("wait for sockets"))?;
             for event in &events[..count] {
-                let (ready, token) = (event.events, event.u64);
+                let (ready, token) = (event.events(), event.data());
                 if token < LISTENERS_MAX {
                     self.accept(token as usize);
                 } else {
@@ -212,7 +212,7 @@ impl<H: Handler> Server<'_, H> {
         }
     }
 
-    fn ready(&mut self, slot: usize, ready: u32) {
+    fn ready(&mut self, slot: usize, ready: Interest) {
         let Some(connection) = self.connections.get_mut(slot).and_then(Option::as_mut) else {
             return;
         };
@@ -220,7 +220,7 @@ impl<H: Handler> Server<'_, H> {
             State::Reading => self.read(slot),
             State::Writing(reply, sent) => self.send(slot, reply, sent),
             // The peer gave up waiting: the reply will never arrive, so it must not count.
-            State::Held(..) if ready & HUNG_UP != 0 => self.close(slot),
+            State::Held(..) if ready.intersects(HUNG_UP) => self.close(slot),
             held => connection.state = held,
         }
     }
@@ -311,7 +311,7 @@ impl<H: Handler> Server<'_, H> {
         self.set_interest(slot, HUNG_UP);
     }
 
-    fn set_interest(&mut self, slot: usize, interest: u32) {
+    fn set_interest(&mut self, slot: usize, interest: Interest) {
         let Some(connection) = self.connections[slot].as_mut() else {
             return;
         };

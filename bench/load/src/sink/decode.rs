@@ -7,6 +7,7 @@
 //!
 //! Hostile input yields an error, never a panic and never more work than its length.
 
+use ringscrape_base::varint::{put_varint, varint_len};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use super::protobuf::DecodeError;
@@ -310,26 +311,14 @@ fn label(bytes: &[u8]) -> Result<(&[u8], &[u8])> {
 
 /// A label as field 1 of a time series of 1.0.
 fn put_label(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-    let size = |text: &[u8]| 1 + varint_len(text.len()) + text.len();
+    let size = |text: &[u8]| 1 + varint_len(text.len() as u64) + text.len();
     out.push(0x0a);
-    put_varint(out, size(name) + size(value));
+    put_varint(out, (size(name) + size(value)) as u64);
     for (tag, text) in [(0x0a, name), (0x12, value)] {
         out.push(tag);
-        put_varint(out, text.len());
+        put_varint(out, text.len() as u64);
         out.extend_from_slice(text);
     }
-}
-
-fn varint_len(value: usize) -> usize {
-    ((usize::BITS - value.leading_zeros()).max(1) as usize).div_ceil(7)
-}
-
-fn put_varint(out: &mut Vec<u8>, mut value: usize) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_store::{Applied, Change, Condition, Configs, Outcome, StoreError, StoreHandle};
 use std::collections::HashMap;
 use std::sync::Arc;

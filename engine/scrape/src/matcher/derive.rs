@@ -10,6 +10,7 @@ use super::template::BlockBuilder;
 use super::text_block::TextBlock;
 use super::usage::Usage;
 use ahash::RandomState;
+use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
 use ringscrape_model::labels::{LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
@@ -20,19 +21,6 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
-
-/// The automatic series, in the order in which they are logged; the last three only with
-/// `extra_scrape_metrics`.
-pub(crate) const AUTOMATIC_NAMES: [&str; 8] = [
-    "up",
-    "scrape_duration_seconds",
-    "scrape_samples_scraped",
-    "scrape_samples_post_metric_relabeling",
-    "scrape_series_added",
-    "scrape_timeout_seconds",
-    "scrape_sample_limit",
-    "scrape_body_size_bytes",
-];
 
 /// The subset of the scrape rules that determines the series of a sample line.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

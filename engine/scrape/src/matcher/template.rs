@@ -4,6 +4,7 @@
 //! protobuf `Label`s as field 1 of a `TimeSeries` of remote write 1.0, sorted by name.
 
 use super::lines::Lines;
+use ringscrape_base::varint::{put_varint, varint_len};
 use ringscrape_exposition::Exposed;
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Target, next_id};
@@ -178,28 +179,21 @@ fn read_label<'a>(rest: &mut &'a [u8]) -> Option<Label<'a>> {
 }
 
 fn write_label(out: &mut Vec<u8>, name: &str, value: &str) {
-    let inner = 1 + varint_len(name.len()) + name.len() + 1 + varint_len(value.len()) + value.len();
+    let inner = 1
+        + varint_len(name.len() as u64)
+        + name.len()
+        + 1
+        + varint_len(value.len() as u64)
+        + value.len();
     out.reserve(inner + 8);
     out.push(0x0a);
-    write_varint(out, inner);
+    put_varint(out, inner as u64);
     out.push(0x0a);
-    write_varint(out, name.len());
+    put_varint(out, name.len() as u64);
     out.extend_from_slice(name.as_bytes());
     out.push(0x12);
-    write_varint(out, value.len());
+    put_varint(out, value.len() as u64);
     out.extend_from_slice(value.as_bytes());
-}
-
-fn write_varint(out: &mut Vec<u8>, mut value: usize) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-fn varint_len(value: usize) -> usize {
-    (usize::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
 }
 
 fn read_field<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {

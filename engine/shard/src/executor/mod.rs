@@ -7,10 +7,12 @@ mod awake;
 
 use awake::MainTask;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use nix::sched::{CpuSet, sched_setaffinity};
+use nix::sys::resource::{Resource, getrlimit};
+use nix::unistd::Pid;
 use ringscrape_runtime::task::{self, LocalTask};
 use std::any::Any;
 use std::future::Future;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, mpsc};
@@ -61,37 +63,18 @@ impl Io {
 
 /// Why this process cannot use io_uring, or `None` if it can.
 pub fn uring_refused() -> Option<String> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: `limit` is valid for writes.
-    let known = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) } == 0;
-    if known && limit.rlim_cur < LOCKED_BYTES_MIN {
+    if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_MEMLOCK)
+        && limit < LOCKED_BYTES_MIN
+    {
         return Some(format!(
             "only {} KiB of memory may be locked, and it needs {} (ulimit -l, or LimitMEMLOCK= in \
              a systemd unit)",
-            limit.rlim_cur >> 10,
+            limit >> 10,
             LOCKED_BYTES_MIN >> 10
         ));
     }
-    // `struct io_uring_params`: 120 bytes, all of which may be zero.
-    let mut parameters = [0_u32; 30];
-    // SAFETY: the parameters are valid for reads and writes of their size through the call.
-    let ring = unsafe {
-        libc::syscall(
-            libc::SYS_io_uring_setup,
-            RING_DEPTH as libc::c_uint,
-            parameters.as_mut_ptr(),
-        )
-    };
-    if ring < 0 {
-        let error = io::Error::last_os_error();
-        return Some(format!("the kernel refuses io_uring_setup: {error}"));
-    }
-    // SAFETY: the call above gave this descriptor, and nobody else has it.
-    unsafe { libc::close(ring as libc::c_int) };
-    None
+    let error = io_uring::IoUring::new(RING_DEPTH as u32).err()?;
+    Some(format!("the kernel refuses io_uring_setup: {error}"))
 }
 
 /// A started thread.
@@ -211,12 +194,10 @@ impl Drop for Start {
 
 /// Pins the calling thread. If the core is no longer available, the thread stays unpinned.
 fn pin_to(core: usize) {
-    // SAFETY: cpu_set_t is plain data for which all zeroes is the empty set.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the core's number came from a set of the same size.
-    unsafe { libc::CPU_SET(core, &mut set) };
-    // SAFETY: `set` is valid for reads of its size; 0 is the calling thread.
-    unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set) };
+    let mut set = CpuSet::new();
+    if set.set(core).is_ok() {
+        let _ = sched_setaffinity(Pid::from_raw(0), &set);
+    }
 }
 
 /// Whether the calling task runs on tokio.
@@ -306,6 +287,7 @@ async fn blocking_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResu
 mod tests {
     use super::*;
     use futures_util::FutureExt;
+    use nix::sys::pthread::{pthread_kill, pthread_self};
     use std::cell::Cell;
     use std::rc::Rc;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -375,8 +357,7 @@ mod tests {
         let is_stopped = stop.clone();
         let main = move || async move {
             while !is_stopped.load(Relaxed) {
-                // SAFETY: the call has no preconditions.
-                let _is_full = turn.try_send(unsafe { libc::pthread_self() });
+                let _is_full = turn.try_send(pthread_self());
                 sleep(Duration::from_micros(20)).await;
             }
         };
@@ -389,8 +370,7 @@ mod tests {
             let id = [next_turn(), next_turn(), next_turn()][0];
             // About one signal in a hundred arrives at the critical point of the executor's loop.
             std::thread::sleep(Duration::from_micros(round % 100));
-            // SAFETY: the thread runs until `stop` is set.
-            assert_eq!(unsafe { libc::pthread_kill(id, libc::SIGUSR1) }, 0);
+            pthread_kill(id, nix::sys::signal::SIGUSR1).expect("the thread runs");
         }
         stop.store(true, Relaxed);
         thread.join();

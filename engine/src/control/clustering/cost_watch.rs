@@ -8,7 +8,7 @@ use crate::control::shards::{Shards, collect};
 use crate::task;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::HeavyTarget;
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::{CostReport, ToShard};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -5,7 +5,7 @@ use crate::control::cluster_figures::EventCounts;
 use crate::control::jobs::Jobs;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{Death, Event};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

@@ -5,7 +5,7 @@ use super::marks::Marks;
 use crate::control::outage::is_waiting_futile;
 use crate::control::shards::{Shards, collect};
 use ringscrape_cluster::{Timeline, View};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::time::{Duration, Instant};
 use tracing::warn;

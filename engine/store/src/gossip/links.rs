@@ -4,7 +4,7 @@
 use crate::kv::protocol::Boxed;
 use ringscrape_cluster::store::Members;
 use ringscrape_gossip::{GossipThread, StoreQuestion, StoreSlot, ToGossip, ask_peer, request};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 

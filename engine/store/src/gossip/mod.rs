@@ -21,8 +21,8 @@ use ringscrape_cluster::store::{
     Answer, BATCH_BYTES_MAX, Entry, Held, Lost, Meeting, Members, Question, REMOVAL_LIFETIME_MS,
 };
 use ringscrape_gossip::StoreQuestion;
+use ringscrape_runtime::clock;
 use ringscrape_runtime::task;
-use ringscrape_shard::clock;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, Semaphore, mpsc};

@@ -14,7 +14,7 @@ use super::value::{self, Envelope};
 use super::{KvStore, unique_id};
 use crate::plan::{changes_nothing, plan};
 use crate::{Applied, Change, Outcome, StoreError};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -13,7 +13,7 @@ mod value;
 use crate::driver::{Backend, Publisher};
 use crate::{Applied, Change, Configs, StoreError};
 use protocol::{Observer, Server};
-use ringscrape_shard::clock;
+use ringscrape_runtime::clock;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,57 +1,59 @@
-//! Takes `cargo metadata` and reports dependencies between our packages that point the wrong way.
+//! Checks that each of our crates uses exactly the crates that are listed for it.
 
 use serde_json::Value;
 
-/// The packages of the product along the data flow; each may use only those before it.
-const ROOMS: &[&str] = &[
-    "wal",
-    "cluster",
-    "model",
-    "runtime",
-    "dns",
-    "client",
-    "config",
-    "target",
-    "discovery",
-    "providers",
-    "kubernetes",
-    "gossip",
-    "assignment",
-    "exposition",
-    "fetch",
-    "scrape",
-    "remote-write",
-    "shard",
-    "server",
-    "store",
-    "service",
-    "metrics",
-    "api",
-    "engine",
+/// Our crates in the order of the data flow, each with those that it may use, in any kind of
+/// dependency. Before adding one, ask whether the item that is needed belongs in `base`.
+const MAY_USE: &[(&str, &str)] = &[
+    ("base", ""),
+    ("wal", "base"),
+    ("cluster", "base"),
+    ("model", ""),
+    ("runtime", ""),
+    ("dns", ""),
+    ("client", "model runtime"),
+    ("config", "base model"),
+    ("target", "cluster model config"),
+    ("discovery", "base model runtime client config target"),
+    ("providers", "model runtime dns client config discovery"),
+    ("kubernetes", "model runtime config target discovery"),
+    ("gossip", "cluster runtime dns"),
+    ("assignment", "cluster"),
+    ("exposition", "base model"),
+    ("fetch", "model client exposition"),
+    ("scrape", "base wal model exposition"),
+    ("remote-write", "base wal model client exposition"),
+    (
+        "shard",
+        "wal cluster model runtime client config target assignment exposition fetch scrape \
+         remote-write",
+    ),
+    ("server", "runtime client config"),
+    ("store", "cluster model runtime client config gossip"),
+    ("service", "base model client config store"),
+    ("metrics", "wal discovery remote-write shard"),
+    (
+        "api",
+        "wal cluster model runtime config target discovery shard server store service metrics",
+    ),
+    (
+        "engine",
+        "wal cluster model runtime client config target discovery providers kubernetes gossip \
+         assignment exposition fetch scrape remote-write shard server store service metrics \
+         api",
+    ),
+    ("load", "base"),
+    ("ringscrape", "wal model config engine load"),
+    ("micro", "base wal cluster engine"),
+    ("tests", "wal cluster"),
+    ("simulator", "cluster assignment"),
+    ("xtask", ""),
 ];
 
-/// Packages that may use only the ones named, wherever they stand.
-const ONLY: &[(&str, &[&str])] = &[
-    ("cluster", &[]),
-    ("model", &[]),
-    ("exposition", &["model", "wal"]),
-    ("scrape", &["model", "exposition", "wal"]),
-    ("load", &[]),
-    ("micro", &["engine", "cluster", "wal"]),
-    ("ringscrape", &["engine", "model", "wal", "load"]),
-    ("tests", &["engine", "cluster", "wal", "load"]),
-    ("assignment", &["cluster"]),
-    ("simulator", &["cluster", "assignment"]),
-    ("backtrace", &[]),
-    ("xtask", &[]),
-];
-
-/// What a package may use, in any kind of dependency; `None` if it is not one of ours.
-fn may_use(name: &str) -> Option<&'static [&'static str]> {
-    match ONLY.iter().find(|(known, _)| *known == name) {
-        Some((_, allowed)) => Some(allowed),
-        None => Some(&ROOMS[..ROOMS.iter().position(|room| *room == name)?]),
-    }
+/// The crates that `name` may use; `None` if it is not one of ours.
+fn may_use(name: &str) -> Option<Vec<&'static str>> {
+    let (_, allowed) = MAY_USE.iter().find(|(known, _)| *known == name)?;
+    Some(allowed.split_whitespace().collect())
 }
 
 fn short_name(package: &Value) -> &str {
@@ -68,14 +70,21 @@ pub(super) fn check(metadata: &Value) -> Vec<String> {
             continue;
         };
         let dependencies = package["dependencies"].as_array().into_iter().flatten();
-        for used in dependencies.map(short_name) {
-            if may_use(used).is_some() && !allowed.contains(&used) {
+        let used: Vec<&str> = dependencies.map(short_name).collect();
+        for used in &used {
+            if may_use(used).is_some() && !allowed.contains(used) {
                 complaints.push(format!(
-                    "package {name} must not use {used}: dependencies follow the data flow \
-                     (engine/README.md), so it may use only [{}]",
+                    "package {name} must not use {used}: {} allows only [{}]",
+                    file!(),
                     allowed.join(", ")
                 ));
             }
+        }
+        for unused in allowed.iter().filter(|allowed| !used.contains(allowed)) {
+            complaints.push(format!(
+                "package {name} does not use {unused}: remove that from {}",
+                file!()
+            ));
         }
     }
     complaints
@@ -95,16 +104,27 @@ mod tests {
     }
 
     #[test]
-    fn directions() {
+    fn other_dependencies_than_the_listed_ones_are_reported() {
+        let base = "ringscrape-base";
+        assert_eq!(complaints("ringscrape-wal", &[base, "serde"]), 0);
         assert_eq!(
-            complaints("ringscrape-engine", &["ringscrape-wal", "serde"]),
-            0
+            complaints("ringscrape-wal", &[base, "ringscrape-engine"]),
+            1
         );
-        assert_eq!(complaints("ringscrape-wal", &["ringscrape-engine"]), 1);
-        assert_eq!(complaints("ringscrape-wal", &["ringscrape-cluster"]), 1);
-        assert_eq!(complaints("ringscrape-load", &["ringscrape-engine"]), 1);
-        assert_eq!(complaints("ringscrape-engine", &["ringscrape-load"]), 1);
-        assert_eq!(complaints("ringscrape-fetch", &["ringscrape-shard"]), 1);
+        assert_eq!(complaints("ringscrape-wal", &[]), 1);
+        // Being earlier in the data flow is not enough.
+        let exposition = [base, "ringscrape-model", "ringscrape-wal"];
+        assert_eq!(complaints("ringscrape-exposition", &exposition), 1);
         assert_eq!(complaints("newcomer", &[]), 1);
+    }
+
+    #[test]
+    fn crates_use_only_those_earlier_in_the_data_flow() {
+        for (index, (name, allowed)) in MAY_USE.iter().enumerate() {
+            for used in allowed.split_whitespace() {
+                let is_earlier = MAY_USE[..index].iter().any(|(other, _)| *other == used);
+                assert!(is_earlier, "{name} uses {used}");
+            }
+        }
     }
 }

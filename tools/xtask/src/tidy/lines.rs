@@ -29,7 +29,7 @@ pub(super) fn check(file: &File) -> Vec<String> {
     if !head.starts_with("//! ") || head.contains("->") {
         complain(
             1,
-            "begin with `//! ` and a plain sentence: what the file takes and gives".to_owned(),
+            "begin with `//! ` and a plain sentence that says what the file is for".to_owned(),
         );
     }
     for (index, line) in file.text.lines().enumerate() {

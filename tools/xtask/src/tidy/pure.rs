@@ -8,6 +8,7 @@ use super::{File, code_end, is_test_file};
 const PURE: &[&str] = &[
     "cluster/src/",
     "engine/assignment/src/",
+    "engine/base/src/",
     "engine/exposition/src/",
     "engine/fetch/src/channel.rs",
     "engine/fetch/src/route.rs",

@@ -270,7 +270,7 @@ async fn the_server_is_killed_restarted_paused_and_wiped(mut server: Server) {
     a.put("b", "1").await.unwrap();
     assert_eq!(a.names(), ["a", "b"]);
 
-    server.signal(libc::SIGSTOP);
+    server.signal(nix::sys::signal::SIGSTOP);
     let paused = a.until("paused", |state| !state.is_connected);
     tokio::time::timeout(Duration::from_secs(20), paused)
         .await
@@ -282,7 +282,7 @@ async fn the_server_is_killed_restarted_paused_and_wiped(mut server: Server) {
     );
     assert!(may_be_written, "{unsure:?}");
     assert_eq!(a.names(), ["a", "b"]);
-    server.signal(libc::SIGCONT);
+    server.signal(nix::sys::signal::SIGCONT);
     a.until("goes on", |state| state.is_connected).await;
     let d = vec![put("d", "1")];
     a.apply(d).await.unwrap();

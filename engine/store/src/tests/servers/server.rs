@@ -189,10 +189,9 @@ impl Server {
         std::fs::remove_dir_all(self.data()).unwrap();
     }
 
-    pub(super) fn signal(&self, signal: i32) {
+    pub(super) fn signal(&self, signal: nix::sys::signal::Signal) {
         let pid = self.process.as_ref().unwrap().id() as i32;
-        // SAFETY: the child is not yet waited for, so the number is its.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal).unwrap();
     }
 }
 

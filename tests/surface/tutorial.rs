@@ -1,4 +1,4 @@
-//! Takes the README's blocks for a cluster of three, and runs them in a shell as they stand.
+//! Runs the shell blocks of the cluster tutorial as they are written.
 
 use ringscrape_tests::command::{assert_contains, command_in, run};
 use ringscrape_tests::engine::ringscrape;
@@ -7,18 +7,14 @@ use ringscrape_tests::{debian, net};
 
 #[test]
 #[ignore = "runs with --deep"]
-fn the_readme_leads_to_three_nodes_that_send_to_prometheus() {
+fn the_tutorial_leads_to_three_nodes_that_send_to_prometheus() {
     if ["prometheus", "curl"]
         .iter()
         .any(|name| debian::program(name, name).is_none())
     {
         return;
     }
-    let mut sections = include_str!("../../README.md").split("\n## ");
-    let section = sections
-        .find(|section| section.starts_with("Three nodes"))
-        .unwrap();
-    let blocks: String = section
+    let blocks: String = include_str!("../../engine/docs/cluster-tutorial.md")
         .split("```")
         .filter_map(|block| block.strip_prefix("sh\n"))
         .collect();

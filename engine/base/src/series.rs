@@ -1,0 +1,30 @@
+//! Metric types, and the names of the series that every scrape adds.
+
+/// TYPE of a metric family, numbered as `MetricMetadata.type` of remote write 1.0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[repr(u8)]
+#[allow(missing_docs)]
+pub enum FamilyKind {
+    #[default]
+    Unknown = 0,
+    Counter = 1,
+    Gauge = 2,
+    Histogram = 3,
+    GaugeHistogram = 4,
+    Summary = 5,
+    Info = 6,
+    StateSet = 7,
+}
+
+/// The series that every scrape adds, in the order in which they are logged. The last three need
+/// `extra_scrape_metrics`.
+pub const AUTOMATIC_NAMES: [&str; 8] = [
+    "up",
+    "scrape_duration_seconds",
+    "scrape_samples_scraped",
+    "scrape_samples_post_metric_relabeling",
+    "scrape_series_added",
+    "scrape_timeout_seconds",
+    "scrape_sample_limit",
+    "scrape_body_size_bytes",
+];

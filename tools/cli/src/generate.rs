@@ -1,0 +1,52 @@
+//! `ringscrape generate`: shell completions and man pages, made from the command-line definition.
+
+#[cfg(test)]
+mod flag_page;
+
+use crate::options::Cli;
+use clap::{CommandFactory, Subcommand};
+use clap_complete::Shell;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum GenerateCommand {
+    /// Print the completion script for a shell.
+    Completions {
+        /// The shell that the script is for.
+        shell: Shell,
+    },
+    /// Write a man page for each command into a directory.
+    Man {
+        /// The directory, which is created if needed.
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
+}
+
+pub(crate) fn run(command: &GenerateCommand) -> ExitCode {
+    let (result, place) = match command {
+        GenerateCommand::Completions { shell } => (completions(*shell), "standard output".into()),
+        GenerateCommand::Man { directory } => (man_pages(directory), directory.to_string_lossy()),
+    };
+    match result {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            eprintln!("ringscrape: cannot write to {place}: {error}");
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
+    }
+}
+
+fn completions(shell: Shell) -> io::Result<()> {
+    // The generator panics if a write fails, so it writes to memory.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "ringscrape", &mut script);
+    io::stdout().write_all(&script)
+}
+
+fn man_pages(directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    clap_mangen::generate_to(Cli::command(), directory)
+}

@@ -1,0 +1,44 @@
+//! Checks the licences, sources and security advisories of all dependencies with cargo-deny.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::report::Report;
+use crate::run;
+use crate::tools::Tool;
+
+const CARGO_DENY: Tool = Tool {
+    name: "cargo-deny",
+    version: "0.19.0",
+    is_prebuilt: true,
+};
+const RULES: &str = ".cargo/deny.toml";
+
+/// Checks licences and sources in the workspace and in that of the fuzz targets.
+pub(crate) fn licences(root: &Path, report: &mut Report) {
+    let check = |project: &str| {
+        let mut command = deny(root, project, "check")?;
+        run::output(command.args(["licenses", "sources"]))
+    };
+    let result = check(".").and_then(|_| check("tests/fuzz"));
+    report.step("licences", result.err().as_slice());
+}
+
+/// Checks the advisories of RustSec. Without a network this only leaves a note.
+pub(crate) fn advisories(root: &Path, report: &mut Report) {
+    let fetch = deny(root, ".", "fetch").and_then(|mut command| run::output(command.arg("db")));
+    if fetch.is_err() {
+        return report.note("advisories are not checked: cannot fetch their database");
+    }
+    let result = deny(root, ".", "check")
+        .and_then(|mut command| run::output(command.args(["--disable-fetch", "advisories"])));
+    report.step("advisories", result.err().as_slice());
+}
+
+fn deny(root: &Path, project: &str, action: &str) -> Result<Command, String> {
+    let mut command = Command::new(CARGO_DENY.find(root)?);
+    command.current_dir(root.join(project));
+    command.args(["--workspace", action, "--config"]);
+    command.arg(root.join(RULES));
+    Ok(command)
+}

@@ -1,0 +1,198 @@
+//! Compares the crates' public items with those of the last release, with cargo-semver-checks.
+//!
+//! The tool runs both ways: forwards it finds what broke, and backwards what was added.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::report::Report;
+use crate::run;
+use crate::tools::Tool;
+
+const RELEASE: &str = "0b7c0af";
+const SEMVER_CHECKS: Tool = Tool {
+    name: "cargo-semver-checks",
+    version: "0.51.0",
+    is_prebuilt: false,
+};
+/// Crates that exist only for the tests.
+const UNCHECKED: [&str; 3] = [
+    "ringscrape_micro",
+    "ringscrape_simulator",
+    "ringscrape_tests",
+];
+/// Released paths that re-export an item of another crate, which the tool mistakes for a removal.
+/// `engine/tests/released_paths.rs` checks them.
+const MOVED: [&str; 8] = [
+    "ringscrape_cluster::TargetKey",
+    "ringscrape_cluster::key::TargetKey",
+    "ringscrape_exposition::protobuf::put_varint",
+    "ringscrape_exposition::protobuf::varint_len",
+    "ringscrape_remote_write::retry::Backoff",
+    "ringscrape_wal::definition::FamilyKind",
+    "REPLICAS_MAX",
+    "TOKENS_PER_WEIGHT",
+];
+/// Items that were made public on purpose since the release, as the tool names them.
+const ADDED: [&str; 0] = [];
+
+/// One item for which a lint of the tool has failed.
+#[derive(Debug, PartialEq, Eq)]
+struct Finding {
+    lint: String,
+    item: String,
+}
+
+impl Finding {
+    /// Whether it says that an item is missing, and that item is one of `names`.
+    fn misses_one_of(&self, names: &[&str]) -> bool {
+        let mut words = self.item.split([' ', ',']);
+        self.lint.ends_with("_missing") && words.any(|word| names.contains(&word))
+    }
+}
+
+pub(crate) fn run(root: &Path, report: &mut Report) {
+    let complaints = compare(root).unwrap_or_else(|error| vec![error]);
+    report.step("public items", &complaints);
+}
+
+fn compare(root: &Path) -> Result<Vec<String>, String> {
+    let tool = SEMVER_CHECKS.find(root)?;
+    let folder = run::target_dir(root).join("public-items");
+    let released = released_json(root, &folder)?;
+    let current = document(root, &folder)?;
+    let files = std::fs::read_dir(&released).map_err(|error| error.to_string())?;
+    let (mut complaints, mut compared) = (Vec::new(), 0);
+    for file in files.flatten() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        let package = name.strip_suffix(".json").unwrap_or_default();
+        if !package.starts_with("ringscrape") || UNCHECKED.contains(&package) {
+            continue;
+        }
+        compared += 1;
+        let (old, new) = (file.path(), current.join(&name));
+        let (broken, added) = std::thread::scope(|scope| {
+            let added = scope.spawn(|| findings(&tool, &new, &old));
+            let broken = findings(&tool, &old, &new);
+            (broken, added.join().expect("BUG: `findings` panicked"))
+        });
+        for finding in broken?.iter().filter(|one| !one.misses_one_of(&MOVED)) {
+            let Finding { lint, item } = finding;
+            complaints.push(format!("{package} breaks {RELEASE}: {lint}: {item}"));
+        }
+        for finding in added?.iter().filter(|one| one.lint.ends_with("_missing")) {
+            if !finding.misses_one_of(&ADDED) {
+                complaints.push(format!(
+                    "{package} has a new public item: make it private or #[doc(hidden)], or list \
+                     it in {}: {}",
+                    file!(),
+                    finding.item
+                ));
+            }
+        }
+    }
+    if compared == 0 {
+        complaints.push(format!("{} holds no crate", released.display()));
+    }
+    Ok(complaints)
+}
+
+/// The folder with the release's rustdoc JSON, which is made once.
+fn released_json(root: &Path, folder: &Path) -> Result<PathBuf, String> {
+    let json = folder.join(RELEASE);
+    if json.exists() {
+        return Ok(json);
+    }
+    let (source, archive) = (folder.join("source"), folder.join("source.tar"));
+    let _ = std::fs::remove_dir_all(&source);
+    std::fs::create_dir_all(&source).map_err(|error| error.to_string())?;
+    let mut git = Command::new("git");
+    git.current_dir(root).args(["archive", RELEASE, "--output"]);
+    run::output(git.arg(&archive))?;
+    // Fresh modification times, or cargo could take an earlier build of our crates for theirs.
+    run::output(
+        Command::new("tar")
+            .arg("-xmf")
+            .arg(&archive)
+            .current_dir(&source),
+    )?;
+    let built = document(&source, folder)?;
+    std::fs::rename(built, &json).map_err(|error| error.to_string())?;
+    // For the same reason, today's crates must not be taken for fresh after the release's.
+    let mut clean = run::cargo(&source, &["clean", "--workspace", "--target-dir"]);
+    run::output(clean.arg(folder))?;
+    Ok(json)
+}
+
+/// Writes the rustdoc JSON of a workspace's libraries, and returns its folder.
+fn document(workspace: &Path, target: &Path) -> Result<PathBuf, String> {
+    let words = [
+        "doc",
+        "--quiet",
+        "--locked",
+        "--workspace",
+        "--lib",
+        "--no-deps",
+    ];
+    let mut command = run::cargo(workspace, &words);
+    command.arg("--target-dir").arg(target);
+    command.env("RUSTC_BOOTSTRAP", "1").env(
+        "RUSTDOCFLAGS",
+        "-Zunstable-options --output-format=json --document-private-items \
+         --document-hidden-items --cap-lints=allow",
+    );
+    run::output(&mut run::in_idle_time(&command))?;
+    Ok(target.join("doc"))
+}
+
+/// The ways in which the crate described by `new` breaks users of the one described by `old`.
+fn findings(tool: &Path, old: &Path, new: &Path) -> Result<Vec<Finding>, String> {
+    let mut command = Command::new(tool);
+    command.args(["semver-checks", "--release-type=minor", "--color=never"]);
+    command.arg("--baseline-rustdoc").arg(old);
+    command.arg("--current-rustdoc").arg(new);
+    let output = run::in_idle_time(&command).output();
+    let output = output.map_err(|error| error.to_string())?;
+    let found = parse(&String::from_utf8_lossy(&output.stdout));
+    if !output.status.success() && found.is_empty() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    Ok(found)
+}
+
+fn parse(output: &str) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for section in output.split("--- ").skip(1) {
+        let Some(section) = section.strip_prefix("failure ") else {
+            continue;
+        };
+        let lint = section.split(':').next().unwrap_or_default();
+        let items = section.split_once("Failed in:").unwrap_or_default().1;
+        let items = items.lines().map(str::trim).filter(|item| !item.is_empty());
+        found.extend(items.map(|item| Finding {
+            lint: lint.to_owned(),
+            item: item.to_owned(),
+        }));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_moved_items_may_be_missing() {
+        let output = "\n--- failure function_missing: pub fn removed or renamed ---\n\n\
+            Description:\nA publicly-visible function cannot be imported by its prior path.\n\n\
+            Failed in:\n  \
+            function ringscrape_exposition::protobuf::put_varint, previously in file a.rs:22\n  \
+            function ringscrape_exposition::protobuf::put_bytes, previously in file a.rs:35\n\n\
+            --- failure struct_marked_non_exhaustive: struct marked #[non_exhaustive] ---\n\n\
+            Failed in:\n  struct ringscrape_cluster::TargetKey in key.rs:9\n";
+        let found = parse(output);
+        let excused: Vec<bool> = found.iter().map(|one| one.misses_one_of(&MOVED)).collect();
+        assert_eq!(excused, [true, false, false]);
+        assert_eq!(found[2].lint, "struct_marked_non_exhaustive");
+    }
+}
