@@ -6,6 +6,8 @@
 //!
 //! `README.md` explains the protocol and lists the modules in reading order.
 
+#![forbid(unsafe_code)]
+
 mod compat;
 pub mod exchange;
 #[cfg(test)]

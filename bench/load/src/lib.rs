@@ -3,6 +3,8 @@
 //! It depends on no other crate of the workspace and only speaks HTTP. So it works with any agent
 //! that reads a Prometheus configuration. [`scheme`] explains how every sample is verified.
 
+#![forbid(unsafe_code)]
+
 pub mod error;
 pub mod units;
 

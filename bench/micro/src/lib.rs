@@ -2,6 +2,8 @@
 //!
 //! Everything is deterministic: a seed gives the same bytes everywhere.
 
+#![forbid(unsafe_code)]
+
 mod bodies;
 mod logged;
 mod scraper;

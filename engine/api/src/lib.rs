@@ -3,6 +3,8 @@
 //! Runs on the network thread. It holds no state of its own: every answer comes from the control
 //! loop, over bounded channels.
 
+#![forbid(unsafe_code)]
+
 pub mod cluster;
 pub mod configs;
 mod discovered;

@@ -4,6 +4,8 @@
 //! This is where a target moves to another node. The code is pure, and both the control loop and
 //! the simulator run it.
 
+#![forbid(unsafe_code)]
+
 mod ownership;
 mod slots;
 

@@ -1,6 +1,8 @@
 //! Implements HTTP client settings: credentials, TLS and proxies for scrapes, and a complete HTTP
 //! client for everything else.
 
+#![forbid(unsafe_code)]
+
 mod aws;
 mod basic_auth;
 pub mod check;

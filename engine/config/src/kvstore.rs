@@ -75,7 +75,10 @@ pub(crate) const TLS: Section = Section::new(
 );
 
 const TLS_HINTS: &[(&str, &str)] = &[
-    ("tls_cipher_suites", "secure suites are built in; leave it out"),
+    (
+        "tls_cipher_suites",
+        "secure suites are built in; leave it out",
+    ),
     ("tls_min_version", "it is TLS 1.2; leave it out"),
 ];
 

@@ -4,6 +4,8 @@
 //! version lacks are refused, and sections that only a server uses cause a warning. Keys are listed
 //! in tables (`Section`), which also produce `docs/configuration.md`.
 
+#![forbid(unsafe_code)]
+
 mod agent_file;
 mod clustering;
 mod discovery;

@@ -103,7 +103,8 @@ async fn ask(
 ) -> Result<ParsedGroups, String> {
     let timeout = Duration::from_millis(config.refresh_interval_ms);
     let body = tokio::time::timeout(timeout, download(client, config)).await;
-    let mut body = body.map_err(|_| "timed out: no complete response within `refresh_interval`")??;
+    let mut body =
+        body.map_err(|_| "timed out: no complete response within `refresh_interval`")??;
     let (origin, targets_max) = (shown.to_owned(), config.targets_max);
     let is_small = body.len() <= SMALL_BODY_BYTES;
     let mut reading = move || {

@@ -6,6 +6,8 @@
 //! are built in and run on the caller's runtime. All others are [registered](register) and run on
 //! the thread `discovery`.
 
+#![forbid(unsafe_code)]
+
 mod api;
 mod cell;
 mod error;

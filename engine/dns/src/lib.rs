@@ -1,5 +1,7 @@
 //! DNS resolver: looks up records using the name servers in `/etc/resolv.conf`.
 
+#![forbid(unsafe_code)]
+
 mod query;
 
 pub use hickory_proto::rr::{RData, RecordType};

@@ -8,6 +8,8 @@
 //! Resource use is bounded: the mailboxes (see `mailbox`), the streams ([`streams::STREAMS_MAX`] in
 //! each direction, each with timeouts) and the frame sizes all have limits.
 
+#![forbid(unsafe_code)]
+
 mod address;
 mod driver;
 mod incarnation;

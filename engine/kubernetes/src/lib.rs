@@ -5,6 +5,8 @@
 //! `roles` publishes the targets of one entry, and `monitors` turns the Prometheus Operator's
 //! objects into jobs. All of it runs on the thread `discovery`.
 
+#![forbid(unsafe_code)]
+
 mod api;
 mod keys;
 mod monitors;

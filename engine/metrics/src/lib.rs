@@ -1,6 +1,8 @@
 //! Renders the process's own `/metrics` from the counters of all threads. To add a metric, add an
 //! entry to [`table`] and a line that writes its value.
 
+#![forbid(unsafe_code)]
+
 pub mod cluster;
 mod discovery;
 pub mod endpoints;

@@ -3,6 +3,9 @@
 //! Each kind is one file and one entry in [`KINDS`]; `nomad.rs` is a short example. Keys,
 //! defaults and labels are those of Prometheus.
 
+// One test sets environment variables.
+#![cfg_attr(not(test), forbid(unsafe_code))]
+
 #[cfg(test)]
 mod common_tests;
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Clocks, tasks and background runtimes for the control plane.
 
+#![forbid(unsafe_code)]
+
 pub mod background;
 pub mod clock;
 pub mod task;

@@ -19,6 +19,8 @@
 //!
 //! Fetching, splitting a body into windows, scheduling and writing the log happen in other crates.
 
+#![forbid(unsafe_code)]
+
 mod body_reader;
 mod change;
 mod exemplars;

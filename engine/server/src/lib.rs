@@ -4,6 +4,8 @@
 //! It runs on the network thread. `--web.config.file` and the files that it names are reloaded when
 //! they change. If they are invalid, the previous settings stay.
 
+#![forbid(unsafe_code)]
+
 mod certificates;
 mod fair_queue;
 mod figures;

@@ -88,7 +88,10 @@ impl Mount {
                 (StatusCode::FOUND, [(header::LOCATION, "/")]).into_response()
             }
             None => {
-                let text = format!("all paths begin with {}/ on this server\n", self.route_prefix);
+                let text = format!(
+                    "all paths begin with {}/ on this server\n",
+                    self.route_prefix
+                );
                 (StatusCode::NOT_FOUND, text).into_response()
             }
         };

@@ -1,5 +1,7 @@
 //! The scraping service: turns the configurations in the shared store into jobs and endpoints.
 
+#![forbid(unsafe_code)]
+
 pub mod apply;
 pub mod claims;
 pub mod instance;

@@ -86,7 +86,10 @@ async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
     let reading = crate::task::blocking(move || sites.reload());
     let Ok(read) = tokio::time::timeout(DISK_TIMEOUT, reading).await else {
         let reason = format!("the web configuration was not read within {DISK_TIMEOUT:?}");
-        error!(reason, "the web configuration will apply once it can be read");
+        error!(
+            reason,
+            "the web configuration will apply once it can be read"
+        );
         return Err(reason);
     };
     read.unwrap_or_else(|error| Err(error.to_string()))

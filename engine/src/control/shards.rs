@@ -123,7 +123,9 @@ impl Shards {
             }
             FromShard::Stopped(result) => {
                 self.running -= 1;
-                let reason = result.err().unwrap_or_else(|| "it stopped unexpectedly".to_owned());
+                let reason = result
+                    .err()
+                    .unwrap_or_else(|| "it stopped unexpectedly".to_owned());
                 error!(shard, reason, "a shard has ended; stopping the process");
                 return Err(RunError::Shard { shard, reason });
             }

@@ -6,6 +6,8 @@
 //! `gossip`, and `kv` on top of `etcd` or `consul`. `record`, `frames`, `files`, `log` and `cache`
 //! keep data on this node's disk.
 
+#![forbid(unsafe_code)]
+
 mod cache;
 mod consul;
 mod driver;

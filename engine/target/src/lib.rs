@@ -4,6 +4,8 @@
 //! Source: Prometheus scrape/target.go, `PopulateLabels`, `TargetsFromGroup` and `Target.URL`;
 //! scrape/scrape.go, `scrapePool.Sync`. The order of steps is the same, as rules depend on it.
 
+#![forbid(unsafe_code)]
+
 mod cache;
 mod discovered;
 pub mod explain;

@@ -12,6 +12,8 @@
 //! - `simulation`: the event loop.
 //! - `figures`, `trace`, `notes`: the results.
 
+#![forbid(unsafe_code)]
+
 mod actions;
 mod agreement;
 mod assigned;

@@ -1,5 +1,7 @@
 //! The simulator's command line: runs one simulation, and prints its progress and results.
 
+#![forbid(unsafe_code)]
+
 use clap::{Parser, ValueEnum};
 use ringscrape_simulator::time::{MILLI, SECOND, text};
 use ringscrape_simulator::{Links, Round, Shape, Simulation};

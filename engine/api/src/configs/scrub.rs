@@ -96,7 +96,10 @@ fn tree(name: &str, text: &str) -> Result<Node, String> {
         tree.value = Value::Map(Vec::new());
     }
     let Value::Map(entries) = &mut tree.value else {
-        return Err(format!("a config must be a mapping, not {}", tree.describe()));
+        return Err(format!(
+            "a config must be a mapping, not {}",
+            tree.describe()
+        ));
     };
     entries.retain(|entry| entry.key != "name");
     let node = Node {

@@ -65,7 +65,10 @@ impl Search {
     pub(super) fn parse(parameters: &Parameters) -> Result<Self, String> {
         let state = parameter(parameters, "state");
         if let Some(state) = state.filter(|state| !STATES.contains(state)) {
-            return Err(format!("state={state:?} must be one of {}", STATES.join(", ")));
+            return Err(format!(
+                "state={state:?} must be one of {}",
+                STATES.join(", ")
+            ));
         }
         Ok(Self {
             job: parameter(parameters, "job").map(str::to_owned),

@@ -32,8 +32,7 @@ pub(crate) const AZUREAD: Section = Section::new(
         key("scope", "text", "Azure Monitor of the cloud").doc("The scope of the tokens."),
         key("managed_identity", "mapping", "none")
             .doc("The machine's identity. Give one of these five."),
-        key("workload_identity", "mapping", "none")
-            .doc("An application with a Kubernetes token."),
+        key("workload_identity", "mapping", "none").doc("An application with a Kubernetes token."),
         key("oauth", "mapping", "none").doc("An application with a secret."),
         key("certificate", "mapping", "none").doc("An application with a certificate."),
         key("sdk", "mapping", "none").doc("Chosen by the `AZURE_*` variables."),

@@ -8,6 +8,16 @@ const LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 /// Words that put something off.
 const REMINDERS: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
+/// The crates that need `unsafe`. All others must forbid it.
+const MAY_BE_UNSAFE: [&str; 7] = [
+    "engine/exposition",   // SSE2
+    "engine/fetch",        // io_uring buffers and libdeflate
+    "engine/model",        // text that is known to be UTF-8
+    "engine/remote_write", // BMI2
+    "engine/shard",        // tuning glibc's allocator
+    "tests",               // namespaces, mounts and seccomp
+    "wal",                 // a float that is known to fit an integer
+];
 
 pub(super) fn check(file: &File) -> Vec<String> {
     let mut complaints = Vec::new();
@@ -24,6 +34,12 @@ pub(super) fn check(file: &File) -> Vec<String> {
     }
     if !file.path.ends_with(".rs") {
         return complaints;
+    }
+    if let Some((package, "lib.rs" | "main.rs")) = file.path.split_once("/src/")
+        && !MAY_BE_UNSAFE.contains(&package)
+        && !file.text.contains("forbid(unsafe_code)")
+    {
+        complain(1, "add `#![forbid(unsafe_code)]`".to_owned());
     }
     let head = file.text.lines().next().unwrap_or_default();
     if !head.starts_with("//! ") || head.contains("->") {
@@ -70,6 +86,14 @@ mod tests {
         assert_eq!(complaints("a.rs", "\n//! Head.\n"), 1);
         assert_eq!(complaints("a.rs", "//! Text -> samples.\n"), 1);
         assert_eq!(complaints("a.toml", "[package]\n"), 0);
+    }
+
+    #[test]
+    fn crates_forbid_unsafe_code_unless_listed() {
+        let forbidding = "//! Head.\n#![forbid(unsafe_code)]\n";
+        assert_eq!(complaints("cluster/src/lib.rs", forbidding), 0);
+        assert_eq!(complaints("cluster/src/lib.rs", "//! Head.\n"), 1);
+        assert_eq!(complaints("wal/src/lib.rs", "//! Head.\n"), 0);
     }
 
     #[test]

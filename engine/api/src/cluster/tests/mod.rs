@@ -250,7 +250,10 @@ fn what_if_counts_what_moves() {
     assert_eq!((of("a").after, of("b").after), (200, 0));
     assert_eq!((without.moved, without.unowned), (of("b").before, 0));
     let error = what_if(&fleet, "x").unwrap_err();
-    assert_eq!(error, "\"x\" is not an active member; the active members are: a, b");
+    assert_eq!(
+        error,
+        "\"x\" is not an active member; the active members are: a, b"
+    );
     let mut unclustered = fleet;
     unclustered.timeline = Some(steady(plain(&["a"])));
     let nobody = what_if(&unclustered, "a").unwrap();
