@@ -19,6 +19,15 @@ pub(super) enum JoinAddress {
     Service(String),
 }
 
+impl std::fmt::Display for JoinAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Ip(address) => address.fmt(f),
+            Self::Host(name, _) | Self::Service(name) => name.fmt(f),
+        }
+    }
+}
+
 impl JoinAddress {
     /// Parses a join address; `port` is the default port.
     ///
@@ -71,7 +80,7 @@ pub(super) struct Found {
 pub(super) async fn look_up(addresses: &[JoinAddress]) -> Found {
     let look_ups = addresses.iter().map(|address| async move {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, look_up_one(address)).await;
-        found.unwrap_or_else(|_| Err(format!("{address:?}: the DNS lookup timed out")))
+        found.unwrap_or_else(|_| Err(format!("{address}: the DNS lookup timed out")))
     });
     let mut all = BTreeSet::new();
     let mut errors = Vec::new();

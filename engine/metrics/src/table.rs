@@ -58,7 +58,7 @@ metrics! {
     PROMETHEUS_BUILD_INFO = Gauge "prometheus_build_info" ["application", "version"]
         "1, labelled with ringscrape and its version. Prometheus' dashboards find instances by it.";
     SHARDS = Gauge "ringscrape_shards" []
-        "Data plane threads, each pinned to a core.";
+        "Number of shards, the threads that scrape.";
     IO_INFO = Gauge "ringscrape_io_info" ["io"]
         "1, labelled with the I/O backend of the shards: uring, or epoll where io_uring is unavailable.";
     START_TIME = Gauge "process_start_time_seconds" []

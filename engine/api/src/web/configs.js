@@ -114,8 +114,8 @@ export function configs(main, refreshNow) {
       ["Revision", count(view.revision), "of the store"],
     ]);
     fill(notices, view.store_error
-      ? notice(`The store does not answer: ${view.store_error}. What is shown is what was known `
-        + "last; what runs goes on.", true) : null);
+      ? notice(`The store does not answer: ${view.store_error}. This is its last known state; `
+        + "running configurations are not affected.", true) : null);
     const first = items.length > 0 ? `${items[0].name} – ${items.at(-1).name}` : "none";
     fill(shown, pages.length > 0 || next != null ? first : null);
     back.disabled = pages.length === 0;

@@ -151,15 +151,11 @@ impl<'a> Translator<'a> {
                     "invalid named capture: {name:?} is not a group name"
                 ));
             }
-            let name = Some(name.to_owned());
-            if self.group_names.contains(&name) {
-                return Err(format!(
-                    "duplicate capture group name {:?}",
-                    name.as_deref()
-                ));
+            if self.group_names.iter().flatten().any(|known| known == name) {
+                return Err(format!("duplicate capture group name {name:?}"));
             }
-            self.at += name.as_ref().map_or(0, String::len) + 1;
-            self.group_names.push(name);
+            self.at += name.len() + 1;
+            self.group_names.push(Some(name.to_owned()));
             return self.begin_group("(");
         }
         self.flags()
