@@ -102,7 +102,7 @@ fn verify_locates_and_explains_damage() {
     let file = place["file"].as_str().expect("a path");
     assert_eq!(file, "DIR/wal/shard-000/00000000000000000002.wal");
     let text = printed(&["verify"], log.path(), 1);
-    assert_contains(&text, "checksum: what stood here is lost");
+    assert_contains(&text, "checksum: the data here is lost");
     assert_contains(&text, "29 scrapes");
     // `verify` is read-only: it quarantines nothing.
     assert!(!log.path().join("wal/shard-000/quarantine").exists());

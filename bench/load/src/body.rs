@@ -14,7 +14,7 @@ use crate::gofloat::{write_go_g, write_openmetrics};
 use crate::profile::{Family, Kind, scatter};
 use crate::scheme::{CYCLE, RESPONSES, Shape, identity, label_hash, law, responses_value, shape};
 
-/// Exposition formats that the fleet speaks.
+/// Exposition formats that the fleet can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Format {
     /// Prometheus text 0.0.4.
@@ -33,7 +33,8 @@ pub(crate) struct Churn {
 }
 
 impl Churn {
-    /// The life and share of series that replace `percent` of all series per scrape; `None` for 0.
+    /// Chooses `life` and `nth` so that `percent` of all series are replaced per scrape. Returns
+    /// `None` for 0.
     pub(crate) fn from_percent(percent: f64) -> Option<Churn> {
         if percent <= 0.0 {
             return None;
@@ -48,9 +49,10 @@ impl Churn {
 }
 
 enum Piece {
-    /// Ranges of `text`: the comments in text format and in OpenMetrics.
+    /// A family's HELP and TYPE lines as ranges of `text`: first for the text format, then for
+    /// OpenMetrics.
     Comments([(u32, u32); 2]),
-    /// Range of `text` with name and labels, the closing brace not included.
+    /// A sample line. `text` is the range of its name and labels, without the closing brace.
     Sample {
         text: (u32, u32),
         labelled: bool,
@@ -77,7 +79,8 @@ pub(crate) struct SharedPart {
 }
 
 impl Skeleton {
-    /// `cycle` in responses, `1..=CYCLE_MAX`; a multiple of `churn.life` if series churn.
+    /// `cycle` is the number of responses after which bodies repeat, in `1..=CYCLE_MAX`. With churn
+    /// it must be a multiple of `churn.life`.
     pub(crate) fn new(families: &[Family], cycle: u32, churn: Option<Churn>) -> Skeleton {
         let mut skeleton = Skeleton {
             text: Vec::new(),
@@ -180,7 +183,7 @@ impl Skeleton {
     }
 }
 
-/// The front of response `n` of `target`: one family of one series.
+/// Appends the start of response `n` of `target`, which holds only the response counter.
 pub(crate) fn front(target: u32, n: u64, format: Format, host: Option<&str>, out: &mut Vec<u8>) {
     let family = match format {
         Format::Text => RESPONSES,
@@ -192,7 +195,7 @@ pub(crate) fn front(target: u32, n: u64, format: Format, host: Option<&str>, out
     write_value(responses_value(target, n), format, out);
 }
 
-/// Writes one of the fleet's own two series up to its value.
+/// Writes the name and labels of the fleet's response counter or cycle length series.
 fn write_own_series(out: &mut Vec<u8>, name: &str, host: Option<&str>) {
     let _ = match host {
         Some(host) => write!(out, "{name}{{host=\"{host}\"}} "),
@@ -208,7 +211,7 @@ fn write_value(value: f64, format: Format, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// The host label of an unlike target.
+/// The value of a target's `host` label under `--unlike`.
 pub(crate) fn host(target: u32) -> String {
     let id = scatter(u64::from(target));
     format!(
@@ -289,10 +292,11 @@ impl Encoder {
     }
 }
 
-/// Bytes before and after [`SharedPart::bytes`] that make the gzip member of `front` and rest.
+/// Returns the bytes to send before and after [`SharedPart::bytes`] so that the whole is one gzip
+/// member holding `front` followed by `rest`.
 ///
-/// `front.len()` at most 65,535. Layout: header 10, stored block header 5, front | rest | crc32 4,
-/// length 4.
+/// `front` must be at most 65,535 bytes. The layout is: gzip header (10 bytes), stored block header
+/// (5), `front`, `rest`, CRC-32 (4), length (4).
 pub(crate) fn gzip_around(front: &[u8], rest: &SharedPart) -> (Vec<u8>, [u8; 8]) {
     let length = u16::try_from(front.len()).expect("BUG: a front is one line and its comments");
     let mut before = Vec::with_capacity(15 + front.len());
@@ -344,7 +348,7 @@ mod tests {
         let (before, after) = gzip_around(&first, &encoded);
         let member = [&before, &encoded.bytes[..], &after].concat();
         let expected = [first, rest].concat();
-        // Two readers of gzip: a streaming one and one that takes the member at once.
+        // Decode with both a streaming and a one-shot gzip decoder.
         let mut out = Vec::new();
         flate2::read::GzDecoder::new(&member[..])
             .read_to_end(&mut out)

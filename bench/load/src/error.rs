@@ -16,7 +16,7 @@ pub enum Error {
     /// The arguments contradict each other or ask for more than this process may have.
     #[error("{0}")]
     Invalid(String),
-    /// A child process did not do what the run needs.
+    /// A child process or server thread failed or timed out, or the run was interrupted.
     #[error("{0}")]
     Child(String),
     /// An HTTP request failed.

@@ -6,7 +6,7 @@
 
 use std::io::Write as _;
 
-/// Appends `value` as the Prometheus text format has it: `1`, `1.6777216e+10`, `NaN`, `+Inf`.
+/// Appends `value` in the Prometheus text format: `1`, `1.6777216e+10`, `NaN`, `+Inf`.
 pub fn write_go_g(out: &mut Vec<u8>, value: f64) {
     if value.is_infinite() {
         out.extend_from_slice(if value > 0.0 { b"+Inf" } else { b"-Inf" });
@@ -26,8 +26,8 @@ pub fn write_go_g(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Appends `value` as OpenMetrics has it: like [`write_go_g`], with `.0` where neither a point nor
-/// an exponent says that it is a float.
+/// Appends `value` in the OpenMetrics format: like [`write_go_g`], but adds `.0` if there is
+/// neither a decimal point nor an exponent.
 pub fn write_openmetrics(out: &mut Vec<u8>, value: f64) {
     let start = out.len();
     write_go_g(out, value);

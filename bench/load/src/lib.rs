@@ -8,13 +8,13 @@
 pub mod error;
 pub mod units;
 
-// Values: what is exposed and what must arrive.
+// The values that targets expose and the receiver expects.
 mod body;
 pub mod gofloat;
 mod profile;
 pub mod scheme;
 
-// The machine: sockets, processes, files.
+// Sockets, processes and files.
 mod http;
 mod output;
 mod process;
@@ -24,7 +24,7 @@ mod sys;
 pub mod fleet;
 pub mod sink;
 
-// The runs that use both.
+// The commands built on the exporters and the receiver.
 pub mod compare;
 pub mod demo;
 pub mod portrait;

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::error::Error;
 use crate::http::client;
 
-/// Writes one line to standard error; a closed one is no reason to stop.
+/// Writes one line to standard error, ignoring write errors.
 pub(crate) fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -29,7 +29,7 @@ pub(crate) fn print(text: &str) -> Result<(), Error> {
 /// Writes a report as JSON to `path`, or to standard output without one.
 ///
 /// # Errors
-/// `Io` naming the file.
+/// `Io` if the report cannot be written.
 pub(crate) fn report(report: &impl Serialize, path: Option<&Path>) -> Result<(), Error> {
     let mut json = serde_json::to_string_pretty(report)
         .expect("BUG: a report has string keys and finite numbers");
@@ -44,7 +44,7 @@ pub(crate) fn report(report: &impl Serialize, path: Option<&Path>) -> Result<(),
 /// Fetches a report of a fleet or a sink.
 ///
 /// # Errors
-/// `Http` when it is not there or not what it should be.
+/// `Http` if the request fails or the response cannot be parsed.
 pub(crate) fn fetch<T: DeserializeOwned>(address: SocketAddr, path: &str) -> Result<T, Error> {
     let body = client::get(address, path)?;
     serde_json::from_slice(&body).map_err(|error| Error::Http {
@@ -70,7 +70,7 @@ pub(crate) fn table_head(titles: Vec<String>) -> String {
     format!("|  | {} |\n|---|{rule}\n", titles.join(" | "))
 }
 
-/// Replaces the characters that would end a cell.
+/// Formats a table row, replacing pipes and newlines in the cells.
 pub(crate) fn table_row(title: &str, cells: impl Iterator<Item = String>) -> String {
     let cells = cells.map(|cell| cell.replace('|', "/").replace('\n', " "));
     format!("| {title} | {} |\n", Vec::from_iter(cells).join(" | "))

@@ -1,4 +1,5 @@
-//! Renders sample bodies of each profile and prints statistics that show the load's bias.
+//! Renders sample bodies of each profile and prints statistics that show how repetitive the load
+//! is.
 
 use std::collections::HashMap;
 use std::process::ExitCode;
@@ -11,14 +12,14 @@ use crate::output;
 use crate::profile::{Profile, families};
 use crate::scheme::CYCLE_MAX;
 
-/// Print what the bodies of each profile are made of.
+/// Print statistics about the responses of each simulated exporter profile.
 #[derive(Args, Clone, Debug)]
 pub struct ProfileArgs {
-    /// Series that each target exposes, the fleet's own two included.
+    /// Number of series per target, including two used for verification.
     #[arg(long, default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
     pub series: u32,
-    /// Share of the series, in percent, that profile `churn` replaces per scrape.
+    /// Percentage of series replaced per scrape in the `churn` profile.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = crate::units::parse_percent)]
     pub churn_percent: f64,
 }
@@ -30,10 +31,11 @@ struct BodyStats {
     series: usize,
     labels_per_series: f64,
     bytes_per_line: f64,
-    /// Of all bytes of the body, comments included.
+    /// The size of the whole body, including comments, divided by the number of series.
     bytes_per_series: f64,
     gzip_ratio: f64,
-    /// Shares of the series, in percent.
+    /// The percentage of series whose value changed. The fields below are also percentages of
+    /// series.
     changing: f64,
     replaced: f64,
     integers: f64,
@@ -73,8 +75,7 @@ const ROWS: &[output::Row<BodyStats>] = &[
     }),
 ];
 
-/// `ringscrape load profile`: prints a Markdown table with a column for each profile, plain and
-/// with `--unlike`.
+/// Runs `ringscrape load profile`, which prints a Markdown table with one column per profile.
 ///
 /// # Errors
 /// `Io` when standard output is closed.

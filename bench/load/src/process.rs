@@ -16,7 +16,7 @@ pub(crate) struct Process {
     log: PathBuf,
 }
 
-/// What a process has used since its start.
+/// The resources that a process has used since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Usage {
     /// CPU seconds in user mode.
@@ -25,12 +25,12 @@ pub(crate) struct Usage {
     pub(crate) system_seconds: f64,
     /// Resident memory now, in bytes.
     pub(crate) resident_bytes: u64,
-    /// Bytes that it caused to be written to storage; 0 on a file system in memory.
+    /// Bytes written to storage. Writes to tmpfs are not counted.
     pub(crate) write_bytes: u64,
 }
 
 impl Usage {
-    /// In user mode and in the kernel.
+    /// Total CPU seconds, in user mode and in the kernel.
     pub(crate) fn cpu_seconds(&self) -> f64 {
         self.user_seconds + self.system_seconds
     }
@@ -69,10 +69,10 @@ impl Process {
         self.child.id()
     }
 
-    /// Fails if the process has ended, with the end of what it printed.
+    /// Checks that the process is still running.
     ///
     /// # Errors
-    /// `Child` with status and the last lines of the log.
+    /// `Child` with the exit status and the last lines of the log.
     pub(crate) fn check(&mut self) -> Result<(), Error> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
@@ -91,7 +91,7 @@ impl Process {
         ))
     }
 
-    /// What it has used so far; zeros once it has ended.
+    /// The resources used so far, or zeros once the process has exited.
     pub(crate) fn usage(&self) -> Usage {
         usage_of(&self.child.id().to_string())
     }
@@ -130,16 +130,16 @@ impl Drop for Process {
     }
 }
 
-/// What the process with this id (or `self`) has used so far; zeros if it is not there.
+/// The resources used by the process with this ID (or `self`), or zeros if it does not exist.
 pub(crate) fn usage_of(id: &str) -> Usage {
     let read = |file: &str| fs::read_to_string(format!("/proc/{id}/{file}")).unwrap_or_default();
     usage(&read("stat"), &read("status"), &read("io"))
 }
 
-/// Reads the three files of `/proc/PID`. Source: proc_pid_stat(5), proc_pid_status(5),
+/// Parses `stat`, `status` and `io` of `/proc/PID`. Source: proc_pid_stat(5), proc_pid_status(5),
 /// proc_pid_io(5).
 fn usage(stat: &str, status: &str, io: &str) -> Usage {
-    // The command name may hold anything; fields count from behind its closing parenthesis.
+    // The command name may contain any character, so count fields after its closing parenthesis.
     let fields: Vec<&str> = stat
         .rsplit_once(')')
         .map_or(Vec::new(), |(_, rest)| rest.split_whitespace().collect());
@@ -165,10 +165,10 @@ fn usage(stat: &str, status: &str, io: &str) -> Usage {
     }
 }
 
-/// A port on 127.0.0.1 that is free now: `preferred` if it is.
+/// Finds a free port on 127.0.0.1, trying `preferred` first.
 ///
 /// # Errors
-/// `Io` when none is free.
+/// `Io` if no port is free.
 pub(crate) fn free_address(preferred: u16) -> Result<SocketAddr, Error> {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = bind(preferred)

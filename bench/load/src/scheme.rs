@@ -38,8 +38,8 @@ pub const PHASE_STEP: u64 = 37;
 pub const STALE_NAN: u64 = 0x7ff0_0000_0000_0002;
 
 const RESPONSES_PER_TARGET: u64 = 1_000_000;
-/// Relative difference up to which a value counts as inexact rather than wrong: some 45 units in
-/// the last place, far below the distance of neighbouring values of any law.
+/// The relative difference up to which a value counts as inexact rather than wrong. This is about
+/// 45 ULPs, far less than the step between a series' successive values.
 const INEXACT_MAX: f64 = 1e-14;
 
 /// Hash of one label; summed (wrapping) over the labels of a series.
@@ -62,18 +62,18 @@ pub fn responses_value(target: u32, n: u64) -> f64 {
     (u64::from(target) * RESPONSES_PER_TARGET + n) as f64
 }
 
-/// What a value of [`RESPONSES`] says.
+/// A decoded value of [`RESPONSES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
     /// Number of the target.
     pub target: u32,
-    /// Its completed responses, this one included.
+    /// The number of responses that the target has completed, including this one.
     pub n: u64,
-    /// Whether the bits are the exact ones; else the value is off in the last bits.
+    /// False if the value had a rounding error in its last bits.
     pub exact: bool,
 }
 
-/// The inverse of [`responses_value`], or `None` for what no fleet writes.
+/// The inverse of [`responses_value`]. Returns `None` for a value that no fleet exposes.
 pub fn read_responses_value(value: f64) -> Option<Response> {
     if !(0.5..9e15).contains(&value) {
         return None;
@@ -90,13 +90,14 @@ pub fn read_responses_value(value: f64) -> Option<Response> {
     })
 }
 
-/// Place in the cycle of response `n` of `target`; `cycle` in `1..=CYCLE_MAX`.
+/// The position of response `n` of `target` in the cycle of bodies. `cycle` is in `1..=CYCLE_MAX`.
 pub fn place(target: u32, n: u64, cycle: u32) -> u32 {
     ((n + u64::from(target) * PHASE_STEP) % u64::from(cycle)) as u32
 }
 
-/// For each power of ten: the limit of numerators, the stride of steps, and the smallest step. The
-/// smallest step keeps an inexact value closer to its own place than to a neighbour.
+/// Parameters of changing series for each power of ten: the upper bound of `base`, the granularity
+/// of `step`, and the smallest `step`. The smallest step keeps an inexact value closer to its true
+/// value than to the next one in the cycle.
 const MAGNITUDES: [(u64, u64, u64); 16] = {
     let mut table = [(1, 1, 1); 16];
     let (mut power, mut limit) = (0, 1u64);
@@ -114,7 +115,7 @@ const MAGNITUDES: [(u64, u64, u64); 16] = {
 pub enum Shape {
     /// Whole numbers (`_bucket`, `_count`); half of the series change.
     Count,
-    /// Anything an exporter of a machine shows; half of the series change.
+    /// Mixed values like those of node_exporter; half of the series change.
     Machine,
     /// States of objects (`kube_`): mostly 0 and 1; one series in 200 changes.
     Object,
@@ -135,36 +136,37 @@ pub fn shape(name: &[u8]) -> Shape {
     }
 }
 
-/// How the value of one series follows from the place in the cycle.
+/// The formula that gives a series' value at each position in the cycle of bodies.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Law {
-    /// The same at every place; may be NaN or infinite.
+    /// The same value at every position; may be NaN or infinite.
     Constant(f64),
-    /// `(base + place * step) / divisor`, in this order, all in f64 after an exact sum.
+    /// `(base + place * step) / divisor`. The numerator is computed as an integer, then divided as
+    /// f64.
     Changing {
         /// Numerator at place 0.
         base: u64,
-        /// Distance of neighbouring numerators, at least 1.
+        /// The increase of the numerator per position, at least 1.
         step: u64,
         /// A power of ten, or for `Busy` a number that gives non-terminating decimals.
         divisor: f64,
     },
 }
 
-/// What a received value says about its series.
+/// The result of checking a received value against its series' formula.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// The exact bits; the place for a changing law.
+    /// The value is exact. For a changing series, holds its position in the cycle.
     Right(Option<u32>),
-    /// Off in the last bits only: a decimal reader that does not round correctly.
+    /// The value differs only in its last bits, as with a float parser that rounds incorrectly.
     Inexact(Option<u32>),
     /// Not a value of this series.
     Wrong,
 }
 
-/// The law of the series with this identity.
+/// Derives a series' value formula from its shape and identity hash.
 pub fn law(shape: Shape, identity: u64) -> Law {
-    // Independent bits for: whether it changes, which class, how large, how fast.
+    // Separate bits of the hash decide whether the value changes, its class, its size and its step.
     let lot = identity & 0xffff;
     let class = (identity >> 16) & 0xff;
     let size = (identity >> 24) & 0xffff_ffff;
@@ -183,7 +185,7 @@ pub fn law(shape: Shape, identity: u64) -> Law {
             _ => (7 + class % 9, 1e9),
         };
         let (limit, stride, least) = MAGNITUDES[magnitude as usize];
-        // A share of the limit: `size` has 32 bits.
+        // Scale the 32-bit `size` to the range below `limit`.
         let base = ((u128::from(size) * u128::from(limit)) >> 32) as u64;
         return Law::Changing {
             base,
@@ -208,7 +210,7 @@ pub fn law(shape: Shape, identity: u64) -> Law {
 }
 
 impl Law {
-    /// The value at a place of the cycle.
+    /// The value at position `place` in the cycle.
     pub fn at(self, place: u32) -> f64 {
         match self {
             Law::Constant(value) => value,
@@ -220,7 +222,7 @@ impl Law {
         }
     }
 
-    /// Compares `value` with the law; staleness markers are not values and never come here.
+    /// Checks `value` against the formula. The caller must filter out staleness markers.
     pub fn check(self, value: f64) -> Check {
         match self {
             Law::Constant(expected) => close(value, expected, None),
@@ -229,13 +231,15 @@ impl Law {
                 step,
                 divisor,
             } => {
-                // Half a step is far more than what rounding takes, so no exact `round` is needed.
+                // Rounding errors are far below half a step, so adding 0.5 can replace an exact
+                // `round`.
                 let numerator = value * divisor + 0.5;
                 if !(numerator >= base as f64 && numerator < 9e15) {
                     return Check::Wrong;
                 }
                 let above = numerator as u64 - base;
-                // Rounding on the way back may miss the numerator by a little when it is large.
+                // Round to the nearest step, because a large numerator may be recovered slightly
+                // off.
                 let place = (above + step / 2) / step;
                 if place >= u64::from(CYCLE_MAX) {
                     return Check::Wrong;

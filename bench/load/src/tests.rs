@@ -18,7 +18,7 @@ const START_MS: i64 = 1_700_000_000_000;
 
 type Labels = BTreeMap<String, String>;
 
-/// Sends one request on a connection of its own and gives status, headers and body as they came.
+/// Sends one request on a new connection and returns the raw status, headers and body.
 fn http(address: SocketAddr, request: &[u8]) -> (u16, String, Vec<u8>) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
@@ -40,7 +40,7 @@ fn get(address: SocketAddr, path: &str, headers: &str) -> (u16, String, Vec<u8>)
     http(address, request.as_bytes())
 }
 
-/// One target as service discovery gives it.
+/// One target from the fleet's service discovery list.
 struct Target {
     address: SocketAddr,
     path: String,
@@ -123,7 +123,7 @@ fn post(address: SocketAddr, body: &[u8]) -> u16 {
     post_as(address, "Content-Encoding: snappy\r\n", body).0
 }
 
-/// Posts a body and gives the status and the headers of the answer.
+/// Posts a body and returns the status and headers of the response.
 fn post_as(address: SocketAddr, headers: &str, body: &[u8]) -> (u16, String) {
     let mut request = format!(
         "POST /api/v1/write HTTP/1.1\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n",
@@ -135,7 +135,8 @@ fn post_as(address: SocketAddr, headers: &str, body: &[u8]) -> (u16, String) {
     (status, headers)
 }
 
-/// The scraper: keeps what it scraped last to write markers, as Prometheus does.
+/// A minimal agent. It remembers each target's last series to send staleness markers, as Prometheus
+/// does.
 fn agent(fleet: &Fleet, sink: &Sink, slots: i64, headers: &str) {
     let targets = targets(fleet);
     let mut last: Vec<BTreeSet<Labels>> = targets.iter().map(|_| BTreeSet::new()).collect();
@@ -381,7 +382,7 @@ fn a_client_that_gives_up_on_a_late_answer_has_not_been_answered() {
     write!(stream, "GET {} HTTP/1.1\r\n\r\n", target.path).unwrap();
     while fleet.report(None).unwrap().scrapes == 0 {}
     drop(stream);
-    // The next one is answered late, but in full, and only it counts.
+    // The second request gets a late but complete response, and only that response is counted.
     scrape(target, GZIP).unwrap();
     let report = fleet.stop().unwrap();
     assert_eq!((report.scrapes, report.completed), (2, 1));
@@ -407,7 +408,7 @@ fn too_many_targets_for_the_limit_of_open_files() {
         series: 3,
         ..fleet_args()
     };
-    // Where the limit allows a million files there is nothing to refuse.
+    // If the limit allows a million open files, the fleet starts and there is no error to check.
     if let Err(error) = Fleet::start(&args) {
         let text = error.to_string();
         assert!(

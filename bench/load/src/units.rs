@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Reads a duration: a number directly followed by `ms`, `s`, `m` or `h` (`500ms`, `1.5s`, `10m`).
 ///
 /// # Errors
-/// A sentence for the user: no unit, no number, negative, or above 1,000 hours.
+/// A message for the user if the unit or number is missing, or the value is negative or above 1,000
+/// hours.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let split = text
         .find(|c: char| !(c.is_ascii_digit() || c == '.'))
@@ -19,7 +20,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         "s" => number,
         "m" => number * 60.0,
         "h" => number * 3600.0,
-        _ => return Err(format!("`{unit}` is no unit: use ms, s, m or h")),
+        _ => return Err(format!("`{unit}` is not a unit: use ms, s, m or h")),
     };
     if seconds > 3.6e6 {
         return Err(format!("`{text}` is longer than 1000h"));
@@ -30,9 +31,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Reads a share in percent, 0 to 100 inclusive, without the percent sign.
 ///
 /// # Errors
-/// A sentence for the user when the text is no number or outside the range.
+/// A message for the user if the text is not a number or is out of range.
 pub fn parse_percent(text: &str) -> Result<f64, String> {
-    let percent: f64 = text.parse().map_err(|_| format!("`{text}` is no number"))?;
+    let percent: f64 = text
+        .parse()
+        .map_err(|_| format!("invalid number `{text}`"))?;
     if !(0.0..=100.0).contains(&percent) {
         return Err(format!("`{text}` is not between 0 and 100"));
     }
@@ -50,7 +53,7 @@ pub(crate) fn prometheus_duration(duration: Duration) -> String {
     }
 }
 
-/// The values that a command's arguments have without any flag.
+/// Builds a command's arguments with every flag at its default.
 pub(crate) fn default_args<A: clap::Args>() -> A {
     let matches = A::augment_args(clap::Command::new("load")).get_matches_from(["load"]);
     A::from_arg_matches(&matches).expect("BUG: every flag has a default")

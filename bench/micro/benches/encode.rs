@@ -17,10 +17,10 @@ use ringscrape_wal::definition::{Block, Id};
 use ringscrape_wal::scrape::Scrape;
 
 const SAMPLES: usize = 1_000;
-/// Scrapes in a request, each of a target of its own.
+/// The number of scrapes in a request, each from a different target.
 const SCRAPES: u32 = 10;
 
-/// Scrapes of targets of one program, as a request gathers them.
+/// The scrapes of one request, all from targets with the same series.
 struct Batch {
     scrapes: Vec<(Arc<Scrape>, TargetLabels)>,
     edits: KeptEdits,
@@ -90,7 +90,7 @@ impl Batch {
     }
 }
 
-/// Requests of version 2.0: with the symbols of the request before, and without.
+/// Benchmarks 2.0 requests, with and without reusing the previous request's symbols.
 fn v2_benches(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,

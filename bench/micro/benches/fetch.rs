@@ -31,7 +31,7 @@ struct Replay {
     events: VecDeque<u64>,
 }
 
-/// A connection: how much of the response was received.
+/// A fake connection that holds the number of response bytes read so far.
 struct Connection(usize);
 
 impl Driver for Replay {
@@ -126,7 +126,7 @@ fn request() -> Arc<FetchRequest> {
     Arc::new(FetchRequest::new("h:1", "/metrics", settings).expect("a plain request"))
 }
 
-/// A response with `body` compressed as exporters do; in chunks as Go's server sends them.
+/// Builds a gzip response as exporters send it, optionally chunked like Go's HTTP server.
 fn response(body: &str, is_chunked: bool) -> Arc<[u8]> {
     let mut compressor = Compressor::new(CompressionLvl::default());
     let mut content = vec![0; compressor.gzip_compress_bound(body.len())];

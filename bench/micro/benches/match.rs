@@ -18,7 +18,7 @@ const UNLIKE_TARGETS: usize = 200;
 /// The number of scrapes after which unshared text has left the cache.
 const WARM_ROUNDS: usize = 12;
 
-/// The prefixes of a body, one after the other, and where each ends.
+/// Returns the text before each value of a body, concatenated, and the end offset of each part.
 fn prefixes(body: &[u8]) -> (Vec<u8>, Vec<usize>) {
     let (mut text, mut ends) = (Vec::new(), Vec::new());
     let mut rest = body;
@@ -30,7 +30,8 @@ fn prefixes(body: &[u8]) -> (Vec<u8>, Vec<usize>) {
     (text, ends)
 }
 
-/// Walks `body` along known prefixes; gives the sum of its values.
+/// Compares `body` with the cached prefixes and parses its values. Returns their sum, or `None` on
+/// a mismatch.
 fn walk(text: &[u8], ends: &[usize], body: &[u8]) -> Option<f64> {
     let (mut start, mut at, mut sum) = (0, 0, 0.0);
     for &end in ends {

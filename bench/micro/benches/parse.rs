@@ -28,7 +28,7 @@ fn pieces(dialect: Dialect, body: &[u8], mut each: impl FnMut(&Piece<'_>)) -> us
     }
 }
 
-/// Where the values begin.
+/// The offsets at which the sample values begin.
 fn values(body: &[u8]) -> Vec<usize> {
     let mut values = Vec::new();
     let mut at = 0;

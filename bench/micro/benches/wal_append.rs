@@ -15,7 +15,7 @@ const SCRAPES: u32 = 32;
 /// Generates a body from a sample count and a seed.
 type Body = fn(usize, u64) -> String;
 
-/// Appends the scrapes one after the other, again and again.
+/// Benchmarks appending `scrapes` in a cycle.
 fn append(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, scrapes: &[Arc<Scrape>]) {
     let mut log = log_without_files();
     let mut next = 0;

@@ -2,8 +2,9 @@
 //!
 //! The seed changes the values only: two seeds are two scrapes of one target.
 
-/// A body like node_exporter's: some 80 bytes a sample, few labels, integers, short decimals and
-/// numbers in Go's `%g` form; `samples` lines or a few more, families kept whole.
+/// Generates a body like node_exporter's: about 80 bytes per sample, few labels, and integers,
+/// short decimals and Go `%g` numbers. Families are kept whole, so it may have a few more than
+/// `samples` lines.
 pub fn node_like(samples: usize, seed: u64) -> String {
     let (mut values, mut body) = (Values(seed | 1), Body::default());
     let mut round = 0;
@@ -74,8 +75,8 @@ fn node_families(body: &mut Body, values: &mut Values, round: usize, cpus: usize
     }
 }
 
-/// A body like kube-state-metrics': some 220 bytes a sample, long label lists, values 0 and 1 and
-/// times; `samples` lines or a few more.
+/// Generates a body like kube-state-metrics': about 220 bytes per sample, long label lists, and
+/// values that are 0, 1 or timestamps. It may have a few more than `samples` lines.
 pub fn kube_like(samples: usize, seed: u64) -> String {
     let (mut values, mut body) = (Values(seed | 1), Body::default());
     let pods: Vec<String> = (0..samples.div_ceil(7)).map(pod_labels).collect();
@@ -164,7 +165,7 @@ impl Values {
         format!("{}", value as f64 / 100.0)
     }
 
-    /// All the digits of an f64, as an accumulated sum of seconds has.
+    /// A value with full f64 precision, like an accumulated sum of seconds.
     fn ratio(&mut self) -> String {
         format!("{}", (self.next() >> 11) as f64 / (1_u64 << 40) as f64)
     }

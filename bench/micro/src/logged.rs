@@ -45,7 +45,7 @@ impl Logged {
             }
             series.push(labels.clone());
         });
-        // The first block has all, as if they were declared there.
+        // All family metadata goes into the first block.
         let runs = series.chunks(ENTRIES_PER_BLOCK).map(|entries| Run {
             block: Arc::new(block(entries, std::mem::take(&mut families))),
             from: 0,
@@ -69,10 +69,10 @@ impl Logged {
         }
     }
 
-    /// The scrape of a body with this layout: its values are all that is read of it.
+    /// Builds a scrape record from the values of `body`, which must match this layout.
     ///
     /// # Panics
-    /// `BUG:` if `body` has another number of samples than the layout.
+    /// `BUG:` if `body` and the layout differ in their number of samples.
     pub fn scrape(&self, body: &str, timestamp_ms: i64) -> Arc<Scrape> {
         let mut values = Vec::new();
         each_piece(body, |piece| values.push(piece.value));
@@ -88,7 +88,8 @@ impl Logged {
         })
     }
 
-    /// `scrape` some steps later: half of the values as they were, the others a little higher.
+    /// A copy of `scrape` that is `steps` intervals later, with half of the values increased a
+    /// little.
     pub fn later(&self, scrape: &Scrape, steps: u32) -> Arc<Scrape> {
         let mut later = scrape.clone();
         later.timestamp_ms += 15_000 * i64::from(steps);
@@ -100,7 +101,7 @@ impl Logged {
         Arc::new(later)
     }
 
-    /// The scrape of another target of the same program.
+    /// A copy of `scrape` for another target with the same series.
     pub fn of_another(&self, scrape: &Scrape, number: u32) -> Arc<Scrape> {
         let mut other = Scrape::clone(&self.later(scrape, number + 1));
         other.timestamp_ms = scrape.timestamp_ms + i64::from(number * 37);
@@ -121,7 +122,7 @@ impl Logged {
     }
 }
 
-/// The labels of the target that all bodies are of.
+/// The labels of the benchmark's target.
 pub(crate) fn target_labels() -> Box<[(Box<str>, Box<str>)]> {
     Box::new(TARGET_LABELS.map(|(name, value)| (name.into(), value.into())))
 }
@@ -136,7 +137,7 @@ fn each_piece(body: &str, mut each: impl FnMut(&ringscrape_engine::parse::Piece<
     }
 }
 
-/// Takes note of a comment about a family.
+/// Adds a HELP, TYPE or UNIT comment to the metadata of its family.
 fn add(families: &mut Vec<Family>, comment: &Comment<'_>) {
     let (Comment::Help(name, _) | Comment::Type(name, _) | Comment::Unit(name, _)) = comment;
     if families.last().is_none_or(|family| *family.name != **name) {
@@ -155,7 +156,7 @@ fn add(families: &mut Vec<Family>, comment: &Comment<'_>) {
     }
 }
 
-/// Label sets as templates in wire form.
+/// Builds a block by encoding the label sets as protobuf, with holes for the target's labels.
 fn block(entries: &[LabelsBuilder], families: Vec<Family>) -> Block {
     let (mut bytes, mut ends, mut holes) = (Vec::new(), Vec::new(), Vec::new());
     for labels in entries {

@@ -36,7 +36,7 @@ impl Default for Scraper {
 }
 
 impl Scraper {
-    /// One scrape of `body`; gives how many lines took the fast path.
+    /// Processes one scrape of `body` and returns how many lines took the fast path.
     ///
     /// # Panics
     /// `BUG:` if `body` does not parse.

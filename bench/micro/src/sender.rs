@@ -7,7 +7,7 @@ use ringscrape_engine::remote_write::edits::{Edits, EditsBuilder};
 use ringscrape_wal::definition::{Block, Id};
 use ringscrape_wal::scrape::Scrape;
 
-/// Edits of the blocks that targets share.
+/// Precomputed compression edits for the blocks that targets share.
 #[derive(Debug)]
 pub struct KeptEdits(Vec<(Id, Arc<Edits>)>);
 
@@ -15,7 +15,7 @@ impl KeptEdits {
     /// The edits of all blocks of `scrape`.
     ///
     /// # Panics
-    /// `BUG:` if a block has none.
+    /// `BUG:` if the edits of a block cannot be computed.
     pub fn new(scrape: &Scrape) -> Self {
         let mut builder = EditsBuilder::default();
         let runs = scrape.layout.runs.iter();
@@ -26,7 +26,7 @@ impl KeptEdits {
         Self(edits.collect())
     }
 
-    /// The block itself, and its edits if they are kept.
+    /// The encoding template for `block`, with its precomputed edits if there are any.
     pub fn template(&self, block: &Block) -> Template {
         let found = self.0.iter().find(|(id, _)| *id == block.id);
         Template {

@@ -5,10 +5,10 @@ use std::hint::black_box;
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use ringscrape_wal::scrape::Position;
 
-/// What may wait to be written, in bytes.
+/// Pending bytes are reported as written once they exceed this.
 const PENDING_BYTES_MAX: u64 = 1 << 20;
 
-/// A log that keeps a few MiB in memory, as one whose readers keep up.
+/// A log that keeps only a few MiB in memory, as it does when its readers keep up.
 pub fn log_without_files() -> ShardLog {
     let options = LogOptions {
         tail_bytes_max: 4 << 20,

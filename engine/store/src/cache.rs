@@ -1,4 +1,4 @@
-//! Saves the last known configurations to a file, and loads them at a start while the store is
+//! Caches the last known configurations in a file, so that a node can start while the store is
 //! down.
 //!
 //! The file is replaced at most once a second, so after a crash it may lack the latest changes.
@@ -15,7 +15,7 @@ use tracing::{error, warn};
 /// Pause between two writes.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The file of one store.
+/// The cache file of one store.
 #[derive(Debug, Clone)]
 pub(super) struct Cache {
     path: PathBuf,
@@ -28,7 +28,7 @@ impl Cache {
         Self { path, store }
     }
 
-    /// What the store last held; `None`: nothing is known of it.
+    /// Loads the cached configurations. Returns `None` if there is no usable cache.
     pub(super) fn load(&self) -> Option<Arc<Configs>> {
         let decoded = match files::read(&self.path) {
             Ok(bytes) => self.decode(&bytes?),
@@ -36,7 +36,7 @@ impl Cache {
         };
         decoded.unwrap_or_else(|error| {
             let path = self.path.display();
-            error!(%path, %error, "the last known configurations cannot be read");
+            error!(%path, %error, "cannot read the cached configurations");
             None
         })
     }
@@ -44,13 +44,13 @@ impl Cache {
     fn decode(&self, bytes: &[u8]) -> Result<Option<Arc<Configs>>, String> {
         let frames = frames::read(bytes)?;
         let (&[store, batch], End::Whole) = (&frames.payloads[..], frames.end) else {
-            return Err("it is not whole".to_owned());
+            return Err("the file is incomplete".to_owned());
         };
         if store != self.store.as_bytes() {
             warn!(
                 path = %self.path.display(),
                 store = %String::from_utf8_lossy(store),
-                "the last known configurations are of another store and not used"
+                "ignoring cached configurations from a different store"
             );
             return Ok(None);
         }
@@ -85,7 +85,7 @@ impl Cache {
                     Ok(Ok(())) => saved = Some(configs),
                     Ok(Err(error)) => error!(
                         path = %self.path.display(), error,
-                        "the last known configurations are not saved"
+                        "cannot save the configuration cache"
                     ),
                     // The process is stopping.
                     Err(_) => return,

@@ -1,4 +1,4 @@
-//! Takes the reads, transactions and watch of a key-value store, and runs them on Consul.
+//! Consul backend: implements the key-value reads, transactions and watch over its HTTP API.
 //!
 //! A revision is an index of Consul's Raft log. Source: Consul's HTTP API, "KV Store",
 //! "Transactions" and "Blocking Queries".
@@ -26,7 +26,8 @@ const LIMITS: Limits = Limits {
 };
 /// How long Consul holds a blocking query open while nothing changes.
 const WAIT: Duration = Duration::from_secs(5);
-/// Each change makes a node list all keys, so a burst of changes is not followed one by one.
+/// The pause between watch queries. Each change makes a node list all keys, so this coalesces
+/// bursts.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 3;
@@ -66,7 +67,7 @@ impl Consul {
         self.endpoint.request(path, header)
     }
 
-    /// Reads `/v1/kv/KEY`, and gives the index and the JSON.
+    /// Reads `/v1/kv/KEY` and returns Consul's index and the JSON body.
     async fn read(&self, key: &str, query: &str, limit: Duration) -> Result<(u64, Value), Failure> {
         let mut request = self.request(&format!("/v1/kv?{query}"))?;
         if let Ok(mut path) = request.url.path_segments_mut() {
@@ -76,7 +77,8 @@ impl Consul {
         Ok((answer.index.ok_or_else(|| self.not_consul())?, answer.json))
     }
 
-    /// Runs a transaction whose first `checks` steps may fail, which gives `None`.
+    /// Runs a transaction whose first `checks` steps are conditions. Returns `None` if one of them
+    /// fails.
     async fn txn(
         &self,
         steps: Vec<Value>,
@@ -166,7 +168,7 @@ impl Consul {
     fn not_consul(&self) -> Failure {
         Failure::Lost(
             self.endpoint
-                .named("this is no answer of Consul's HTTP API"),
+                .named("the response is not from Consul's HTTP API"),
         )
     }
 
@@ -184,7 +186,7 @@ impl Consul {
     async fn follow(&self, observer: &Observer) -> Result<Infallible, Failure> {
         let mut seen = None;
         loop {
-            // Only keys are asked for, because a query that times out sends its whole result too.
+            // Ask for keys only, because a blocking query returns its full result even on timeout.
             let query = format!("keys&wait={}s&index={}", WAIT.as_secs(), seen.unwrap_or(0));
             let (index, keys) = self
                 .read(&self.keys.prefix, &query, self.timeout + WAIT)
@@ -219,8 +221,8 @@ impl Server for Consul {
                 .read(&self.keys.prefix, "recurse&consistent", self.timeout)
                 .await?;
             if items(&entries).is_empty() {
-                // A list leaves out what the token may not read, which would stop all scraping.
-                // Reading a single key fails instead.
+                // Consul silently omits keys that the token may not read, and an empty list would
+                // stop all scraping. Reading a single key turns a missing permission into an error.
                 self.read(&self.keys.changed(), "", self.timeout).await?;
             }
             let mut listing = Listing::default();
@@ -235,7 +237,8 @@ impl Server for Consul {
     }
 
     fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<Versioned>>)> {
-        // `get` fails the transaction if its key is missing. `changed` supplies the revision.
+        // Use `get-tree`, because `get` fails the transaction on a missing key. The key `changed`
+        // supplies the revision.
         let changed = self.keys.changed();
         let steps = keys
             .iter()

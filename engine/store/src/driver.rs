@@ -1,4 +1,4 @@
-//! Takes a store's backend, serves requests with it, and publishes its state.
+//! The store's task: serves requests with a backend and publishes the store's state.
 //!
 //! Each request runs as a task of its own, [`REQUESTS_AT_ONCE`] at most. Others wait in a bounded
 //! channel.
@@ -20,7 +20,7 @@ const REQUESTS_AT_ONCE: usize = 16;
 /// write.
 const READ_OWN_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A kind of store. It publishes what it holds by a [`Publisher`] of its own.
+/// A storage backend. It publishes its content through its own [`Publisher`].
 pub(super) trait Backend: Send + Sync + 'static {
     /// The name of this kind in metrics.
     fn kind(&self) -> &'static str;
@@ -28,7 +28,7 @@ pub(super) trait Backend: Send + Sync + 'static {
     /// Reads the current configurations.
     fn read(&self) -> impl Future<Output = Result<Arc<Configs>, StoreError>> + Send;
 
-    /// Makes changes, all or none.
+    /// Applies the changes atomically.
     fn apply(
         &self,
         changes: Vec<Change>,
@@ -61,7 +61,7 @@ impl Publisher {
         self.state.subscribe()
     }
 
-    /// Publishes what the disk held at the start.
+    /// Publishes the configurations that were loaded from disk at startup.
     pub(super) fn last_known(&self, configs: Arc<Configs>) {
         self.counters.set_from_disk(*configs != Configs::default());
         self.state.send_modify(|state| state.configs = configs);
@@ -80,7 +80,7 @@ impl Publisher {
             if is_wiped {
                 let error = format!(
                     "the store has lost its data: it is empty, and its revision fell from {} to \
-                     {}; the {known} configurations that it held stay in force until one is stored",
+                     {}; keeping the {known} last known configurations until a new one is stored",
                     state.configs.revision, configs.revision
                 );
                 return set_error(state, error);
@@ -92,7 +92,7 @@ impl Publisher {
                 info!(
                     configs = configs.by_name.len(),
                     revision = configs.revision,
-                    "the configuration store answers"
+                    "connected to the configuration store"
                 );
             }
             if is_changed {
@@ -139,7 +139,7 @@ fn set_error(state: &mut StoreState, error: String) -> bool {
     if is_changed {
         warn!(
             error,
-            "the configuration store: what is known stays in force"
+            "configuration store unavailable; keeping the last known configurations"
         );
         state.is_connected = false;
         state.is_waiting_for_members = false;
@@ -148,8 +148,8 @@ fn set_error(state: &mut StoreState, error: String) -> bool {
     is_changed
 }
 
-/// Starts the task of a store. It ends when nobody has a handle any more. With a cache, what the
-/// store last held is known at once.
+/// Starts the store's task, which ends when all handles are dropped. With a cache, the last known
+/// configurations are published immediately.
 pub(super) fn start<B: Backend>(
     backend: B,
     publisher: Publisher,
@@ -161,7 +161,7 @@ pub(super) fn start<B: Backend>(
             info!(
                 configs = configs.by_name.len(),
                 revision = configs.revision,
-                "last known configurations are in force until the store answers"
+                "using cached configurations until the store responds"
             );
             publisher.last_known(configs);
         }

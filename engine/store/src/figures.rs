@@ -1,4 +1,4 @@
-//! Counts a store's requests, and gives the counts and its state for `/metrics`.
+//! Counts a store's requests and exposes the counts and its state for `/metrics`.
 
 use super::{StoreError, StoreHandle};
 use ringscrape_runtime::clock;
@@ -20,7 +20,7 @@ const RESULTS: [&str; 6] = [
     "refused",
 ];
 
-/// What the task of a store counts.
+/// Counters that the store's task updates.
 #[derive(Debug, Default)]
 pub struct StoreCounters {
     operations: [[AtomicU64; RESULTS.len()]; OPERATIONS.len()],
@@ -30,7 +30,7 @@ pub struct StoreCounters {
 }
 
 impl StoreCounters {
-    /// The store has answered.
+    /// Records the current time as that of the last successful response.
     pub(super) fn succeeded(&self) {
         self.succeeded_ms.store(clock::now_ms(), Relaxed);
     }
@@ -60,17 +60,17 @@ impl StoreCounters {
 /// A snapshot of a store's metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreFigures {
-    /// What kind of store it is.
+    /// The backend: `etcd`, `consul`, `gossip` or `local`.
     pub kind: &'static str,
-    /// Whether it answers.
+    /// Whether the store is reachable.
     pub is_connected: bool,
     /// Whether the configurations in use came from this node's disk at the start.
     pub is_from_disk: bool,
-    /// When it answered last; `None`: not since the start.
+    /// The time of the last successful response in Unix ms, or `None` if there has been none.
     pub succeeded_ms: Option<i64>,
     /// The number of configurations.
     pub entries: usize,
-    /// The total size of their names and texts.
+    /// The total size of the configurations' names and texts.
     pub bytes: usize,
     /// The last known revision of the store.
     pub revision: u64,

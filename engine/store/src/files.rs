@@ -1,4 +1,4 @@
-//! Takes bytes and replaces a file with them atomically.
+//! File helpers for the store, including atomic replacement.
 //!
 //! Only the owner may read these files, because configurations may hold passwords.
 
@@ -7,13 +7,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Makes a folder, for its owner only.
+/// Creates a directory that only its owner can access.
 pub(super) fn create_folder(folder: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o700).create(folder)
 }
 
-/// Replaces a file; durable when it returns. The open file stands at its end.
+/// Atomically and durably replaces a file with `parts`. Returns the open file, positioned at its
+/// end.
 pub(super) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<File> {
     let new = path.with_extension("new");
     let mut options = OpenOptions::new();
@@ -28,7 +29,7 @@ pub(super) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<File> {
     Ok(file)
 }
 
-/// The bytes of a file; `None`: it is not there.
+/// Reads a file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),

@@ -1,7 +1,8 @@
-//! Writes payloads as checksummed frames, and reads back those of a file that are intact.
+//! The format of the store's files: writes payloads as checksummed frames and reads back the intact
+//! ones.
 //!
-//! The file begins with [`MAGIC`], whose last byte is the version. Then frames: [`MARK`], length of
-//! the payload and CRC-32 of it with its length (both little endian u32), payload.
+//! A file begins with [`MAGIC`], whose last byte is the version. Each frame consists of [`MARK`],
+//! the payload's length, a CRC-32 of length and payload (both little-endian u32), and the payload.
 
 /// The first bytes of each file.
 pub(super) const MAGIC: [u8; 8] = *b"rs-conf\x01";
@@ -10,7 +11,7 @@ const MARK: [u8; 4] = [0xc5, 0x1f, 0x9a, 0xe3];
 const HEADER_BYTES: usize = 12;
 pub(super) const PAYLOAD_BYTES_MAX: usize = 256 << 20;
 
-/// What a file holds.
+/// The parsed content of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Frames<'a> {
     /// The intact payloads, in order.
@@ -23,9 +24,9 @@ pub(super) struct Frames<'a> {
 /// How a file ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
-    /// With a whole frame.
+    /// The file ends with a complete frame.
     Whole,
-    /// With a part of a frame: the write of it was interrupted, so it was never confirmed.
+    /// The file ends with a partial frame. That write was interrupted, so it was never confirmed.
     Torn,
     /// A frame in the middle is corrupt: intact frames follow it.
     Damaged,
@@ -40,7 +41,7 @@ pub(super) fn push(bytes: &mut Vec<u8>, payload: &[u8]) {
     bytes.extend_from_slice(payload);
 }
 
-/// Fails if the file is of another program or version.
+/// Parses a file into frames. Fails if it belongs to another program or format version.
 pub(super) fn read(bytes: &[u8]) -> Result<Frames<'_>, String> {
     let mut payloads = Vec::new();
     if bytes.len() < MAGIC.len() && MAGIC.starts_with(bytes) {
@@ -57,12 +58,12 @@ pub(super) fn read(bytes: &[u8]) -> Result<Frames<'_>, String> {
     }
     let (name, version) = MAGIC.split_at(MAGIC.len() - 1);
     if !bytes.starts_with(name) {
-        return Err("it is not a file of configurations".to_owned());
+        return Err("it is not a file of the configuration store".to_owned());
     }
     if bytes[name.len()] != version[0] {
         let found = bytes[name.len()];
         return Err(format!(
-            "it has version {found} of the format, this release reads {}",
+            "it has format version {found}, but this release reads version {}",
             version[0]
         ));
     }

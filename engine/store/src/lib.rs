@@ -1,4 +1,5 @@
-//! Takes batches of changes to named configurations, stores them, and publishes the current set.
+//! The configuration store of the scraping service: applies batches of changes to named
+//! configurations and publishes the current set.
 //!
 //! A store is driven by one task on the network thread; everything else holds a [`StoreHandle`].
 //!
@@ -44,13 +45,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// One stored configuration. The order of its fields is part of the file format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredConfig {
-    /// Its name, as in the API's URL after decoding.
+    /// The configuration's name, as in the API's URL after decoding.
     pub name: Arc<str>,
     /// The YAML text as it was sent.
     pub text: Arc<str>,
-    /// The store's revision at its last change; only rises.
+    /// The store's revision when this configuration last changed. It only increases.
     pub revision: u64,
-    /// Who keeps it and who changed it.
+    /// The configuration's owner and last author.
     pub origin: Origin,
 }
 
@@ -138,25 +139,25 @@ pub enum Condition {
     Revision(u64),
 }
 
-/// What became of a change.
+/// The effect that a change had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// There was none before.
+    /// The configuration did not exist before.
     Created,
-    /// There was another text before.
+    /// The configuration existed with a different text or owner.
     Updated,
-    /// It had this text already; nothing was written.
+    /// The configuration already had this text and owner, so nothing was written.
     Unchanged,
-    /// It is gone.
+    /// The configuration was deleted.
     Deleted,
 }
 
-/// A batch that was made as a whole.
+/// The result of a batch that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The store's revision after it.
+    /// The store's revision after the batch.
     pub revision: u64,
-    /// In the order of the changes.
+    /// The outcome of each change, in the order of the batch.
     pub outcomes: Vec<Outcome>,
 }
 
@@ -166,7 +167,7 @@ pub enum StoreError {
     /// The store cannot be reached, or too few of its members can.
     #[error("the configuration store cannot be reached: {0}")]
     NotConnected(String),
-    /// No answer came: the change may have been made, or may still appear.
+    /// The store did not confirm the change, which may or may not take effect.
     #[error("the configuration store did not confirm the change, it may still appear: {0}")]
     Unconfirmed(String),
     /// A condition does not hold.
@@ -174,13 +175,13 @@ pub enum StoreError {
     Conflict {
         /// The name of the configuration.
         name: Arc<str>,
-        /// Its revision now; `None`: there is none of that name.
+        /// The current revision, or `None` if the configuration does not exist.
         revision: Option<u64>,
     },
     /// A configuration that is to be deleted does not exist.
     #[error("configuration {0} does not exist")]
     Missing(Arc<str>),
-    /// The store refuses it, for example as too large.
+    /// The store rejected the change, for example because it is too large.
     #[error("the configuration store refuses the change: {0}")]
     Refused(String),
 }
@@ -188,14 +189,14 @@ pub enum StoreError {
 /// A request to the store's task.
 #[derive(Debug)]
 pub enum Request {
-    /// Make these changes, all or none.
+    /// Apply these changes atomically.
     Apply {
-        /// Each name at most once.
+        /// The changes, with each name at most once.
         changes: Vec<Change>,
         /// Receives the result.
         answer: oneshot::Sender<Result<Applied, StoreError>>,
     },
-    /// What the store holds, read from it now.
+    /// Read the current configurations from the backend.
     Read(oneshot::Sender<Result<Arc<Configs>, StoreError>>),
 }
 
@@ -220,17 +221,17 @@ pub struct StoreHandle {
     pub requests: mpsc::Sender<Request>,
     /// The latest state of the store.
     pub state: watch::Receiver<StoreState>,
-    /// What kind of store it is.
+    /// The backend: `etcd`, `consul`, `gossip` or `local`.
     pub kind: &'static str,
-    /// What its task counts.
+    /// The request counters that the store's task updates.
     pub counters: Arc<StoreCounters>,
 }
 
 impl StoreHandle {
-    /// Makes changes, all or none.
+    /// Applies the changes atomically.
     ///
     /// # Errors
-    /// See [`StoreError`]; after all but `Unconfirmed` nothing has changed.
+    /// See [`StoreError`]. Nothing has changed unless the error is `Unconfirmed`.
     pub async fn apply(&self, changes: Vec<Change>) -> Result<Applied, StoreError> {
         let (answer, answered) = oneshot::channel();
         let asked = self.requests.send(Request::Apply { changes, answer }).await;
@@ -241,7 +242,7 @@ impl StoreHandle {
     /// Reads the current configurations from the store.
     ///
     /// # Errors
-    /// The store cannot be reached. `state` still has the last known ones.
+    /// The store cannot be reached. `state` still has the last known configurations.
     pub async fn read(&self) -> Result<Arc<Configs>, StoreError> {
         let (answer, answered) = oneshot::channel();
         let asked = self.requests.send(Request::Read(answer)).await;
@@ -257,12 +258,12 @@ fn stopping() -> StoreError {
 /// Where a store keeps files on this node.
 #[derive(Debug, Clone)]
 pub struct StorePlace {
-    /// The locked storage folder.
+    /// The storage directory, which this process has locked.
     pub storage_path: PathBuf,
 }
 
 impl StorePlace {
-    /// A file of the store, in a folder of its own.
+    /// The path of a store file, in the `service` subdirectory.
     fn file(&self, name: &str) -> PathBuf {
         self.storage_path.join("service").join(name)
     }
@@ -296,7 +297,9 @@ pub fn start_in_cluster(
         return Ok(start_local(place));
     }
     let links = links.ok_or("the gossip store needs a cluster (--cluster.enabled)")?;
-    let questions = links.questions().ok_or("the gossip store runs already")?;
+    let questions = links
+        .questions()
+        .ok_or("the gossip store is already running")?;
     let gossip = gossip::Gossip::start(place.file("gossip"), links, questions, publisher.clone());
     Ok(driver::start(gossip, publisher, None))
 }
@@ -310,8 +313,9 @@ fn server(settings: &StoreSettings) -> Result<Option<Box<dyn Server>>, String> {
     })
 }
 
-/// For a node that is in no cluster: a future that ends when it finds an earlier such node on the
-/// same store, and until then lets later ones find this node. `None` if there is no usable server.
+/// Returns a future that lets an unclustered node detect others on the same store. It completes
+/// when it finds a node that started earlier. Returns `None` if the store has no usable etcd or
+/// Consul server.
 pub fn earlier_unclustered_node(
     settings: &StoreSettings,
 ) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {

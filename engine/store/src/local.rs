@@ -1,4 +1,4 @@
-//! Takes batches of changes and stores them in a file, for one node without a server.
+//! Local backend: stores the configurations in a file, for a single node without a server.
 //!
 //! Each batch is on the disk as a whole before it is confirmed.
 
@@ -16,7 +16,7 @@ pub(super) struct Local(Arc<Mutex<Inner>>);
 struct Inner {
     path: PathBuf,
     publisher: Publisher,
-    /// `None`: the file cannot be used.
+    /// The open file, or `None` if it cannot be used.
     log: Option<Log>,
     configs: Arc<Configs>,
 }
@@ -71,7 +71,7 @@ impl Backend for Local {
 }
 
 impl Inner {
-    /// Gives the open file, and tries to open it if it is not.
+    /// Returns the open file, opening and loading it first if necessary.
     fn log(&mut self) -> Result<&mut Log, StoreError> {
         if let Some(ref mut log) = self.log {
             return Ok(log);

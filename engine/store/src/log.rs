@@ -27,9 +27,9 @@ pub(super) struct Log {
 /// Why a file cannot be used.
 #[derive(Debug)]
 pub(super) struct OpenError<T> {
-    /// The batches before the damage.
+    /// The batches that could still be read.
     pub(super) batches: Vec<T>,
-    /// Why, and what to do.
+    /// A message with the cause and the remedy.
     pub(super) reason: String,
 }
 
@@ -81,8 +81,8 @@ impl Log {
         if end == End::Damaged || unreadable.is_some() {
             let what = unreadable.unwrap_or_else(|| format!("damaged at byte {whole_bytes}"));
             let reason = format!(
-                "{}: {what}: what can be read stays in force, and nothing is stored any more; put \
-                 back a copy of the file, or move it away and store the configurations again",
+                "{}: {what}: the readable configurations stay active, but changes are refused; \
+                 restore the file from a backup, or move it away and upload them again",
                 path.display()
             );
             return Err(OpenError { batches, reason });
@@ -113,7 +113,8 @@ impl Log {
         Ok(())
     }
 
-    /// Appends a batch and syncs it. `all` gives the content before the batch, for a compaction.
+    /// Appends a batch and syncs it. `all` returns the full content before the batch, in case the
+    /// file needs compacting.
     pub(super) fn add<T: Serialize>(
         &mut self,
         batch: &T,
@@ -155,13 +156,13 @@ impl Log {
     }
 }
 
-/// Fails if the batch is too large for a frame.
+/// Serialises a batch. Fails if it is too large for a frame.
 pub(super) fn encode<T: Serialize>(batch: &T) -> Result<Vec<u8>, String> {
     let bytes = postcard::to_stdvec(batch).map_err(|error| error.to_string())?;
     match bytes.len() <= frames::PAYLOAD_BYTES_MAX {
         true => Ok(bytes),
         false => Err(format!(
-            "{} bytes at once, more than {}",
+            "the batch has {} bytes, but the limit is {}",
             bytes.len(),
             frames::PAYLOAD_BYTES_MAX
         )),
@@ -171,7 +172,7 @@ pub(super) fn encode<T: Serialize>(batch: &T) -> Result<Vec<u8>, String> {
 pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes::<T>(payload) {
         Ok((batch, [])) => Ok(batch),
-        Ok(_) => Err("a frame is longer than what it holds".to_owned()),
+        Ok(_) => Err("a frame has trailing bytes".to_owned()),
         Err(error) => Err(format!("a frame cannot be decoded: {error}")),
     }
 }

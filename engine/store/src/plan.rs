@@ -1,5 +1,5 @@
-//! Takes conditional changes and the stored configurations, and gives the outcome of each change or
-//! the reason to refuse all.
+//! Checks the conditions of a batch against the stored configurations and determines each change's
+//! outcome.
 
 use super::record::Batch;
 use super::{Applied, Change, Condition, Configs, Outcome, StoreError, StoredConfig};
@@ -21,7 +21,8 @@ impl Change {
     }
 }
 
-/// `stored` looks up a configuration by name.
+/// Returns the outcome of each change, or the reason to refuse the whole batch. `stored` looks up a
+/// configuration by name.
 pub(super) fn plan<'a>(
     stored: impl Fn(&str) -> Option<&'a StoredConfig>,
     changes: &[Change],

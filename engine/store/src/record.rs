@@ -7,13 +7,13 @@ use std::sync::Arc;
 /// Changes that are applied together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Batch {
-    /// The store's revision after them.
+    /// The store's revision after the batch.
     pub(super) revision: u64,
-    /// Each name at most once.
+    /// The changes, with each name at most once.
     pub(super) records: Vec<Record>,
 }
 
-/// One configuration as a batch leaves it.
+/// The state of one configuration after a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Record {
     Put(Arc<StoredConfig>),
@@ -42,7 +42,7 @@ impl Batch {
         }
     }
 
-    /// All that is stored.
+    /// A batch that recreates all of `configs`.
     pub(super) fn of_all(configs: &Configs) -> Self {
         let records = configs.by_name.values().cloned().map(Record::Put);
         Self {

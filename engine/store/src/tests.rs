@@ -166,7 +166,7 @@ async fn a_truncated_file_keeps_its_whole_batches() {
         let step = steps.iter().rfind(|(len, _)| *len <= cut).unwrap();
         assert!(state.is_connected, "cut at {cut}: {}", state.last_error);
         assert_eq!(texts(&state.configs), step.1, "cut at {cut}");
-        // It goes on from there.
+        // Writes must work after recovery from the truncation.
         store.put("d", "4").await.unwrap();
         let again = open(StoreKind::Local, &folder);
         let mut expected = step.1.clone();

@@ -1,4 +1,4 @@
-//! `ringscrape check`: takes a file or the address of a process, and prints what is wrong with it.
+//! `ringscrape check`: validates a file or probes a running process, and prints any problems.
 //!
 //! Exit codes are those of `promtool`: 1 for an error, 3 for lint findings.
 
@@ -21,10 +21,10 @@ use std::time::Duration;
 /// Queries treat a series as stale when its last sample is this old.
 const LOOKBACK_MS: u64 = 5 * 60_000;
 const EXIT_LINT: u8 = 3;
-/// How long a running process has for its answer.
+/// The timeout for requests to a running process.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs one check. Prints to standard error what is wrong.
+/// Runs one check and prints any problems to standard error.
 pub(crate) fn check(what: &CheckCommand) -> ExitCode {
     let result = match what {
         CheckCommand::Config {
@@ -86,7 +86,7 @@ fn check_configs(
         let config = match Config::load(file) {
             Ok(config) => config,
             Err(error) => {
-                // All problems, however many there are.
+                // The alternate format lists every problem.
                 eprintln!("ringscrape: {error:#}");
                 is_wrong = true;
                 continue;
@@ -100,13 +100,14 @@ fn check_configs(
                     job.job_name,
                     path.display()
                 ));
-                // The systemd unit runs this check first. The process starts without a bad target
-                // file, so that is no error here either.
+                // The systemd unit runs this check before starting. The process starts despite a
+                // bad target file, so this is not an error here either.
                 has_findings |= path.is_file();
             }
         }
         if !is_syntax_only {
-            // The process starts without these files too, and takes them when they come.
+            // Not an error either: the process starts without certificate and credential files, and
+            // loads them when they appear.
             let problems = clients::problems(&config);
             has_findings |= !problems.is_empty();
             notes.extend(problems);
@@ -123,7 +124,7 @@ fn check_configs(
             if job.scrape_interval_ms >= LOOKBACK_MS {
                 has_findings = true;
                 notes.push(format!(
-                    "job {:?} is scraped every {}: queries see no value after {}",
+                    "job {:?} is scraped every {}: its series go stale in queries after {}",
                     job.job_name,
                     format_duration(job.scrape_interval_ms),
                     format_duration(LOOKBACK_MS)

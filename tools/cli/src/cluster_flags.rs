@@ -1,4 +1,4 @@
-//! Takes the `--cluster.*` flags, and gives this node's cluster options.
+//! Defines the `--cluster.*` flags and converts them to this node's cluster options.
 //!
 //! Names and defaults are Alloy's where the meaning is the same.
 
@@ -12,99 +12,119 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClusterFlags {
-    /// Share the targets with the other nodes of a cluster.
+    /// Join a cluster and share the targets with its other nodes.
     #[arg(
         long = "cluster.enabled", value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true"
     )]
     enabled: Option<bool>,
-    /// Name of the cluster: nodes of another one are refused.
+    /// Name of the cluster. Nodes with a different cluster name are rejected.
     #[arg(long = "cluster.name", value_name = "NAME")]
     name: Option<String>,
-    /// Name of this node, unique in the cluster. What it scrapes follows from it: keep it over
-    /// restarts. Default: the host's name.
+    /// Unique name of this node. Default: the host name.
+    ///
+    /// Targets are assigned by node name, so keep it stable across restarts.
     #[arg(long = "cluster.node-name", value_name = "NAME")]
     node_name: Option<String>,
-    /// Where gossip (UDP) and state exchanges (TCP) arrive. Default: port 7946 on the host of
-    /// --web.listen-address.
+    /// Address to listen on for cluster traffic (UDP and TCP).
+    ///
+    /// Default: port 7946 on the host of --web.listen-address.
     #[arg(long = "cluster.listen-address", value_name = "HOST:PORT")]
     gossip_address: Option<SocketAddr>,
-    /// Where the other nodes reach this one, HOST or HOST:PORT. Default: the listen address, or
-    /// that of an interface if it listens on all.
+    /// Address at which other nodes reach this node.
+    ///
+    /// Default: the listen address or, when listening on all addresses, the address of one of
+    /// --cluster.advertise-interfaces.
     #[arg(long = "cluster.advertise-address", value_name = "HOST[:PORT]")]
     advertise_address: Option<String>,
-    /// Interfaces whose address is told to others, the first that has one; `all` = any of them.
-    /// Default: eth0,en0.
+    /// Comma-separated network interfaces to take the advertised address from. Default: eth0,en0.
+    ///
+    /// The first interface that has an address is used. `all` matches any interface.
     #[arg(
         long = "cluster.advertise-interfaces",
         value_name = "NAME,…",
         value_delimiter = ','
     )]
     advertise_interfaces: Option<Vec<String>>,
-    /// Other nodes: IP or host names with or without a port, dns+HOST (all of its addresses),
-    /// dnssrv+NAME (SRV records, then addresses). Without any, others have to join this node.
+    /// Comma-separated addresses of the nodes to join.
+    ///
+    /// Each is an IP address or host name with an optional port, dns+HOST for all addresses of a
+    /// host, or dnssrv+NAME for SRV records. Without this flag, the node waits for others to join
+    /// it.
     #[arg(
         long = "cluster.join-addresses",
         value_name = "ADDRESS,…",
         value_delimiter = ','
     )]
     join_addresses: Option<Vec<String>>,
-    /// How often the join addresses are looked up and tried again; this heals a split. 0 = only at
-    /// the start. Default: 60s.
+    /// How often to resolve and contact the join addresses again. Default: 60s.
+    ///
+    /// This heals a split cluster. With 0, the node joins only at startup.
     #[arg(long = "cluster.rejoin-interval", value_name = "DURATION", value_parser = duration_ms)]
     rejoin_interval_ms: Option<u64>,
-    /// How many of the join addresses found are tried, at random; 0 = all. Default: 5.
+    /// Maximum number of join addresses to contact, chosen at random. 0 means all. Default: 5.
     #[arg(long = "cluster.max-join-peers", value_name = "N")]
     max_join_peers: Option<usize>,
-    /// Scrape only once the cluster has this many nodes; 0 = any number. Default: 0.
+    /// Minimum number of nodes before scraping starts. 0 disables waiting. Default: 0.
     #[arg(long = "cluster.wait-for-size", value_name = "N")]
     wait_for_size: Option<u32>,
-    /// Wait for --cluster.wait-for-size no longer than this; 0 = for ever. Default: 0.
+    /// Maximum time to wait for --cluster.wait-for-size. 0 means no limit. Default: 0.
     #[arg(long = "cluster.wait-timeout", value_name = "DURATION", value_parser = duration_ms)]
     wait_timeout_ms: Option<u64>,
-    /// About how long it takes until a dead node's targets are taken over. With a shorter time, a
-    /// pause is more often mistaken for a crash. Default: 2s.
+    /// Approximate time until a failed node's targets are taken over. Default: 2s.
+    ///
+    /// A shorter time makes it more likely that a pause is mistaken for a crash.
     #[arg(long = "cluster.detection-time", value_name = "DURATION", value_parser = duration_ms)]
     detection_time_ms: Option<u64>,
-    /// When more than half of the nodes are silent for this long, the rest take over their targets,
-    /// if they are at least a fifth of the cluster; 0 = only after `cluster forget`. Default: 45s.
+    /// Time after which a minority takes over from an unresponsive majority. Default: 45s.
+    ///
+    /// This applies when more than half of the nodes are silent and at least a fifth of the cluster
+    /// remains. With 0, the remaining nodes wait for `ringscrape cluster forget`.
     #[arg(long = "cluster.forget-after", value_name = "DURATION", value_parser = duration_ms)]
     pub(crate) forget_after_ms: Option<u64>,
-    /// How much of the load this node takes, relative to the others. Default: 1.
+    /// Share of the load that this node takes, relative to other nodes (1 to 100). Default: 1.
     #[arg(
         long = "cluster.weight", value_name = "N",
         value_parser = clap::value_parser!(u32).range(1..=100)
     )]
     weight: Option<u32>,
-    /// Samples a second that this node takes at most. What no node has room for is scraped by none:
-    /// such targets are shown as unowned, counted and logged. Default: any number.
+    /// Maximum number of samples per second that this node scrapes. Default: no limit.
+    ///
+    /// Targets that no node has capacity for are not scraped. They are shown as unowned, counted
+    /// and logged.
     #[arg(
         long = "cluster.samples-per-second-max", value_name = "N",
         value_parser = clap::value_parser!(u32).range(1..)
     )]
     budget_samples_per_s: Option<u32>,
-    /// Name of the zone that this node is in. Targets whose label `__zone__` has this value are
-    /// scraped by the zone's nodes, as far as these can take them.
+    /// Zone that this node runs in.
+    ///
+    /// Targets whose `__zone__` label has this value are scraped by the zone's nodes, as long as
+    /// those have capacity.
     #[arg(long = "cluster.zone", value_name = "NAME")]
     zone: Option<String>,
-    /// File with the keys that the nodes share, one a line. The first encrypts and all decrypt, so
-    /// keys can be rotated node by node. Needed as soon as others can reach the port. Make one
-    /// with: openssl rand -base64 32
+    /// File with the shared keys that encrypt cluster traffic, one per line.
+    ///
+    /// It is required if other hosts can reach the cluster port. The first key encrypts and all
+    /// keys decrypt, so keys can be rotated one node at a time. Generate a key with `openssl rand
+    /// -base64 32`.
     #[arg(long = "cluster.key-file", value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Go without a key where others can reach the port: anybody there can join and read along.
+    /// Allow running without a key on a port that other hosts can reach.
+    ///
+    /// Anyone who can reach the port can then join the cluster and read its traffic.
     #[arg(long = "cluster.insecure", conflicts_with = "key_file")]
     insecure: bool,
-    /// Share of state exchanges that are dropped, 0 to 1.
+    /// Fraction of state exchanges to drop, from 0 to 1. For tests only.
     #[arg(long = "cluster.test-drop-exchanges", value_name = "SHARE", hide = true, value_parser = share)]
     drop_exchanges: Option<f64>,
 }
 
 impl ClusterFlags {
-    /// Gives `None` without a cluster. `given` names all flags on the command line.
+    /// Returns `None` if clustering is disabled. `given` names all flags on the command line.
     ///
     /// # Errors
-    /// Flags that mean nothing without `--cluster.enabled`.
+    /// A flag was given without the flag that it depends on, such as `--cluster.enabled`.
     pub(crate) fn into_options(
         self,
         mut given: Vec<String>,
@@ -116,7 +136,7 @@ impl ClusterFlags {
             (Some(false), _) | (None, None) => return Ok(None),
             (None, Some(first)) => {
                 return Err(format!(
-                    "{first} means nothing without --cluster.enabled: add that flag to join a \
+                    "{first} has no effect without --cluster.enabled: add that flag to join a \
                      cluster, or leave out {}",
                     given.join(", ")
                 ));
@@ -124,8 +144,8 @@ impl ClusterFlags {
         }
         if self.wait_timeout_ms.is_some_and(|ms| ms > 0) && self.wait_for_size.unwrap_or(0) == 0 {
             return Err(
-                "--cluster.wait-timeout means nothing without --cluster.wait-for-size: say \
-                        how many nodes to wait for"
+                "--cluster.wait-timeout has no effect without --cluster.wait-for-size: set \
+                 the number of nodes to wait for"
                     .to_owned(),
             );
         }
@@ -170,7 +190,7 @@ fn share(text: &str) -> Result<f64, String> {
         .parse()
         .ok()
         .filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| "not a share from 0 to 1".to_owned())
+    share.ok_or_else(|| "not a number from 0 to 1".to_owned())
 }
 
 #[cfg(test)]

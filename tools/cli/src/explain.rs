@@ -1,5 +1,5 @@
-//! `ringscrape explain` takes a target and prints what each relabelling rule of a running node did
-//! to it, and who scrapes it.
+//! `ringscrape explain`: prints what each relabelling rule of a running node did to a target, and
+//! which node scrapes it.
 
 use crate::cluster::client::Client;
 use crate::http::{AccessArguments, Failure};
@@ -14,23 +14,25 @@ Examples:
   ringscrape explain 10.0.0.1:9100
   ringscrape explain --job pods --state dropped checkout
 
-Exit codes: 0 = found; 1 = not found; 2 = wrong command line; 3 = the node did not answer.")]
+Exit codes: 0 = found; 1 = not found; 2 = invalid command line; 3 = the node did not respond.")]
 pub(crate) struct ExplainArguments {
-    /// Part of the target's URL or of a label's value, before or after relabelling.
+    /// Text to search for in the target's URL or label values, before or after relabelling.
     text: Option<String>,
-    /// Only targets of this job.
+    /// Show only targets of this job.
     #[arg(long)]
     job: Option<String>,
-    /// Only targets in this state.
+    /// Show only targets in this state.
     #[arg(long, value_parser = ["active", "dropped", "invalid", "duplicate"])]
     state: Option<String>,
-    /// How many targets to print at most.
+    /// Maximum number of targets to show.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     limit: u32,
-    /// JSON has all labels after each rule; text has those that changed.
+    /// Output format.
+    ///
+    /// JSON lists all labels after each rule. Text lists only the labels that changed.
     #[arg(long, value_parser = ["text", "json"], default_value = "text")]
     output: String,
-    /// The node that is asked.
+    /// URL of the node to query.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9095")]
     address: String,
     #[command(flatten)]
@@ -73,7 +75,7 @@ fn explain(out: &mut Text, target: &Value) {
     if target["steps"].is_null() {
         writeln!(
             out,
-            "  rules of a stored configuration need --config.enable-read-api and the role read"
+            "  showing stored rules requires --config.enable-read-api and the `read` role"
         );
     }
     for (number, step) in (1..).zip(list(&target["steps"])) {

@@ -1,4 +1,4 @@
-//! Takes the parsed command line and gives the flags of `ringscrape run` by name.
+//! Collects the flags of `ringscrape run` by name from the parsed command line.
 
 use crate::options::Cli;
 use clap::parser::ValueSource;
@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(crate) struct RunFlags {
-    /// For the page `/flags`, with defaults. No flag takes a secret, only its file.
+    /// Each flag's value or default, for the `/flags` page. This is safe to show, because secrets
+    /// are only passed as files.
     pub(crate) values: BTreeMap<String, String>,
     /// The flags that are on the command line, with their dashes.
     pub(crate) given: Vec<String>,

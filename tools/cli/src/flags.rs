@@ -1,5 +1,5 @@
-//! Takes a command line written for Prometheus, and gives the arguments that ringscrape knows, with
-//! notes on the others.
+//! Filters a command line written for Prometheus: keeps the flags that ringscrape supports, and
+//! warns about or rejects the others.
 //!
 //! Flags that both programs have are aliases in `options`. Source: `prometheus --help`, version 3.
 
@@ -34,30 +34,27 @@ pub(crate) const NO_EFFECT: &[(&str, bool)] = &[
     ("web.user-assets", true),
 ];
 
-/// Prefixes of the flags of a Prometheus server, each with advice.
+/// Prefixes of Prometheus server flags that are rejected, each with advice.
 const REFUSED: &[(&str, &str)] = &[
     (
         "storage.tsdb.path",
-        "nothing is stored for queries here; the log of what is to be sent is in --storage.path",
+        "ringscrape has no TSDB; use --storage.path for its write-ahead log",
     ),
     (
         "storage.tsdb.retention",
-        "what is sent is not kept here; --storage.retention-bytes and --storage.retention-hours \
-         bound what waits to be sent",
+        "samples are not kept once sent; use --storage.retention-bytes or \
+         --storage.retention-hours to limit unsent samples",
     ),
-    (
-        "storage.tsdb.",
-        "nothing is stored for queries here: leave it out",
-    ),
+    ("storage.tsdb.", "ringscrape has no TSDB: leave it out"),
     (
         "storage.remote.read-",
-        "queries are not answered here: leave it out",
+        "queries are not supported: leave it out",
     ),
     (
         "storage.agent.no-lockfile",
         "the lock keeps two processes from writing one log: leave it out",
     ),
-    ("query.", "queries are not answered here: leave it out"),
+    ("query.", "queries are not supported: leave it out"),
     ("rules.", "rules are not evaluated here: leave it out"),
     (
         "alertmanager.",
@@ -91,14 +88,14 @@ const FEATURES_BUILT_IN: &[&str] = &[
 pub(crate) struct FilteredArguments {
     /// The arguments for clap.
     pub(crate) arguments: Vec<OsString>,
-    /// What `--enable-feature` turns on.
+    /// The features enabled by `--enable-feature`.
     pub(crate) features: Features,
-    /// What the operator should know.
+    /// Warnings about flags that have no effect.
     pub(crate) notes: Vec<String>,
 }
 
-/// Filters the arguments of `run`, which begin with the program's name. A flag of a server is an
-/// error.
+/// Filters the arguments of `run`, which begin with the program's name. A flag that only a
+/// Prometheus server supports is an error.
 pub(crate) fn filter(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<FilteredArguments, String> {

@@ -1,4 +1,4 @@
-//! Takes a node's address and the flags for TLS and credentials, and gives a blocking HTTP client.
+//! Blocking HTTP client for the commands that query a node, with their TLS and credential flags.
 //!
 //! It follows no redirect, because a token or a password is meant for that address alone.
 
@@ -22,9 +22,7 @@ pub(crate) enum Failure {
     /// The input is invalid, or the node refused it.
     #[error("{0}")]
     Refused(String),
-    #[error(
-        "no answer from {0}: {1}; name a running node with --address (its --web.listen-address)"
-    )]
+    #[error("no answer from {0}: {1}; set --address to the --web.listen-address of a running node")]
     Unreachable(String, String),
 }
 
@@ -37,7 +35,7 @@ impl Failure {
         }
     }
 
-    /// Prints the failure and gives its exit code.
+    /// Prints the failure and returns its exit code.
     pub(crate) fn report(self) -> ExitCode {
         eprintln!("ringscrape: {self}");
         self.exit_code()
@@ -47,7 +45,7 @@ impl Failure {
 /// Describes an error response that has no message in JSON.
 pub(crate) fn describe_status(status: u16, body: &str) -> String {
     let shown: String = match status {
-        401 => "it asks for a user and a password (--username, --password-file)".into(),
+        401 => "the node requires a user and password (--username, --password-file)".into(),
         _ => body.trim().chars().take(200).collect(),
     };
     format!("status {status}: {shown}")
@@ -57,30 +55,29 @@ pub(crate) fn describe_status(status: u16, body: &str) -> String {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Access")]
 pub(crate) struct AccessArguments {
-    /// Authorities that vouch for the node's certificate, in PEM, for addresses with https://.
-    /// Without it those of the system are trusted.
+    /// CA certificates for verifying the node, in PEM format. Defaults to the system's CAs.
     #[arg(long, global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// The certificate to show to the node, in PEM.
+    /// Client certificate to present to the node, in PEM format.
     #[arg(long, global = true, value_name = "FILE", requires = "key_file")]
     cert_file: Option<PathBuf>,
-    /// The certificate's key, in PEM.
+    /// Private key of the client certificate, in PEM format.
     #[arg(long, global = true, value_name = "FILE", requires = "cert_file")]
     key_file: Option<PathBuf>,
-    /// The name in the node's certificate, if it is not the host in the address.
+    /// Name to expect in the node's certificate, if it differs from the host in the address.
     #[arg(long, global = true, value_name = "NAME")]
     server_name: Option<String>,
-    /// A user of the node's web server (basic_auth_users).
+    /// User name for basic authentication, from the node's basic_auth_users.
     #[arg(long, global = true, value_name = "NAME", requires = "password_file")]
     username: Option<String>,
-    /// A file with the user's password.
+    /// File containing the password for --username.
     #[arg(long, global = true, value_name = "FILE", requires = "username")]
     password_file: Option<PathBuf>,
 }
 
 /// A client of one node's web server.
 pub(crate) struct Http {
-    /// Has a scheme, and no slash at its end.
+    /// The base URL, with a scheme and without a trailing slash.
     address: String,
     client: Client,
     timeout: Duration,
@@ -127,7 +124,7 @@ impl Http {
         &self.address
     }
 
-    /// The address of a path with parameters.
+    /// Builds the URL for `path` with query parameters.
     pub(crate) fn url(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Url, String> {
         let text = format!("{}{path}", self.address);
         let mut url = Url::parse(&text).map_err(|error| error.to_string())?;
@@ -137,7 +134,8 @@ impl Http {
         Ok(url)
     }
 
-    /// Sends `json`, which may be empty, and gives the status and the text of the response.
+    /// Sends a request with the body `json`, which may be empty. Returns the response's status and
+    /// text.
     pub(crate) fn send(
         &self,
         method: Method,
@@ -145,7 +143,8 @@ impl Http {
         json: String,
     ) -> Result<(u16, String), String> {
         let mut request = Request::get(url.as_str())?;
-        // The runtime stands still between requests, and would not see a kept connection close.
+        // No keep-alive: the runtime is idle between requests and would not notice a closed
+        // connection.
         request.add("connection", "close", false)?;
         if !json.is_empty() {
             request.add("content-type", "application/json", false)?;
@@ -167,7 +166,7 @@ impl Http {
         let result = self
             .runtime
             .block_on(async { tokio::time::timeout(self.timeout, exchange).await });
-        result.map_err(|_| format!("nothing within {:?}", self.timeout))?
+        result.map_err(|_| format!("timed out after {:?}", self.timeout))?
     }
 }
 
@@ -178,11 +177,11 @@ fn checked_address(address: &str, has_tls_flags: bool) -> Result<String, String>
     };
     let url = Url::parse(&address).map_err(|error| format!("--address {address}: {error}"))?;
     if !url.username().is_empty() || url.password().is_some() {
-        return Err("--address holds credentials: give --username and --password-file".to_owned());
+        return Err("no credentials in --address: use --username and --password-file".to_owned());
     }
     let reason = match url.scheme() {
-        _ if url.query().is_some() || url.fragment().is_some() => "a host, a port and a path only",
-        "http" if has_tls_flags => "certificates are for https: give it as https://...",
+        _ if url.query().is_some() || url.fragment().is_some() => "use only host, port and path",
+        "http" if has_tls_flags => "the TLS flags require an https:// address",
         "http" | "https" => return Ok(address.trim_end_matches('/').to_owned()),
         _ => "neither http nor https",
     };
@@ -210,7 +209,7 @@ impl AccessArguments {
             return Ok(None);
         };
         if name.contains(':') {
-            return Err("--username: a name has no colon".to_owned());
+            return Err("--username must not contain a colon".to_owned());
         }
         Ok(Some(Auth::Basic {
             username: inline(name.clone()),
@@ -219,16 +218,16 @@ impl AccessArguments {
     }
 }
 
-/// The text of a file without the end of its line.
+/// Reads a password file, stripping trailing newlines.
 ///
 /// # Errors
-/// It cannot be read, or is empty.
+/// The file cannot be read or is empty.
 fn read_secret(path: &Path) -> Result<String, String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("cannot read the password {}: {error}", path.display()))?;
     let text = text.trim_end_matches(['\r', '\n']);
     match text.is_empty() {
-        true => Err(format!("{} holds no password", path.display())),
+        true => Err(format!("{} contains no password", path.display())),
         false => Ok(text.to_owned()),
     }
 }

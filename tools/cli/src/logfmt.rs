@@ -1,4 +1,4 @@
-//! Takes a log event, and gives a line of `key=value` pairs as Prometheus writes them.
+//! Formats log events as logfmt `key=value` lines, as Prometheus does.
 
 use std::fmt::{self, Debug, Write};
 use tracing::field::{Field, Visit};
@@ -8,7 +8,7 @@ use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::registry::LookupSpan;
 
-/// `time=2026-01-02T03:04:05.678901Z level=INFO msg="ringscrape starts" shards=2`
+/// The logfmt formatter. Example: `time=2026-01-02T03:04:05.678901Z level=INFO msg=ready shards=2`.
 pub(crate) struct Logfmt;
 
 impl<S, N> FormatEvent<S, N> for Logfmt

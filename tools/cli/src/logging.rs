@@ -1,4 +1,4 @@
-//! Takes `--log.level` and `--log.format`, and installs a logger that writes to standard error.
+//! Sets up logging to standard error according to `--log.level` and `--log.format`.
 
 use crate::logfmt::Logfmt;
 use crate::options::{LogFormat, LogLevel};
@@ -32,8 +32,8 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
     let filter = Targets::new().with_default(level).with_targets([
         // The audit log is written at any level.
         ("audit", LevelFilter::INFO),
-        // The executor warns once per thread about buffers that a low limit of locked memory keeps
-        // it from registering; it works without them.
+        // glommio warns once per thread if a low locked-memory limit stops it from registering
+        // buffers. It works without them.
         ("glommio", LevelFilter::ERROR),
         ("hyper", LevelFilter::INFO),
         ("h2", LevelFilter::INFO),

@@ -20,7 +20,7 @@ const VERSION: &str = concat!(
     ")"
 );
 
-/// Scrapes Prometheus metrics from many targets and forwards them by remote write, losing nothing.
+/// Scrape Prometheus metrics from many targets and forward them by remote write.
 #[derive(Debug, Parser)]
 #[command(name = "ringscrape", version = VERSION, propagate_version = true)]
 pub(crate) struct Cli {
@@ -30,33 +30,37 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Scrape the targets of a Prometheus configuration and forward their samples.
+    /// Scrape the targets in a Prometheus configuration and forward their samples.
     Run(Box<RunArguments>),
-    /// Check a file without running anything.
+    /// Validate configuration files or metrics, or probe a running process.
     Check {
         #[command(subcommand)]
         what: CheckCommand,
     },
-    /// Ask a running node about its cluster: who is there, who scrapes what, what would move.
+    /// Inspect or manage a running cluster.
     Cluster(ClusterArguments),
-    /// Ask a running node why a target is scraped or not, rule by rule.
+    /// Show why a target is scraped or dropped, rule by rule.
     Explain(crate::explain::ExplainArguments),
-    /// Make the store of the scraping service hold what a directory holds, and nothing else of it.
+    /// Sync a directory of configurations to the scraping service's store.
     ConfigSync(ConfigSyncArguments),
-    /// Print a configuration file that does what vmagent or Alloy does. Exits with 3 if something
-    /// is not carried over, and names it.
+    /// Convert a vmagent or Alloy configuration and print the result.
+    ///
+    /// Anything that cannot be converted is listed on standard error, and the exit code is then 3.
     Convert {
         #[command(subcommand)]
         from: ConvertCommand,
     },
-    /// Look into the log on disk, check it, or cut off a part of it.
+    /// Inspect, verify, trim or import a write-ahead log.
     Wal(WalArguments),
-    /// Fake exporters, a verifying receiver, and comparisons with other agents.
+    /// Generate load, verify delivery and benchmark agents.
     Load {
         #[command(subcommand)]
         what: LoadCommand,
     },
-    /// Show the whole pipeline at work: fake exporters, the engine and a verifying receiver.
+    /// Run a self-contained demo with simulated targets and a verifying receiver.
+    ///
+    /// Shows live throughput, CPU and memory use. The exit code is 0 only if every sample was
+    /// verified.
     Demo(ringscrape_load::DemoArgs),
     /// Generate shell completions or man pages.
     Generate {
@@ -67,123 +71,147 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
-    /// Read configuration files, and the files of targets, certificates and credentials that they
-    /// name, and say what is wrong. Exits with 1 if a configuration is.
+    /// Validate configuration files.
+    ///
+    /// This also checks the target, certificate and credential files that they refer to. Exits with
+    /// 1 if a configuration is invalid.
     Config {
-        /// The files.
+        /// Configuration files to check.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
-        /// What to name that is allowed and unwise.
+        /// Comma-separated lint checks to run.
         #[arg(long, value_enum, value_delimiter = ',', default_value = "none")]
         lint: Vec<Lint>,
-        /// Exit with 3 if there is any of that, or one of the named files cannot be used.
+        /// Exit with 3 if there are lint findings or a referenced file cannot be used.
         #[arg(long)]
         lint_fatal: bool,
-        /// Open no other files.
+        /// Do not check the target, certificate and credential files.
         #[arg(long)]
         syntax_only: bool,
-        /// Write each good file and its `scrape_config_files` to standard output, with anchors
-        /// resolved and secrets hidden.
+        /// Print each valid configuration, with anchors resolved and secrets hidden.
+        ///
+        /// The files from `scrape_config_files` are printed too.
         #[arg(long)]
         print: bool,
+        /// Accepted for compatibility with promtool; has no effect.
         #[arg(long, hide = true)]
         agent: bool,
     },
-    /// Look for the targets of a job, and print them as JSON: their labels before and after
-    /// relabelling; or the rule that drops them.
+    /// Run service discovery once and print the targets as JSON.
+    ///
+    /// Each target is shown with its labels before and after relabelling, or with the rule that
+    /// drops it.
     ServiceDiscovery {
-        /// The configuration file.
+        /// Configuration file to read.
         file: PathBuf,
-        /// The job's name; without it, all jobs.
+        /// Name of the job to discover. Defaults to all jobs.
         job: Option<String>,
-        /// How long to wait for answers.
+        /// Maximum time to wait for discovery results.
         #[arg(long = "timeout", value_name = "DURATION", default_value = "30s", value_parser = duration_ms)]
         timeout_ms: u64,
     },
-    /// Ask a running process whether it is alive. Exits with 1 if it is not.
+    /// Check that a running process is healthy. Exits with 1 if it is not.
     Healthy {
+        /// URL of the process to check.
         #[arg(long, visible_alias = "url", default_value = "http://127.0.0.1:9095")]
         address: String,
         #[command(flatten)]
         access: AccessArguments,
     },
-    /// Ask a running process whether it scrapes. Exits with 1 if it does not.
+    /// Check that a running process is ready and scraping. Exits with 1 if it is not.
     Ready {
+        /// URL of the process to check.
         #[arg(long, visible_alias = "url", default_value = "http://127.0.0.1:9095")]
         address: String,
         #[command(flatten)]
         access: AccessArguments,
     },
-    /// Read a file for --web.config.file and the certificates that it names, and say what is wrong.
+    /// Validate a file for --web.config.file and the certificates that it refers to.
     WebConfig {
-        /// The file.
+        /// Web configuration file to check.
         file: PathBuf,
     },
-    /// Read an exposition from standard input and say what is wrong with it. Exits with 1 if it
-    /// cannot be read, with 3 if there are findings on its style.
+    /// Validate and lint metrics read from standard input.
+    ///
+    /// Exits with 1 if they cannot be parsed, and with 3 if there are lint findings.
     Metrics {
-        /// Read it as OpenMetrics instead of Prometheus text.
+        /// Parse the input as OpenMetrics instead of the Prometheus text format.
         #[arg(long)]
         openmetrics: bool,
-        /// Print how many series each metric has.
+        /// Print the number of series of each metric.
         #[arg(long)]
         extended: bool,
-        /// With `none`, check only that a scrape would read it.
+        /// Lint checks to run. With `none`, only check that a scrape would accept the input.
         #[arg(long, value_parser = ["all", "none"], default_value = "all")]
         lint: String,
     },
 }
 
-/// What `check config --lint` names.
+/// The checks that `check config --lint` can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Lint {
+    /// Run all lint checks.
     All,
-    /// Rules are not looked at here.
+    /// Accepted for compatibility with promtool; has no effect.
     DuplicateRules,
+    /// Report scrape intervals of 5m or more, at which series go stale in queries.
     TooLongScrapeInterval,
+    /// Run no lint checks.
     None,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoadCommand {
-    /// Serve many fake exporters on loopback.
+    /// Serve simulated scrape targets whose samples `load sink` can verify.
     Fleet(ringscrape_load::FleetArgs),
-    /// Receive remote write and verify what arrives.
+    /// Receive remote write 1.0 and 2.0 and verify the samples scraped from `load fleet`.
     Sink(ringscrape_load::SinkArgs),
-    /// Run agents one after another on the same load and print one table.
+    /// Run several agents under the same load and compare their resource use.
     Compare(ringscrape_load::CompareArgs),
-    /// Find the highest rate of samples that each agent holds on one core.
+    /// Find the highest sample rate that each agent sustains on one core.
+    ///
+    /// The rate is doubled until the agent falls behind, and then narrowed down by bisection.
     Saturate(ringscrape_load::SaturateArgs),
-    /// Take a receiver away while samples arrive, give it back, and see what becomes of them.
+    /// Simulate a receiver outage and measure how each agent recovers.
+    ///
+    /// Each agent writes to two receivers. One is taken down and later restored, while the other
+    /// stays healthy. The report shows lost samples, memory use and catch-up speed.
     Drill(ringscrape_load::DrillArgs),
-    /// Show where the time of a sample goes. Needs `perf`.
+    /// Profile an agent and show its CPU time per sample for each stage. Requires `perf`.
     Breakdown(ringscrape_load::BreakdownArgs),
-    /// Print what the bodies of each profile are made of.
+    /// Print statistics about the responses of each simulated exporter profile.
     Profile(ringscrape_load::ProfileArgs),
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// For people.
+    /// Human-readable text, coloured on a terminal.
     Human,
-    /// key=value, as Prometheus has it.
+    /// key=value pairs, as in Prometheus' logs.
     Logfmt,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum LogLevel {
+    /// All messages, including those for debugging.
     Debug,
+    /// Informational messages, warnings and errors.
     Info,
+    /// Warnings and errors.
     Warn,
+    /// Errors only.
     Error,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum IoChoice {
+    /// Use io_uring if the kernel allows it, and epoll otherwise.
     Auto,
+    /// Use io_uring.
     Uring,
+    /// Use epoll and ordinary file I/O.
     Epoll,
 }
 
@@ -201,17 +229,17 @@ const RELOAD_INTERVAL_MS_MIN: u64 = 100;
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArguments {
-    /// Configuration file, in Prometheus' format.
+    /// Path to the configuration file, in Prometheus' format.
     #[arg(
         long = "config.file",
         value_name = "FILE",
         default_value = "ringscrape.yml"
     )]
     config_file: PathBuf,
-    /// Read the configuration again whenever its text has changed.
+    /// Reload the configuration automatically when it changes.
     #[arg(long = "config.auto-reload")]
     auto_reload: bool,
-    /// How often the file is checked for changes.
+    /// How often --config.auto-reload checks for changes.
     #[arg(
         long = "config.auto-reload-interval",
         value_name = "DURATION",
@@ -219,11 +247,13 @@ pub(crate) struct RunArguments {
         value_parser = duration_ms
     )]
     auto_reload_interval_ms: u64,
-    /// Refuse a configuration with what only a server does (rules, alerts, queries), as Prometheus
-    /// does as an agent, and not only name it.
+    /// Refuse a configuration that Prometheus in agent mode would refuse.
+    ///
+    /// This covers server-only sections (rules, alerting, remote read) and other settings that
+    /// Prometheus refuses. Without this flag, they are accepted with a warning.
     #[arg(long = "config.strict")]
     strict: bool,
-    /// Folder of the write-ahead log. One process at a time.
+    /// Directory for the write-ahead log. Only one process can use it at a time.
     #[arg(
         long = "storage.path",
         visible_alias = "storage.agent.path",
@@ -231,8 +261,10 @@ pub(crate) struct RunArguments {
         default_value = "data-ringscrape"
     )]
     storage_path: PathBuf,
-    /// Oldest unsent samples are deleted, and counted, beyond this many bytes of log, which are
-    /// split evenly over the shards; 0 = no bound. A number, or a size such as 10GB.
+    /// Maximum size of the write-ahead log, in bytes or with a unit such as 10GB. 0 means no limit.
+    ///
+    /// The limit is split evenly among the shards. Above it, the oldest unsent samples are deleted
+    /// and counted in the metrics.
     #[arg(
         long = "storage.retention-bytes",
         value_name = "BYTES",
@@ -240,14 +272,16 @@ pub(crate) struct RunArguments {
         value_parser = size_bytes
     )]
     retention_bytes: u64,
-    /// Unsent samples older than this many hours are deleted, and counted; 0 = no bound.
+    /// Maximum age of unsent samples, in hours. 0 means no limit.
+    ///
+    /// Older samples are deleted and counted in the metrics.
     #[arg(
         long = "storage.retention-hours",
         value_name = "HOURS",
         default_value_t = 0
     )]
     retention_hours: u64,
-    /// Like --storage.retention-hours, as a duration such as 4h.
+    /// Like --storage.retention-hours, but as a duration such as 4h.
     #[arg(
         long = "storage.agent.retention.max-time",
         value_name = "DURATION",
@@ -255,12 +289,16 @@ pub(crate) struct RunArguments {
         value_parser = duration_ms
     )]
     retention_ms: Option<u64>,
-    /// When the log is synced to disk: a time like 1s (a power cut loses at most what came since),
-    /// always (after every write), or never (the system decides). A crash of the process alone
-    /// loses nothing that was written.
+    /// When to sync the write-ahead log to disk: an interval such as 1s, `always` or `never`.
+    ///
+    /// A power failure loses at most the data written since the last sync. `always` syncs after
+    /// every write, and `never` leaves it to the operating system. A crash of only the process does
+    /// not lose written data.
     #[arg(long = "wal.sync", value_name = "POLICY", default_value = "1s")]
     sync: SyncPolicy,
-    /// Where /metrics and the API listen; :PORT is all addresses of this host. May be repeated.
+    /// Address to listen on for the API, web pages and /metrics. May be repeated.
+    ///
+    /// Use :PORT to listen on all interfaces.
     #[arg(
         long = "web.listen-address",
         value_name = "HOST:PORT",
@@ -268,35 +306,49 @@ pub(crate) struct RunArguments {
         value_parser = listen_address
     )]
     listen_addresses: Vec<SocketAddr>,
-    /// The URL under which a proxy offers API and pages, such as https://host/agent.
+    /// URL at which the API and web pages are reachable through a reverse proxy.
+    ///
+    /// For example: `https://host/agent`.
     #[arg(long = "web.external-url", value_name = "URL")]
     external_url: Option<String>,
-    /// What all paths begin with; default: the path of --web.external-url. Give / if the proxy
-    /// takes that path off.
+    /// Path prefix for all HTTP routes. Defaults to the path of --web.external-url.
+    ///
+    /// Set it to / if the reverse proxy strips that path.
     #[arg(long = "web.route-prefix", value_name = "PATH")]
     route_prefix: Option<String>,
-    /// How the address is listened on, in Prometheus' web configuration format: TLS, client
-    /// certificates, users with passwords. The file and what it names are read again on a reload
-    /// and when they change. Without it: plain HTTP for everybody.
+    /// Path to a Prometheus web configuration file that enables TLS or authentication.
+    ///
+    /// It can set server certificates, client certificates and users with passwords. This file and
+    /// the files that it refers to are read again on a reload and when they change. Without it, the
+    /// server uses plain HTTP without authentication.
     #[arg(long = "web.config.file", value_name = "FILE")]
     web_config_file: Option<PathBuf>,
-    /// Serve POST /-/reload, /-/quit, /debug/ring and /api/v1/cluster/{drain,undrain,forget},
-    /// and let other hosts change configurations of the scraping service without a token.
+    /// Enable the HTTP endpoints that reload, stop or drain the process.
+    ///
+    /// These are POST /-/reload, /-/quit, /debug/ring and /api/v1/cluster/{drain,undrain,forget}.
+    /// Unless a tokens file is configured, this also lets other hosts change the scraping service's
+    /// configurations without a token.
     #[arg(long = "web.enable-lifecycle")]
     enable_lifecycle: bool,
-    /// Serve GET /agent/api/v1/configs/NAME and lists with contents: the texts of configurations of
-    /// the scraping service, without their secrets.
+    /// Allow reading the scraping service's configurations through the API.
+    ///
+    /// This enables GET /agent/api/v1/configs/NAME and listings with contents. Secrets are hidden.
     #[arg(long = "config.enable-read-api")]
     enable_read_api: bool,
-    /// Who may use the API of configurations of the scraping service: lines of a name, read or
-    /// write, and a bearer token's SHA-256, subject: or san: with a name in a client's certificate,
-    /// or user: with a name of basic_auth_users. Without it the configuration's tokens_file counts.
-    /// Without both, clients on this host may change configurations, or all with
-    /// --web.enable-lifecycle.
+    /// File listing the clients that may use the scraping service's configuration API.
+    ///
+    /// Each line has a name, a role (`read` or `write`) and a credential. The credential is the
+    /// SHA-256 of a bearer token, `subject:` or `san:` followed by a name in a client certificate,
+    /// or `user:` followed by a name from basic_auth_users.
+    ///
+    /// This overrides `tokens_file` in the configuration. If neither is set, only clients on this
+    /// host may change configurations, or any client with --web.enable-lifecycle.
     #[arg(long = "config-api.tokens-file", value_name = "FILE")]
     config_tokens_file: Option<PathBuf>,
-    /// At stop: how long to go on sending what is logged. The rest is sent after a start. Seconds,
-    /// or a duration such as 1m. Without it: 10s, but receivers that are down are not waited for.
+    /// How long to keep sending pending samples at shutdown, in seconds or as a duration like 1m.
+    ///
+    /// The remaining samples are sent after the next start. By default the process waits up to 10s,
+    /// but not for receivers that are down.
     #[arg(
         long = "remote.flush-deadline",
         visible_alias = "storage.remote.flush-deadline",
@@ -304,27 +356,28 @@ pub(crate) struct RunArguments {
         value_parser = seconds_or_duration_ms
     )]
     flush_deadline_ms: Option<u64>,
-    /// How scrapes and the log reach the kernel. auto: by io_uring where the kernel allows it, else
-    /// by epoll and ordinary files.
+    /// I/O interface for scrapes and the write-ahead log.
     #[arg(long, value_enum, default_value = "auto")]
     io: IoChoice,
-    /// Data plane threads; default: one per core that the process may use. What another number of
-    /// them has logged and not sent yet is sent first, then its log is deleted.
+    /// Number of threads that scrape, log and encode samples. Defaults to one per available core.
+    ///
+    /// If the number changes between runs, unsent samples in the old shards' logs are sent first,
+    /// and those logs are then deleted.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
     #[command(flatten)]
     pub(crate) cluster: ClusterFlags,
-    /// Lowest level that is logged.
+    /// Only log messages with this severity or higher.
     #[arg(long = "log.level", value_enum, default_value = "info")]
     pub(crate) log_level: LogLevel,
-    /// How log lines look.
+    /// Output format of log messages.
     #[arg(long = "log.format", value_enum, default_value = "human")]
     pub(crate) log_format: LogFormat,
 }
 
 impl RunArguments {
     /// # Errors
-    /// `--web.external-url` is no URL.
+    /// `--web.external-url` is not a valid URL.
     pub(crate) fn more_options(
         &self,
         features: Features,
@@ -346,7 +399,7 @@ impl RunArguments {
     }
 
     /// # Errors
-    /// Flags that do not go together.
+    /// The flags conflict with each other.
     pub(crate) fn into_options(self, given_flags: Vec<String>) -> Result<RunOptions, String> {
         Ok(RunOptions {
             config_file: self.config_file,
@@ -386,7 +439,7 @@ fn size_bytes(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "neither a number of bytes nor a size such as 512MB or 10GB".to_owned())
 }
 
-/// `127.0.0.1:9095`, `[::1]:9095`, `localhost:9095`, `:9095`.
+/// Parses a listen address such as `127.0.0.1:9095`, `[::1]:9095`, `localhost:9095` or `:9095`.
 fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let port = text.strip_prefix(':').and_then(|port| port.parse().ok());
     if let Some(port) = port {
@@ -407,7 +460,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
     })?;
     found
         .next()
-        .ok_or_else(|| "this host has no address".to_owned())
+        .ok_or_else(|| "the host name resolves to no address".to_owned())
 }
 
 #[cfg(test)]

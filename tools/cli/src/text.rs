@@ -1,4 +1,4 @@
-//! Takes rows, times and sizes, and gives text for a terminal.
+//! Formats tables, times and sizes for a terminal.
 
 use std::io::Write;
 
@@ -60,7 +60,7 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     text.filter(|text| !text.is_empty()).unwrap_or("-".into())
 }
 
-/// A time, seen from `now_ms`.
+/// Formats a time relative to `now_ms`, such as `12s ago` or `in 12s`.
 pub(crate) fn ago(ms: i64, now_ms: i64) -> String {
     let age_ms = now_ms.saturating_sub(ms);
     match age_ms < 0 {
@@ -82,7 +82,7 @@ pub(crate) fn span(ms: u64) -> String {
     }
 }
 
-/// Bytes in the largest unit that leaves at least one.
+/// Formats a byte count with a binary unit, such as `1.5 KiB`.
 pub(crate) fn size(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let mut rest = bytes as f64 / 1024.0;

@@ -51,8 +51,8 @@ fn read(flag: &str) -> Result<Agent, Error> {
     }
     let invalid = || {
         Error::Invalid(format!(
-            "--agent `{flag}` is neither ringscrape, prometheus or vmagent, nor NAME=PROGRAM with \
-             the path of one of these, nor NAME=COMMAND"
+            "invalid --agent `{flag}`: expected ringscrape, prometheus, vmagent, NAME=PROGRAM with \
+             the path to one of these, or NAME=COMMAND"
         ))
     };
     let (name, command) = flag.split_once('=').unwrap_or((flag, flag));
@@ -72,7 +72,7 @@ fn read(flag: &str) -> Result<Agent, Error> {
     Ok(agent(name, program, arguments))
 }
 
-/// The arguments for a program whose command line is known.
+/// The default arguments for ringscrape, Prometheus or vmagent, recognised by file name.
 fn built_in(program: &Path) -> Option<&'static str> {
     match program.file_name()?.to_str()? {
         "ringscrape" => Some(RINGSCRAPE),
@@ -87,10 +87,11 @@ impl Agent {
         &self.program
     }
 
-    /// Takes the version from a NAME=VERSION in `versions`, or else asks a known program for it.
+    /// Sets the version from a NAME=VERSION entry in `versions`, or else by running a known program
+    /// with `--version`.
     ///
     /// # Errors
-    /// `Io` naming the program: not found, not executable.
+    /// `Io` if the program is missing or not executable.
     pub(super) fn identify(&mut self, versions: &[String]) -> Result<(), Error> {
         let mut versions = versions
             .iter()

@@ -21,36 +21,40 @@ use crate::{output, sys};
 const BEGIN: &str = "<!-- breakdown: written by `ringscrape load breakdown` -->";
 const END: &str = "<!-- /breakdown -->";
 
-/// Show where the time of a sample goes. Needs `perf`.
+/// Profile an agent and show its CPU time per sample for each stage. Requires `perf`.
 #[derive(Args, Clone, Debug)]
 pub struct BreakdownArgs {
-    /// Which agent to look at; as in `load compare`. The classes are those of ringscrape.
+    /// Agent to profile, in the syntax of `load compare --agent`.
+    ///
+    /// The stages are recognised by ringscrape's function names.
     #[arg(long, value_name = "AGENT", default_value = "ringscrape")]
     pub agent: String,
-    /// Number of targets.
+    /// Number of targets to simulate.
     #[arg(long, default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub targets: u32,
-    /// Series of each target.
+    /// Number of series per target.
     #[arg(long, default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
     pub series: u32,
-    /// Interval of the scrapes.
+    /// How often each target is scraped.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub scrape_interval: Duration,
-    /// What the targets look like.
+    /// Kind of exporter to simulate.
     #[arg(long, value_enum, default_value_t = Profile::Node)]
     pub profile: Profile,
-    /// Give each target label values of its own.
+    /// Give each target its own label values, so that no two share a series.
     #[arg(long)]
     pub unlike: bool,
-    /// Time between the delivery of every target and the measurement.
+    /// Time to wait before measuring, once every target has been delivered.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// CPU per sample is measured for this long, then the agent is looked at for as long again.
+    /// Length of each of the two measurement windows.
+    ///
+    /// CPU time per sample is measured in the first window, and `perf` runs in the second.
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = parse_duration)]
     pub window: Duration,
-    /// Replace the text between the markers in this file.
+    /// Also write the table into this Markdown file, between its breakdown markers.
     #[arg(long, value_name = "PATH")]
     pub into: Option<PathBuf>,
 }
@@ -95,7 +99,7 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
         counts[class as usize] += 1;
     }
     let table = format!(
-        "{} {}, {} targets x {} series every {:?}{}: {cpu_ns:.0} ns of CPU per sample, {} looks \
+        "{} {}, {} targets x {} series every {:?}{}: {cpu_ns:.0} ns of CPU per sample, {} stacks \
          ({}).\n\n{}",
         agent.name,
         agent.version,
@@ -131,14 +135,14 @@ fn replace(path: &Path, new: &str) -> Result<(), Error> {
     let text = read.map_err(Error::io(format!("read {}", path.display())))?;
     let replaced = between(&text, new).ok_or_else(|| {
         Error::Invalid(format!(
-            "{} has no `{BEGIN}` with a `{END}` behind it",
+            "{} must contain `{BEGIN}` followed by `{END}`",
             path.display()
         ))
     })?;
     fleet::write(path, &replaced)
 }
 
-/// `text` with what is between the markers replaced; `None` without the markers.
+/// Returns `text` with the part between the markers replaced, or `None` if a marker is missing.
 fn between(text: &str, new: &str) -> Option<String> {
     let start = text.find(BEGIN)? + BEGIN.len();
     let stop = start + text[start..].find(END)?;

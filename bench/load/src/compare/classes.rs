@@ -1,4 +1,4 @@
-//! Takes a call stack sampled by `perf` and names the stage of the agent's work that it belongs to.
+//! Classifies call stacks sampled by `perf` by the stage of the agent's work.
 //!
 //! User stacks are classified by their leaf function, because release builds have no frame
 //! pointers. Kernel stacks are classified by what the kernel was called for.

@@ -40,13 +40,13 @@ pub struct Measured {
     pub name: String,
     /// The agent's version, or empty if unknown.
     pub version: String,
-    /// How it was started; words in braces stand for paths and addresses.
+    /// The command line, with placeholders in braces for paths and addresses.
     pub command: String,
-    /// Whether nothing was wrong or missing (values off in the last bits do not count).
+    /// Whether no sample was wrong or missing. Rounding errors in the last bits are tolerated.
     pub verified: bool,
     /// Why verification failed, or `none`.
     pub reason: String,
-    /// The protocols it wrote in, such as `snappy 1.0`.
+    /// The remote write protocols that the agent used, such as `snappy 1.0`.
     pub protocol: String,
     /// Samples per second at the receiver.
     pub samples_per_second: f64,
@@ -70,33 +70,34 @@ pub struct Measured {
     /// The name of the profiler, or empty.
     #[serde(default)]
     pub log_cpu_by: String,
-    /// The number of sampled stacks, and of those in the log.
+    /// The number of sampled stacks, and how many of them were in the write-ahead log.
     #[serde(default)]
     pub log_cpu_looks: (u64, u64),
-    /// Distance of a scrape from its target's grid; medians over the rounds.
+    /// How far scrapes deviated from their schedule, as medians over the rounds.
     pub jitter: Spread,
-    /// From a sample's timestamp to its receipt.
+    /// The delay from a sample's timestamp to its receipt.
     pub lag: Spread,
     /// Slots without a scrape, over all windows.
     pub slots_missed: u64,
-    /// Share of (target, slot) that arrived, 0 to 1; the least of the rounds.
+    /// The share of expected scrapes that arrived, from 0 to 1, in the worst round.
     pub completeness: f64,
-    /// Samples missing between others, lost scrapes included.
+    /// The number of gaps in series plus the number of lost scrapes.
     pub gaps: u64,
     /// Values that differ from what the fleet exposed.
     pub wrong_values: u64,
-    /// Values off in the last bits.
+    /// Values with a rounding error in the last bits.
     pub inexact_values: u64,
     /// Startup timings, as medians over the rounds.
     pub cold: ColdStart,
     /// The sink's own CPU time per sample.
     pub sink_cpu_ns_per_sample: f64,
-    /// CPU of the fleet per scrape, in us; large while bodies of unlike targets are first rendered.
+    /// The fleet's CPU time per scrape in microseconds. With `--unlike` it is high until all bodies
+    /// have been rendered once.
     pub fleet_cpu_us_per_scrape: f64,
     /// The largest [`Window::stolen`] of all windows.
     #[serde(default)]
     pub stolen: f64,
-    /// Each window, round after round.
+    /// The measurement windows of all rounds, in order.
     pub windows: Vec<Window>,
 }
 
@@ -124,13 +125,13 @@ pub struct Window {
     pub user_seconds: f64,
     /// CPU seconds in the kernel.
     pub system_seconds: f64,
-    /// Resident memory at its end, in bytes.
+    /// Resident memory at the end of the window, in bytes.
     pub resident_bytes: u64,
     /// Bytes written to storage.
     pub disk_bytes: u64,
     /// Bytes of request bodies.
     pub wire_bytes: u64,
-    /// From a sample's timestamp to its receipt.
+    /// The delay from a sample's timestamp to its receipt.
     pub lag: Spread,
     /// Hypervisor steal time as a share of the machine's busy time, from 0 to 1.
     #[serde(default)]
@@ -223,7 +224,7 @@ fn complaint(run: &Run) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// The names of the protocols that brought samples, each once.
+/// The distinct names of the protocols that carried samples, joined by commas.
 fn protocols<'a>(used: impl Iterator<Item = &'a ProtocolUse>) -> String {
     let mut names: Vec<&str> = Vec::new();
     for one in used.filter(|one| one.samples > 0) {
@@ -234,7 +235,7 @@ fn protocols<'a>(used: impl Iterator<Item = &'a ProtocolUse>) -> String {
     names.join(", ")
 }
 
-/// The middle value, or the mean of the two in the middle; 0 for none.
+/// The median, or 0 if there are no values.
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match values.len() {

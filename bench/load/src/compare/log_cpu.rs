@@ -1,4 +1,4 @@
-//! Profiles ringscrape under load and gives the share of its CPU time spent on the write-ahead log.
+//! Profiles ringscrape under load to find the share of CPU time spent on the write-ahead log.
 //!
 //! A stack counts for the log if its innermost ringscrape function belongs to the log, or if the
 //! kernel is working on a file. So the log's copying and allocating count, but its callbacks do

@@ -22,7 +22,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This machine; unknown facts are empty.
+    /// Describes the current machine. Fields that cannot be read are left empty.
     pub(super) fn here() -> Machine {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Machine {
@@ -38,7 +38,7 @@ impl Machine {
     }
 }
 
-/// The value behind the first `name` and its colon.
+/// The value of the first `name: value` line in `text`.
 fn field(text: &str, name: &str) -> String {
     let mut values = text.lines().filter_map(|line| line.split_once(':'));
     values
@@ -56,7 +56,7 @@ pub(super) struct CoreTimes {
 }
 
 impl CoreTimes {
-    /// The times of a core; zeros for one that is not there.
+    /// Reads the CPU times of one core. Returns zeros if the core does not exist.
     pub(super) fn of(core: usize) -> CoreTimes {
         read_core(&read_stat(), &format!("cpu{core} "))
     }
@@ -113,7 +113,8 @@ pub(super) fn version(program: &Path) -> io::Result<String> {
     Ok(read_version(&String::from_utf8_lossy(&text)))
 }
 
-/// The first word of the first line that has a digit, without what is in brackets.
+/// Extracts the version from the first line: the first word that has a digit and does not start
+/// with a parenthesis.
 fn read_version(text: &str) -> String {
     let line = text.lines().map(str::trim).find(|line| !line.is_empty());
     let mut words = line.unwrap_or_default().split(' ');

@@ -36,7 +36,7 @@ pub(super) struct Load {
 pub(super) struct Bench {
     pub(super) fleet: Fleet,
     pub(super) sink: Sink,
-    /// Set if `Load::second_endpoint` is.
+    /// The second sink, if `Load::second_endpoint` is set.
     pub(super) second: Option<Sink>,
     pub(super) process: Process,
     started: Instant,
@@ -78,7 +78,7 @@ impl Bench {
             text.push_str(&format!("  - url: {}\n", second.url()));
         }
         if load.remote_write_v2 {
-            // The endpoint is the last thing in the text.
+            // The remote write endpoint comes last in the configuration, so this line extends it.
             text.push_str("    protobuf_message: io.prometheus.write.v2.Request\n");
         }
         fleet::write(&config, &text)?;
@@ -188,7 +188,7 @@ impl Bench {
 /// Runs `agent` once under the load, in `dir`.
 ///
 /// # Errors
-/// The agent is not installed, ends by itself or delivers nothing; a port or a file fails.
+/// The agent is not installed, exits early or delivers nothing, or a port or file cannot be opened.
 pub(super) fn run(
     agent: &Agent,
     fleet_args: &FleetArgs,
@@ -219,7 +219,7 @@ pub(super) fn run(
         false => None,
     };
     bench.process.check()?;
-    // An agent that ends with an error has still delivered what the sink has verified.
+    // If the agent exits with an error, keep its measurements and report the error with them.
     let complaint = bench
         .process
         .stop(TIMEOUT)

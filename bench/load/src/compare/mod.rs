@@ -43,91 +43,105 @@ const CACHE_KSM_MIB: u32 = 128;
 /// A load whose size, shape and interval are fixed, so that runs can be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
-    /// 1,000 targets x 1,000 series every 10 s.
+    /// 1,000 targets with 1,000 series each, scraped every 10s.
     #[value(name = "1000x1000")]
     Wide,
-    /// 5,000 targets x 100 series every 10 s.
+    /// 5,000 targets with 100 series each, scraped every 10s.
     #[value(name = "5000x100")]
     Many,
-    /// 10 targets x 100,000 object state series every 15 s.
+    /// 10 kube-state-metrics targets with 100,000 series each, scraped every 15s.
     #[value(name = "ksm")]
     Ksm,
-    /// 200 targets x 1,000 series every 10 s, 5 % of the series replaced per scrape.
+    /// 200 targets with 1,000 series each, scraped every 10s; 5% of the series are replaced per
+    /// scrape.
     #[value(name = "churn")]
     Churn,
-    /// 1,000 targets x 1,000 series every 10 s; no two targets share a label set.
+    /// Like `1000x1000`, but no two targets share a label set.
     #[value(name = "unlike")]
     Unlike,
-    /// As `unlike`, with long labels and values of full precision of which 95 % change.
+    /// Like `unlike`, with long labels and full-precision values, 95% of which change per scrape.
     #[value(name = "busy")]
     Busy,
-    /// As `1000x1000`, scraped over HTTPS.
+    /// Like `1000x1000`, but scraped over HTTPS.
     #[value(name = "1000x1000-https")]
     WideHttps,
-    /// 100,000 targets x 10 series every 30 s, for agents that may open 16,000 files.
+    /// 100,000 targets with 10 series each, scraped every 30s; for agents limited to 16,000 open
+    /// files.
     #[value(name = "100000x10")]
     Small,
 }
 
-/// Run agents one after another on the same load and compare what each costs.
+/// Run several agents under the same load and compare their resource use.
 #[derive(Args, Clone, Debug)]
 pub struct CompareArgs {
-    /// The load; may be repeated.
+    /// Load scenario to run. May be repeated.
     #[arg(long = "scenario", value_enum, default_values_t = [Scenario::Wide])]
     pub scenarios: Vec<Scenario>,
-    /// Which agent to run, in this order; may be repeated. `ringscrape`, `prometheus`, `vmagent`;
-    /// NAME=PROGRAM, the path of another build of one of these; or NAME=COMMAND with the
-    /// placeholders {config} {scrape_config} {remote_write_url} {data_dir} {listen}.
-    /// {scrape_config} is {config} without its remote_write section. [default: the three]
+    /// Agent to run. May be repeated; agents run in the given order.
+    ///
+    /// AGENT is `ringscrape`, `prometheus` or `vmagent`; or NAME=PROGRAM, with the path to another
+    /// build of one of these; or NAME=COMMAND, with a full command line. By default, all three
+    /// built-in agents run.
+    ///
+    /// COMMAND may use the placeholders {config}, {scrape_config}, {remote_write_url}, {data_dir}
+    /// and {listen}. {scrape_config} is {config} without its remote_write section.
     #[arg(long = "agent", value_name = "AGENT")]
     pub agents: Vec<String>,
-    /// Version of an agent whose program does not tell it, as NAME=VERSION; may be repeated.
+    /// Version to report for an agent that does not print its own. May be repeated.
     #[arg(long = "agent-version", value_name = "NAME=VERSION")]
     pub agent_versions: Vec<String>,
-    /// Run all agents that often, one after the other and again, so that what changes on the
-    /// machine over time hits all alike; the figures are medians over the windows of all rounds.
+    /// Number of times to run each agent.
+    ///
+    /// The agents take turns, so that changing conditions on the machine affect them equally.
+    /// Results are medians over the windows of all rounds.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Use another number of targets than the scenario's.
+    /// Override the scenario's number of targets.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub targets: Option<u32>,
-    /// Use another number of series per target than the scenario's.
+    /// Override the scenario's number of series per target.
     #[arg(long, value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
     pub series: Option<u32>,
-    /// Use another interval than the scenario's.
+    /// Override the scenario's scrape interval.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub scrape_interval: Option<Duration>,
-    /// Give each target label values of its own.
+    /// Give each target its own label values, so that no two share a series.
     #[arg(long)]
     pub unlike: bool,
-    /// Protocols that the sink takes, separated by commas; agents that can must fall back.
+    /// Comma-separated protocols that the receiver accepts.
+    ///
+    /// An agent that prefers another protocol has to fall back to one of these.
     #[arg(long, value_name = "PROTOCOL", value_enum, value_delimiter = ',')]
     #[arg(default_values_t = Protocol::ALL)]
     pub accept: Vec<Protocol>,
-    /// Ask for remote write 2.0 in the agents' configuration (`protobuf_message`); vmagent has no
-    /// such key.
+    /// Configure the agents to use remote write 2.0.
+    ///
+    /// This sets `protobuf_message`, which vmagent does not support.
     #[arg(long = "remote-write-2.0")]
     pub remote_write_v2: bool,
-    /// Run this long after every target has been seen and before the first window.
+    /// Time to wait before measuring, once every target has been delivered.
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Number of windows in each round.
+    /// Number of measurement windows per round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub windows: u32,
-    /// Length of a window, in seconds.
+    /// Length of each measurement window, in seconds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub window_seconds: u32,
-    /// Also measure the share of ringscrape's CPU time that its log takes, with `perf` in one more
-    /// window per round. That window counts for no other figure.
+    /// Also measure the CPU time of ringscrape's write-ahead log. Requires `perf`.
+    ///
+    /// This adds one window per round, which is not used for any other result.
     #[arg(long)]
     pub log_cpu: bool,
-    /// Directory for the agents' data; on a real disk, or no bytes written are counted.
+    /// Directory for the agents' data. Defaults to a temporary directory.
+    ///
+    /// Use a real disk: writes to tmpfs are not counted.
     #[arg(long, value_name = "PATH")]
     pub dir: Option<PathBuf>,
-    /// Write all figures here as JSON.
+    /// Write all results to this file as JSON.
     #[arg(long, value_name = "PATH")]
     pub report: Option<PathBuf>,
-    /// Write the tables here too, as Markdown.
+    /// Also write the Markdown tables to this file.
     #[arg(long, value_name = "PATH")]
     pub markdown: Option<PathBuf>,
 }
@@ -156,11 +170,11 @@ pub struct Measurements {
     pub unlike: bool,
     /// How often each agent ran.
     pub rounds: u32,
-    /// Windows of each run.
+    /// The number of measurement windows per run.
     pub windows: u32,
     /// Length of a window.
     pub window_seconds: u32,
-    /// In the order of the command line.
+    /// The results of each agent, in command-line order.
     pub agents: Vec<Measured>,
 }
 
@@ -224,7 +238,7 @@ impl Scenario {
 /// bits. An agent that exits or delivers nothing is reported in the table.
 ///
 /// # Errors
-/// An agent is not installed; a port or a file failed.
+/// An agent is not installed, or a port or file cannot be opened.
 pub fn run(args: CompareArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     if args.log_cpu {
@@ -272,7 +286,7 @@ fn compare(
     for round in 1..=args.rounds {
         for (agent, runs) in agents.iter().zip(&mut runs) {
             output::note(&format!(
-                "{} {}, round {round} of {}: {} x {} every {:?}, some {} s …",
+                "{} {}, round {round} of {}: {} x {} every {:?}, about {} s …",
                 agent.name,
                 agent.version,
                 args.rounds,

@@ -21,7 +21,7 @@ pub(super) enum Unwinding {
 /// Checks that `perf` can be started.
 ///
 /// # Errors
-/// It is not installed.
+/// `perf` is not installed.
 pub(super) fn require() -> Result<(), Error> {
     let mut command = Command::new("perf");
     let output = command.arg("--version").stdin(Stdio::null()).output();
@@ -68,7 +68,7 @@ fn perf(verb: &str, flags: &str, dir: &Path) -> Result<String, Error> {
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr);
         return Err(Error::Child(format!(
-            "perf {verb} failed (may this user look? see kernel.perf_event_paranoid): {}",
+            "perf {verb} failed (check the permissions in kernel.perf_event_paranoid): {}",
             text.trim()
         )));
     }

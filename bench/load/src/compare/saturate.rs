@@ -24,52 +24,54 @@ use crate::{output, process, sys};
 const COMPLETENESS_MIN: f64 = 0.99;
 /// A rate is sustained only if at most this share of the slots is missed.
 const MISSED_MAX: f64 = 0.01;
-/// A core that is busy for this share of the time is full.
+/// A core that is busy for this share of the time counts as saturated.
 const FULL: f64 = 0.95;
 /// A result is unreliable if other programs use more than this share of a core.
 const OTHERS_MAX: f64 = 0.15;
-/// How long all targets may take to be delivered once, beyond two intervals.
+/// The time allowed for a first sample of every target to arrive, on top of two scrape intervals.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Find the highest rate of samples that each agent holds on one core.
+/// Find the highest sample rate that each agent sustains on one core.
 ///
-/// The rate is doubled until the agent does not keep up, then the gap is halved.
+/// The rate is doubled until the agent falls behind, and then narrowed down by bisection.
 #[derive(Args, Clone, Debug)]
 pub struct SaturateArgs {
-    /// Which agent to run; as in `load compare`.
+    /// Agent to run, in the syntax of `load compare --agent`. May be repeated.
     #[arg(long = "agent", value_name = "AGENT")]
     pub agents: Vec<String>,
-    /// Version of an agent whose program does not tell it, as NAME=VERSION; may be repeated.
+    /// Version to report for an agent that does not print its own. May be repeated.
     #[arg(long = "agent-version", value_name = "NAME=VERSION")]
     pub agent_versions: Vec<String>,
-    /// Number of targets; the rate is set by the interval.
+    /// Number of targets to simulate.
+    ///
+    /// This stays fixed. The rate is varied by changing the scrape interval.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub targets: u32,
-    /// Series of each target.
+    /// Number of series per target.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(3..=100_000))]
     pub series: u32,
-    /// First rate tried, in samples per second.
+    /// First rate to try, in samples per second.
     #[arg(long, default_value_t = 250_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub start_rate: u64,
-    /// Length of the window that judges a step.
+    /// How long to measure at each rate.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = parse_duration)]
     pub step: Duration,
-    /// Time between the delivery of every target and the window.
+    /// Time to wait before measuring, once every target has been delivered.
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Steps of one agent at most.
+    /// Maximum number of rates to try per agent.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=30))]
     pub steps_max: u32,
-    /// Core that the agent runs on.
+    /// CPU core to pin the agent to.
     #[arg(long, default_value_t = 0)]
     pub agent_core: usize,
-    /// Core that the fleet and the sink run on.
+    /// CPU core to pin the simulated targets and the receiver to.
     #[arg(long, default_value_t = 1)]
     pub load_core: usize,
-    /// Directory for the agents' data.
+    /// Directory for the agents' data. Defaults to a temporary directory.
     #[arg(long, value_name = "PATH")]
     pub dir: Option<PathBuf>,
-    /// Write all figures here as JSON.
+    /// Write all results to this file as JSON.
     #[arg(long, value_name = "PATH")]
     pub report: Option<PathBuf>,
 }
@@ -87,7 +89,7 @@ pub struct Saturation {
     pub name: String,
     /// The agent's version.
     pub version: String,
-    /// Highest rate that it held, in samples per second; 0 for none.
+    /// The highest sustained rate in samples per second, or 0 if no rate was sustained.
     pub held_per_second: f64,
     /// What prevented a higher rate.
     pub limit: String,
@@ -95,16 +97,16 @@ pub struct Saturation {
     pub steps: Vec<Step>,
 }
 
-/// One rate tried.
+/// The measurements at one sample rate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Samples per second that the targets expose per interval.
+    /// The offered load in samples per second: the number of series divided by the interval.
     pub offered_per_second: f64,
     /// The scrape interval.
     pub interval_ms: u64,
     /// Whether the agent kept up.
     pub held: bool,
-    /// Share of the samples due that were scraped and arrived without the delay growing.
+    /// The share of expected samples that were scraped and delivered, reduced by any growth in lag.
     pub completeness: f64,
     /// Share of the slots without a scrape.
     pub missed: f64,
@@ -116,14 +118,16 @@ pub struct Step {
     pub load_core_busy: f64,
     /// The use of both cores by other programs.
     pub others_busy: f64,
-    /// What ended the step early; empty for nothing.
+    /// The error that ended the step early, or empty.
     pub failure: String,
 }
 
-/// `ringscrape load saturate`: prints a Markdown table as soon as an agent is done. Exit code 0.
+/// Runs `ringscrape load saturate`, which prints a Markdown table after each agent. The exit code
+/// is 0.
 ///
 /// # Errors
-/// Both cores are the same or not there, an agent is not installed, a port or a file failed.
+/// The two cores are the same or do not exist, an agent is not installed, or a port or file cannot
+/// be opened.
 pub fn run(args: SaturateArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     if args.agent_core == args.load_core {
@@ -218,7 +222,7 @@ fn step(agent: &Agent, args: &SaturateArgs, interval: Duration, dir: &Path) -> R
     let slots = bench.fleet.report(Some(Duration::from_secs_f64(seconds)))?;
     let due = f64::from(args.targets) * seconds / interval.as_secs_f64();
     let scraped = (slots.completed - served.completed) as f64 / due;
-    // Half of the first and half of the last third lie outside of what the two medians span.
+    // The time between the midpoints of the first and the last window.
     let span_ms = (middle.seconds + (first.seconds + last.seconds) / 2.0) * 1e3;
     let growth = ((last.lag.p50_ms - first.lag.p50_ms) / span_ms).clamp(0.0, 1.0);
     let lost = (missing(&after, args.series) - missing(&before, args.series)) as f64;
@@ -240,7 +244,7 @@ fn step(agent: &Agent, args: &SaturateArgs, interval: Duration, dir: &Path) -> R
     })
 }
 
-/// Samples that later ones have shown to be missing.
+/// The number of samples known to be missing because later samples have arrived.
 fn missing(report: &SinkReport, series: u32) -> u64 {
     report.findings.gaps + report.findings.lost_scrapes * u64::from(series)
 }
@@ -259,14 +263,14 @@ fn limit(steps: &[Step], rate: f64) -> String {
         }
         Some(step) if step.agent_core_busy >= FULL => "the agent's core was full",
         Some(step) if !step.failure.is_empty() => return step.failure.clone(),
-        Some(_) => "the agent fell behind with both cores not full",
+        Some(_) => "the agent fell behind although neither core was full",
     };
     text.to_owned()
 }
 
 fn markdown(saturation: &Saturation, args: &SaturateArgs) -> String {
     let mut out = format!(
-        "\n{} {} holds {:.0} samples/s on one core ({} targets x {} series); limit: {}\n\n\
+        "\n{} {} sustains {:.0} samples/s on one core ({} targets x {} series); limit: {}\n\n\
          | offered samples/s | interval, ms | held | complete | slots missed | lag p50, ms \
          | agent's core | fleet's and sink's core | others |\n\
          |---:|---:|---|---:|---:|---:|---:|---:|---:|\n",

@@ -3,7 +3,7 @@
 /// The search ends when its bounds are within this ratio.
 const RATIO_MIN: f64 = 1.08;
 
-/// A search for the highest rate that is held.
+/// A search for the highest rate that an agent sustains.
 #[derive(Debug)]
 pub(super) struct Search {
     next: f64,
@@ -57,7 +57,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// A machine that holds every rate up to `limit`.
+        /// Models an agent that sustains every rate up to `limit`.
         #[test]
         fn finds_the_limit(limit in 1_000.0..1e7f64, start in 10_000.0..1e6f64) {
             let mut search = Search::new(start, 40);

@@ -40,7 +40,7 @@ impl WorkDir {
     /// The directory of `--dir`, or a temporary one.
     ///
     /// # Errors
-    /// None can be made.
+    /// The directory cannot be created or made absolute.
     pub(super) fn new(dir: Option<&Path>) -> Result<WorkDir, Error> {
         let temporary = match dir {
             Some(_) => None,
@@ -48,7 +48,7 @@ impl WorkDir {
         };
         let made = temporary.as_ref().map(TempDir::path);
         Ok(WorkDir {
-            // Agents take a relative path in a configuration from that file's folder.
+            // Agents resolve relative paths in a configuration against that file's directory.
             dir: std::path::absolute(dir.or(made).unwrap_or(Path::new(".")))
                 .map_err(Error::io("find the directory of --dir"))?,
             _temporary: temporary,
@@ -70,7 +70,7 @@ pub(super) fn outcome<T>(
     failed: impl FnOnce(String) -> T,
 ) -> Result<T, Error> {
     if sys::signalled() {
-        let text = "stopped before all agents had their turn";
+        let text = "interrupted before all agents had run";
         return Err(Error::Child(text.into()));
     }
     match run {

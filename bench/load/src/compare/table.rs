@@ -11,7 +11,7 @@ pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Mea
     };
     let mut out = format!(
         "\n{name}: {} targets x {} series every {:?}, medians of {} windows in {rounds} \
-         round(s); ratios of p99 where there are two figures\n\n",
+         round(s); ratios in p50 / p99 rows compare p99\n\n",
         fleet.targets,
         fleet.series,
         fleet.scrape_interval,
@@ -83,7 +83,7 @@ fn column(m: &Measured) -> Vec<Cell> {
             pair(0, m.sink_cpu_ns_per_sample, m.fleet_cpu_us_per_scrape),
         ),
         text(
-            "busy time that the hypervisor took, most of a window",
+            "CPU steal time, worst window",
             format!("{:.1} %", m.stolen * 100.0),
         ),
         text("findings", m.reason.clone()),

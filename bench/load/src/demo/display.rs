@@ -19,7 +19,7 @@ impl Display {
         Display { live, lines: 0 }
     }
 
-    /// Shows the figures; `end` is the length of the run.
+    /// Prints the figures. `end` is the planned length of the run.
     ///
     /// # Errors
     /// `Io` when standard output is closed.
@@ -43,7 +43,7 @@ impl Display {
     }
 }
 
-/// Gives a block of lines if `live`, and else one line.
+/// Formats the figures as a multi-line block if `live`, and as one line otherwise.
 fn render(figures: &Figures, elapsed: Duration, end: Duration, live: bool) -> String {
     let (sink, fleet, usage) = (&figures.sink, &figures.fleet, figures.usage);
     let per = |amount: f64, count: u64, decimals: usize| match count {

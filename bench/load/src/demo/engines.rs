@@ -10,7 +10,7 @@ use crate::http::client;
 use crate::process::{self, Process, Usage};
 use crate::sys;
 
-/// How long an engine may take to answer `/-/ready`, and to end.
+/// How long an engine may take to become ready, and to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The running engines, at least one.
@@ -68,10 +68,10 @@ impl Engines {
         Ok(Engines(engines))
     }
 
-    /// Waits until all are ready.
+    /// Waits until all engines are ready.
     ///
     /// # Errors
-    /// One ended, or is not ready in time; or a signal came.
+    /// An engine exited or was not ready in time, or a signal was received.
     pub(super) fn wait_ready(&mut self) -> Result<(), Error> {
         let end = Instant::now() + TIMEOUT;
         for engine in &mut self.0 {
@@ -92,19 +92,19 @@ impl Engines {
     }
 
     /// # Errors
-    /// One has ended by itself, with the end of its log.
+    /// An engine has exited. The error includes the end of its log.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         let mut engines = self.0.iter_mut();
         engines.try_for_each(|engine| engine.process.check())
     }
 
-    /// The base URLs of their APIs.
+    /// The base URL of each engine's API.
     pub(super) fn urls(&self) -> Vec<String> {
         let url = |engine: &Engine| format!("http://{}", engine.listen);
         self.0.iter().map(url).collect()
     }
 
-    /// Their total resource use.
+    /// The total resource use of all engines.
     pub(super) fn usage(&self) -> Usage {
         let mut sum = Usage::default();
         for engine in &self.0 {
@@ -130,7 +130,7 @@ impl Engines {
     /// Stops the engines one by one, so that the remaining ones take over the targets.
     ///
     /// # Errors
-    /// The first that did not end cleanly; the others are ended all the same.
+    /// The first error of an engine that did not exit cleanly. The other engines are still stopped.
     pub(super) fn stop(&mut self) -> Result<(), Error> {
         let mut result = Ok(());
         for engine in &mut self.0 {

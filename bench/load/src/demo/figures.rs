@@ -6,7 +6,7 @@ use crate::fleet::FleetReport;
 use crate::process::Usage;
 use crate::sink::SinkReport;
 
-/// The latest reports, and the rates since the ones before.
+/// The latest reports, and the rates computed from the last two updates.
 #[derive(Default)]
 pub(super) struct Figures {
     updated: Option<Instant>,
@@ -20,7 +20,7 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    /// The first rates count from `start`.
+    /// Creates empty figures whose first rates are measured from `start`.
     pub(super) fn since(start: Instant) -> Self {
         Self {
             updated: Some(start),

@@ -23,42 +23,46 @@ use display::Display;
 use engines::Engines;
 use figures::Figures;
 
-/// Run fake exporters, the engine and a verifying receiver together and show what happens.
+/// Run a self-contained demo with simulated targets and a verifying receiver.
+///
+/// Shows live throughput, CPU and memory use. The exit code is 0 only if every sample was verified.
 #[derive(Args, Clone, Debug)]
 pub struct DemoArgs {
-    /// Number of targets.
+    /// Number of targets to simulate.
     #[arg(long, default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub targets: u32,
-    /// Series per target.
+    /// Number of series per target.
     #[arg(long, default_value_t = 500)]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
     pub series: u32,
-    /// Interval between two scrapes of a target.
+    /// How often each target is scraped.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub scrape_interval: Duration,
-    /// How long to run.
+    /// How long to run the demo.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// What the targets look like.
+    /// Kind of exporter to simulate.
     #[arg(long, value_enum, default_value_t = Profile::Node)]
     pub profile: Profile,
-    /// Share of the series that profile `churn` replaces per scrape.
+    /// Percentage of series replaced per scrape with `--profile churn`.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_percent)]
     pub churn_percent: f64,
-    /// Give each target label values of its own.
+    /// Give each target its own label values, so that no two share a series.
     #[arg(long)]
     pub unlike: bool,
-    /// Engines to run; more than one form a cluster.
+    /// Number of ringscrape processes to run. Two or more form a cluster.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub nodes: u16,
-    /// Port of the engine's API, of further ones those after it; others are taken if in use.
+    /// Port of the first node's HTTP API.
+    ///
+    /// Further nodes use the following ports. If a port is in use, a free one is chosen.
     #[arg(long, default_value_t = 9095)]
     pub web_port: u16,
-    /// Keep the configuration, the log and the data of the engine in this directory.
+    /// Keep the generated configuration, logs and data in this directory.
     #[arg(long, value_name = "PATH")]
     pub keep: Option<PathBuf>,
-    /// The engine to run instead of this program; called with `run`.
+    /// Program to start with `run` instead of this executable.
     #[arg(long, value_name = "PATH", hide = true)]
     pub engine: Option<PathBuf>,
 }
@@ -69,10 +73,12 @@ impl Default for DemoArgs {
     }
 }
 
-/// `ringscrape demo`: exit code 0 only if every sample was verified; ctrl-c ends it early, cleanly.
+/// Runs `ringscrape demo`. The exit code is 0 only if every sample was verified. Ctrl-C ends the
+/// demo early and cleanly.
 ///
 /// # Errors
-/// The engine did not start or ended by itself, with the end of its log; a port or a file failed.
+/// The engine failed to start or exited early (the error includes the end of its log), or a port or
+/// file cannot be opened.
 pub fn run(args: DemoArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let temporary = tempfile::tempdir().map_err(Error::io("create a temporary directory"))?;
@@ -169,7 +175,7 @@ fn reasons(sink: &SinkReport, fleet: &FleetReport) -> Vec<String> {
     for (count, what) in [
         (sink.inexact_values, "values off in the last bits"),
         (fleet.slots_missed, "slots without a scrape"),
-        (fleet.slots_doubled, "scrapes too many in a slot"),
+        (fleet.slots_doubled, "duplicate scrapes in a slot"),
     ] {
         reasons.extend((count > 0).then(|| format!("{count} {what}")));
     }

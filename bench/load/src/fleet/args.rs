@@ -14,102 +14,115 @@ use crate::units::{parse_duration, parse_percent};
 /// Which exposition format the targets answer in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ExpositionFormat {
-    /// OpenMetrics 1.0.0 if the Accept header takes it, else text 0.0.4.
+    /// OpenMetrics 1.0.0 if the Accept header allows it, otherwise text 0.0.4.
     Auto,
-    /// Prometheus text 0.0.4 always.
+    /// Always Prometheus text 0.0.4.
     Text,
-    /// OpenMetrics 1.0.0 always.
+    /// Always OpenMetrics 1.0.0.
     Openmetrics,
 }
 
-/// Serve many fake exporters whose every value a receiver can verify.
+/// Serve simulated scrape targets whose samples `load sink` can verify.
 #[derive(Args, Clone, Debug)]
 pub struct FleetArgs {
-    /// Number of targets.
+    /// Number of targets to simulate.
     #[arg(long, default_value_t = 1000)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub targets: u32,
-    /// Number of the first target, so that several fleets can serve one scraper.
+    /// Number assigned to the first target.
+    ///
+    /// Use different ranges to run several fleets for one scraper.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u32).range(..1_000_000))]
     pub first_target: u32,
-    /// Series that each target exposes, the fleet's own two included.
+    /// Number of series per target, including two used for verification.
     #[arg(long, default_value_t = 500)]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
     pub series: u32,
-    /// What the targets look like.
+    /// Kind of exporter to simulate.
     #[arg(long, value_enum, default_value_t = Profile::Node)]
     pub profile: Profile,
-    /// Give each target label values of its own, so that targets share no text.
+    /// Give each target its own label values, so that no two share a series.
     #[arg(long)]
     pub unlike: bool,
-    /// Share of the series, in percent, that profile `churn` replaces per scrape.
+    /// Percentage of series replaced per scrape with `--profile churn`.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_percent)]
     pub churn_percent: f64,
-    /// Answer in this format.
+    /// Exposition format of the responses.
     #[arg(long, value_enum, default_value_t = ExpositionFormat::Auto)]
     pub format: ExpositionFormat,
-    /// Never compress, whatever Accept-Encoding says.
+    /// Never compress responses, regardless of Accept-Encoding.
     #[arg(long)]
     pub no_gzip: bool,
-    /// Serve HTTPS too, on the same ports, and scrape by it in --write-config. The authority is
-    /// written beside --file-sd, with the extension `ca.pem`. Needs `openssl`.
+    /// Also serve HTTPS on the same ports. Requires `openssl` and --file-sd.
+    ///
+    /// The CA certificate is written next to the --file-sd file, with the extension `ca.pem`. The
+    /// configuration from --write-config then scrapes over HTTPS.
     #[arg(long, requires = "file_sd")]
     pub https: bool,
-    /// First port; 0 lets the system choose each.
+    /// First port to listen on. With 0, the system chooses every port.
     #[arg(long, default_value_t = 0)]
     pub port: u16,
-    /// Address to listen on.
+    /// IP address to listen on.
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST)]
     pub listen_ip: Ipv4Addr,
-    /// Number of ports that the targets are spread over.
+    /// Number of ports to spread the targets over.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub ports: u16,
-    /// Connections that the scraper keeps open, if not one for each target.
+    /// Number of connections that the scraper keeps open. Defaults to one per target.
+    ///
+    /// This is only used to check that the limit on open files is high enough.
     #[arg(long)]
     pub connections: Option<u32>,
-    /// Interval that the scraper is configured with: the grid of the slots.
+    /// Scrape interval that the scraper uses.
+    ///
+    /// Missed scrapes and jitter are measured against it.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub scrape_interval: Duration,
-    /// Job name in the files written.
+    /// Job name in the generated configuration.
     #[arg(long, default_value = "fleet")]
     pub job: String,
-    /// Write the targets here as file_sd JSON.
+    /// Write the target list to this file, as JSON for `file_sd_configs`.
     #[arg(long, value_name = "PATH")]
     pub file_sd: Option<PathBuf>,
-    /// Leave out this share of the targets in that file, in percent, every time others. The report
-    /// counts the slots of these as missed.
+    /// Percentage of targets to omit from the --file-sd file at any one time.
+    ///
+    /// The omitted targets rotate every --absent-for. The report counts their scrapes as missed.
     #[arg(long, value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     #[arg(requires = "file_sd")]
     pub absent_percent: f64,
-    /// How long they are left out.
+    /// How long each group of targets is omitted by --absent-percent.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub absent_for: Duration,
-    /// Write a whole Prometheus configuration here; needs --file-sd, or http_sd is used.
+    /// Write a Prometheus configuration that scrapes the fleet to this file.
+    ///
+    /// Without --file-sd, the target list is written next to it, with the extension `targets.json`.
     #[arg(long, value_name = "PATH")]
     pub write_config: Option<PathBuf>,
-    /// The remote_write URL in that configuration; without it there is no such section.
+    /// Add a remote_write section with this URL to the generated configuration.
     #[arg(long, value_name = "URL", requires = "write_config")]
     pub remote_write_url: Option<String>,
-    /// Write the addresses here as JSON as soon as all targets answer.
+    /// Write the listen addresses to this file as JSON once the fleet is ready.
     #[arg(long, value_name = "PATH")]
     pub ready_file: Option<PathBuf>,
-    /// End by itself after this long (at most 11h).
+    /// Exit after this long. The maximum is 11h.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub duration: Duration,
-    /// Write the final report here as JSON instead of to standard output.
+    /// Write the final JSON report to this file instead of standard output.
     #[arg(long, value_name = "PATH")]
     pub report: Option<PathBuf>,
-    /// Memory for rendered bodies, in MiB; decides after how many responses they repeat.
+    /// Memory for caching rendered responses, in MiB.
+    ///
+    /// This determines after how many scrapes the responses repeat.
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=65536))]
     pub cache_mib: u32,
-    /// Render all bodies before the first request, in both formats; not with --unlike.
+    /// Render all responses in both formats at startup. Conflicts with --unlike.
     #[arg(long, conflicts_with = "unlike")]
     pub prerender: bool,
-    /// Pause between looks at the sockets when requests come in quick succession; 0s for none.
+    /// Pause between socket polls under load, to save CPU. 0s disables it.
     #[arg(long, value_name = "DURATION", default_value = "1ms", value_parser = parse_duration)]
     pub coalesce: Duration,
-    /// What goes wrong on purpose.
+    /// The faults to inject.
     #[command(flatten)]
     pub faults: FaultArgs,
 }
@@ -126,7 +139,7 @@ impl FleetArgs {
         if self.scrape_interval.is_zero() {
             return Err(Error::Invalid("--scrape-interval must be above 0".into()));
         }
-        // Arrivals are kept in units of 10 us in 32 bits.
+        // Arrival times are stored as 32-bit counts of 10 us, which overflow after about 12 hours.
         if self.duration > Duration::from_secs(11 * 3600) {
             return Err(Error::Invalid(
                 "--duration of a fleet is at most 11h".into(),

@@ -1,5 +1,5 @@
-//! Makes an authority and a certificate for the fleet's address with `openssl`, and gives the
-//! settings of a TLS server.
+//! Generates a CA and a server certificate for the fleet with `openssl`, and builds the TLS
+//! configuration.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -12,12 +12,13 @@ use tokio_rustls::rustls::{ServerConfig, crypto};
 
 use crate::error::Error;
 
-/// Where the authority's certificate is written: beside the list of targets.
+/// The path of the CA certificate, next to the target list.
 pub(super) fn ca_file(file_sd: &Path) -> PathBuf {
     file_sd.with_extension("ca.pem")
 }
 
-/// Settings with a new P-256 certificate for `ip`, whose authority is written to `ca_file`.
+/// Builds a TLS configuration with a new P-256 certificate for `ip`, and writes the CA certificate
+/// to `ca_file`.
 pub(super) fn server_config(ip: Ipv4Addr, ca_file: &Path) -> Result<Arc<ServerConfig>, Error> {
     let dir = tempfile::tempdir().map_err(Error::io("create a temporary directory"))?;
     let dir = dir.path();
@@ -46,7 +47,7 @@ fn issue(dir: &Path, arguments: &str) -> Result<(), Error> {
     }
     let said = String::from_utf8_lossy(&output.stderr);
     Err(Error::Invalid(format!(
-        "--https needs openssl 3, and this one failed: {said}"
+        "openssl failed (--https needs openssl 3): {said}"
     )))
 }
 
@@ -54,7 +55,7 @@ fn load(dir: &Path) -> Result<ServerConfig, Box<dyn std::error::Error>> {
     let certificate = CertificateDer::from_pem_file(dir.join("own.pem"))?;
     let key = PrivateKeyDer::from_pem_file(dir.join("own.key"))?;
     let mut provider = crypto::ring::default_provider();
-    // What exporters written in Go choose, so that all agents get the same cipher.
+    // Prefer the cipher that Go exporters choose, so that all agents use the same one.
     let preferred = crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
     provider
         .cipher_suites

@@ -1,4 +1,4 @@
-//! Takes the `--fault-*` flags and decides which fault hits a response.
+//! Fault injection for the fleet: defines the `--fault-*` flags and decides which responses fail.
 
 use std::time::Duration;
 
@@ -8,36 +8,39 @@ use crate::error::Error;
 use crate::profile::scatter;
 use crate::units::{parse_duration, parse_percent};
 
-/// Faults, each as a share of the targets; the shares exclude each other. Which targets are hit is
-/// a function of their number alone.
+/// The percentage of targets that get each fault. A target has at most one fault, which depends
+/// only on its number.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Faults")]
 pub struct FaultArgs {
-    /// Targets that answer 500.
+    /// Percentage of targets that respond with status 500.
     #[arg(long = "fault-500", value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub status_500: f64,
-    /// Targets that answer late, see --slow-delay.
+    /// Percentage of targets that respond after --slow-delay.
     #[arg(long = "fault-slow", value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub slow: f64,
-    /// Targets that answer in 16 pieces with --slow-delay between them.
+    /// Percentage of targets that send the response in 16 pieces, --slow-delay apart.
     #[arg(long = "fault-dribble", value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub dribble: f64,
-    /// Targets that close the connection in the middle of the body.
+    /// Percentage of targets that close the connection halfway through the body.
     #[arg(long = "fault-truncate", value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub truncate: f64,
-    /// Targets whose port refuses connections (with --fault-from: which hang up on the request).
+    /// Percentage of targets that refuse connections.
+    ///
+    /// With --fault-from, --fault-for or --fault-every, they instead accept the connection and
+    /// close it without responding.
     #[arg(long = "fault-down", value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub down: f64,
-    /// Pause of slow and dribbling targets.
+    /// Delay used by --fault-slow and --fault-dribble.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub slow_delay: Duration,
-    /// A faulty target fails every Nth request only.
+    /// Make faulty targets fail only every Nth request.
     #[arg(long = "fault-every", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub every: u32,
-    /// Faults begin this long after the start.
+    /// Start injecting faults this long after startup.
     #[arg(long = "fault-from", value_name = "DURATION", value_parser = parse_duration)]
     pub from: Option<Duration>,
-    /// Faults end this long after they began.
+    /// Stop injecting faults after this long. By default they never stop.
     #[arg(long = "fault-for", value_name = "DURATION", value_parser = parse_duration)]
     pub lasting: Option<Duration>,
 }
@@ -57,13 +60,13 @@ impl FaultArgs {
         let sum = self.status_500 + self.slow + self.dribble + self.truncate + self.down;
         if sum > 100.0 {
             return Err(Error::Invalid(format!(
-                "the --fault shares add up to {sum} %, above 100"
+                "the --fault percentages add up to {sum} %; the maximum is 100"
             )));
         }
         Ok(())
     }
 
-    /// The fault that `target` has, whether or not it strikes now.
+    /// The fault assigned to `target`, even if it is not active at the moment.
     pub(super) fn of(&self, target: u32) -> Option<Fault> {
         let mut draw = (scatter(u64::from(target) ^ 0xfa017) % 1_000_000) as f64 / 1e4;
         for (share, fault) in [
@@ -81,15 +84,15 @@ impl FaultArgs {
         None
     }
 
-    /// Whether a fault strikes the `nth` request (from 1) of a faulty target at this age of the
-    /// fleet.
+    /// Whether the `nth` request (counted from 1) to a faulty target fails, when the fleet has been
+    /// running for `age`.
     pub(super) fn strikes(&self, nth: u64, age: Duration) -> bool {
         let from = self.from.unwrap_or_default();
         let over = self.lasting.is_some_and(|lasting| age >= from + lasting);
         age >= from && !over && nth.is_multiple_of(u64::from(self.every))
     }
 
-    /// Whether `target` refuses connections for good.
+    /// Whether `target` refuses connections for the whole run.
     pub(super) fn refuses(&self, target: u32) -> bool {
         self.from.is_none()
             && self.lasting.is_none()

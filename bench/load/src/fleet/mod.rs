@@ -34,7 +34,7 @@ pub struct Fleet {
 impl Fleet {
     /// Opens the listeners, writes the files that `args` ask for and starts to serve.
     ///
-    /// `Ok`: every target answers from now on.
+    /// Once this returns `Ok`, every target accepts scrapes.
     ///
     /// # Errors
     /// `Invalid` when flags contradict each other or the limit of open files is too low; `Io` when
@@ -74,7 +74,7 @@ impl Fleet {
         })
     }
 
-    /// Where the fleet listens; the first one also answers `/report`, `/sd` and `/-/ready`.
+    /// The fleet's listen addresses. The first also serves `/report`, `/sd` and `/-/ready`.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
@@ -84,7 +84,7 @@ impl Fleet {
         &self.file_sd
     }
 
-    /// The report so far; with `since`, the slots count only what arrived in that last span.
+    /// The report so far. With `since`, the slot statistics cover only that much recent time.
     ///
     /// # Errors
     /// `Http` when the fleet's thread is gone.
@@ -95,17 +95,17 @@ impl Fleet {
         output::fetch(self.addresses[0], &format!("/report{since}"))
     }
 
-    /// Stops serving and gives the final report.
+    /// Stops serving and returns the final report.
     ///
     /// # Errors
-    /// What ended the thread early, if something did.
+    /// The error that ended the server thread early.
     pub fn stop(self) -> Result<FleetReport, Error> {
         self.thread.stop()
     }
 }
 
-/// `ringscrape load fleet`: serves until the duration is over or SIGINT or SIGTERM comes, then
-/// prints the report as JSON. Exit code 0.
+/// Runs `ringscrape load fleet`: serves until the duration is over or SIGINT or SIGTERM is
+/// received, then prints the report as JSON. The exit code is 0.
 ///
 /// # Errors
 /// As [`Fleet::start`], and when the report cannot be written.
@@ -113,8 +113,8 @@ pub fn run(args: FleetArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let fleet = Fleet::start(&args)?;
     output::note(&format!(
-        "fleet: {} targets x {} series on {} port(s), http://{}/sd lists them, http://{}/report \
-         shows the slots; ends after {:?}",
+        "fleet: {} targets x {} series on {} port(s); target list at http://{}/sd, scrape \
+         report at http://{}/report; exits after {:?}",
         args.targets,
         args.series,
         args.ports,

@@ -31,13 +31,13 @@ impl Spread {
 pub struct OffGrid {
     /// Its `instance` label.
     pub instance: String,
-    /// Slots without a scrape between its first and its last one.
+    /// Slots without a scrape between the target's first and last scrape.
     pub missed: u64,
-    /// Scrapes in a slot that had one already.
+    /// Extra scrapes in a slot that was already scraped.
     pub doubled: u64,
 }
 
-/// What a fleet saw of its scraper.
+/// The scrapes that a fleet observed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FleetReport {
     /// The number of targets served.
@@ -46,13 +46,13 @@ pub struct FleetReport {
     pub series_per_target: u32,
     /// Seconds since the start.
     pub seconds: f64,
-    /// The grid's interval in seconds, as told by `--scrape-interval`.
+    /// The value of `--scrape-interval`, in seconds.
     pub scrape_interval_seconds: f64,
-    /// Requests for metrics, faulty answers included.
+    /// Scrape requests, including those that got an injected fault.
     pub scrapes: u64,
-    /// Responses that went out whole with status 200: what a scraper must deliver.
+    /// Responses sent completely with status 200. The scraper must deliver their samples.
     pub completed: u64,
-    /// Requests that a fault struck.
+    /// Requests that got an injected fault.
     pub faults: u64,
     /// Bytes of bodies sent, as on the wire.
     pub body_bytes: u64,
@@ -60,11 +60,12 @@ pub struct FleetReport {
     pub targets_scraped: u32,
     /// Slots without a scrape, over all targets.
     pub slots_missed: u64,
-    /// Scrapes in a slot that had one already, over all targets.
+    /// Extra scrapes in a slot that was already scraped, over all targets.
     pub slots_doubled: u64,
-    /// How much later than its target's earliest phase a scrape arrived.
+    /// How late scrapes arrived, relative to the earliest offset within the interval seen for their
+    /// target.
     pub lateness: Spread,
-    /// How far from its target's median phase a scrape arrived, either way.
+    /// How far scrapes deviated from their target's median offset within the interval.
     pub jitter: Spread,
     /// At most 100 targets with missed or doubled slots.
     pub off_grid: Vec<OffGrid>,

@@ -53,7 +53,7 @@ pub(super) fn listen(args: &FleetArgs) -> Result<Listeners, Error> {
     })
 }
 
-/// A listener with a backlog that thousands of targets may connect to at once.
+/// Opens a TCP listener with an explicit backlog, since thousands of connections may come at once.
 pub(crate) fn bind(address: SocketAddr, backlog: i32) -> Result<TcpListener, Error> {
     let make = || {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
@@ -65,7 +65,8 @@ pub(crate) fn bind(address: SocketAddr, backlog: i32) -> Result<TcpListener, Err
     make().map_err(Error::io(format!("listen on {address}")))
 }
 
-/// The `instance` label of a target: as long as real ones; the sink reads the number back.
+/// The `instance` label of a target. It has a realistic length, and the sink parses the target
+/// number from it.
 pub(crate) fn instance(target: u32) -> String {
     format!("node-{target:06}.fleet.internal:9100")
 }
@@ -120,8 +121,8 @@ pub(super) fn without(list: &str, absent: usize, turn: usize) -> String {
     format!("[\n{}\n]\n", left.join(",\n"))
 }
 
-/// A Prometheus configuration that scrapes the targets in `file_sd` and, with an URL, forwards
-/// them.
+/// A Prometheus configuration that scrapes the targets in `file_sd` and sends the samples to
+/// `remote_write_url`, if given.
 pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<&str>) -> String {
     let interval = prometheus_duration(args.scrape_interval);
     let mut out = format!(
@@ -144,11 +145,11 @@ pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<
     out
 }
 
-/// Writes what `--file-sd` and `--write-config` ask for.
+/// Writes the target list for `--file-sd` and the configuration for `--write-config`.
 pub(super) fn write_files(args: &FleetArgs, list: &str) -> Result<(), Error> {
     let mut list_path = args.file_sd.clone();
     if let Some(path) = &args.write_config {
-        // A configuration without a list file gets one beside it.
+        // Without --file-sd, the target list is written next to the configuration.
         let beside = list_path.get_or_insert_with(|| path.with_extension("targets.json"));
         let beside =
             std::path::absolute(beside).map_err(Error::io("find the working directory"))?;
@@ -169,7 +170,7 @@ pub(crate) fn write_ready(path: &Path, addresses: &[SocketAddr]) -> Result<(), E
     write_whole(path, &serde_json::json!({ "addresses": list }).to_string())
 }
 
-/// Writes a file that appears complete or not at all.
+/// Writes a file atomically, by renaming a temporary file.
 pub(super) fn write_whole(path: &Path, text: &str) -> Result<(), Error> {
     let partial = path.with_extension("partial");
     write(&partial, text)?;

@@ -27,7 +27,7 @@ const TICK_NS: u64 = 10_000;
 struct Target {
     completed: u64,
     requests: u64,
-    /// In units of 10 us since the fleet's start, ascending.
+    /// Arrival times of scrapes in units of 10 us since the fleet's start, ascending.
     arrivals: Vec<u32>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct FleetHandler {
     skeleton: Skeleton,
     encoder: Encoder,
     targets: Vec<Target>,
-    /// Keyed by target, place in the cycle, compression and format.
+    /// Rendered bodies, keyed by target, position in the cycle, compression and format.
     cache: HashMap<u64, SharedPart>,
     cached_bytes: usize,
     cache_bytes_max: usize,
@@ -56,7 +56,7 @@ impl FleetHandler {
             Profile::Churn => Churn::from_percent(args.churn_percent),
             _ => None,
         };
-        // Two series are the fleet's own.
+        // The response counter and the cycle length take two of the series.
         let families = families(args.profile, args.series as usize - 2);
         let mut skeleton = Skeleton::new(&families, CYCLE_MAX, churn);
         drop(families);
@@ -173,7 +173,7 @@ impl FleetHandler {
         reply
     }
 
-    /// The report; with `since`, the slots count only what arrived in that last span.
+    /// Builds the report. With `since`, the slot statistics cover only that much recent time.
     pub(super) fn report(&self, since: Option<Duration>) -> FleetReport {
         let age = self.age();
         let from = since.map_or(0, |since| {
@@ -220,7 +220,8 @@ impl FleetHandler {
         report
     }
 
-    /// When each target was scraped in the last span: by `instance`, how long ago in ms.
+    /// Responds with JSON that maps each `instance` to the ages in ms of its scrapes within the
+    /// last `since`.
     fn arrivals(&self, since: Duration) -> Reply {
         let age = (self.age().as_micros() / 10) as u32;
         let from = age.saturating_sub((since.as_micros() / 10) as u32);
@@ -331,8 +332,8 @@ fn accepts_gzip(accept_encoding: &[u8]) -> bool {
     contains(accept_encoding, b"gzip")
 }
 
-/// Whether one of the media ranges is OpenMetrics 1.0.0. Scrapers list it first when they take it,
-/// so the q values need no reading.
+/// Whether the Accept header lists OpenMetrics 1.0.0. Scrapers that support it list it first, so
+/// the q values are ignored.
 fn accepts_openmetrics(accept: &[u8]) -> bool {
     accept.split(|byte| *byte == b',').any(|range| {
         contains(range, b"application/openmetrics-text") && contains(range, b"version=1.0.0")

@@ -1,30 +1,30 @@
-//! Takes the arrival times of a target's scrapes and measures their deviation from a regular grid.
+//! Measures how far a target's scrapes deviate from a regular schedule.
 
 /// The deviations of one target, in units of 10 us.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Deviations {
-    /// Slots between the first and the last arrival that nothing arrived in.
+    /// Slots without a scrape between the first and the last arrival.
     pub(super) missed: u64,
-    /// Arrivals in a slot that had one already.
+    /// Extra arrivals in a slot that was already scraped.
     pub(super) doubled: u64,
-    /// Per arrival, how much later than the earliest phase seen; never negative.
+    /// For each arrival, its delay relative to the earliest phase seen.
     pub(super) lateness: Vec<u32>,
-    /// Per arrival, how far from the median phase, either way.
+    /// For each arrival, its absolute distance from the median phase.
     pub(super) jitter: Vec<u32>,
 }
 
 /// Measures `arrivals` (ascending) against a grid of `interval`, both in units of 10 us.
 ///
-/// The phase of the grid is the median of the arrivals' residuals modulo the interval, taken around
-/// the first arrival, so that a few late ones do not move it. An arrival belongs to the nearest
-/// slot: one that is late by less than half an interval is late, by more is a miss and an early
-/// next one.
+/// The grid's phase is the median of the arrival times modulo the interval, so a few late arrivals
+/// do not move it. Each arrival belongs to the nearest slot. So a delay of more than half an
+/// interval counts as a missed slot and an early arrival in the next slot.
 pub(super) fn measure(arrivals: &[u32], interval: u32) -> Deviations {
     let (Some(&first), true) = (arrivals.first(), interval > 0) else {
         return Deviations::default();
     };
     let (interval, half) = (i64::from(interval), i64::from(interval) / 2);
-    // Residuals in [-half, half) around a centre; recentred once so that the wrap is far away.
+    // Offsets from the grid through `centre`, in [-half, half). They are computed again around the
+    // median, so that few of them wrap around.
     let residuals = |centre: i64| -> Vec<i64> {
         let residual = |at: &u32| {
             let since = i64::from(*at) - i64::from(first) - centre;
@@ -85,7 +85,7 @@ mod tests {
     }
 
     proptest! {
-        /// Model: slots and offsets chosen first, arrivals made from them.
+        /// Generates arrivals from known slots and delays, and checks that `measure` recovers them.
         #[test]
         fn finds_what_was_put_in(
             phase in 0..1000u32,

@@ -9,10 +9,10 @@ use crate::error::Error;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_MAX: u64 = 256 << 20;
 
-/// Fetches `path` from `address`; takes 200 only.
+/// Sends a GET request for `path` to `address` and returns the body of a 200 response.
 ///
 /// # Errors
-/// `Http` with what came instead: no connection, a timeout of 5 s, another status.
+/// `Http` if the connection fails or times out after 5 s, or the status is not 200.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Vec<u8>, Error> {
     let fail = |reason: String| Error::Http {
         url: format!("http://{address}{path}"),

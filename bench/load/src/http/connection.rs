@@ -17,7 +17,7 @@ pub(crate) struct Reply {
     /// How many bytes of `back` are sent.
     pub(crate) back_len: usize,
     pub(crate) delivery: Delivery,
-    /// Handed to `Handler::completed` when all bytes are with the kernel.
+    /// Passed to `Handler::completed` once the whole reply has been written to the socket.
     pub(crate) token: u64,
     /// Closes the connection after the reply.
     pub(crate) close: bool,
@@ -26,7 +26,7 @@ pub(crate) struct Reply {
 /// How a reply is sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Delivery {
-    /// At once and whole.
+    /// Completely and without delay.
     Plain,
     /// After a pause.
     Late(Duration),
@@ -34,7 +34,7 @@ pub(crate) enum Delivery {
     Dribble(Duration),
     /// About half of the body, then the connection is closed.
     Cut,
-    /// Nothing; the connection is closed.
+    /// Not at all: the connection is closed instead.
     HangUp,
 }
 
@@ -79,9 +79,9 @@ impl Reply {
 pub(crate) enum State {
     /// The rest of a request.
     Reading,
-    /// A timer, then the reply (again).
+    /// A timer, after which sending starts or resumes. The number is the bytes sent so far.
     Held(Reply, usize),
-    /// Room in the socket; the second value is what was sent of the reply.
+    /// The socket to become writable. The number is the bytes sent so far.
     Writing(Reply, usize),
 }
 
@@ -89,29 +89,29 @@ pub(crate) enum State {
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) input: Vec<u8>,
-    /// Bytes that the request being read needs in all; 0 if unknown.
+    /// The total length of the request being read, or 0 if unknown.
     pub(crate) wanted: usize,
     pub(crate) state: State,
-    /// Events that epoll reports for it.
+    /// The epoll events that the socket is registered for.
     pub(crate) interest: crate::sys::Interest,
     /// Distinguishes successive connections that reuse one table slot.
     pub(crate) generation: u32,
 }
 
-/// What is left to do with a reply after some of it was sent.
+/// The outcome of an attempt to send a reply.
 pub(crate) enum Sent {
-    /// All of it is with the kernel.
+    /// The whole reply has been written to the socket.
     Whole,
-    /// The socket is full; the value is what was sent in all.
+    /// The socket buffer is full. Holds the total bytes sent so far.
     Part(usize),
-    /// To be continued at this time; the value is what was sent in all.
+    /// Sending pauses on purpose. Holds the total bytes sent so far and the time to resume.
     Pause(usize, Instant),
-    /// It was cut on purpose or the peer is gone: close.
+    /// The connection must be closed, because the reply was cut on purpose or the peer is gone.
     Over,
 }
 
 impl Connection {
-    /// Sends what it can of `reply` from byte `sent` on.
+    /// Sends as much of `reply` as possible, starting at byte offset `sent`.
     pub(crate) fn send(&mut self, reply: &Reply, sent: usize) -> Sent {
         let total = reply.len();
         let (end, pause) = match reply.delivery {

@@ -1,6 +1,6 @@
 //! Parses the bytes of a connection into a request, or says how many more are needed.
 
-/// Most bytes of a request line and its headers.
+/// The maximum size of the request line and headers, in bytes.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 * 1024;
 const HEADERS_MAX: usize = 64;
 
@@ -10,12 +10,12 @@ pub(crate) struct Request<'a> {
     /// Path with its query.
     pub(crate) path: &'a str,
     pub(crate) body: &'a [u8],
-    /// When its last bytes arrived, in ns since the Unix epoch.
+    /// When the request's last bytes arrived, in ns since the Unix epoch.
     pub(crate) arrival_ns: u64,
     pub(crate) headers: Headers<'a>,
 }
 
-/// The headers that either server looks at.
+/// The request headers that the fleet or the sink uses.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Headers<'a> {
     pub(crate) accept: &'a [u8],
@@ -27,15 +27,15 @@ pub(crate) struct Headers<'a> {
 
 /// The result of parsing the bytes received so far.
 pub(crate) enum Parsed<'a> {
-    /// A request and how many bytes it takes.
+    /// A complete request and its length in bytes.
     Complete(Request<'a>, usize),
-    /// At least this many bytes in all are needed; 0 if unknown.
+    /// The request is incomplete. Holds its total length, or 0 if that is not known yet.
     Partial(usize),
-    /// Not a request that these servers take: the status to answer before closing.
+    /// The request is invalid or unsupported. Holds the status to send before closing.
     Bad(&'static str),
 }
 
-/// Reads one request from the start of `bytes`; its body may have `body_bytes_max` bytes.
+/// Parses one request from the start of `bytes`. Its body may be at most `body_bytes_max` long.
 pub(crate) fn parse(bytes: &[u8], body_bytes_max: usize, arrival_ns: u64) -> Parsed<'_> {
     let mut slots = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut slots);

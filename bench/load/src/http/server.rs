@@ -30,14 +30,14 @@ pub(crate) trait Handler {
 /// Bounds and timing of one server.
 #[derive(Clone)]
 pub(crate) struct Settings {
-    /// For clients that begin with a TLS handshake.
+    /// The TLS configuration, used for clients that begin with a handshake.
     pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) body_bytes_max: usize,
     /// The pause between polls while requests arrive faster than this. 0 turns it off.
     pub(crate) coalesce: Duration,
 }
 
-/// Listeners have tokens below this, connections from it on.
+/// Epoll tokens below this value are listeners, and the rest are connections.
 const LISTENERS_MAX: u64 = 1 << 16;
 const POLL_MS: i32 = 50;
 const READ_BYTES: usize = 256 * 1024;
@@ -49,7 +49,7 @@ pub(crate) fn wall_ns() -> u64 {
         .map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// Serves until `stop()` is true, which is asked at least every 50 ms.
+/// Serves until `stop()` returns true. It is polled at least every 50 ms.
 ///
 /// # Errors
 /// Only when epoll itself fails; a failing connection is closed.
@@ -64,7 +64,7 @@ pub(crate) fn serve<H: Handler>(
         listener
             .set_nonblocking(true)
             .map_err(Error::io("make a listener non-blocking"))?;
-        // Without it arrival times are those of reading: less exact, still right.
+        // Without kernel timestamps, the time of the read is used, which is only less precise.
         let _ = sys::stamp_arrivals(listener);
         epoll
             .add(listener, READABLE, index as u64)
@@ -103,7 +103,7 @@ struct Server<'h, H> {
 impl<H: Handler> Server<'_, H> {
     fn run(&mut self, stop: &dyn Fn() -> bool) -> Result<(), Error> {
         let mut events = vec![Event::empty(); 1024];
-        // Mean time between events, as an exponential average over some 20 of them.
+        // Mean time between events, as an exponential moving average over about 20 events.
         let mut gap = Duration::from_secs(1);
         let mut last = Instant::now();
         while !stop() {

@@ -8,7 +8,7 @@ use tokio_rustls::rustls::{ServerConfig, ServerConnection};
 
 use crate::sys;
 
-/// The first byte of a TLS connection, and of no HTTP request.
+/// The first byte of a TLS handshake. No HTTP request starts with it.
 const HANDSHAKE_RECORD: u8 = 22;
 
 /// A non-blocking connection.
@@ -28,7 +28,7 @@ impl Stream {
         }
     }
 
-    /// As [`sys::receive`], decrypted.
+    /// Like [`sys::receive`], but decrypts the data on a TLS connection.
     pub(crate) fn receive(&mut self, buffer: &mut [u8]) -> io::Result<(usize, Option<u64>)> {
         let (length, stamp) = sys::receive(&self.socket, buffer)?;
         let mut received = &buffer[..length];
@@ -46,12 +46,13 @@ impl Stream {
             tls.process_new_packets().map_err(io::Error::other)?;
         }
         let read = tls.reader().read(buffer);
-        // A handshake fits into an empty socket.
+        // This cannot block, because the handshake fits into the empty send buffer.
         self.flush().map_err(io::Error::other)?;
         Ok((read?, stamp))
     }
 
-    /// Takes some of `parts`; they are with the kernel after [`Stream::flush`].
+    /// Writes as much of `parts` as possible. With TLS, the data is buffered until
+    /// [`Stream::flush`].
     pub(crate) fn write(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         self.flush()?;
         match &mut self.tls {

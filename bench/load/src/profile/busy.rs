@@ -5,7 +5,7 @@
 use super::Kind::{Counter, Gauge, Summary};
 use super::{Family, Kind, Sample, scatter};
 
-/// Which labels the series of a family have beside those of the service.
+/// The labels that a family's series have in addition to the common service labels.
 #[derive(Clone, Copy)]
 enum Labels {
     Route,

@@ -5,7 +5,7 @@
 use super::Kind::{Counter, Gauge};
 use super::{Family, Kind, Sample, scatter};
 
-/// What is added to the labels that every pod series has.
+/// The labels that a family's series have in addition to the common pod labels.
 #[derive(Clone, Copy)]
 enum Labels {
     Pod,

@@ -1,7 +1,7 @@
-//! Takes a profile and a series count and generates the families that a target exposes.
+//! Generates the metric families that a target exposes, for a given profile and series count.
 //!
-//! Label values have the lengths of the real programs; which values they get is a function of their
-//! position alone, so every run of the same size exposes the same text.
+//! Label values are as long as those of real exporters. They depend only on their position, so
+//! every run of the same size exposes the same text.
 
 mod busy;
 mod ksm;
@@ -9,17 +9,17 @@ mod node;
 
 use clap::ValueEnum;
 
-/// What the targets of a fleet look like.
+/// The kind of exporter that a fleet's targets simulate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
-    /// A machine exporter: short label sets, about half of the values change from scrape to scrape.
+    /// Like node_exporter: short label sets; about half of the values change per scrape.
     Node,
-    /// An object state exporter: long label sets, 0.5 % of the values change.
+    /// Like kube-state-metrics: long label sets; 0.5% of the values change per scrape.
     Ksm,
-    /// An instrumented service: long label values, 95 % of the values change, all of them floats
-    /// with all their digits.
+    /// An instrumented service: long label values; 95% of the values change per scrape and are
+    /// full-precision floats.
     Busy,
-    /// Like `node`, with a part of the series replaced by new ones from scrape to scrape.
+    /// Like `node`, but some series are replaced by new ones on each scrape.
     Churn,
 }
 
@@ -46,7 +46,7 @@ impl Sample {
     }
 }
 
-/// One family: what the comments say and its samples in exposed order.
+/// A metric family: its name, type, help text and samples in exposed order.
 pub(crate) struct Family {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
@@ -63,8 +63,8 @@ pub(crate) fn families(profile: Profile, series: usize) -> Vec<Family> {
     }
 }
 
-/// Finds the smallest number of dimension values (disks, processors, pods) that yields enough
-/// series and takes the surplus off the family that has most.
+/// Finds the smallest number of devices (disks, processors, pods) that yields enough series, and
+/// trims the surplus from the largest families.
 fn fit(series: usize, make: impl Fn(usize) -> Vec<Family>) -> Vec<Family> {
     let total = |families: &[Family]| families.iter().map(|f| f.samples.len()).sum::<usize>();
     // Every family grows about linearly with its dimension, so two probes give a good first guess.
@@ -90,8 +90,8 @@ fn fit(series: usize, make: impl Fn(usize) -> Vec<Family>) -> Vec<Family> {
     families
 }
 
-/// Spreads small positions over 64 bits: names that look random but are the same in each run.
-/// Source: the increment and finaliser of splitmix64.
+/// Hashes a position to 64 bits, for names that look random but are the same in each run. Source:
+/// the increment and finaliser of splitmix64.
 pub(crate) fn scatter(position: u64) -> u64 {
     crate::scheme::identity(position.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -6,7 +6,7 @@
 use super::Kind::{Counter, Gauge, Histogram, Summary, Untyped};
 use super::{Family, Kind, Sample, scatter};
 
-/// Which labels the series of a family have; each dimension grows with the asked size.
+/// The labels of a family's series. The number of label values grows with the requested size.
 #[derive(Clone, Copy)]
 enum Labels {
     None,

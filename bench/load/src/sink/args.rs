@@ -11,66 +11,69 @@ use super::verify::Expectations;
 use crate::error::Error;
 use crate::units::{parse_duration, parse_percent};
 
-/// Receive remote write 1.0 and 2.0 and verify every sample that comes from a fleet.
+/// Receive remote write 1.0 and 2.0 and verify the samples scraped from `load fleet`.
 #[derive(Args, Clone, Debug)]
 pub struct SinkArgs {
-    /// Address to listen on; any path takes remote write, port 0 lets the system choose.
+    /// Address to listen on. With port 0, the system chooses a port.
+    ///
+    /// Remote write requests are accepted on any path.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:9201")]
     pub listen: SocketAddr,
-    /// Protocols to take, separated by commas; a request in another one is answered with 415.
+    /// Comma-separated protocols to accept. Others are rejected with status 415.
     #[arg(long, value_name = "PROTOCOL", value_enum, value_delimiter = ',')]
     #[arg(default_values_t = Protocol::ALL)]
     pub accept: Vec<Protocol>,
-    /// Targets that must appear; 0 to not check.
+    /// Number of targets that must appear. 0 disables the check.
     #[arg(long, default_value_t = 0)]
     pub expect_targets: u64,
-    /// Series that each target exposes; 0 to not check.
+    /// Number of series that each target must have. 0 disables the check.
     #[arg(long, default_value_t = 0)]
     pub expect_series: u64,
-    /// Interval that the scraper is configured with.
+    /// Scrape interval that the scraper uses.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub scrape_interval: Duration,
-    /// Label that the scraper adds to every series, beside `job` and `instance`; may be repeated.
+    /// Name of a label that the scraper adds besides `job` and `instance`. May be repeated.
     #[arg(long = "target-label", value_name = "NAME")]
     pub target_labels: Vec<String>,
-    /// Take series of other origin than a fleet without a finding.
+    /// Do not report series from other sources than a fleet as errors.
     #[arg(long)]
     pub allow_foreign: bool,
-    /// Findings to keep in detail.
+    /// Maximum number of verification failures to report in detail.
     #[arg(long, default_value_t = 100)]
     pub defects_max: usize,
-    /// End by itself after this long.
+    /// Exit after this long.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub duration: Duration,
-    /// Write the final report here as JSON instead of to standard output.
+    /// Write the final JSON report to this file instead of standard output.
     #[arg(long, value_name = "PATH")]
     pub report: Option<PathBuf>,
-    /// Write the address here as JSON as soon as the sink listens.
+    /// Write the listen address to this file as JSON once the sink is ready.
     #[arg(long, value_name = "PATH")]
     pub ready_file: Option<PathBuf>,
-    /// Status of a good answer.
+    /// HTTP status of successful responses.
     #[arg(long, default_value_t = 204, value_parser = clap::value_parser!(u16).range(200..=299))]
     pub answer: u16,
-    /// Share of the requests that are refused.
+    /// Percentage of requests to reject.
     #[arg(long, value_name = "PERCENT", default_value = "0", help_heading = "Faults", value_parser = parse_percent)]
     pub fault_share: f64,
-    /// Status of a refusal.
+    /// HTTP status of rejected requests.
     #[arg(long, default_value_t = 503, help_heading = "Faults", value_parser = clap::value_parser!(u16).range(400..=599))]
     pub fault_status: u16,
-    /// Retry-After of a refusal, in whole seconds.
+    /// Send this Retry-After with rejected requests, in whole seconds.
     #[arg(long, value_name = "DURATION", help_heading = "Faults", value_parser = parse_duration)]
     pub retry_after: Option<Duration>,
-    /// Take the samples of a refused request all the same: a sender that repeats it makes
-    /// duplicates.
+    /// Record the samples of rejected requests too, so that retries cause duplicates.
     #[arg(long, help_heading = "Faults")]
     pub fault_stored: bool,
-    /// Answer every request this much later.
+    /// Delay every response by this long.
     #[arg(long, value_name = "DURATION", default_value = "0s", help_heading = "Faults", value_parser = parse_duration)]
     pub delay: Duration,
-    /// Close every connection unanswered from this long after the start.
+    /// Start an outage this long after startup.
+    ///
+    /// During the outage, write requests are closed without a response.
     #[arg(long, value_name = "DURATION", help_heading = "Faults", value_parser = parse_duration)]
     pub down_from: Option<Duration>,
-    /// Answer again this long after --down-from.
+    /// Length of the outage that --down-from starts.
     #[arg(long, value_name = "DURATION", default_value = "10s", help_heading = "Faults", value_parser = parse_duration)]
     pub down_for: Duration,
 }
@@ -82,7 +85,7 @@ impl Default for SinkArgs {
 }
 
 impl SinkArgs {
-    /// What the verifier needs of the flags.
+    /// Converts the flags into the verifier's settings.
     pub(super) fn expectations(&self) -> Result<Expectations, Error> {
         let interval_ms = u32::try_from(self.scrape_interval.as_millis()).unwrap_or(u32::MAX);
         if interval_ms == 0 {

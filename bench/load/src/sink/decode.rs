@@ -5,7 +5,7 @@
 //! must come before all else in a time series, as every sender writes them: so their bytes are one
 //! slice. References to symbols (2.0) must be packed for the same reason.
 //!
-//! Hostile input yields an error, never a panic and never more work than its length.
+//! Malformed input returns an error and never panics. The work is linear in the input's length.
 
 use ringscrape_base::varint::{put_varint, varint_len};
 use xxhash_rust::xxh3::xxh3_64;
@@ -27,7 +27,7 @@ pub struct TimeSeries<'a> {
 enum Labels<'a> {
     /// 1.0: the encoded label fields, back to back.
     Fields(&'a [u8]),
-    /// 2.0: packed numbers of symbols, name and value in turn.
+    /// 2.0: packed symbol references, alternating between name and value.
     References(&'a [u8], Symbols<'a>),
 }
 
@@ -40,7 +40,7 @@ pub struct Sample {
     pub timestamp_ms: i64,
 }
 
-/// What a request held beside its samples.
+/// Counts of the items in a request other than float samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
     /// The number of metadata entries received.
@@ -51,7 +51,7 @@ pub struct Extras {
     pub histograms: u64,
 }
 
-/// The field numbers of one protocol version. 0 means that it lacks the field.
+/// The protobuf field numbers of one protocol version. 0 marks a field that the version lacks.
 #[derive(Clone, Copy)]
 struct FieldNumbers {
     series: u64,
@@ -85,7 +85,7 @@ pub struct WriteRequest<'a> {
     numbers: FieldNumbers,
     /// Set for a 2.0 request.
     symbols: Option<Symbols<'a>>,
-    /// Counts up while the series are read.
+    /// Counts of metadata, exemplars and histograms, updated as the series are read.
     pub extras: Extras,
 }
 
@@ -103,7 +103,7 @@ impl<'a> WriteRequest<'a> {
     /// Reads an uncompressed 2.0 request; `table` is emptied and filled with its symbols.
     ///
     /// # Errors
-    /// What is wrong with the bytes outside of the time series.
+    /// The request is malformed outside of its time series.
     pub fn new_v2(bytes: &'a [u8], table: &'a mut SymbolTable) -> Result<WriteRequest<'a>> {
         Ok(WriteRequest {
             reader: Reader(bytes),
@@ -116,7 +116,7 @@ impl<'a> WriteRequest<'a> {
     /// The next time series, or `None` at the end.
     ///
     /// # Errors
-    /// What is wrong with the bytes; nothing after it can be read.
+    /// The request is malformed. Reading cannot continue after an error.
     pub fn next_series(&mut self) -> Result<Option<TimeSeries<'a>>> {
         let numbers = self.numbers;
         while let Some((number, field)) = self.reader.field()? {
@@ -138,7 +138,7 @@ impl<'a> WriteRequest<'a> {
         Ok(None)
     }
 
-    /// Calls `each` for every sample of `series`, in order, and counts what else it holds.
+    /// Calls `each` for every sample of `series` in order, and counts its other items in `extras`.
     ///
     /// # Errors
     /// As [`WriteRequest::next_series`]; `each` has then been called for the samples before it.
@@ -162,7 +162,7 @@ impl<'a> WriteRequest<'a> {
     }
 }
 
-/// A time series of 1.0.
+/// Parses a 1.0 time series, splitting its label fields from the rest.
 fn fields(bytes: &[u8]) -> Result<TimeSeries<'_>> {
     let mut reader = Reader(bytes);
     while let [0x0a, length, rest @ ..] = reader.0 {
@@ -182,7 +182,7 @@ fn fields(bytes: &[u8]) -> Result<TimeSeries<'_>> {
     })
 }
 
-/// A time series of 2.0.
+/// Parses a 2.0 time series, splitting its label references from the rest.
 fn references<'a>(bytes: &'a [u8], symbols: Symbols<'a>) -> Result<TimeSeries<'a>> {
     let mut reader = Reader(bytes);
     let mut labels: &[u8] = b"";
@@ -280,7 +280,7 @@ impl<'a> TimeSeries<'a> {
     }
 }
 
-/// What the keys of series are made of.
+/// The input from which a series' key is hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
     /// The bytes of the label fields of 1.0.
@@ -289,8 +289,8 @@ pub enum KeyKind {
     Symbols,
 }
 
-/// One step of a hash over hashes; a bijection of `key` for every `next`, so that only `identity`
-/// at the end has to spread it.
+/// Folds the hash `next` into `key`. The step is a bijection of `key`, so it is enough to mix the
+/// result once at the end with `identity`.
 fn chain(key: u64, next: u64) -> u64 {
     (key.rotate_left(23) ^ next).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -309,7 +309,7 @@ fn label(bytes: &[u8]) -> Result<(&[u8], &[u8])> {
     Ok((name, value))
 }
 
-/// A label as field 1 of a time series of 1.0.
+/// Encodes a label as field 1 of a 1.0 time series.
 fn put_label(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     let size = |text: &[u8]| 1 + varint_len(text.len() as u64) + text.len();
     out.push(0x0a);

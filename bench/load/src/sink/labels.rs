@@ -1,27 +1,27 @@
-//! Takes the labels of a new series, validates them, and finds its class and target.
+//! Validates the labels of a new series and determines its class and target.
 
 use crate::scheme::{CYCLE, RESPONSES, Shape, label_hash, shape};
 
-/// What a series is to the verifier.
+/// The role of a series, which decides how it is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Class {
     /// The `up` series.
     Up,
-    /// Any other series that the scraper makes.
+    /// Any other series that the scraper generates (`scrape_*`).
     Automatic,
     /// The target's response counter.
     Responses,
-    /// The length of the cycle.
+    /// The series that reports after how many responses a target's bodies repeat.
     Cycle,
     /// Any other series of a fleet. Its values follow the scheme.
     Scheme(Shape),
-    /// Not of a fleet; only its order is verified.
+    /// A series that does not come from a fleet. Only the order of its samples is verified.
     #[default]
     Foreign,
 }
 
 impl Class {
-    /// The shape of its values if they follow the scheme.
+    /// The shape of the series' values, if they follow the verification scheme.
     pub(super) fn shape(self) -> Option<Shape> {
         match self {
             Class::Scheme(shape) => Some(shape),
@@ -37,9 +37,9 @@ pub(super) struct Classified {
     pub(super) label_hash_sum: u64,
     /// The `instance` label; empty without one.
     pub(super) instance: String,
-    /// What is wrong with the set, if anything is.
+    /// Why the label set is invalid, if it is.
     pub(super) problem: Option<&'static str>,
-    /// Whether the labels are not in the order of their names.
+    /// True if the labels are not sorted by name.
     pub(super) unsorted: bool,
 }
 
@@ -55,7 +55,7 @@ pub(super) fn classify(pairs: &[(&[u8], &[u8])], target_labels: &[String]) -> Cl
         unsorted |= last.is_some_and(|last| last > *label);
         if last == Some(label) || unsorted && pairs[..place].iter().any(|(other, _)| other == label)
         {
-            problem = Some("a label is there twice");
+            problem = Some("a label name is duplicated");
         }
         if value.is_empty() || label.is_empty() {
             problem = Some("a label has no name or no value");

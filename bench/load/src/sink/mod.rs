@@ -33,7 +33,7 @@ use crate::http::server::{Settings, serve};
 use crate::http::thread::ServerThread;
 use crate::{output, sys};
 
-/// Largest request as on the wire.
+/// The maximum size of a compressed request body.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// A running sink: one thread of this process. Dropping it stops it.
@@ -44,10 +44,10 @@ pub struct Sink {
 }
 
 impl Sink {
-    /// Listens and starts to receive. `Ok`: requests are answered from now on.
+    /// Starts the sink. Once this returns `Ok`, it accepts requests.
     ///
     /// # Errors
-    /// `Io` when the address is taken, `Invalid` when a flag makes no sense.
+    /// `Io` if the address is in use, `Invalid` if a flag has an invalid value.
     pub fn start(args: &SinkArgs) -> Result<Sink, Error> {
         sys::raise_open_files();
         let down = Arc::new(AtomicBool::new(false));
@@ -102,7 +102,7 @@ impl Sink {
         output::fetch(self.address, "/report")
     }
 
-    /// What has arrived since the last call.
+    /// Statistics on the requests received since the previous call.
     ///
     /// # Errors
     /// `Http` when the sink's thread is gone.
@@ -115,18 +115,18 @@ impl Sink {
         self.down.store(down, Ordering::Relaxed);
     }
 
-    /// Stops receiving and gives the final report; stop the sender first.
+    /// Stops receiving and returns the final report. Stop the sender first.
     ///
     /// # Errors
-    /// What ended the thread early, if something did.
+    /// The error that ended the server thread early.
     pub fn stop(self) -> Result<SinkReport, Error> {
         self.thread.stop()
     }
 }
 
-/// `ringscrape load sink`: receives until the duration is over or SIGINT or SIGTERM comes, then
-/// prints the report as JSON. Exit code 0 if everything was verified, else 1 with the reason on
-/// standard error.
+/// Runs `ringscrape load sink`: receives until the duration is over or SIGINT or SIGTERM is
+/// received, then prints the report as JSON. The exit code is 0 if everything was verified.
+/// Otherwise it is 1, and the reason goes to standard error.
 ///
 /// # Errors
 /// As [`Sink::start`], and when the report cannot be written.
@@ -134,7 +134,7 @@ pub fn run(args: SinkArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let sink = Sink::start(&args)?;
     output::note(&format!(
-        "sink: remote write to {}, http://{}/report shows what is verified; ends after {:?}",
+        "sink: accepting remote write at {}; report at http://{}/report; exits after {:?}",
         sink.url(),
         sink.address,
         args.duration

@@ -1,25 +1,26 @@
 //! Splits a protobuf message into fields that borrow its bytes.
 //!
-//! Source: the protobuf encoding guide. Hostile input yields an error, never a panic and never more
-//! work than its length.
+//! Source: the protobuf encoding guide. Malformed input returns an error and never panics. The work
+//! is linear in the input's length.
 
-/// What is wrong with a request's bytes.
+/// Why a request cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A length or a number goes beyond the end of what holds it.
+    /// A field or varint extends past the end of its enclosing message.
     #[error("the message ends in the middle of a field")]
     Truncated,
     /// A variable-length number has more than 64 bits.
     #[error("a number has more than 10 bytes")]
     Overlong,
     /// Wire type 3, 4, 6 or 7, a field number of 0, or a known field with another wire type.
-    #[error("a field has a wire type that it cannot have")]
+    #[error("a field has an invalid wire type")]
     WireType,
-    /// A label follows a sample: legal, but no sender does it and the key would not be one slice.
+    /// A label follows a sample. That is legal protobuf, but no sender does it, and the decoder
+    /// needs the labels in one slice.
     #[error("a label comes after a sample")]
     LateLabel,
     /// A label refers to a symbol that is not there, or a name has no value.
-    #[error("a label refers to no symbol")]
+    #[error("a label refers to a missing symbol")]
     Symbol,
 }
 

@@ -40,9 +40,9 @@ impl Protocol {
         }
     }
 
-    /// The protocol that a request's headers name, or `None` for one that does not exist.
+    /// The protocol that a request's headers name, or `None` if it is unknown.
     ///
-    /// Without Content-Type or Content-Encoding it is taken for the 1.0 message and for snappy.
+    /// A missing Content-Type defaults to 1.0, and a missing Content-Encoding to snappy.
     pub(super) fn of(headers: &Headers<'_>) -> Option<Protocol> {
         let encoding = headers.content_encoding.trim_ascii();
         let is = |name: &[u8]| encoding.eq_ignore_ascii_case(name);
@@ -80,7 +80,7 @@ fn version(content_type: &[u8]) -> Option<u32> {
     Some(version)
 }
 
-/// Decompresses one body after the other into the same memory.
+/// Decompresses request bodies into a reused buffer.
 pub(super) struct Decompressor {
     snappy: snap::raw::Decoder,
     zstd: zstd_safe::DCtx<'static>,
@@ -96,10 +96,10 @@ impl Decompressor {
         }
     }
 
-    /// The plain bytes of a body.
+    /// Decompresses a body.
     ///
     /// # Errors
-    /// A sentence when the bytes are damaged or hold more than 128 MiB.
+    /// A message if the body is corrupt or decompresses to more than 128 MiB.
     pub(super) fn plain(&mut self, protocol: Protocol, body: &[u8]) -> Result<&[u8], String> {
         let length = match protocol {
             Protocol::Snappy1 | Protocol::Snappy2 => {
@@ -123,7 +123,7 @@ impl Decompressor {
         Ok(&self.plain[..length])
     }
 
-    /// A frame that does not say how long its content is.
+    /// Decompresses a zstd frame that does not declare its content size.
     fn streamed(&mut self, body: &[u8]) -> Result<usize, String> {
         let fail = |error: std::io::Error| format!("zstd: {error}");
         self.plain.clear();
@@ -135,7 +135,7 @@ impl Decompressor {
         self.reserve(self.plain.len())
     }
 
-    /// Makes room for that many bytes.
+    /// Grows the buffer to at least `length` bytes, or fails if that exceeds the limit.
     fn reserve(&mut self, length: usize) -> Result<usize, String> {
         if length > PLAIN_BYTES_MAX {
             return Err(format!("more than {PLAIN_BYTES_MAX} bytes"));

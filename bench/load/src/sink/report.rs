@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::Spread;
 
-/// Everything that may be wrong with what arrived. All zero on a healthy run.
+/// Counts of each kind of verification failure. All are zero on a healthy run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Findings {
@@ -12,28 +12,29 @@ pub struct Findings {
     pub gaps: u64,
     /// Whole responses of a target missing between two that arrived.
     pub lost_scrapes: u64,
-    /// Samples with the timestamp of the one before and the same value.
+    /// Samples that repeat the previous sample's timestamp and value.
     pub duplicates_identical: u64,
-    /// Samples with the timestamp of the one before and another value.
+    /// Samples with the previous sample's timestamp but a different value.
     pub duplicates_different: u64,
     /// Samples with a timestamp before the newest one of their series.
     pub out_of_order: u64,
-    /// Samples under a new timestamp with the value of the response before.
+    /// Samples with a new timestamp but the value from the previous response.
     pub repeated: u64,
-    /// Samples under a newer timestamp with the value of an older response.
+    /// Samples with a newer timestamp but the value from an older response.
     pub swapped: u64,
-    /// Values that are not their series' ones: changed bits, or labels that were changed.
+    /// Values that do not match their series, because the value or the labels were altered.
     pub wrong_values: u64,
-    /// Series whose label set is broken: unsorted (unless the protocol allows it), double or empty
-    /// labels, no name, not UTF-8.
+    /// Series with an invalid label set: unsorted (unless the protocol allows it), duplicate or
+    /// empty labels, no metric name, or invalid UTF-8.
     pub wrong_labels: u64,
     /// Series that no target of a fleet exposes (unless they are allowed).
     pub foreign_series: u64,
     /// Samples whose timestamp is more than a day before the first one or 48 days after it.
     pub wrong_timestamps: u64,
-    /// Markers of series that went on in the next slot, without a failed scrape in between.
+    /// Staleness markers for series that continued in the next slot without a failed scrape in
+    /// between.
     pub false_markers: u64,
-    /// Series that went on over a failed scrape, or ended, without a marker.
+    /// Series that got no staleness marker when they ended or their scrape failed.
     pub missing_markers: u64,
     /// Requests that could not be decoded.
     pub bad_requests: u64,
@@ -82,11 +83,11 @@ impl Findings {
 /// One finding in detail; the first ones of a run are kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Defect {
-    /// Name of the counter in [`Findings`] that it raised.
+    /// The name of the counter in [`Findings`] that this defect incremented.
     pub kind: String,
     /// The series as text.
     pub series: String,
-    /// Timestamp of the sample before, in ms; 0 for none.
+    /// The timestamp of the previous sample in ms, or 0 if there is none.
     pub before_ms: i64,
     /// Timestamp of the sample, in ms.
     pub at_ms: i64,
@@ -103,45 +104,46 @@ pub struct LostScrapes {
     pub from_n: u64,
     /// Last missing response number, inclusive.
     pub to_n: u64,
-    /// Timestamp of the last one that arrived before, in ms.
+    /// The timestamp of the last response received before the gap, in ms.
     pub before_ms: i64,
-    /// Timestamp of the first one that arrived after, in ms.
+    /// The timestamp of the first response received after the gap, in ms.
     pub after_ms: i64,
 }
 
 /// How much of the expected data arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Completeness {
-    /// Targets that should appear, 0 if not told.
+    /// The value of `--expect-targets`; 0 if unchecked.
     pub targets_expected: u64,
     /// Targets of which at least one response arrived.
     pub targets_seen: u64,
     /// Slots of the scrape interval between the first and the last response of each target.
     pub slots_expected: u64,
-    /// Slots of which the response arrived.
+    /// Slots whose scrape arrived.
     pub slots_seen: u64,
     /// Slots with `up` 0.
     pub slots_failed: u64,
-    /// Samples that the responses which arrived should have had, 0 if not told.
+    /// The number of samples that the received scrapes should contain; 0 without `--expect-series`.
     pub samples_expected: u64,
     /// Samples of fleet series that arrived, without markers.
     pub samples_seen: u64,
-    /// Share of (target, slot) seen, 0 to 1: 0 for each target that is missing altogether.
+    /// The share of expected scrapes that arrived, from 0 to 1. A target that never appeared counts
+    /// as 0.
     pub share: f64,
 }
 
-/// What came in one protocol.
+/// Request statistics for one protocol.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProtocolUse {
     /// Name, such as `snappy 1.0`.
     pub protocol: String,
-    /// Requests that were taken.
+    /// Requests that were accepted.
     pub requests: u64,
     /// The samples in those requests.
     pub samples: u64,
-    /// Bytes of their bodies as on the wire.
+    /// The compressed size of the request bodies, in bytes.
     pub wire_bytes: u64,
-    /// Bytes of their bodies after decompression.
+    /// The decompressed size of the request bodies, in bytes.
     pub plain_bytes: u64,
 }
 
@@ -164,7 +166,7 @@ pub struct SinkReport {
     pub wire_bytes: u64,
     /// Wire bytes per sample.
     pub wire_bytes_per_sample: f64,
-    /// What came in each protocol that was used.
+    /// Request statistics for each protocol that was used.
     pub protocols: Vec<ProtocolUse>,
     /// All samples, automatic ones and markers included.
     pub samples: u64,
@@ -178,7 +180,7 @@ pub struct SinkReport {
     pub ups: u64,
     /// `up` samples with value 0.
     pub downs: u64,
-    /// Values off in the last bits only, by a decimal reader that does not round correctly.
+    /// Values that differ only in their last bits, as with a float parser that rounds incorrectly.
     pub inexact_values: u64,
     /// Series with unsorted labels: a finding unless they came in VictoriaMetrics' protocol.
     pub unsorted_series: u64,
@@ -188,11 +190,11 @@ pub struct SinkReport {
     pub exemplars: u64,
     /// The number of native histograms received.
     pub histograms: u64,
-    /// From a sample's timestamp to its receipt.
+    /// The delay from a sample's timestamp to its receipt.
     pub lag: Spread,
-    /// What is wrong.
+    /// Counts of verification failures.
     pub findings: Findings,
-    /// What is missing.
+    /// How much of the expected data arrived.
     pub completeness: Completeness,
     /// Details of the first findings.
     pub defects: Vec<Defect>,
@@ -209,10 +211,10 @@ pub struct SinkReport {
 pub struct SinkWindow {
     /// Requests with status 2xx.
     pub requests: u64,
-    /// Bytes of their bodies.
+    /// The total size of the request bodies, in bytes.
     pub wire_bytes: u64,
     /// The samples in those requests.
     pub samples: u64,
-    /// From a sample's timestamp to its receipt.
+    /// The delay from a sample's timestamp to its receipt.
     pub lag: Spread,
 }

@@ -16,7 +16,7 @@ use crate::http::server::{Delivery, Handler, Reply, wall_ns};
 use crate::profile::scatter;
 use crate::sys;
 
-/// Live reports ignore younger scrapes, whose samples may still be on their way.
+/// Live reports ignore scrapes younger than this, because their samples may still be in flight.
 const SETTLE_MS: i64 = 15_000;
 
 /// The handler of a sink's server.
@@ -116,7 +116,7 @@ impl SinkHandler {
         let Some(protocol) = protocol.filter(|it| self.args.accept.contains(it)) else {
             return refuse(
                 "415 Unsupported Media Type",
-                "this content type or encoding is not taken\n",
+                "this content type or encoding is not accepted\n",
             );
         };
         let plain = match self.decompressor.plain(protocol, request.body) {
@@ -139,7 +139,7 @@ impl SinkHandler {
             self.first_sample_ms = now_ms;
         }
         if let Err(error) = result {
-            // The verifier has counted it.
+            // The verifier has already counted the bad request.
             return refuse("400 Bad Request", &format!("{error}\n"));
         }
         self.requests += 1;
@@ -163,8 +163,8 @@ impl SinkHandler {
         ))
     }
 
-    /// Everything received; `settled_ms` as in [`Verifier::sweep`], `None` for findings on arrival
-    /// only.
+    /// Builds the report. `settled_ms` is passed to [`Verifier::sweep`]; with `None`, the sweep is
+    /// skipped and only the findings made on arrival are reported.
     pub(super) fn report(&self, settled_ms: Option<i64>) -> SinkReport {
         let verifier = &self.verifier;
         let totals = verifier.totals;
@@ -190,7 +190,7 @@ impl SinkHandler {
             let lacking = completeness.samples_expected - completeness.samples_seen;
             // The last scrape of each target may still be on its way.
             if lacking > completeness.targets_seen * self.args.expect_series {
-                reasons.push(format!("{lacking} samples fewer than the scrapes had"));
+                reasons.push(format!("{lacking} fewer samples than expected"));
             }
         }
         let (ups, downs) = verifier.ups_and_downs();
@@ -236,7 +236,7 @@ impl SinkHandler {
         used.cloned().collect()
     }
 
-    /// What came since the last call.
+    /// Returns the statistics since the previous call and starts a new window.
     fn take_window(&mut self) -> SinkWindow {
         let now = (self.requests, self.wire_bytes, self.verifier.totals.samples);
         let before = std::mem::replace(&mut self.window, now);

@@ -30,7 +30,8 @@ pub(super) struct Symbols<'a> {
 }
 
 impl SymbolTable {
-    /// Replaces the content with the symbols of a request, at most 4 GiB long.
+    /// Indexes the symbols of a request, replacing those of the previous one. The request must be
+    /// under 4 GiB.
     pub(super) fn fill<'a>(&'a mut self, bytes: &'a [u8]) -> Result<Symbols<'a>> {
         self.list.clear();
         let mut reader = Reader(bytes);

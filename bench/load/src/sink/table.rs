@@ -1,30 +1,31 @@
 //! Maps the key of a series to its state, in about 50 bytes per series.
 //!
-//! States lie in chunks in order of first sight, so nothing moves when the table grows; the index
-//! over them is open-addressed with one tag byte and one u32 per place. Senders repeat the order of
-//! the scrape, so the state after the last one found is tried before the index.
+//! States are stored in chunks in insertion order, so they never move when the table grows. The
+//! index uses open addressing, with one tag byte and one u32 per slot. Senders repeat the order of
+//! the scrape, so a lookup first tries the states that follow the previous hit.
 
 use super::labels::Class;
 
 /// Hash of a series' encoded labels. 64 bits: a million series collide with probability 3e-8.
 pub(super) type Key = u64;
 
-/// What is known about one series. Times are in ms above the verifier's base; 0 is none.
+/// The verifier's state for one series. Times are in ms since the verifier's base time; 0 means
+/// none.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Series {
     pub(super) key: Key,
-    /// Identity in the value scheme.
+    /// The hash from which the series' expected values are computed.
     pub(super) identity: u64,
-    /// Its first sample since it appeared, or appeared again.
+    /// The time of the first sample since the series appeared or reappeared.
     pub(super) first: u32,
-    /// Its last sample that is no marker.
+    /// The time of the last sample that was not a staleness marker.
     pub(super) last: u32,
-    /// Its last marker, if flag `ENDED` is set.
+    /// The time of the last staleness marker. Valid if the flag `ENDED` is set.
     pub(super) marked: u32,
     /// Samples since `first`, markers not counted.
     pub(super) samples: u32,
     pub(super) target: u32,
-    /// Place in the cycle of its last sample, if flag `PLACED` is set.
+    /// The last sample's position in the cycle of bodies. Valid if the flag `PLACED` is set.
     pub(super) place: u8,
     pub(super) class: Class,
     pub(super) flags: u8,
@@ -33,7 +34,7 @@ pub(super) struct Series {
 const _: () = assert!(size_of::<Series>() == 40);
 
 const CHUNK: usize = 4096;
-/// How many states after the last one found are tried first.
+/// How many states after the previous hit a lookup tries before it uses the index.
 const AHEAD: usize = 4;
 
 /// The states of all series.
@@ -149,7 +150,7 @@ mod tests {
     use std::collections::HashMap;
 
     proptest! {
-        /// Few distinct keys, with colliding low bits, against a plain map.
+        /// Compares the table with a `HashMap`, using few distinct keys with colliding low bits.
         #[test]
         fn like_a_map(keys in proptest::collection::vec((0..40u64, 0..3u64), 0..4000)) {
             let mut table = Table::new();

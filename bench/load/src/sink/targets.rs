@@ -8,13 +8,13 @@ use crate::fleet::read_instance;
 #[derive(Default)]
 pub(super) struct Target {
     pub(super) instance: String,
-    /// Its number, if the label is one that a fleet gives.
+    /// The target's number in the fleet, or `None` if `instance` is not a fleet's.
     pub(super) number: Option<u32>,
     /// Times of scrapes whose response counter arrived, ascending.
     pub(super) scrapes: Vec<u32>,
     /// Times at which `up` was 0, ascending.
     pub(super) failures: Vec<u32>,
-    /// Counter of its last response that arrived.
+    /// The highest value of the target's response counter received so far.
     pub(super) last_n: u64,
     /// How often `up` was 1.
     pub(super) ups: u64,
@@ -28,14 +28,14 @@ impl Target {
         end.saturating_sub(start)
     }
 
-    /// Whether anything explains that a series was away between two of its samples: a failed
-    /// scrape, or a scrape without it.
+    /// Whether a failed scrape, or a scrape that lacked the series, explains why a series had no
+    /// sample between `after` and `before`.
     pub(super) fn explains_absence(&self, after: u32, before: u32) -> bool {
         Target::between(&self.failures, after, before) > 0
             || Target::between(&self.scrapes, after, before) > 0
     }
 
-    /// Adds a time to a list that is almost always appended to.
+    /// Inserts `at` into the sorted list unless it is present. Appending is the fast path.
     pub(super) fn add(times: &mut Vec<u32>, at: u32) {
         match times.last() {
             Some(last) if *last >= at => {
@@ -56,7 +56,7 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    /// The index of the target with this label, new or known.
+    /// The index of the target with this `instance` label, adding the target if it is new.
     pub(super) fn index(&mut self, instance: &str) -> u32 {
         if let Some(index) = self.by_instance.get(instance) {
             return *index;

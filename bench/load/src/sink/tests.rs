@@ -49,7 +49,7 @@ fn law_of(name: &str, device: &str) -> Law {
     law(shape(name.as_bytes()), identity(sum))
 }
 
-/// The device whose `node_x` series changes, or is constant and finite.
+/// Finds a `device` label value whose `node_x` series is changing, or else constant and finite.
 fn device(changing: bool) -> String {
     (0..1000)
         .map(|i| format!("d{i}"))
@@ -60,7 +60,8 @@ fn device(changing: bool) -> String {
         .unwrap()
 }
 
-/// Scrape `slot` (from 0): `up`, the two series of the fleet, one changing and one constant series.
+/// The samples of scrape number `slot` (from 0): `up`, the cycle length, the response counter, one
+/// changing and one constant series.
 fn scrape(slot: i64) -> Vec<Sent> {
     let n = slot as u64 + 1;
     let ms = START_MS + slot * INTERVAL_MS;
@@ -187,7 +188,7 @@ fn lost_scrape() {
 
 #[test]
 fn a_scraper_that_was_away_is_no_gap() {
-    // The fleet counted nothing meanwhile: the numbers go on, only time has passed.
+    // The fleet served nothing during the pause, so the response numbers stay consecutive.
     let mut all = run(20);
     for sent in all[10..].iter_mut().flatten() {
         sent.ms += 50 * INTERVAL_MS;
@@ -339,7 +340,7 @@ fn series_that_ends_without_a_marker() {
         scrape.remove(CONSTANT);
     }
     assert_eq!(summary(&all), "1 missing staleness markers");
-    // Not judged while the next scrape is young.
+    // The missing marker is not reported until the next scrape has had time to arrive fully.
     let verifier = verify(&all);
     let young = START_MS + 15 * INTERVAL_MS;
     assert_eq!(verifier.sweep(young), Findings::default());

@@ -1,4 +1,4 @@
-//! Takes decoded time series in order of arrival and counts their defects.
+//! Verifies decoded time series in order of arrival and counts their defects.
 //!
 //! Most defects show on arrival, from the series' own state. Those that need the whole target are
 //! found by [`Verifier::sweep`], because the requests of one scrape may arrive in any order.
@@ -21,7 +21,7 @@ use crate::scheme::{Check, STALE_NAN, identity, law, read_responses_value};
 pub(super) const ENDED: u8 = 1;
 /// `Series::place` is valid.
 pub(super) const PLACED: u8 = 2;
-/// Its value changes from response to response.
+/// The series' value changes from response to response.
 pub(super) const CHANGING: u8 = 4;
 
 const DAY_MS: i64 = 86_400_000;
@@ -50,31 +50,32 @@ pub struct Totals {
     pub fleet: u64,
     /// The number of staleness markers received.
     pub markers: u64,
-    /// Values off in the last bits.
+    /// Values with a rounding error in the last bits.
     pub inexact: u64,
     /// Series whose labels were not sorted by name when they first came.
     pub unsorted: u64,
-    /// What requests held beside samples.
+    /// Counts of metadata, exemplars and histograms.
     pub extras: Extras,
 }
 
 /// Verifies a stream of requests.
 pub struct Verifier {
     pub(super) expect: Expectations,
-    /// What the keys of the table are made of: set by the first request.
+    /// How series keys are hashed. The protocol version of the first request decides this.
     keys: Option<KeyKind>,
     symbols: SymbolTable,
     /// Whether unsorted labels are a finding.
     pub order_matters: bool,
     pub(super) table: Table,
     pub(super) targets: Targets,
-    /// Timestamps are kept as ms above this; set by the first sample.
+    /// Timestamps are stored as offsets in ms from this time, which the first sample sets.
     pub(super) base_ms: Option<i64>,
-    /// Length of the cycle; 0 until its series has come.
+    /// The number of responses after which a target's bodies repeat; 0 until that series has
+    /// arrived.
     pub(super) cycle: u32,
     /// How many series returned after an unexplained marker, by (target, last sample, return time).
     pub(super) suspects: HashMap<(u32, u32, u32), u64>,
-    /// Findings on arrival.
+    /// The defects detected as samples arrived, without those that need a sweep.
     pub(super) findings: Findings,
     pub(super) totals: Totals,
     pub(super) defects: Vec<Defect>,
@@ -108,17 +109,17 @@ impl Verifier {
         }
     }
 
-    /// Takes one uncompressed 1.0 request that arrived at `now_ms`.
+    /// Verifies one uncompressed 1.0 request that arrived at `now_ms`.
     ///
     /// # Errors
-    /// What is wrong with the bytes; the series before it have been taken.
+    /// The request is malformed. The series before the error have been processed.
     pub fn request(&mut self, bytes: &[u8], now_ms: i64) -> Result<(), DecodeError> {
         self.keys.get_or_insert(KeyKind::Fields);
         let result = self.all_series(WriteRequest::new(bytes), now_ms);
         result.inspect_err(|_| self.count_bad_request())
     }
 
-    /// Takes one uncompressed 2.0 request that arrived at `now_ms`.
+    /// Verifies one uncompressed 2.0 request that arrived at `now_ms`.
     ///
     /// # Errors
     /// As [`Verifier::request`].
@@ -141,7 +142,7 @@ impl Verifier {
         mut request: WriteRequest<'_>,
         now_ms: i64,
     ) -> Result<(), DecodeError> {
-        // Runs of equal timestamps are recorded at once.
+        // Record the lag once for each run of samples with equal timestamps.
         let mut run: (i64, u64) = (0, 0);
         let result = self.each_series(&mut request, now_ms, &mut run);
         self.record_lag(now_ms, run);
@@ -288,7 +289,7 @@ impl Verifier {
         let (before, at_ms) = (self.ms(newest), sample.timestamp_ms);
         if at < newest {
             self.findings.out_of_order += 1;
-            self.defect("out of order", series, before, at_ms, "time goes back");
+            self.defect("out of order", series, before, at_ms, "older timestamp");
             return;
         }
         let ended = state.flags & ENDED != 0;
@@ -313,7 +314,7 @@ impl Verifier {
             self.findings.duplicates_different += 1;
             "different duplicates"
         };
-        self.defect(kind, series, before, at_ms, "the same time again");
+        self.defect(kind, series, before, at_ms, "same timestamp");
     }
 
     /// Checks a series that came back after its staleness marker.
@@ -340,7 +341,7 @@ impl Verifier {
         {
             self.findings.missing_markers += 1;
             let (before, at) = (self.ms(state.last), self.ms(at));
-            let detail = "went on over a failed scrape";
+            let detail = "no marker after a failed scrape";
             self.defect("missing markers", series, before, at, detail);
         }
     }

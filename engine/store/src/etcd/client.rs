@@ -1,4 +1,4 @@
-//! Takes a request for etcd's HTTP gateway, and gives the response of one of its endpoints.
+//! Client for etcd's HTTP gateway, with authentication, retries and failover between endpoints.
 //!
 //! The endpoint that answered last is tried first.
 
@@ -14,9 +14,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-/// The limit of one attempt, including its connection.
+/// The timeout of one attempt, including the time to connect.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Shorter than an attempt, so that a write without a connection is known to be unsent.
+/// The cap on the connect timeout. It is below the attempt timeout, so that a write that fails to
+/// connect is known to be unsent.
 const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// No further attempt begins after this time.
 const RETRY_PERIOD: Duration = Duration::from_secs(6);
@@ -35,7 +36,7 @@ mod code {
 }
 
 pub(super) struct Client {
-    /// There is at least one.
+    /// The configured endpoints; never empty.
     endpoints: Vec<Endpoint>,
     /// The index of the endpoint in use, modulo their number.
     current: AtomicUsize,
@@ -66,7 +67,7 @@ impl Client {
         })
     }
 
-    /// Tries the endpoints in turn, and gives the body of the response.
+    /// Sends a request, trying the endpoints in turn, and returns the response body.
     pub(super) async fn call(
         &self,
         path: &str,
@@ -110,7 +111,7 @@ impl Client {
         &self.endpoints[self.current.load(Relaxed) % self.endpoints.len()]
     }
 
-    /// Gives a successful response whose body is still to be read.
+    /// Sends a request and returns the successful response without reading its body.
     pub(super) async fn open(&self, path: &str, request: &Value) -> Result<Response, Failure> {
         let mut is_renewed = false;
         loop {
@@ -162,7 +163,7 @@ impl Client {
             return Ok(response);
         }
         let (status, mut body) = (response.status.as_u16(), Vec::new());
-        // Without the body, the status decides.
+        // If the body cannot be read, the status alone classifies the failure.
         let _ = response.read(&mut body, ERROR_BYTES_MAX).await;
         let refusal = decode::<Refusal>(&body).unwrap_or_default();
         let text = match refusal.message.is_empty() {
@@ -173,7 +174,7 @@ impl Client {
     }
 }
 
-/// What an error of etcd means for the request.
+/// Classifies an etcd error by its gRPC code, HTTP status and message.
 fn failure_of(grpc_code: u32, status: u16, text: String) -> Failure {
     match grpc_code {
         code::OUT_OF_RANGE if text.contains("compacted") => Failure::Compacted,
@@ -188,7 +189,7 @@ fn failure_of(grpc_code: u32, status: u16, text: String) -> Failure {
         // Without a leader etcd does not start the request.
         _ if text.contains("no leader") => Failure::Unreachable(text),
         // The server has no v3 gateway.
-        0 if status == 404 => Failure::Refused(format!("{text}: no etcd 3.4 or later")),
+        0 if status == 404 => Failure::Refused(format!("{text}: etcd 3.4 or later is required")),
         _ => Failure::Lost(text),
     }
 }

@@ -1,5 +1,5 @@
-//! Takes the reads, transactions and watch of a key-value store, and runs them on etcd 3.4 or
-//! later, through its HTTP gateway.
+//! etcd backend: implements the key-value reads, transactions and watch over the HTTP gateway of
+//! etcd 3.4 or later.
 
 mod client;
 mod watch;
@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use wire::{Number, Range, Txn, prefix_end};
 
 const PAGE_KEYS: u64 = 512;
-/// By default etcd takes 128 operations and 1.5 MiB. It judges a single large change itself.
+/// By default etcd allows 128 operations and 1.5 MiB per transaction. The size of a single change
+/// is left for etcd to check.
 const LIMITS: Limits = Limits {
     changes: 120,
     bytes: 1_000_000,
@@ -127,7 +128,7 @@ impl Server for Etcd {
             let txn = self.txn(Vec::new(), reads, Retry::Always).await?;
             if txn.responses.len() != keys.len() {
                 return Err(Failure::Lost(
-                    "etcd has not answered for each key".to_owned(),
+                    "etcd did not return a result for every key".to_owned(),
                 ));
             }
             let found = txn.responses.into_iter().map(|mut part| {
@@ -156,7 +157,7 @@ impl Server for Etcd {
             match self.txn(compare, success, retry).await {
                 Ok(txn) => Ok(txn.succeeded.then_some(txn.header.revision.0)),
                 Err(Failure::TooLarge(text)) => Err(Failure::TooLarge(format!(
-                    "{text}: etcd takes 1.5 MB for one configuration"
+                    "{text}: etcd allows at most 1.5 MB per configuration"
                 ))),
                 Err(failure) => Err(failure),
             }

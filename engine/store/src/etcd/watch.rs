@@ -1,5 +1,4 @@
-//! Takes etcd's stream of events, and reports each new state, through restarts, pauses and
-//! compactions.
+//! Watches etcd and reports each new state, recovering from restarts, pauses and compactions.
 //!
 //! A watch resumes at the last known revision. If etcd no longer has that, all keys are listed
 //! again. A probe beside the watch notices a frozen server, and a watch that misses events.
@@ -18,7 +17,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// A watch is given up when so many probes in a row find it behind.
+/// A watch is restarted when this many consecutive probes find that it lags behind.
 const PROBES_BEHIND_MAX: u32 = 3;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 const LINE_BYTES_MAX: usize = 512 << 20;
@@ -52,7 +51,7 @@ impl Etcd {
                     self.client.next_endpoint();
                 }
                 Err(End::Outdated(reason)) => {
-                    debug!(reason, "etcd is listed again");
+                    debug!(reason, "listing all keys in etcd again");
                     known = None;
                 }
             }
@@ -83,7 +82,7 @@ impl Etcd {
         );
         let opened = timeout(OPEN_TIMEOUT, self.client.open("watch", &request)).await;
         let mut lines =
-            Lines::new(opened.map_err(|_| End::Broken("etcd does not begin a watch".to_owned()))??);
+            Lines::new(opened.map_err(|_| End::Broken("etcd watch setup timed out".to_owned()))??);
         let watched = AtomicU64::new(0);
         let mut probe = std::pin::pin!(self.probe(&watched));
         loop {
@@ -111,7 +110,7 @@ impl Etcd {
         let listing = &mut known.listing;
         let is_other = result.header.cluster_id != known.cluster_id;
         if is_other || result.created && result.header.revision.0 < listing.configs.revision {
-            warn!("etcd was reset or replaced: all configurations are read again");
+            warn!("etcd was reset or replaced: reading all configurations again");
             return Err(End::Outdated("etcd was reset".to_owned()));
         }
         for event in &result.events {
@@ -125,7 +124,8 @@ impl Etcd {
         Ok(())
     }
 
-    /// Polls the revision of the last change, until that fails or the watch stays behind it.
+    /// Polls the revision of the last change. Returns when a poll fails or the watch keeps lagging
+    /// behind that revision.
     async fn probe(&self, watched: &AtomicU64) -> Result<Infallible, End> {
         let key = self.keys.changed().into_bytes();
         let request = wire::page(&key, &[&key[..], &[0]].concat(), 0, 1);
@@ -133,7 +133,7 @@ impl Etcd {
         while behind < PROBES_BEHIND_MAX {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let body = timeout(PROBE_TIMEOUT, self.client.call_once("kv/range", &request)).await;
-            let late = |_| End::Broken(format!("etcd does not answer within {PROBE_TIMEOUT:?}"));
+            let late = |_| End::Broken(format!("etcd did not answer within {PROBE_TIMEOUT:?}"));
             let range: Range = decode(&body.map_err(late)??)?;
             let last = range.kvs.first().map_or(0, |kv| kv.mod_revision.0);
             behind = if last > watched.load(Relaxed) {
@@ -142,15 +142,15 @@ impl Etcd {
                 0
             };
         }
-        Err(End::Outdated("the watch misses changes".to_owned()))
+        Err(End::Outdated("the watch missed changes".to_owned()))
     }
 }
 
-/// The lines of a watch.
+/// Splits the streamed response of a watch into lines.
 struct Lines {
     response: Response,
     buffer: Vec<u8>,
-    /// Bytes of the buffer that have no line end.
+    /// How many bytes at the start of the buffer are known to contain no newline.
     searched: usize,
 }
 
@@ -177,7 +177,7 @@ impl Lines {
                 Ok(Some(chunk)) if self.buffer.len() + chunk.len() <= LINE_BYTES_MAX => {
                     self.buffer.extend_from_slice(&chunk);
                 }
-                Ok(Some(_)) => return Err("etcd sends a line without end".to_owned()),
+                Ok(Some(_)) => return Err("etcd sent an oversized line".to_owned()),
                 Ok(None) => return Err("etcd has ended the watch".to_owned()),
                 Err(error) => return Err(error),
             }

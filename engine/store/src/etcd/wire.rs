@@ -1,7 +1,7 @@
 //! Builds the JSON requests of etcd's HTTP gateway, and decodes its responses.
 //!
-//! Source: etcd's API reference (rpc.proto, kv.proto) and its gateway: bytes are base64, 64-bit
-//! numbers are texts, and what has its default value is left out.
+//! Source: etcd's API reference (rpc.proto, kv.proto) and its gateway. Bytes are base64, 64-bit
+//! numbers are strings, and fields with default values are omitted.
 
 use crate::kv::protocol::{Failure, Operation};
 use base64::Engine;
@@ -55,7 +55,7 @@ pub(super) struct KeyValue {
     pub(super) mod_revision: Number,
 }
 
-/// Answer to `kv/range`.
+/// The response to `kv/range`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Range {
@@ -64,7 +64,7 @@ pub(super) struct Range {
     pub(super) more: bool,
 }
 
-/// Answer to `kv/txn`.
+/// The response to `kv/txn`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Txn {
@@ -73,14 +73,14 @@ pub(super) struct Txn {
     pub(super) responses: Vec<TxnPart>,
 }
 
-/// What came of one operation of a transaction.
+/// The result of one operation in a transaction.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct TxnPart {
     pub(super) response_range: Range,
 }
 
-/// Answer to `auth/authenticate`.
+/// The response to `auth/authenticate`.
 #[derive(Deserialize)]
 pub(super) struct Authenticated {
     pub(super) token: String,
@@ -119,7 +119,7 @@ pub(super) enum EventKind {
     Delete,
 }
 
-/// The body of an answer that is an error, with a gRPC code.
+/// The body of an error response, with its gRPC code.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Refusal {
@@ -130,10 +130,10 @@ pub(super) struct Refusal {
 
 pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(body)
-        .map_err(|error| Failure::Lost(format!("the answer cannot be read: {error}")))
+        .map_err(|error| Failure::Lost(format!("cannot parse the response: {error}")))
 }
 
-/// The first key after all that begin with `prefix`.
+/// The smallest key that sorts after every key starting with `prefix`.
 pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

@@ -1,4 +1,5 @@
-//! Takes entries for this node's replica, and writes them to its file before they take effect.
+//! Persists this node's replica of the gossip store. Entries are written to disk before they take
+//! effect.
 
 use super::super::log::{Log, OpenError, WriteError};
 use super::saved::{Metadata, Saved};
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tracing::{error, warn};
 
-/// How far the saved time in contact with a majority may lag.
+/// The replica's history is saved after at most this much further contact with a majority.
 const PAST_MS: u64 = 60 * 60 * 1_000;
 /// How often the list of members is saved while it does not change.
 const MEMBERS_MS: i64 = 10 * 60 * 1_000;
@@ -20,14 +21,14 @@ const MEMBERS_MS: i64 = 10 * 60 * 1_000;
 pub(super) struct Disk {
     path: PathBuf,
     me: Arc<str>,
-    /// `None`: the file cannot be used.
+    /// The open file, or `None` if it cannot be used.
     log: Option<Log>,
     pub(super) replica: Replica,
     /// The replica's history as last saved.
     saved_past: Past,
     /// The recent voting members.
     remembered: Remembered,
-    /// When they were written to the file.
+    /// When the voting members were last saved.
     remembered_ms: Option<i64>,
     pub(super) configs: Arc<Configs>,
     /// Whether the replica was loaded without loss, or has caught up with a majority.
@@ -71,7 +72,7 @@ impl Disk {
             Err(OpenError { batches, reason }) => {
                 error!(
                     reason,
-                    "the file of configurations is damaged: it is moved aside"
+                    "the configuration store's file is damaged; moving it aside"
                 );
                 self.move_aside("damaged")?;
                 let opened = Log::open::<Saved>(self.path.clone());
@@ -136,7 +137,10 @@ impl Disk {
             metadata,
         };
         if let Err(error) = self.save(&saved) {
-            warn!(error = error.to_string(), "the file of configurations");
+            warn!(
+                error = error.to_string(),
+                "cannot save the store's metadata"
+            );
         }
     }
 
@@ -144,11 +148,12 @@ impl Disk {
         let aside = self.path.with_extension(why);
         let moved = std::fs::rename(&self.path, &aside);
         moved.map_err(|error| format!("{}: {error}", self.path.display()))?;
-        warn!(file = %aside.display(), "the former configurations of this node are kept there");
+        warn!(file = %aside.display(), "kept this node's previous configurations in this file");
         Ok(())
     }
 
-    /// Writes and applies the accepted entries. Gives lost writes that are not yet reported.
+    /// Saves and applies the accepted entries. Returns the writes that lost a conflict and have not
+    /// been reported yet.
     pub(super) fn store(&mut self, verdict: &Verdict) -> Result<Vec<Lost>, WriteError> {
         if !verdict.taken.is_empty() {
             self.save(&Saved::of(&verdict.taken, Metadata::default()))?;
@@ -196,8 +201,8 @@ impl Disk {
         lost
     }
 
-    /// Records `elapsed_ms` of contact with a majority, and that all confirmed writes up to
-    /// `revision` are here.
+    /// Records `elapsed_ms` of contact with a majority, and that this replica has all confirmed
+    /// writes up to `revision`.
     pub(super) fn in_touch(&mut self, revision: u64, elapsed_ms: u64) {
         self.replica.in_touch(revision, elapsed_ms);
         let (past, saved) = (self.replica.past(), self.saved_past);
@@ -229,11 +234,11 @@ impl Disk {
         if self.generation == generation {
             return Ok(());
         }
-        let reason = "this node was away for too long, and has just forgotten what it had";
+        let reason = "this node was offline for too long and has just reset its replica";
         Err(StoreError::NotConnected(reason.to_owned()))
     }
 
-    /// The entries of planned changes.
+    /// Builds the replica entries for planned changes, skipping those without effect.
     pub(super) fn entries(
         &self,
         changes: &[Change],

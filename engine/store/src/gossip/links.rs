@@ -1,5 +1,5 @@
-//! Takes this node's gossip thread, and gives the store its members and a way to exchange requests
-//! with them.
+//! Connects the store to the gossip thread, which supplies the member list and carries requests
+//! between nodes.
 
 use crate::kv::protocol::Boxed;
 use ringscrape_cluster::store::Members;
@@ -8,7 +8,7 @@ use ringscrape_runtime::clock;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Questions of other members that may wait; more are refused.
+/// The maximum number of queued requests from other members. Further ones are refused.
 const QUESTIONS_MAX: usize = 64;
 
 pub(crate) type BoxFuture<T> = Boxed<'static, T>;
@@ -19,11 +19,11 @@ pub(crate) trait Links: Send + Sync + 'static {
     fn me(&self) -> &Arc<str>;
     /// The current members, or why they are unknown.
     fn members(&self) -> BoxFuture<Result<Members, String>>;
-    /// Asks another member.
+    /// Sends a request to another member and returns its response.
     fn ask(&self, to: &Arc<str>, question: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>>;
 }
 
-/// The streams of this node's part in its cluster.
+/// The store's connection to the cluster, through this node's gossip thread.
 #[derive(Debug, Clone)]
 pub struct GossipLinks {
     me: Arc<str>,

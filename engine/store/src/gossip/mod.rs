@@ -1,4 +1,4 @@
-//! Takes batches of changes and replicates them among the nodes of a cluster, without a server.
+//! Gossip backend: replicates batches of changes among the nodes of a cluster, without a server.
 //!
 //! A write first catches up with a majority, so that its conditions see all confirmed writes. It is
 //! then saved on this node and sent to all others. It is confirmed when a majority has it on disk.
@@ -28,27 +28,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tracing::warn;
 
-/// Questions of other members that are answered at once.
+/// The maximum number of requests from other members that are handled concurrently.
 const ANSWERS_AT_ONCE: usize = 8;
-/// The limit of an answer before compression. The largest batch fits.
+/// The maximum size of a response before compression. The largest batch fits.
 const ANSWER_BYTES_MAX: usize = BATCH_BYTES_MAX + (1 << 20);
 /// Batches up to this size fit into a message even if they do not compress.
 const ALWAYS_FITS_BYTES: usize = packing::PACKED_BYTES_MAX / 2;
 
 pub(super) struct Gossip(Arc<Shared>);
 
-/// What its tasks share.
+/// The state shared by the gossip store's tasks.
 struct Shared {
     links: Box<dyn Links>,
     publisher: Publisher,
     /// Locked during disk I/O, so only blocking threads take it.
     disk: Arc<Mutex<Disk>>,
-    /// Starts the next round early.
+    /// Notified when a peer's replica differs, to start the next sync round early.
     is_behind: Notify,
 }
 
 impl Gossip {
-    /// Reads the file, publishes what it holds as last known, and answers `questions` from then on.
+    /// Loads the file, publishes its content as last known, and starts serving peers' requests from
+    /// `questions`.
     pub(super) fn start(
         path: PathBuf,
         links: impl Links,
@@ -158,22 +159,22 @@ impl Shared {
             warn!(
                 file = %disk.path().display(),
                 days = REMOVAL_LIFETIME_MS / 86_400_000,
-                "this node was away for longer than removals are remembered: it forgets the \
-                 configurations that it had, and takes those of the others"
+                "this node was offline for longer than deletions are remembered; discarding its \
+                 configurations and fetching them from the other nodes"
             );
             disk.forget().map_err(StoreError::NotConnected)
         })
         .await
     }
 
-    /// Answers another member.
+    /// Handles a request from another member.
     async fn answer(&self, question: Question) -> Answer {
         let answered = self.with_disk(|disk, _| match question {
             Question::Compare(theirs) => {
                 let answer = match disk.replica.meet(&theirs) {
                     Meeting::TheyAreStale => Answer::Stale,
                     Meeting::WeAreStale => Answer::Failed(
-                        "this node was away for too long, and has to forget first".to_owned(),
+                        "this node was offline for too long and must reset first".to_owned(),
                     ),
                     Meeting::Good => match disk.replica.differences(&theirs) {
                         None => {
@@ -197,15 +198,17 @@ impl Shared {
                     return Ok((Answer::Stale, Vec::new()));
                 }
                 if mark.is_none() && !disk.is_compared {
-                    // This would be a vote for a write, which a later reset could void.
-                    let reason = "this node has not compared with another one yet";
+                    // Storing the entries would count as a vote for the write, which a later reset
+                    // of this replica could void.
+                    let reason = "this node has not synced with a peer yet";
                     return Ok((Answer::Failed(reason.to_owned()), Vec::new()));
                 }
                 let verdict = disk.replica.judge(entries);
                 let lost = disk.store(&verdict)?;
                 let mut bytes = 0;
                 let entries = wanted.iter().filter_map(|name| disk.replica.held(name));
-                // Entries may have grown since they were compared. The rest follows later.
+                // Entries may have grown since the comparison. Those that do not fit are sent in a
+                // later exchange.
                 let entries = entries.take_while(|held| {
                     bytes += held.entry.bytes();
                     bytes <= ANSWER_BYTES_MAX
@@ -230,7 +233,7 @@ impl Shared {
     }
 }
 
-/// Plans the changes and saves them on this node. Gives the entries to send to the others.
+/// Plans the changes and saves them on this node. Returns the entries to replicate.
 fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>>), StoreError> {
     let outcomes = disk.configs.plan(changes)?;
     if changes_nothing(&outcomes) {
@@ -241,7 +244,7 @@ fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>
     let bytes: usize = entries.iter().map(|entry| entry.bytes()).sum();
     if bytes > BATCH_BYTES_MAX {
         let reason = format!(
-            "{bytes} bytes at once, the gossip store takes {BATCH_BYTES_MAX}: use smaller batches"
+            "{bytes} bytes exceed the gossip limit of {BATCH_BYTES_MAX}: use smaller batches"
         );
         return Err(StoreError::Refused(reason));
     }
@@ -254,7 +257,7 @@ fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>
         let packed = packed.map_err(StoreError::Refused)?.len();
         if packed > packing::PACKED_BYTES_MAX {
             let reason = format!(
-                "{packed} bytes at once when compressed, the gossip store takes {}: use smaller \
+                "{packed} compressed bytes exceed the gossip store's limit of {}: use smaller \
                  batches",
                 packing::PACKED_BYTES_MAX
             );
@@ -279,7 +282,7 @@ async fn answer_all(shared: Arc<Shared>, mut questions: mpsc::Receiver<StoreQues
             let asked = packing::unpack(question.bytes).await;
             let answer = match asked.and_then(|asked| Question::read(&asked)) {
                 Some(asked) => shared.answer(asked).await,
-                None => Answer::Failed("unknown question: releases differ".to_owned()),
+                None => Answer::Failed("unknown request: releases differ".to_owned()),
             };
             // The peer may have stopped waiting.
             let _ = question.answer.send(packing::pack(answer.write()).await);
@@ -305,7 +308,7 @@ fn report(lost: &[Lost]) {
             revision = winner.version.revision,
             node = %winner.version.node,
             by = by(winner),
-            "audit: of two changes that did not know of each other the higher revision stays"
+            "audit: two concurrent changes conflicted; the higher revision wins"
         );
     }
 }

@@ -5,14 +5,14 @@
 use ringscrape_cluster::store::{BATCH_BYTES_MAX, TAG};
 use std::io::Read;
 
-/// The limit after compression, a little below that of the streams between nodes.
+/// The maximum size of a compressed message, a little below the limit of the streams between nodes.
 pub(super) const PACKED_BYTES_MAX: usize = 15 << 20;
-/// The limit after decompression.
+/// The maximum size of a decompressed message.
 const MESSAGE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
-/// Messages up to this size are compressed in place.
+/// Messages up to this size are compressed inline, without a blocking thread.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// The result begins with [`TAG`].
+/// Compresses a message on the current thread. The result begins with [`TAG`].
 pub(super) fn pack_now(message: &[u8]) -> Result<Vec<u8>, String> {
     let packed = zstd::bulk::compress(message, 1);
     let mut packed = packed.map_err(|error| format!("cannot compress a message: {error}"))?;
@@ -39,7 +39,7 @@ pub(super) async fn pack(message: Vec<u8>) -> Result<Vec<u8>, String> {
         .unwrap_or_else(|_| Err("the process is stopping".to_owned()))
 }
 
-/// Gives `None` if the message is invalid or too large.
+/// Decompresses a message. Returns `None` if it is invalid or too large.
 pub(super) async fn unpack(bytes: Vec<u8>) -> Option<Vec<u8>> {
     // Even a small message may expand a lot.
     let unpacking = ringscrape_runtime::task::blocking(move || unpack_now(&bytes));

@@ -1,5 +1,5 @@
-//! Takes the list of members, reconciles this node's replica with theirs, and sends them new
-//! writes.
+//! Anti-entropy for the gossip store: reconciles this node's replica with its peers and sends them
+//! new writes.
 
 use super::{Shared, packing};
 use crate::StoreError;
@@ -13,43 +13,45 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-/// How long another member may take for one answer, and as much again for each 4 MiB.
+/// The timeout of one request to another member. It is added again for each 4 MiB of the request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a majority may take.
+/// How long to wait for responses from a majority.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two rounds of comparing.
+/// The pause between two sync rounds.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// The shorter pause of a new node that sees no majority yet. The node's join waits for the store.
+/// The pause between rounds while a starting node sees no majority. It is short because the node's
+/// join waits for the store.
 const STARTUP_PAUSE: Duration = Duration::from_millis(100);
 /// How many rounds may have the short pause.
 const STARTUP_ROUNDS: u32 = 100;
 /// How many peers one round syncs with. Successive rounds take the next ones.
 const PEERS_PER_ROUND: usize = 3;
-/// After so many rounds a majority is compared with, and old removals are forgotten.
+/// Every this many rounds, the node syncs with a majority and expires old deletions.
 const ROUNDS_PER_MAJORITY_SYNC: u64 = 60;
-/// The most that the time between two majority syncs counts for.
+/// The time between two majority syncs counts as time in contact only up to this limit.
 const SYNC_GAP_MAX: Duration = Duration::from_secs(300);
-/// Exchanges with one member in a row.
+/// The maximum number of exchanges in one sync with a peer.
 const EXCHANGES_MAX: u32 = 64;
 
-/// Why a sync with a peer failed. It is only shown.
+/// Why a sync with a peer failed. It is only displayed, never inspected.
 type SyncError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The last sync with a majority.
 #[derive(Debug, Clone, Copy)]
 struct MajoritySync {
     at: Instant,
-    /// The highest revision known after it.
+    /// The highest revision known after that sync.
     revision: u64,
 }
 
 impl Shared {
-    /// Reconciles with one peer. Gives the generation of this replica that matches it.
+    /// Reconciles with one peer. Returns the generation (reset count) of the local replica that now
+    /// matches the peer.
     pub(super) async fn sync(self: &Arc<Self>, peer: &Arc<str>) -> Result<u64, SyncError> {
         for _ in 0..EXCHANGES_MAX {
             let digest = self.with_disk(|disk, _| Ok((disk.generation, disk.replica.digest())));
             let (generation, digest) = digest.await?;
-            // Only writes have no mark.
+            // An exchange without a mark would be treated as a new write, so always send one.
             let mark = Some(digest.mark.unwrap_or(u64::MAX));
             let (theirs, known) = match self.ask(peer, &Question::Compare(digest)).await? {
                 Answer::Equal => return self.mark_compared(generation).await,
@@ -59,7 +61,7 @@ impl Shared {
                     continue;
                 }
                 Answer::Failed(reason) => return Err(reason.into()),
-                Answer::Stored { .. } => return Err("an answer to another question".into()),
+                Answer::Stored { .. } => return Err("unexpected response type".into()),
             };
             let exchange = self.with_disk(move |disk, _| {
                 let meeting = disk.replica.meet(&theirs);
@@ -68,7 +70,7 @@ impl Shared {
             let exchange = match exchange.await? {
                 (Meeting::Good, exchange) => exchange,
                 (Meeting::TheyAreStale, _) => {
-                    return Err("it was away for too long and does not know it yet".into());
+                    return Err("the peer is stale and has not reset its replica yet".into());
                 }
                 (Meeting::WeAreStale, _) => {
                     self.forget(generation).await?;
@@ -88,10 +90,10 @@ impl Shared {
                 Answer::Stored { entries, .. } => self.take(entries).await?,
                 Answer::Stale => self.forget(generation).await?,
                 Answer::Failed(reason) => return Err(reason.into()),
-                _ => return Err("an answer to another question".into()),
+                _ => return Err("unexpected response type".into()),
             }
         }
-        Err("they write faster than they are caught up with".into())
+        Err("cannot keep up with the peer's writes".into())
     }
 
     /// Records that this generation of the replica matches a peer.
@@ -112,14 +114,15 @@ impl Shared {
             Ok(answer) => answer?,
             Err(_) => return Err(format!("{peer}: no answer within {time_limit:?}")),
         };
-        let unreadable = || format!("{peer}: an answer that cannot be read: releases differ");
+        let unreadable = || format!("{peer}: cannot decode the response: releases differ");
         let answer = packing::unpack(answer).await;
         answer
             .and_then(|answer| Answer::read(&answer))
             .ok_or_else(unreadable)
     }
 
-    /// Fetches all that a majority had at the time of the call. Gives the replica's generation.
+    /// Fetches every entry that a majority had at the time of the call. Returns the replica's
+    /// generation.
     pub(super) async fn catch_up(self: &Arc<Self>, members: &Members) -> Result<u64, StoreError> {
         let mut generation = self.with_disk(|disk, _| Ok(disk.generation)).await?;
         let mut ballot = members.ballot();
@@ -192,10 +195,10 @@ impl Shared {
         for peer in &members.others {
             let (this, peer, sender) = (self.clone(), peer.clone(), sender.clone());
             let question = question.clone();
-            // The request goes on after a majority has answered.
+            // A separate task lets the request finish even after a majority has answered.
             task::spawn(async move {
                 let answer = this.ask(&peer, &question).await;
-                // This fails once a majority has answered.
+                // The send fails once a majority has answered and the receiver is gone.
                 let _ = sender.send((peer, answer)).await;
             });
         }
@@ -210,14 +213,14 @@ impl Shared {
                     ballot.give(&peer);
                 }
                 Ok(Some((peer, Ok(Answer::Failed(reason)) | Err(reason)))) => {
-                    debug!(node = %peer, reason, "a member does not store a change");
+                    debug!(node = %peer, reason, "a member failed to store a change");
                     reasons.push(format!("{peer}: {reason}"));
                 }
-                Ok(Some((peer, Ok(_)))) => reasons.push(format!("{peer}: another answer")),
+                Ok(Some((peer, Ok(_)))) => reasons.push(format!("{peer}: unexpected reply")),
                 Ok(None) | Err(_) => {
                     // The revision identifies this write in the audit log if it appears later.
                     let reason = format!(
-                        "revision {revision}: {} have it; {}",
+                        "revision {revision}: {} stored it; {}",
                         ballot.score(),
                         reasons.join("; ")
                     );
@@ -226,7 +229,7 @@ impl Shared {
             }
         }
         if is_beaten {
-            // Another member wrote at the same time, and its write stays.
+            // A concurrent write by another member won, so fetch it soon.
             self.is_behind.notify_one();
         }
         Ok(())
@@ -251,7 +254,7 @@ impl Shared {
                 // The node is still looking for its cluster, which is no cause for a warning.
                 Err(StoreError::NotConnected(_)) if startup_rounds > 0 => {}
                 Ok(members) => self.publisher.lost(format!(
-                    "{} of {} members are there, {} are needed",
+                    "{} of {} members are present, but {} are needed",
                     members.present,
                     members.counted.len(),
                     members.majority()
@@ -280,8 +283,8 @@ impl Shared {
         }
     }
 
-    /// Catches up with a majority, and ages deletions. It vouches only for the revision of the
-    /// previous sync, because writes of a later one may still be under way.
+    /// Catches up with a majority and advances the age of deletions. The replica is marked complete
+    /// only up to the previous sync's revision, because later writes may still be in flight.
     async fn majority_sync(self: &Arc<Self>, members: &Members, last: &mut Option<MajoritySync>) {
         if self.catch_up(members).await.is_err() {
             return;
@@ -297,7 +300,7 @@ impl Shared {
         });
         match noted.await {
             Ok(revision) => *last = Some(MajoritySync { at, revision }),
-            Err(error) => debug!(%error, "the time is not counted"),
+            Err(error) => debug!(%error, "cannot record the majority sync"),
         }
     }
 

@@ -6,14 +6,15 @@ use serde::{Deserialize as Read, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// Marks a frame with metadata. Frames of the first release end here, with a timestamp.
+/// Marks a frame that has metadata. In the first release's format, this field is a timestamp and
+/// ends the frame.
 const HAS_METADATA: i64 = i64::MIN;
 
 /// The content of one frame, which is saved atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Saved {
     pub(super) entries: Vec<Arc<Entry>>,
-    /// What frames of the first release lack.
+    /// The frame's metadata; empty for frames in the first release's format.
     pub(super) metadata: Metadata,
 }
 
@@ -74,11 +75,11 @@ impl<'de> Visitor<'de> for Fields {
     type Value = Saved;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("entries, a time, and the rest")
+        f.write_str("entries, a timestamp and metadata")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Saved, A::Error> {
-        let missing = || serde::de::Error::custom("a frame is cut");
+        let missing = || serde::de::Error::custom("a frame is truncated");
         let entries = fields.next_element()?.ok_or_else(missing)?;
         let time: Option<i64> = fields.next_element()?.ok_or_else(missing)?;
         let metadata = match time {

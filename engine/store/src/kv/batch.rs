@@ -1,6 +1,6 @@
-//! Takes conditional changes, and applies all of them or none, however many there are.
+//! Applies a batch of conditional changes atomically on etcd or Consul, whatever its size.
 //!
-//! A batch that fits is one transaction, which checks that its names are as they were read.
+//! A small batch is one transaction, which checks that its keys are unchanged since they were read.
 //! A larger one takes three steps:
 //! 1. Stage: it is written in parts beside the configurations.
 //! 2. Commit: the key `pending` is created, if nothing has changed since the batch was planned.
@@ -25,10 +25,10 @@ const ATTEMPTS_MAX: u32 = 20;
 /// Parts of batches that were never committed are deleted at this age.
 const ORPHAN_AGE_MS: i64 = 60 * 60 * 1_000;
 const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// After so many polls, a node that waits for a pending batch finishes it itself.
+/// After this many polls, a node that waits for a pending batch finishes the batch itself.
 const PENDING_POLLS_MAX: u32 = 40;
 
-/// A change in a part of a batch.
+/// One change as it is stored in a staged part of a large batch.
 #[derive(Serialize, Deserialize)]
 struct Staged {
     name: String,
@@ -50,13 +50,12 @@ impl KvStore {
         for change in changes {
             let (name, bytes) = (change.name(), bytes_of(change));
             if name.starts_with(RESERVED) {
-                let reason =
-                    format!("{name}: names with {RESERVED} at their beginning are reserved");
+                let reason = format!("{name}: names starting with {RESERVED} are reserved");
                 return Err(StoreError::Refused(reason));
             }
             if bytes > limits.change_bytes {
                 let reason = format!(
-                    "{name} has {bytes} bytes, and {} takes {}: split it",
+                    "{name} has {bytes} bytes, but {} allows at most {}: split it",
                     self.server.kind(),
                     limits.change_bytes
                 );
@@ -115,7 +114,8 @@ impl KvStore {
         Err(contended())
     }
 
-    /// The value differs each time, because Consul ignores a write of the same value.
+    /// The operation that updates the key `changed`. Its value is unique, because Consul ignores a
+    /// write of the same value.
     fn mark_changed(&self) -> Operation {
         Operation::Put(self.server.keys().changed(), unique_id().into_bytes())
     }
@@ -141,7 +141,7 @@ impl KvStore {
             }
         };
         let unfinished = |failure| {
-            StoreError::Unconfirmed(format!("committed, and to be finished later: {failure}"))
+            StoreError::Unconfirmed(format!("committed, but not yet fully applied: {failure}"))
         };
         applied.revision = match self.finish().await.map_err(unfinished)? {
             Some(revision) => revision,
@@ -156,7 +156,8 @@ impl KvStore {
         Ok(applied)
     }
 
-    /// On success the batch is committed, unless it changes nothing.
+    /// Stages a large batch and commits it by creating the key `pending`. A batch without effect is
+    /// not committed.
     pub(crate) async fn stage_and_commit(
         &self,
         id: &str,
@@ -195,7 +196,7 @@ impl KvStore {
         Err(contended())
     }
 
-    /// Writes the parts of a batch, and gives their number.
+    /// Writes a batch to the staging keys in parts, and returns the number of parts.
     async fn stage(
         &self,
         id: &str,
@@ -269,8 +270,8 @@ impl KvStore {
         Ok(self.server.get(&[key]).await?.1.pop().flatten())
     }
 
-    /// Copies the pending batch into place, and gives the revision after it. Gives `None` if there
-    /// is no such batch, or another node has finished it first.
+    /// Copies the pending batch into place and returns the resulting revision. Returns `None` if no
+    /// batch is pending or another node finished it first.
     pub(super) async fn finish(&self) -> Result<Option<u64>, Failure> {
         let keys = self.server.keys();
         let Some(found) = self.get(keys.pending()).await? else {
@@ -298,7 +299,7 @@ impl KvStore {
                     warn!(
                         batch = id,
                         part = number,
-                        "a batch of changes has lost a part in the store, and the rest of it is given up: apply it again"
+                        "a committed batch is missing a part and was abandoned; apply it again"
                     );
                 }
                 return Ok(None);
@@ -332,6 +333,6 @@ fn bytes_of(change: &Change) -> usize {
 }
 
 fn contended() -> StoreError {
-    let reason = "others write the same configurations all the time; try again";
+    let reason = "too many concurrent writes to the same configurations; try again";
     StoreError::NotConnected(reason.to_owned())
 }

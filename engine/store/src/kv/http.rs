@@ -1,5 +1,5 @@
-//! Takes the address and TLS settings of a key-value server, and gives an HTTP endpoint whose
-//! failures say whether a request may have been executed.
+//! HTTP endpoint of a key-value server. Its errors tell whether a failed request may have been
+//! executed.
 
 use super::protocol::Failure;
 use ringscrape_client::{Client, Request, Response, check, explain};
@@ -25,7 +25,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// `address` is `host:port` or a URL. Fails if that or a file of `tls` cannot be used.
+    /// `address` is `host:port` or a URL. Fails if it is invalid or a TLS file cannot be used.
     pub(crate) fn new(
         address: &str,
         tls: Option<&EtcdTls>,
@@ -38,7 +38,7 @@ impl Endpoint {
             enable_http2: false,
             ..HttpClientConfig::default()
         };
-        // The check starts a runtime, which it cannot do on a thread that has one.
+        // The check starts its own runtime, so it must run on a thread that has none.
         let problems = std::thread::scope(|scope| scope.spawn(|| check::problems(&config)).join());
         if let Some(problem) = problems.unwrap_or_default().pop() {
             return Err(problem);
@@ -80,12 +80,12 @@ impl Endpoint {
         let mut body = Vec::new();
         match response.read(&mut body, BODY_BYTES_MAX).await {
             Ok(true) => Ok(body),
-            Ok(false) => Err(Failure::TooLarge(self.named("the answer is over 1 GiB"))),
+            Ok(false) => Err(Failure::TooLarge(self.named("response over 1 GiB"))),
             Err(error) => Err(Failure::Lost(self.named(&error))),
         }
     }
 
-    /// Puts the URL before a message.
+    /// Prefixes a message with the endpoint's URL.
     pub(crate) fn named(&self, message: &str) -> String {
         format!("{}: {message}", self.url)
     }
@@ -113,9 +113,7 @@ fn origin(address: &str, has_tls: bool) -> Result<String, String> {
     match url.scheme() {
         "https" if !has_tls => Err("https needs tls_enabled".to_owned()),
         "http" | "https" if url.as_str().strip_suffix('/') == Some(&origin) => Ok(origin),
-        _ => {
-            Err("give host:port, or a URL of http or https without path and credentials".to_owned())
-        }
+        _ => Err("expected host:port, or an http(s) URL without path or credentials".to_owned()),
     }
 }
 

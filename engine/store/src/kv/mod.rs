@@ -1,7 +1,7 @@
-//! Takes a client of a key-value server, and gives a store of configurations on it.
+//! A configuration store on top of a key-value server.
 //!
-//! This is what the stores on etcd and Consul share: the layout of keys and values, and atomic
-//! batches of any size.
+//! The etcd and Consul backends share this code: the layout of keys and values, and atomic batches
+//! of any size.
 
 mod batch;
 pub(crate) mod http;
@@ -20,7 +20,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tracing::warn;
 
-/// After a batch has been pending for so many seconds, its writer may have died.
+/// A batch that is pending for this many seconds counts as abandoned by its writer, and this node
+/// finishes it.
 const ABANDONED_AFTER_S: u32 = 3;
 
 pub(crate) struct KvStore {
@@ -76,7 +77,7 @@ impl Backend for KvStore {
     }
 }
 
-/// An id that no other call gives, on any node. Ids sort by the time of the call.
+/// Returns an ID that is unique across all nodes. IDs sort by creation time.
 fn unique_id() -> String {
     format!(
         "{:014}-{:016x}",

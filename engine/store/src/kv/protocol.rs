@@ -25,10 +25,10 @@ pub(crate) trait Server: Send + Sync {
     /// Reads all keys below the prefix at one revision.
     fn list(&self) -> Reply<'_, Listing>;
 
-    /// Reads some keys at one revision. Gives that revision, and one item for each key.
+    /// Reads some keys at one revision. Returns that revision and one item per key.
     fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<Versioned>>)>;
 
-    /// Runs a transaction. Gives the revision of its writes, or `None` if a check failed.
+    /// Runs a transaction. Returns the revision of its writes, or `None` if a check failed.
     fn commit<'a>(
         &'a self,
         checks: &'a [Check],
@@ -40,7 +40,7 @@ pub(crate) trait Server: Send + Sync {
     fn watch<'a>(&'a self, observer: &'a Observer) -> Boxed<'a, ()>;
 }
 
-/// What fits into one transaction of a server with default settings.
+/// The size limits of one transaction on a server with default settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) changes: usize,
@@ -107,7 +107,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The error of a request that may have changed configurations.
+    /// Converts the failure of a write, where a lost response leaves the outcome unknown.
     pub(super) fn after_write(self) -> StoreError {
         match self {
             Self::Lost(text) => StoreError::Unconfirmed(text),
@@ -116,7 +116,7 @@ impl Failure {
     }
 }
 
-/// For a request that changes no configuration.
+/// Converts the failure of a request that cannot have changed any configuration.
 impl From<Failure> for StoreError {
     fn from(failure: Failure) -> Self {
         match failure {
@@ -167,7 +167,7 @@ impl Listing {
     }
 }
 
-/// Receives the results of a watch, and publishes no state that holds part of a batch.
+/// Publishes the results of a watch, skipping states in which a batch is only partly applied.
 pub(crate) struct Observer {
     pub(super) publisher: Publisher,
     pub(super) is_pending: AtomicBool,
@@ -181,7 +181,8 @@ impl Observer {
         }
     }
 
-    /// Spares a listing that would not be published.
+    /// Records that a batch is pending, so that the watch can skip a listing that would not be
+    /// published.
     pub(crate) fn batch_is_pending(&self) {
         self.is_pending.store(true, Relaxed);
     }

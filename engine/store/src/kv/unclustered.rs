@@ -1,4 +1,4 @@
-//! Takes the store of a node that is in no cluster, and finds out whether another such node runs.
+//! Detects whether two nodes use the same store without being in a cluster.
 //!
 //! A node writes its id to one key, then polls that key. If it finds a later id, it writes its own
 //! again. If it finds an earlier one, that node has answered and so is alive. There are no
@@ -11,10 +11,11 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Ends when a node that started earlier has answered. Until then it answers later ones.
+/// Returns once a node that started earlier is found alive. Until then it makes this node known to
+/// later ones.
 pub(crate) async fn earlier_node(server: Box<dyn Server>) {
     let id = unique_id().into_bytes();
-    // The store's watch reports failures.
+    // Errors are ignored here because the store's watch reports them.
     while announce(&*server, &id).await.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

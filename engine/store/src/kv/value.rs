@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::sync::Arc;
 
-/// The limit of a text after decompression.
+/// The maximum size of a configuration after decompression.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 

@@ -1,4 +1,4 @@
-//! Takes a configuration, and gives what is wrong with the certificates and credentials it names.
+//! Checks the certificates and credentials that a configuration refers to.
 
 use ringscrape_engine::client::check;
 use ringscrape_engine::config::Config;

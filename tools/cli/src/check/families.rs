@@ -1,10 +1,11 @@
-//! Takes an exposition and gives its metric families, or its first error with its position.
+//! Parses an exposition into metric families for linting, or reports its first error with the
+//! position.
 
 use ringscrape_engine::parse::{self, Comment, Dialect, Exposed, Next, ParseError};
 use ringscrape_wal::definition::FamilyKind;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// What the style of a family is judged by.
+/// The properties of a metric family that the linter checks.
 #[derive(Debug, Default)]
 pub(super) struct Family {
     pub(super) kind: Option<FamilyKind>,
@@ -16,7 +17,7 @@ pub(super) struct Family {
     pub(super) adds_total: bool,
 }
 
-/// The families so far.
+/// Collects the metric families while an exposition is parsed.
 pub(super) struct Families {
     dialect: Dialect,
     is_strict: bool,
@@ -25,8 +26,8 @@ pub(super) struct Families {
 }
 
 impl Families {
-    /// The families that have samples, sorted by name. `is_strict`: refuse also what the format
-    /// forbids and a scrape puts up with.
+    /// Returns the families that have samples, sorted by name. With `is_strict`, it also rejects
+    /// format violations that a scrape tolerates.
     pub(super) fn read(
         dialect: Dialect,
         body: &[u8],
@@ -124,7 +125,8 @@ impl Families {
         }
     }
 
-    /// The family that a metric name belongs to, and the word that the name adds to the family's.
+    /// Finds or creates the family of a metric name. Also returns the name's suffix, such as
+    /// `bucket`.
     fn family_of<'a>(&mut self, name: &'a str) -> (&mut Family, &'a str) {
         use FamilyKind::*;
         let is_openmetrics = self.dialect == Dialect::OpenMetrics;

@@ -1,4 +1,4 @@
-//! Takes an exposition on standard input and prints its first error, or findings on its style.
+//! `ringscrape check metrics`: parses and lints an exposition from standard input.
 
 use super::families::{Families, Family};
 use super::{EXIT_LINT, report, style};
@@ -6,7 +6,7 @@ use ringscrape_engine::parse::Dialect;
 use std::io::{Read, Write};
 use std::process::ExitCode;
 
-/// Reads all of standard input.
+/// Checks the exposition on standard input and returns the exit code.
 pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> ExitCode {
     let dialect = match is_openmetrics {
         true => Dialect::OpenMetrics,

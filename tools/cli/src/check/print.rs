@@ -1,11 +1,12 @@
-//! Takes a configuration file, and writes it and its files of jobs without their secrets.
+//! `check config --print`: prints a configuration and its `scrape_config_files` with secrets
+//! hidden.
 
 use ringscrape_engine::api::configs::without_secrets;
 use ringscrape_engine::config::{Config, files_matching, text};
 use std::io::Write;
 use std::path::Path;
 
-/// One YAML document for each file, to standard output.
+/// Writes one YAML document per file to standard output.
 pub(super) fn print(file: &Path, config: &Config) -> Result<(), String> {
     let more = config
         .scrape_config_files

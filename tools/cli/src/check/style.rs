@@ -1,4 +1,4 @@
-//! Takes a metric family and gives where it departs from Prometheus' naming conventions.
+//! Lints a metric family against Prometheus' naming conventions.
 //!
 //! Findings are worded as by `promtool check metrics`, because scripts filter them by their text.
 
@@ -56,7 +56,7 @@ pub(super) fn findings(name: &str, family: &Family) -> Vec<String> {
     found
 }
 
-/// Suffixes and labels that do not go with the family's type.
+/// Findings about suffixes and labels that do not match the family's type.
 fn type_findings(name: &str, family: &Family) -> Vec<String> {
     let kind = match family.kind.unwrap_or_default() {
         FamilyKind::Unknown => return Vec::new(),

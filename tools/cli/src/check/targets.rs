@@ -1,5 +1,5 @@
-//! Takes the jobs of a configuration, and prints the targets that discovery finds now, in the JSON
-//! form of `promtool check service-discovery`.
+//! `ringscrape check service-discovery`: runs discovery once and prints the targets in promtool's
+//! JSON format.
 
 use ringscrape_engine::config::{Config, ScrapeConfig};
 use ringscrape_engine::discovery::{State, find_all_once};
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Prints the targets to standard output, all else to standard error.
+/// Prints the targets to standard output and any errors to standard error.
 pub(super) fn check(file: &Path, job: Option<&str>, timeout: Duration) -> ExitCode {
     let written = discover(file, job, timeout).and_then(|list| {
         writeln!(std::io::stdout(), "{:#}", Value::Array(list))
@@ -33,7 +33,7 @@ fn discover(file: &Path, name: Option<&str>, timeout: Duration) -> Result<Vec<Va
                 .map(|job| job.job_name.as_str())
                 .collect();
             let (file, known) = (file.display(), known.join(", "));
-            return Err(format!("{file} has no job {name:?}; there are: {known}"));
+            return Err(format!("{file} has no job {name:?}; its jobs are: {known}"));
         }
     }
     let (found, sources) = find_all_once(&jobs, timeout).map_err(|error| error.to_string())?;
@@ -60,7 +60,7 @@ fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {
     if found.duplicate_count > 0 {
         let count = found.duplicate_count;
         eprintln!(
-            "ringscrape: job {}: {count} targets have the labels and URL of another one",
+            "ringscrape: job {}: {count} targets duplicate another target's labels and URL",
             job.job_name
         );
     }

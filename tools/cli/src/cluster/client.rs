@@ -1,11 +1,11 @@
-//! Takes a node's address, a path and parameters, and gives the `data` of its JSON answer.
+//! Client for a node's JSON API, which returns the `data` field of each response.
 
 use crate::http::{AccessArguments, Failure, Http, describe_status};
 use http::Method;
 use serde_json::Value;
 use std::time::Duration;
 
-/// How long a node may take; it may have to ask others, and gives them two seconds.
+/// The request timeout. The node may have to ask its peers, which get two seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One node's API.

@@ -1,4 +1,4 @@
-//! `ringscrape cluster`: asks a running node, and prints its answer as a table or as JSON.
+//! `ringscrape cluster`: queries a running node and prints the result as a table or as JSON.
 
 pub(crate) mod client;
 mod render;
@@ -13,15 +13,15 @@ use serde_json::Value;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 = as asked; 1 = the node said no (an unknown target or node, draining is off), or \
---check found something; 2 = wrong command line; 3 = the node did not answer.";
+Exit codes: 0 = success; 1 = the node rejected the request (unknown target or node, or lifecycle \
+API disabled), or --check found a problem; 2 = invalid command line; 3 = the node did not respond.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct ClusterArguments {
     #[command(subcommand)]
     command: ClusterCommand,
-    /// The node that is asked; each node can answer for the whole cluster.
+    /// URL of the node to query. Any node can report on the whole cluster.
     #[arg(
         long,
         global = true,
@@ -29,7 +29,7 @@ pub(crate) struct ClusterArguments {
         default_value = "http://127.0.0.1:9095"
     )]
     address: String,
-    /// How the answer is printed.
+    /// Output format.
     #[arg(long, global = true, value_enum, default_value = "table")]
     output: OutputFormat,
     #[command(flatten)]
@@ -38,84 +38,91 @@ pub(crate) struct ClusterArguments {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OutputFormat {
-    /// Aligned columns of text.
+    /// A human-readable table.
     Table,
-    /// The `data` of the API's answer.
+    /// The `data` field of the API response.
     Json,
 }
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Who is there, in which state, with which part of the targets; what moved; what is wrong.
+    /// Show the cluster's members, their share of the targets, recent moves and problems.
     #[command(after_help = EXIT_CODES)]
     Status {
-        /// Exit with 1 if something is wrong: a member dead or not answering, the node isolated,
-        /// targets that nobody scrapes, settings that differ.
+        /// Exit with 1 if the cluster has a problem.
+        ///
+        /// Problems are dead or unresponsive members, an isolated node, targets that are not
+        /// scraped, and job settings that differ between nodes.
         #[arg(long)]
         check: bool,
-        /// Do not ask the other nodes for their samples per second.
+        /// Do not ask the other nodes for their sample rates.
         #[arg(long)]
         no_rates: bool,
     },
-    /// Who scrapes a target: why, since when, and who will be next.
+    /// Show which node scrapes a target, why, since when, and any planned move.
     #[command(after_help = "\
 Examples:
   ringscrape cluster owner http://10.0.0.1:9100/metrics
   ringscrape cluster owner 10.0.0.1:9100
   ringscrape cluster owner 'job=node,instance=10.0.0.1:9100' --without node-2")]
     Owner {
-        /// A scrape URL, the value of an instance label, a key of 16 hexadecimal digits, or labels.
+        /// The target: a scrape URL, an instance label value, a 16-digit hexadecimal key, or
+        /// labels.
         target: String,
-        /// Also tell who would scrape it if this node left.
+        /// Also show which node would scrape the target if NODE left.
         #[arg(long, value_name = "NODE")]
         without: Option<String>,
     },
-    /// How many targets would move, and where, if a node left. Nothing is changed.
+    /// Show how targets would move if a node left, without changing anything.
     WhatIf {
-        /// The name of the node that would leave.
+        /// Name of the node that would leave.
         #[arg(long, value_name = "NODE")]
         leave: String,
     },
-    /// Give all targets of the node that is asked to the others, at an agreed time and without a
-    /// gap, as before a restart or a repair. It needs --web.enable-lifecycle.
+    /// Hand a node's targets over to the other nodes, for example before maintenance.
+    ///
+    /// This drains the node at --address, which must run with --web.enable-lifecycle. The handover
+    /// happens at an agreed time, without a gap in the samples.
     Drain {
-        /// Take targets again.
+        /// Stop draining, so that the node takes targets again.
         #[arg(long)]
         undo: bool,
     },
-    /// Take over the targets of nodes that do not answer, at once and even without a majority. If
-    /// they are only cut off, their targets are scraped twice until the network heals. The node
-    /// that is asked needs --web.enable-lifecycle.
+    /// Remove unresponsive nodes from the cluster and take over their targets.
+    ///
+    /// This takes effect immediately, even without a majority. If the nodes are only partitioned,
+    /// their targets are scraped twice until the network heals. The node at --address must run with
+    /// --web.enable-lifecycle.
     Forget {
-        /// The nodes that are gone, as `status` names them.
+        /// Names of the nodes to remove, as shown by `cluster status`.
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// The targets of the whole fleet and who scrapes them.
+    /// List the cluster's targets and the node that scrapes each.
     Targets {
-        /// Those of this node only.
+        /// Show only targets owned by this node.
         #[arg(long)]
         node: Option<String>,
-        /// Those of this job only.
+        /// Show only targets of this job.
         #[arg(long)]
         job: Option<String>,
-        /// Those in this state only.
+        /// Show only targets in this state.
         #[arg(long, value_enum)]
         state: Option<TargetState>,
-        /// Those with this text in their URL or in a label's value only.
+        /// Show only targets whose URL or label values contain this text.
         #[arg(long, value_name = "TEXT")]
         search: Option<String>,
-        /// How many at most.
+        /// Maximum number of targets to show.
         #[arg(
             long,
             default_value_t = 100,
             value_parser = clap::value_parser!(u32).range(1..=1_000)
         )]
         limit: u32,
-        /// How many to skip.
+        /// Number of targets to skip, for paging.
         #[arg(long, default_value_t = 0)]
         offset: u64,
-        /// Ask the owners for the health of targets, not only the node itself.
+        /// Also fetch the health of targets that other nodes scrape.
         #[arg(long)]
         all: bool,
     },
@@ -127,11 +134,11 @@ enum TargetState {
     Up,
     /// The last scrape failed.
     Down,
-    /// Not scraped yet.
+    /// The target has not been scraped yet.
     Unknown,
-    /// Nobody scrapes it.
+    /// No node scrapes the target.
     Unowned,
-    /// A change of its owner is agreed.
+    /// The target is scheduled to move to another node.
     Moving,
 }
 
@@ -207,6 +214,6 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
 }
 
 fn read<T: DeserializeOwned>(client: &Client, data: &Value) -> Result<T, Failure> {
-    let reason = "it answered what this release does not understand";
+    let reason = "this release does not understand the response";
     T::deserialize(data).map_err(|error| client.refused(&format!("{reason}: {error}")))
 }

@@ -1,15 +1,15 @@
-//! Takes the API's views of a cluster, and gives text for a terminal.
+//! Formats the cluster API's responses for a terminal.
 
 use crate::text::{Text, ago, or_dash};
 use ringscrape_engine::api::cluster::{
     ClusterView, MemberState, MemberView, OwnerView, OwnersView, TargetsView, WhatIfView,
 };
 
-/// `ringscrape cluster status`.
+/// Formats the output of `ringscrape cluster status`.
 pub(super) fn status(out: &mut Text, view: &ClusterView) {
     if view.enabled {
         let name = match view.name.as_str() {
-            "" => "without a name".to_owned(),
+            "" => "(unnamed)".to_owned(),
             name => name.to_owned(),
         };
         let founded = view.founded_ms.map_or("not joined yet".to_owned(), |ms| {
@@ -39,7 +39,7 @@ pub(super) fn status(out: &mut Text, view: &ClusterView) {
     };
     writeln!(out, "\n{} targets{unowned}", view.targets);
     if !view.moves.is_empty() {
-        writeln!(out, "\nchanges of the last hour:");
+        writeln!(out, "\nchanges in the last hour:");
         let rows = view.moves.iter().map(|one| {
             let flows: Vec<String> = (one.flows.iter())
                 .map(|flow| {
@@ -65,32 +65,32 @@ fn unscraped(view: &ClusterView) -> u64 {
     view.targets_unscraped.max(view.targets_unowned)
 }
 
-/// What is wrong with the cluster.
+/// Describes each problem that the cluster has, one per line.
 pub(super) fn faults(view: &ClusterView) -> Vec<String> {
     let mut faults = Vec::new();
     if view.is_isolated {
         faults.push(format!(
-            "{} is isolated: it sees less than half of the members and keeps its share; if the \
-             others are gone, run `ringscrape cluster forget NODE`, else look at the network",
+            "{} is isolated: it sees fewer than half of the members and keeps its share; if the \
+             others are gone, run `ringscrape cluster forget NODE`, otherwise check the network",
             view.this_node
         ));
     }
     if view.is_standing_still {
         faults.push(format!(
-            "{} stood still and scrapes nothing until a peer answers",
+            "{} was stalled and scrapes nothing until a peer responds",
             view.this_node
         ));
     }
     for (state, text) in [
         (MemberState::Suspect, "does not answer"),
-        (MemberState::Dead, "is dead: others have its targets"),
+        (MemberState::Dead, "is dead: other nodes took its targets"),
     ] {
         let of_state = view.members.iter().filter(|member| member.state == state);
         faults.extend(of_state.map(|member| format!("{} {text}", member.name)));
     }
     if view.targets_refused > 0 {
         faults.push(format!(
-            "no node has room for {} targets (--cluster.samples-per-second-max)",
+            "no node has capacity for {} targets (--cluster.samples-per-second-max)",
             view.targets_refused
         ));
     }
@@ -104,7 +104,7 @@ pub(super) fn faults(view: &ClusterView) -> Vec<String> {
             .map(String::as_str)
             .collect();
         faults.push(format!(
-            "job {} has other settings, or is missing, on {}: they own nothing of it",
+            "job {} differs or is missing on {}: those nodes do not scrape it",
             job.job,
             nodes.join(", ")
         ));
@@ -136,7 +136,7 @@ fn member_row(view: &ClusterView, member: &MemberView) -> Vec<String> {
     ]
 }
 
-/// `ringscrape cluster owner`.
+/// Formats the output of `ringscrape cluster owner`.
 pub(super) fn owners(out: &mut Text, view: &OwnersView) {
     for (index, one) in view.owners.iter().enumerate() {
         if index > 0 {
@@ -146,7 +146,7 @@ pub(super) fn owners(out: &mut Text, view: &OwnersView) {
     }
     let more = view.matched.saturating_sub(view.owners.len() as u64);
     if more > 0 {
-        writeln!(out, "\n{more} more targets fit; say more of the target");
+        writeln!(out, "\n{more} more targets match; be more specific");
     }
 }
 
@@ -168,7 +168,7 @@ fn owner(out: &mut Text, view: &OwnersView, one: &OwnerView) {
             let from = ago(next.from_ms, view.now_ms);
             format!("{} {from}", or_nobody(&next.owner))
         }
-        None => "no change is agreed".to_owned(),
+        None => "no move is scheduled".to_owned(),
     };
     writeln!(out, "  next     {next}");
     if let Some(without) = &one.without {
@@ -177,11 +177,11 @@ fn owner(out: &mut Text, view: &OwnersView, one: &OwnerView) {
     }
 }
 
-/// `ringscrape cluster what-if`.
+/// Formats the output of `ringscrape cluster what-if`.
 pub(super) fn what_if(out: &mut Text, view: &WhatIfView) {
     writeln!(
         out,
-        "if {} left, {} of {} targets would move, and nobody would scrape {}\n",
+        "if {} left, {} of {} targets would move, and {} would not be scraped\n",
         view.leave, view.moved, view.targets, view.unowned
     );
     let rows = view.nodes.iter().map(|node| {
@@ -195,18 +195,18 @@ pub(super) fn what_if(out: &mut Text, view: &WhatIfView) {
     out.table("NODE, >NOW, >THEN, >DIFFERENCE", rows);
 }
 
-/// `ringscrape cluster drain`.
+/// The message that `ringscrape cluster drain` prints.
 pub(super) fn drained(is_undone: bool) -> &'static str {
     match is_undone {
         false => {
-            "draining: the others take the targets at a time that is being agreed; \
-                  `ringscrape cluster status` shows it, --undo takes targets again\n"
+            "draining: the other nodes will take over once they agree on a time; follow it with \
+             `ringscrape cluster status`, or revert it with --undo\n"
         }
-        true => "the node takes targets again, at a time that is being agreed\n",
+        true => "the node will take targets again once the cluster agrees on a time\n",
     }
 }
 
-/// `ringscrape cluster targets`.
+/// Formats the output of `ringscrape cluster targets`.
 pub(super) fn targets(out: &mut Text, view: &TargetsView) {
     let rows = view.targets.iter().map(|target| {
         let health = target.health.as_ref();

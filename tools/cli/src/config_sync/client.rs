@@ -1,4 +1,4 @@
-//! Takes a node's address and credentials, and lists or changes the configurations in its store.
+//! Client for a node's configuration API: lists and changes the stored configurations.
 
 use crate::http::{AccessArguments, Failure, Http, describe_status};
 use http::Method;
@@ -9,9 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 use url::Url;
 
-/// How long a node may take; its store may take a minute.
+/// The request timeout. The node's store may take up to a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// Configurations asked for at once.
+/// The number of configurations requested per page.
 const PAGE: &str = "5000";
 
 /// One node's API.
@@ -38,7 +38,7 @@ impl Client {
         })
     }
 
-    /// All that is stored, and the store's revision.
+    /// Lists all stored configurations, and returns them with the store's revision.
     pub(super) fn list(&self) -> Result<(Vec<ConfigView>, u64), Failure> {
         let mut found = Vec::new();
         let mut after = None::<String>;
@@ -51,7 +51,7 @@ impl Client {
             let page: ListView = self.send(Method::GET, &url, String::new())?;
             let (Some(items), Some(revision)) = (page.items, page.revision) else {
                 return Err(Failure::Refused(format!(
-                    "{} lists names only: it is no ringscrape, or an older one",
+                    "{} lists only names: it is not ringscrape, or is an older version",
                     self.configs
                 )));
             };
@@ -63,7 +63,7 @@ impl Client {
         }
     }
 
-    /// Makes changes, or asks what they would do.
+    /// Applies a batch of changes, or with `dry_run` only previews it.
     pub(super) fn batch(&self, batch: &BatchRequest, dry_run: bool) -> Result<BatchView, Failure> {
         let body =
             serde_json::to_string(batch).map_err(|error| Failure::Refused(error.to_string()))?;
@@ -73,7 +73,7 @@ impl Client {
         }
         let view: BatchView = self.send(Method::POST, &url, body)?;
         if view.changes.len() != batch.changes.len() {
-            let text = format!("{} told of other changes than asked for", self.configs);
+            let text = format!("{} returned the wrong number of changes", self.configs);
             return Err(Failure::Refused(text));
         }
         Ok(view)
@@ -98,7 +98,7 @@ fn read_token(path: &Path) -> Result<String, String> {
         .map_err(|error| format!("cannot read the token {}: {error}", path.display()))?;
     let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(format!("{} holds no token", path.display()));
+        return Err(format!("{} contains no valid token", path.display()));
     }
     Ok(token.to_owned())
 }
@@ -109,21 +109,21 @@ fn data<T: DeserializeOwned>(status: u16, text: &str) -> Result<T, String> {
     let inner = answer["data"].take();
     if status == 200 && answer["status"] == "success" {
         return serde_json::from_value(inner)
-            .map_err(|error| format!("something that this release does not understand: {error}"));
+            .map_err(|error| format!("this release does not understand the response: {error}"));
     }
     let Some(error) = inner["error"].as_str() else {
         let mut reason = describe_status(status, text);
         if status == 401 {
-            reason += ", or for a token that it knows (--token-file)";
+            reason += ", or a valid token (--token-file)";
         }
         return Err(reason);
     };
     Err(match status {
-        401 | 403 => format!("{error} (--token-file gives a token, --cert-file a certificate)"),
+        401 | 403 => format!("{error} (authenticate with --token-file or --cert-file)"),
         412 => format!(
-            "conflict, nothing was changed: {error}; look at who changed it, and run this again"
+            "conflict, nothing was changed: {error}; check who changed it, then run this again"
         ),
-        503 => format!("{error}; run this again to see"),
+        503 => format!("{error}; run this again to check the result"),
         _ => error.to_owned(),
     })
 }

@@ -1,4 +1,4 @@
-//! Takes a directory, and gives the configurations in it by name, or all of its problems.
+//! Reads the configurations in a directory, reporting all problems at once.
 
 use ringscrape_engine::api::configs::check_syntax;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Reads all configurations. Symbolic links are followed.
 ///
 /// # Errors
-/// The directory or a file of it cannot be used: nothing may be done then.
+/// The directory or one of its files is unreadable or invalid. Nothing may be synced then.
 pub(super) fn read(directory: &Path) -> Result<BTreeMap<String, String>, String> {
     let cannot = |error: std::io::Error| format!("cannot read {}: {error}", directory.display());
     let mut paths = Vec::<PathBuf>::new();

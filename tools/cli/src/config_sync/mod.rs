@@ -1,4 +1,4 @@
-//! `ringscrape config-sync`: takes a directory of configurations, and makes the store match it.
+//! `ringscrape config-sync`: makes the store match a directory of configurations.
 //!
 //! The server first checks the changes in a dry run. They are then applied as one batch, unless
 //! somebody has changed the same configurations meanwhile.
@@ -19,12 +19,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 const AFTER_HELP: &str = "\
-Top-level *.yml and *.yaml files are configurations, each named like its file without the ending.
+Each top-level *.yml or *.yaml file is one configuration, named after the file without its \
+extension.
 
-Exit codes: 0 = the store has what the files say (or, with --dry-run, would have); 1 = refused: by \
-a safeguard, by the server, or for a conflict, or --check found a difference; 2 = wrong command \
-line; 3 = no answer. With a 1 nothing was changed, unless the message says that the change may \
-still appear; after that, and after a 3, run it again.
+Exit codes: 0 = the store matches the files (or would, with --dry-run); 1 = refused by a \
+safeguard, by the server or because of a conflict, or --check found a difference; 2 = invalid \
+command line; 3 = no response. After exit code 1 nothing was changed, unless the message says that \
+the change may still appear. In that case, and after exit code 3, run the command again.
 
 Examples:
   ringscrape config-sync configs/ --address http://10.0.0.1:9095 --dry-run
@@ -36,9 +37,9 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct ConfigSyncArguments {
-    /// The directory with one YAML file for each configuration.
+    /// Directory with one YAML file per configuration.
     directory: PathBuf,
-    /// A node; each one can change the store.
+    /// URL of a node. Any node of the cluster can change the store.
     #[arg(
         short = 'a',
         long,
@@ -47,13 +48,15 @@ pub(crate) struct ConfigSyncArguments {
         default_value = "http://127.0.0.1:9095"
     )]
     address: String,
-    /// Show what would be done, and change nothing.
+    /// Show the changes without applying them.
     #[arg(short = 'd', long)]
     dry_run: bool,
-    /// As --dry-run, and exit with 1 if there is anything to do.
+    /// Like --dry-run, but exit with 1 if there are changes.
     #[arg(long)]
     check: bool,
-    /// Whose configurations these are. Those of others are never deleted, nor replaced.
+    /// Owner label for the synced configurations.
+    ///
+    /// Configurations with another owner are never replaced or deleted.
     #[arg(
         long,
         value_name = "LABEL",
@@ -61,31 +64,30 @@ pub(crate) struct ConfigSyncArguments {
         value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
     managed_by: String,
-    /// Replace and adopt configurations that have no owner, such as those stored through the API.
+    /// Replace and adopt configurations without an owner, such as those stored through the API.
     #[arg(long)]
     take_over: bool,
-    /// Go on if there is no configuration in the directory: all that are managed are deleted.
+    /// Allow an empty directory, which deletes all managed configurations.
     #[arg(long)]
     allow_empty: bool,
-    /// Go on if more than half of what is managed, or more than 20 configurations, is to be
-    /// deleted.
+    /// Allow deleting more than half, or more than 20, of the managed configurations.
     #[arg(long)]
     allow_mass_delete: bool,
-    /// A file with the bearer token.
+    /// File containing the bearer token for the configuration API.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
     access: AccessArguments,
-    /// How the plan is printed.
+    /// Output format.
     #[arg(long, value_enum, default_value = "text")]
     output: OutputFormat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OutputFormat {
-    /// A list of changes with their diffs.
+    /// A human-readable list of changes with diffs.
     Text,
-    /// One JSON object.
+    /// A single JSON object.
     Json,
 }
 
@@ -113,7 +115,10 @@ fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<E
     let files = files::read(&arguments.directory).map_err(Failure::Refused)?;
     let token_file = arguments.token_file.as_deref();
     let client = Client::new(&arguments.address, token_file, &arguments.access)?;
-    progress(&format!("asking {} what it has", arguments.address));
+    progress(&format!(
+        "listing the configurations at {}",
+        arguments.address
+    ));
     let (stored, revision) = client.list()?;
     let allowed = Allowed {
         take_over: arguments.take_over,

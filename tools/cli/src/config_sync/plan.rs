@@ -1,5 +1,5 @@
-//! Takes the files and the stored configurations, and gives a batch of changes with any reasons to
-//! refuse it.
+//! Plans a sync: computes the changes that make the store match the files, and checks the
+//! safeguards.
 
 use ringscrape_engine::api::configs::{
     Action, BatchRequest, BatchView, ChangeRequest, ConfigView, OutcomeView,
@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 /// More deletions than this always need `--allow-mass-delete`.
 const DELETIONS_MAX: usize = 20;
-/// Names that a refusal lists.
+/// The maximum number of names listed in a refusal message.
 const NAMED_MAX: usize = 5;
 
-/// What the user has allowed.
+/// The safeguards that the user has turned off with flags.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Allowed {
     pub(super) take_over: bool,
@@ -22,9 +22,9 @@ pub(super) struct Allowed {
 /// The changes that make the store match the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// A change for each file, whether it differs or not, and the deletions, by name.
+    /// A put for every file, changed or not, plus the deletions, sorted by name.
     pub(super) batch: BatchRequest,
-    /// The safeguards that forbid the batch.
+    /// A message for each safeguard that forbids the batch.
     pub(super) refusals: Vec<String>,
 }
 
@@ -55,8 +55,8 @@ impl Plan {
         let mut refusals = Vec::new();
         if files.is_empty() && !allowed.empty {
             refusals.push(
-                "the directory has no *.yml or *.yaml file (--allow-empty deletes all that is \
-                 managed)"
+                "the directory has no *.yml or *.yaml file (use --allow-empty to delete all \
+                 managed configurations)"
                     .to_owned(),
             );
         } else if !files.is_empty()
@@ -64,7 +64,7 @@ impl Plan {
             && !allowed.mass_delete
         {
             refusals.push(format!(
-                "{} of {} managed configurations would be deleted (--allow-mass-delete does it)",
+                "{} of {} managed configurations would be deleted (needs --allow-mass-delete)",
                 gone.len(),
                 managed.len()
             ));
@@ -72,13 +72,13 @@ impl Plan {
         let foreign = list_names(files.keys().filter(foreign));
         if let Some(names) = foreign {
             refusals.push(format!(
-                "others manage {names} (--managed-by says for whom this is done)"
+                "others manage {names} (select the owner with --managed-by)"
             ));
         }
         let unmanaged = list_names(files.keys().filter(unmanaged));
         if let Some(names) = unmanaged.filter(|_| !allowed.take_over) {
             refusals.push(format!(
-                "nobody manages {names}, which the store has already (--take-over replaces them)"
+                "the store already has {names} without an owner (use --take-over to replace them)"
             ));
         }
 
@@ -130,7 +130,7 @@ fn is_mass_deletion(deletions: usize, managed: usize) -> bool {
     deletions > DELETIONS_MAX || (deletions > 1 && deletions * 2 > managed)
 }
 
-/// Lists the first few names, or gives `None` if there are none.
+/// Lists the first few names, or returns `None` if there are none.
 fn list_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     let names: Vec<&str> = names.map(String::as_str).collect();
     let shown = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Takes a plan and its result, and gives text for a terminal or JSON.
+//! Formats the plan and result of a sync as text or JSON.
 
 use super::plan::Plan;
 use ringscrape_engine::api::configs::{BatchView, ChangeView, OutcomeView};
@@ -37,7 +37,7 @@ impl Report {
         self.refusals.clone_from(&plan.refusals);
     }
 
-    /// How many are to be created, updated, deleted and left alone.
+    /// The numbers of created, updated, deleted and unchanged configurations.
     fn counts(&self) -> [usize; 4] {
         [
             OutcomeView::Created,
@@ -53,7 +53,7 @@ impl Report {
         })
     }
 
-    /// Leaves out errors, which go to standard error.
+    /// Formats the report as text, without the error, which goes to standard error.
     pub(super) fn text(&self, is_coloured: bool) -> String {
         let mut text = String::new();
         let mut line = |colour: &str, words: &str| {

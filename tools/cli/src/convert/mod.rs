@@ -1,8 +1,8 @@
-//! `ringscrape convert`: takes the settings of vmagent or Alloy, and prints a configuration file
-//! with a list of everything that was not carried over.
+//! `ringscrape convert`: converts the settings of vmagent or Alloy to a configuration file, and
+//! lists everything that was not carried over.
 //!
-//! Keys that a converter does not know are copied. The reader of configuration files then judges
-//! the result, so there is no second list of supported keys.
+//! Unknown keys are copied unchanged. The normal configuration parser then validates the result, so
+//! there is no second list of supported keys.
 
 mod alloy;
 mod report;
@@ -23,15 +23,15 @@ const INCOMPLETE: u8 = 3;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConvertCommand {
-    /// Convert vmagent's command line and the files that it names.
+    /// Convert a vmagent command line and the files that it refers to.
     Vmagent {
-        /// The flags that vmagent is started with, such as -promscrape.config=scrape.yml.
+        /// vmagent's command-line flags, such as -promscrape.config=scrape.yml.
         #[arg(required = true, allow_hyphen_values = true, value_name = "FLAG")]
         flags: Vec<String>,
     },
-    /// Convert the prometheus.* and discovery.* blocks of Alloy, or of Grafana Agent's Flow mode.
+    /// Convert the prometheus.* and discovery.* blocks of Alloy or Grafana Agent Flow.
     Alloy {
-        /// The files that make up the configuration.
+        /// Configuration files to convert. They are treated as one configuration.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },

@@ -1,4 +1,4 @@
-//! Collects the notes of a conversion, and gives them as lines and as a YAML comment.
+//! Collects the notes of a conversion and formats them as lines or as a YAML comment.
 
 /// Notes name flags and keys but never their values, which may be secrets.
 #[derive(Default)]
@@ -9,7 +9,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Records something that the input does and the output does not.
+    /// Records a feature of the input that could not be converted.
     pub(super) fn lost(&mut self, what: &str, reason: &str) {
         add_once(&mut self.losses, format!("not converted: {what}: {reason}"));
     }
@@ -38,7 +38,7 @@ impl Report {
         let value = std::env::var(name).ok()?;
         self.note(
             &format!("environment variable {name}"),
-            "its present value is written into the file",
+            "its current value is written into the file",
         );
         Some(value)
     }

@@ -1,4 +1,4 @@
-//! Takes keys and values, and builds the YAML tree of a configuration file.
+//! Helpers for building the YAML tree of a configuration file.
 
 use ringscrape_engine::config::yaml::{At, Entry, Node, Value};
 
@@ -38,7 +38,7 @@ pub(super) fn items(node: Node) -> Vec<Node> {
 }
 
 impl Mapping {
-    /// `None` if the node is a text or a list.
+    /// Copies a node as a mapping. Returns `None` if it is a scalar or a list.
     pub(super) fn of(node: &Node) -> Option<Self> {
         match &node.value {
             Value::Map(entries) => Some(Self(entries.clone())),
@@ -120,8 +120,8 @@ impl Mapping {
         }
     }
 
-    /// Replaces `key` by one that the reader refuses. Running with the default instead might send
-    /// samples without their tenant, or apply half a relabelling rule.
+    /// Renames `key` to `unconverted_KEY`, which the configuration parser rejects. Falling back to
+    /// the default might send samples without their tenant, or apply half a relabelling rule.
     pub(super) fn mark_unconverted(&mut self, key: &str, placeholder: Node) {
         self.take(key);
         self.set(&format!("unconverted_{key}"), placeholder);
@@ -142,12 +142,13 @@ pub(super) fn set_label(rule: Mapping, label: &str, value: &str) -> Node {
         .into_node()
 }
 
-/// A value for `replacement` or `external_labels`, where `$` would be expanded.
+/// Escapes `$` in a value for `replacement` or `external_labels`, where it would be expanded.
 pub(super) fn without_expansion(value: &str) -> Node {
     text(&value.replace('$', "$$"))
 }
 
-/// Anchors a path at the working directory; in the file it would start at the file's folder.
+/// Makes a path absolute. A relative path would be resolved against the new file's directory
+/// instead of the working directory.
 pub(super) fn absolute(path: Node) -> Node {
     let anchored = as_text(&path).and_then(|path| std::path::absolute(path).ok());
     anchored.map_or(path, |path| text(&path.to_string_lossy()))

@@ -1,4 +1,4 @@
-//! `ringscrape wal cut`: takes a log that no process uses, and removes a part of it.
+//! `ringscrape wal cut`: removes part of a log that no process is using.
 
 use super::directory::Directory;
 use super::progress::Progress;
@@ -19,15 +19,17 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct CutArguments {
-    /// The folder of --storage.path.
+    /// Storage directory, as given to --storage.path.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
     part: Part,
-    /// Move whole segments to the folder `quarantine` beside them instead of deleting them.
+    /// Move removed segments to a `quarantine` directory next to them instead of deleting them.
     #[arg(long)]
     keep: bool,
-    /// Remove the data. Unsent samples in it are lost; a run without this flag says how many.
+    /// Actually remove the data.
+    ///
+    /// Any unsent samples in it are lost. Run without this flag first to see how many.
     #[arg(long)]
     yes: bool,
 }
@@ -35,15 +37,18 @@ pub(super) struct CutArguments {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Part {
-    /// What was scraped before: how long ago (2h), a date (2026-01-31T12:00:00Z), or Unix seconds.
-    /// Segments that hold nothing else go; in the next one the endpoints go on behind it.
+    /// Remove samples scraped before this time.
+    ///
+    /// TIME is an age (2h), a date (2026-01-31T12:00:00Z) or Unix seconds. Segments with only older
+    /// samples are deleted. In the next segment, the endpoints skip the older samples.
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     before: Option<i64>,
-    /// Torn tails, and files of which nothing can be read (to `quarantine`). A damaged place
-    /// between sound records stays: it is passed over.
+    /// Truncate incomplete final writes and move unreadable files to `quarantine`.
+    ///
+    /// Damage between intact records stays in place and is skipped when reading.
     #[arg(long)]
     damaged: bool,
-    /// One segment, damaged or not, as in shard-000/7.
+    /// Remove one segment, damaged or not, such as shard-000/7.
     #[arg(long, value_name = "SHARD/NUMBER", value_parser = segment)]
     segment: Option<(String, u64)>,
 }
@@ -69,7 +74,7 @@ struct CutView {
     lost: Vec<LostView>,
     /// Torn tails that are cut, and files that are moved to quarantine.
     damage_removed: Vec<DamageView>,
-    /// Damaged places that stay.
+    /// Damaged ranges that stay in the log.
     damage_left: Vec<DamageView>,
 }
 
@@ -113,11 +118,11 @@ pub(super) fn run(arguments: &CutArguments, format: OutputFormat) -> Result<u8, 
     Ok(if arguments.yes { 0 } else { EXIT_DAMAGE })
 }
 
-/// The lock that a running engine holds, so that none starts while this cuts.
+/// Takes the storage lock, so that no engine can start during the cut.
 fn lock(dir: &Path) -> Result<ringscrape_engine::Storage, Failure> {
     if !dir.join("wal").is_dir() {
         return Err(Failure::Other(format!(
-            "{}: no folder `wal` in it; to cut, give the folder of --storage.path itself",
+            "{}: no `wal` subdirectory; to cut, give the folder of --storage.path itself",
             dir.display()
         )));
     }
@@ -139,7 +144,7 @@ fn plan(directory: &Directory, part: &Part) -> Result<Vec<(PathBuf, CutPlan)>, F
         let have: Vec<&str> = directory.shards.iter().map(|one| one.0.as_str()).collect();
         let have = have.join(", ");
         return Err(Failure::Other(format!(
-            "no shard {shard:?} here, but {have}"
+            "no shard {shard:?} in this log; it has {have}"
         )));
     }
     Ok(plans)
@@ -206,7 +211,7 @@ fn render(out: &mut Text, view: &CutView) {
         match view.files.is_empty() {
             true => writeln!(
                 out,
-                "no file goes: newer samples are in the same one; the endpoints go on behind these"
+                "the segment also has newer samples, so it stays; endpoints skip the older ones"
             ),
             false => writeln!(out, "{verb} {files}, {} on disk:", size(view.disk_bytes)),
         }
@@ -222,14 +227,14 @@ fn render(out: &mut Text, view: &CutView) {
     }
     for place in &view.damage_left {
         let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
-        let between = "it lies between sound records and is passed over";
+        let between = "it lies between intact records and is skipped";
         writeln!(
             out,
             "stays: {kind} in {file}, bytes {from} to {to}: {between}"
         );
     }
     if view.lost.is_empty() && view.removed.records > 0 {
-        writeln!(out, "every endpoint has all of it");
+        writeln!(out, "all endpoints have already received these samples");
     } else if !view.lost.is_empty() {
         writeln!(
             out,

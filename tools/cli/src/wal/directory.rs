@@ -1,4 +1,4 @@
-//! Takes a storage path, and gives the shards' logs in it and the process that uses it.
+//! Finds the shards' logs under a storage path, and the process that is using them.
 
 use super::progress::Progress;
 use ringscrape_wal::error::ReadError;
@@ -14,7 +14,7 @@ pub(super) struct Directory {
     pub(super) path: PathBuf,
     /// One folder per shard, with its name.
     pub(super) shards: Vec<(String, PathBuf)>,
-    /// The process that has it open, as far as this one can see.
+    /// The ID of the process that has the log open, if one is visible.
     pub(super) in_use_by: Option<u32>,
 }
 
@@ -22,7 +22,7 @@ impl Directory {
     /// Finds the logs. Takes no lock, and writes nothing: the directory may be in use.
     ///
     /// # Errors
-    /// There is none, or it cannot be read.
+    /// The path contains no log or cannot be read.
     pub(super) fn open(path: &Path) -> Result<Self, ReadError> {
         let shards = log_dirs(&FsStorage, path)?;
         if shards.is_empty() {
@@ -57,8 +57,8 @@ impl Directory {
     pub(super) fn notice(&self) -> Option<String> {
         self.in_use_by.map(|id| {
             format!(
-                "process {id} has this log open: it is not disturbed, figures are those of the \
-                 files, about a second behind it"
+                "process {id} has this log open: it is not disturbed, and the figures come from \
+                 its files, which lag by about a second"
             )
         })
     }
@@ -79,7 +79,8 @@ pub(super) fn lock_holder(path: &Path) -> Option<u32> {
         .and_then(|text| text.trim().parse().ok());
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     let mut holders = locks.lines().filter_map(|line| flock_of(line, inode));
-    // Inode numbers are unique per file system only, so the number in the file counts too.
+    // Inode numbers are only unique per file system, so also compare with the PID written in the
+    // lock file.
     holders.find(|id| written.is_none_or(|written| written == *id))
 }
 
@@ -99,8 +100,8 @@ pub(super) fn process_using(path: &Path) -> Option<u32> {
     })
 }
 
-/// Gives the process id in a line of `/proc/locks` about `inode`, such as 4711 in `1: FLOCK
-/// ADVISORY WRITE 4711 fe:00:131074 0 EOF`.
+/// Parses a line of `/proc/locks` and returns the PID if the line is a lock on `inode`. For
+/// example, 4711 in `1: FLOCK ADVISORY WRITE 4711 fe:00:131074 0 EOF`.
 fn flock_of(line: &str, inode: u64) -> Option<u32> {
     let mut words = line.split_ascii_whitespace().skip(1);
     if words.next()? != "FLOCK" {
@@ -139,7 +140,7 @@ mod tests {
         assert_eq!(flock_of(line, 131_074), Some(4711));
         assert_eq!(flock_of(line, 131_075), None);
         assert_eq!(flock_of(&line.replace("FLOCK", "POSIX"), 131_074), None);
-        // A process that waits for it.
+        // A process that is waiting for the lock does not hold it.
         assert_eq!(flock_of(&line.replace("FLOCK", "-> FLOCK"), 131_074), None);
         assert_eq!(flock_of("", 1), None);
     }

@@ -1,4 +1,4 @@
-//! `ringscrape wal dump`: takes a log and selectors, and prints the matching samples, one a line.
+//! `ringscrape wal dump`: prints the samples of a log that match the filters, one per line.
 
 use super::directory::Directory;
 use super::{EXIT_UNREADABLE, Failure, OutputFormat, moment};
@@ -17,28 +17,30 @@ use std::sync::Arc;
 
 #[derive(Debug, Args)]
 pub(super) struct DumpArguments {
-    /// The folder of --storage.path.
+    /// Storage directory, as given to --storage.path.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Not before: how long ago (2h), a date (2026-01-31T12:00:00Z), or Unix seconds.
+    /// Show only samples at or after this time.
+    ///
+    /// TIME is an age (2h), a date (2026-01-31T12:00:00Z) or Unix seconds.
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     since: Option<i64>,
-    /// Before this time.
+    /// Show only samples before this time, in the same format as --since.
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     until: Option<i64>,
-    /// Of this job.
+    /// Show only samples of this job.
     #[arg(long)]
     job: Option<String>,
-    /// Of this instance.
+    /// Show only samples of this instance.
     #[arg(long)]
     instance: Option<String>,
-    /// Of this metric name.
+    /// Show only samples with this metric name.
     #[arg(long)]
     name: Option<String>,
-    /// With this label; may be given several times.
+    /// Show only samples with this label. May be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// How many samples at most; 0 = all.
+    /// Maximum number of samples to print. 0 means no limit.
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     limit: u64,
 }
@@ -55,7 +57,7 @@ struct Sample<'a> {
     labels: Vec<(&'a str, &'a str)>,
     timestamp_ms: i64,
     value: f64,
-    /// Bytes of its native histogram.
+    /// The encoded size of the native histogram, if the sample is one.
     histogram_bytes: Option<usize>,
 }
 
@@ -95,7 +97,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
                 let entry = match reader.next(&readable, from, &mut |_| true) {
                     Ok(Some(entry)) => entry,
                     Ok(None) => break,
-                    // Acknowledged and deleted meanwhile.
+                    // The running process deleted the segment after it was acknowledged.
                     Err(error) if error.source.kind() == ErrorKind::NotFound => break,
                     Err(error) => return Err(error.into()),
                 };
@@ -128,7 +130,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
         return Ok(EXIT_UNREADABLE);
     }
     if skipped > 0 && directory.in_use_by.is_none() {
-        eprintln!("{skipped} damaged places passed over: see `ringscrape wal verify`");
+        eprintln!("skipped {skipped} damaged places: see `ringscrape wal verify`");
     }
     Ok(0)
 }
@@ -183,7 +185,7 @@ fn entries(runs: &[Run]) -> impl Iterator<Item = (&Run, u32)> {
         .flat_map(|run| (run.from..run.to).map(move |entry| (run, entry)))
 }
 
-/// As the exposition format writes numbers.
+/// Formats a number as the exposition format does.
 fn number(value: f64) -> String {
     let size = value.abs();
     if value.is_nan() {
@@ -205,7 +207,7 @@ fn value(sample: &Sample<'_>) -> String {
     }
 }
 
-/// `name{label="value"} VALUE TIME`.
+/// Formats a sample as `name{label="value"} VALUE TIME`.
 fn text(sample: &Sample<'_>) -> String {
     let mut line = String::new();
     let mut set = String::new();

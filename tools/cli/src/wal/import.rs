@@ -1,5 +1,5 @@
-//! `ringscrape wal import`: takes the log of Prometheus in agent mode or of Alloy, and sends its
-//! samples by remote write.
+//! `ringscrape wal import`: sends the samples in the log of a Prometheus agent or of Alloy by
+//! remote write.
 
 use super::directory::{lock_holder, process_using};
 use super::progress::Progress;
@@ -27,31 +27,39 @@ const ASK_RANGE: &str = "7d";
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArguments {
-    /// The --storage.agent.path of Prometheus, or the folder of a prometheus.remote_write component
-    /// in Alloy's --storage.path. It is only read.
+    /// Directory of the log to import. It is not modified.
+    ///
+    /// This is Prometheus' --storage.agent.path, or the directory of a prometheus.remote_write
+    /// component under Alloy's --storage.path.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
     to: Destination,
-    /// Of the configuration file's endpoints only the one with this name or URL; may be given
-    /// several times.
+    /// Send only to the endpoint with this name or URL in --config.file. May be repeated.
     #[arg(long = "endpoint", value_name = "NAME", conflicts_with = "url")]
     endpoints: Vec<String>,
-    /// Send what was scraped from here on: how long ago (2h), a date (2026-01-31T12:00:00Z), Unix
-    /// seconds, or 0 for all. The log of an agent does not say what its endpoint got: give the time
-    /// at which it stopped taking samples, or an earlier one; it does no harm to send some twice.
+    /// Send only samples scraped at or after this time.
+    ///
+    /// TIME is an age (2h), a date (2026-01-31T12:00:00Z), Unix seconds, or 0 for everything. An
+    /// agent's log does not record what was delivered, so use the time at which the receiver
+    /// stopped accepting samples, or an earlier one. Sending some samples twice is harmless.
     #[arg(long, value_name = "TIME", value_parser = moment::parse, required_unless_present = "ask")]
     since: Option<i64>,
-    /// Ask this address (http://host:port, of Prometheus, VictoriaMetrics or Mimir's /prometheus)
-    /// for the newest `up` of each job and instance in the last 7 days, and begin --overlap before
-    /// it. What it does not know is sent from --since on, or whole.
+    /// Query the receiver at this URL to find where to resume each target.
+    ///
+    /// The URL is the base of a Prometheus-compatible query API: Prometheus, VictoriaMetrics, or
+    /// Mimir's /prometheus. Each job and instance resumes --overlap before its newest `up` sample
+    /// of the last 7 days. Targets that the receiver does not know are sent from --since, or in
+    /// full.
     #[arg(long, value_name = "URL")]
     ask: Option<String>,
-    /// With --ask: how long before the newest sample to begin. Queues of an agent send in parallel:
-    /// `up` may have arrived where other series of the same scrape have not.
+    /// With --ask, how long before the receiver's newest sample to resume.
+    ///
+    /// Agents send in parallel, so `up` may have arrived while other series of the same scrape did
+    /// not.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration_ms)]
     overlap: u64,
-    /// Read everything and say what would be sent.
+    /// Read the log and report what would be sent, without sending anything.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -59,16 +67,18 @@ pub(super) struct ImportArguments {
 }
 
 fn duration_ms(text: &str) -> Result<u64, String> {
-    parse_duration_ms(text).ok_or_else(|| format!("{text:?} is no duration, as in 10m"))
+    parse_duration_ms(text).ok_or_else(|| format!("{text:?} is not a duration such as 10m"))
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Destination {
-    /// Send to the endpoints of this file, with its external_labels and write_relabel_configs.
+    /// Send to the remote_write endpoints in this configuration file.
+    ///
+    /// Its external_labels and write_relabel_configs are applied.
     #[arg(long = "config.file", value_name = "FILE")]
     config_file: Option<PathBuf>,
-    /// Send here, as it is in the log.
+    /// Send the samples unchanged to this remote write URL.
     #[arg(long = "remote-write.url", value_name = "URL")]
     url: Option<String>,
 }
@@ -98,11 +108,11 @@ struct EndpointView {
     samples: u64,
     histograms: u64,
     exemplars: u64,
-    /// Left out because of --since or --ask.
+    /// Samples skipped as too old because of --since or --ask.
     samples_before: u64,
     acknowledged: u64,
-    /// Refused as out of order, duplicate or too old: the receiver has them, or newer ones of
-    /// their series.
+    /// Samples rejected as out of order, duplicate or too old: the receiver already has them, or
+    /// newer samples of their series.
     refused_as_known: u64,
     dropped: Vec<DroppedView>,
 }
@@ -121,7 +131,7 @@ struct DamagedRange {
     kind: &'static str,
 }
 
-/// An agent's log on its way to an endpoint.
+/// The state of importing an agent's log into one endpoint.
 struct Import {
     log: AgentLog,
     progress: Progress,
@@ -147,7 +157,7 @@ impl Supply for Import {
             match notice {
                 Notice::Retrying { answer } if !self.is_retrying => {
                     self.is_retrying = true;
-                    eprintln!("the receiver takes nothing now, trying again: {answer}");
+                    eprintln!("the receiver is unavailable, retrying: {answer}");
                 }
                 Notice::Retrying { .. } => {}
                 Notice::Recovered => self.is_retrying = false,
@@ -169,7 +179,7 @@ impl Supply for Import {
                     series,
                     answer,
                 } => eprintln!(
-                    "{samples} samples given up ({}), one of them of {series}: {answer}",
+                    "{samples} samples dropped ({}), including one of {series}: {answer}",
                     cause.name()
                 ),
             }
@@ -183,7 +193,7 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
     let in_use_by = lock_holder(&arguments.dir).or_else(|| process_using(&arguments.dir));
     if let Some(id) = in_use_by {
         eprintln!(
-            "process {id} still writes this log: what it scrapes after this has read it is not sent"
+            "process {id} is still writing this log: samples that it adds later are not sent"
         );
     }
     let mut view = ImportView {
@@ -204,7 +214,7 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
         let stats = match arguments.dry_run {
             true => {
                 while import.next_scrape()?.is_some() {
-                    import.step("nothing is sent");
+                    import.step("dry run");
                 }
                 QueueStats::default()
             }
@@ -240,7 +250,7 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
     for name in &arguments.endpoints {
         if !known.contains(name) {
             let known = known.join(", ");
-            let text = format!("no endpoint {name:?} in the configuration file, but {known}");
+            let text = format!("no endpoint {name:?} in the configuration file; it has {known}");
             return Err(Failure::Other(text));
         }
     }
@@ -259,7 +269,7 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
     Ok(chosen)
 }
 
-/// From when on each target's samples are sent to an endpoint.
+/// Determines for each target the time from which its samples are sent to `endpoint`.
 fn since(arguments: &ImportArguments, endpoint: &Endpoint) -> Result<Since, Failure> {
     let default_ms = arguments.since.unwrap_or(i64::MIN);
     let Some(address) = &arguments.ask else {
@@ -273,7 +283,7 @@ fn since(arguments: &ImportArguments, endpoint: &Endpoint) -> Result<Since, Fail
         .map_err(|error| Failure::Other(format!("--ask: {error}")))?;
     let newest = newest_ms(&data).ok_or_else(|| {
         Failure::Other(format!(
-            "--ask: {address} answered {query:?} with what is no vector"
+            "--ask: {address} did not return a vector for {query:?}"
         ))
     })?;
     let overlap_ms = i64::try_from(arguments.overlap).unwrap_or(i64::MAX);
@@ -285,7 +295,7 @@ fn since(arguments: &ImportArguments, endpoint: &Endpoint) -> Result<Since, Fail
     }))
 }
 
-/// The time of the newest `up` of each target of this agent.
+/// Builds the PromQL query for the time of the newest `up` sample of each of this agent's targets.
 fn query(endpoint: &Endpoint) -> String {
     let labels: Vec<String> = endpoint
         .external_labels
@@ -296,7 +306,7 @@ fn query(endpoint: &Endpoint) -> String {
     format!("max by (job, instance) (max_over_time(timestamp(up{{{labels}}})[{ASK_RANGE}:30s]))")
 }
 
-/// Takes an instant vector of seconds, and gives milliseconds by job and instance.
+/// Converts an instant vector of Unix seconds to milliseconds by job and instance.
 fn newest_ms(data: &Value) -> Option<HashMap<(String, String), i64>> {
     let mut newest = HashMap::new();
     for one in data.get("result")?.as_array()? {
@@ -378,17 +388,17 @@ fn render(out: &mut Text, view: &ImportView) {
         writeln!(
             out,
             "{known} samples were refused as out of order, duplicate or too old: the receiver \
-                 has them, or newer ones of their series"
+                 already has them, or newer samples of their series"
         );
     }
     for (count, what) in [
         (
             view.samples_without_series,
-            "samples of series that no readable record names",
+            "samples without a readable series record",
         ),
         (
             view.exemplars_without_sample,
-            "exemplars that stand beside no sample",
+            "exemplars without a matching sample",
         ),
         (
             view.series_malformed,
@@ -396,7 +406,7 @@ fn render(out: &mut Text, view: &ImportView) {
         ),
         (
             view.records_malformed,
-            "records that break the rules of the format",
+            "records that violate the log format",
         ),
         (
             view.records_unknown,
@@ -418,7 +428,7 @@ fn render(out: &mut Text, view: &ImportView) {
         );
     }
     if !view.sent {
-        writeln!(out, "nothing was sent: leave --dry-run out to do it");
+        writeln!(out, "nothing was sent: run without --dry-run to send");
     }
 }
 

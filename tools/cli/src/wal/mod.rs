@@ -1,4 +1,4 @@
-//! `ringscrape wal`: takes the folder of a log, and prints its content as a table or as JSON.
+//! `ringscrape wal`: the subcommands that inspect, trim and import logs.
 
 mod cut;
 mod directory;
@@ -18,87 +18,93 @@ use serde::Serialize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Damage, or a cut that was not done.
+/// The exit code when damage was found or a cut was not carried out.
 const EXIT_DAMAGE: u8 = 1;
-/// The log cannot be read. 2 is what a wrong command line exits with.
+/// The exit code when the log cannot be read. clap uses 2 for an invalid command line.
 const EXIT_UNREADABLE: u8 = 3;
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 = done; 1 = verify found damage, or cut has changed nothing; 2 = wrong command line; \
-3 = the log cannot be read or changed.";
+Exit codes: 0 = success; 1 = verify found damage, or cut changed nothing; 2 = invalid command \
+line; 3 = the log cannot be read or changed.";
 
 const STATS_HELP: &str = "\
-Of an endpoint:
-  UNSENT         what it has not acknowledged: bytes of the log, and samples
-  ON THE WAY     of these samples, those in requests without an answer when its place was saved
-  BEHIND         from its oldest unsent sample to the newest one in the log
-  DONE IN        until it has everything, at the present speed; never = it does not catch up
+Columns of the endpoint table:
+  UNSENT         log bytes that the endpoint has not acknowledged; SAMPLES counts their samples
+  ON THE WAY     unsent samples that were awaiting a response when the cursor was last saved
+  BEHIND         time from the oldest unsent sample to the newest sample in the log
+  DONE IN        estimated time to catch up at the current rate; never = not catching up
 
-Exit codes: 0 = done; 3 = the log cannot be read.";
+Exit codes: 0 = success; 3 = the log cannot be read.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct WalArguments {
     #[command(subcommand)]
     command: WalCommand,
-    /// How the answer is printed.
+    /// Output format.
     #[arg(long, global = true, value_enum, default_value = "table")]
     output: OutputFormat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OutputFormat {
-    /// Aligned columns of text.
+    /// Human-readable text and tables.
     Table,
-    /// One JSON object; of `dump` one per line.
+    /// A single JSON object, or one per line for `dump`.
     Json,
 }
 
 #[derive(Debug, Subcommand)]
 enum WalCommand {
-    /// What the log holds: samples by time and by target, what each endpoint has not got yet,
-    /// damage. Also while a process uses it; if an endpoint is behind then, this takes some seconds
-    /// to see how fast it catches up.
+    /// Summarise a log: samples by time and target, each endpoint's backlog, and damage.
+    ///
+    /// This is safe while a process uses the log. If an endpoint is behind, the command then takes
+    /// a few seconds to measure how fast it is catching up.
     #[command(after_help = STATS_HELP)]
     Stats {
-        /// The folder of --storage.path.
+        /// Storage directory, as given to --storage.path.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
-        /// How many targets are listed, those with the most samples first.
+        /// Maximum number of targets to list, starting with those with the most samples.
         #[arg(long, value_name = "N", default_value_t = 50)]
         targets: usize,
     },
-    /// Read everything, every checksum and every value. Exits with 1 if anything is damaged. Also
-    /// while a process uses it.
+    /// Verify every checksum and value in a log. Exits with 1 if anything is damaged.
+    ///
+    /// This is safe while a process uses the log.
     #[command(after_help = EXIT_CODES)]
     Verify {
-        /// The folder of --storage.path.
+        /// Storage directory, as given to --storage.path.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Print samples in the order in which they were logged. Also while a process uses it.
+    /// Print samples in the order in which they were logged.
+    ///
+    /// This is safe while a process uses the log.
     #[command(after_help = "\
 Examples:
   ringscrape wal dump data --job=node --name=up --since=2h
   ringscrape wal dump data --label=device=sda --limit=0 --output=json | jq .")]
     Dump(dump::DumpArguments),
-    /// Remove what was scraped before a time, one segment, or damaged parts, whether it was sent
-    /// or not. Only while no process uses the log, and only with --yes: without it says what would
-    /// go.
+    /// Remove old samples, one segment or damaged parts from a log.
+    ///
+    /// Data is removed even if it has not been sent. No process may be using the log. Without
+    /// --yes, the command only reports what it would remove.
     #[command(after_help = EXIT_CODES)]
     Cut(cut::CutArguments),
-    /// Send what the log of Prometheus in agent mode, or of Alloy, holds and its endpoint never
-    /// got. Stop the agent first, and do this before ringscrape sends newer samples of the same
-    /// series there, unless the receiver takes samples out of order. Interrupted, it can be done
-    /// again.
+    /// Send undelivered samples from the log of a Prometheus agent or of Alloy.
+    ///
+    /// Stop the agent first. Unless the receiver accepts out-of-order samples, run the import
+    /// before ringscrape sends it newer samples of the same series. An interrupted import can be
+    /// run again.
     #[command(after_help = "\
 Examples:
   ringscrape wal import /var/lib/prometheus-agent --config.file=ringscrape.yml --since=3h
   ringscrape wal import data-alloy/prometheus.remote_write.default \\
     --remote-write.url=http://receiver:9090/api/v1/write --ask=http://receiver:9090
 
-Exit codes: 0 = everything was acknowledged; 1 = a part is damaged or was refused, the answer says \
-which; 2 = wrong command line; 3 = the log cannot be read or the endpoint not used.")]
+Exit codes: 0 = everything was acknowledged; 1 = some data was damaged or refused, as listed in \
+the output; 2 = invalid command line; 3 = the log cannot be read or the endpoint cannot be used.")]
     Import(import::ImportArguments),
 }
 
@@ -113,7 +119,7 @@ enum Failure {
     Other(String),
 }
 
-/// Reads and prints.
+/// Runs a `wal` subcommand and returns its exit code.
 pub(crate) fn run(arguments: &WalArguments) -> ExitCode {
     let format = arguments.output;
     let done = match &arguments.command {

@@ -1,4 +1,4 @@
-//! Takes an age, a date or Unix seconds and gives Unix milliseconds, and formats these as a date.
+//! Parses time arguments (an age, a date or Unix seconds) and formats timestamps as dates.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// since the Unix epoch.
 ///
 /// # Errors
-/// It is none of these.
+/// The text has none of these forms.
 pub(crate) fn parse(text: &str) -> Result<i64, String> {
     let now = SystemTime::now();
     if let Ok(seconds) = text.parse::<f64>()
@@ -20,7 +20,7 @@ pub(crate) fn parse(text: &str) -> Result<i64, String> {
     });
     parsed.map(unix_ms).map_err(|()| {
         format!(
-            "{text:?} is no time: give how long ago (2h), a date (2026-01-31T12:00:00Z) or seconds \
+            "invalid time {text:?}: expected an age (2h), a date (2026-01-31T12:00:00Z) or seconds \
              since the Unix epoch"
         )
     })
@@ -33,9 +33,9 @@ fn unix_ms(time: SystemTime) -> i64 {
     }
 }
 
-/// As RFC 3339 with milliseconds; a time that has no date as its number.
+/// Formats a time as RFC 3339 with milliseconds, or as a plain number if it is out of range.
 pub(crate) fn format(unix_ms: i64) -> String {
-    // What `humantime` can write: up to the year 9999.
+    // `humantime` only supports dates up to the year 9999.
     match u64::try_from(unix_ms) {
         Ok(ms) if ms < 253_402_300_800_000 => {
             humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()

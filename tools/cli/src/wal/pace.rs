@@ -1,5 +1,4 @@
-//! Measures the backlog of a running process twice, and gives the time until each endpoint has
-//! caught up.
+//! Estimates when each endpoint will catch up, by measuring a running process's backlog twice.
 //!
 //! It is a rough estimate from the sizes of segments, which include records for other endpoints.
 
@@ -38,7 +37,8 @@ impl Backlog {
         })
     }
 
-    /// Waits and measures again. Endpoints whose backlog does not shrink are left out.
+    /// Waits, measures again and returns the seconds until each endpoint catches up. Endpoints
+    /// whose backlog does not shrink are left out.
     pub(super) fn seconds_left(
         &self,
         directory: &Directory,
@@ -59,7 +59,7 @@ fn seconds_left(before: u64, now: u64, elapsed_s: f64) -> Option<f64> {
     Some(now as f64 / fewer as f64 * elapsed_s)
 }
 
-/// Bytes of files at or after a position.
+/// The number of bytes in the segment files from position `from` onwards.
 fn bytes_after(files: &[(u64, u64)], from: Position) -> u64 {
     let after = files.iter().map(|(segment, bytes)| match segment {
         segment if *segment < from.segment => 0,

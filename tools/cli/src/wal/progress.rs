@@ -1,4 +1,4 @@
-//! Takes counts of bytes, and draws a progress line if standard error is a terminal.
+//! Draws a progress line while a log is read, if standard error is a terminal.
 
 use crate::text::{size, span};
 use std::io::{IsTerminal, Write};
@@ -73,7 +73,7 @@ mod tests {
             line(1 << 20, 4 << 20, two_s),
             "read 1.0 MiB of 4.0 MiB (25 %), 512.0 KiB/s, 6.0s left"
         );
-        // More than was there at the beginning.
+        // The log grew while it was being read.
         assert!(line(5, 4, two_s).contains("100 %"));
         assert!(line(0, 0, Duration::ZERO).contains("0 %"));
     }

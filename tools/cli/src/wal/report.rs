@@ -1,4 +1,4 @@
-//! Takes damage and totals found in a log, and gives the views that the `wal` commands print.
+//! The views of damage and totals that the `wal` commands share.
 
 use super::moment;
 use crate::text::{Text, count, size};
@@ -7,17 +7,17 @@ use ringscrape_wal::tools::survey::Sum;
 use serde::Serialize;
 use std::path::Path;
 
-/// A damaged place.
+/// A damaged byte range in a segment.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct DamageView {
     pub(super) file: String,
     /// The offset of the first damaged byte.
     pub(super) from: u32,
-    /// Byte after the last one.
+    /// The offset just past the last damaged byte.
     pub(super) to: u32,
-    /// What is wrong, in a word.
+    /// A short name for the kind of damage.
     pub(super) kind: &'static str,
-    /// What that means, and what to do.
+    /// The consequence of the damage and what to do about it.
     pub(super) advice: &'static str,
 }
 
@@ -31,30 +31,30 @@ impl DamageView {
             ),
             DamageKind::Frame => (
                 "checksum",
-                "what stood here is lost, the rest of the file is read and sent. Check the disk",
+                "the data here is lost; the rest of the file is read and sent. Check the disk",
             ),
             DamageKind::TornTail => (
                 "torn tail",
-                "a write was cut off when its process or machine ended; the next start cuts these \
-                 bytes off. Nothing to do",
+                "a write was interrupted when the process or machine stopped; the next start \
+                 truncates these bytes. No action is needed",
             ),
             DamageKind::Content => (
                 "content",
-                "the bytes are as they were written, but break the rules of the format: this \
-                 record is passed over. Report it",
+                "the checksum is correct, but the record violates the format and is skipped. \
+                 Please report this as a bug",
             ),
             DamageKind::Reference => (
                 "reference",
-                "what this record refers to is damaged: it is passed over, the rest is sent",
+                "this record refers to damaged data and is skipped; the rest is sent",
             ),
             DamageKind::Version => (
                 "newer version",
-                "written by a newer ringscrape, and left alone: run that one to send it",
+                "written by a newer ringscrape and left alone; run that version to send it",
             ),
             DamageKind::Unreadable => (
                 "unreadable",
-                "the disk fails to read this, again and again: it is passed over, the rest is \
-                 sent. Check the disk",
+                "reading these bytes fails repeatedly, so they are skipped; the rest is sent. \
+                 Check the disk",
             ),
         };
         Self {
@@ -72,7 +72,7 @@ pub(super) fn file(dir: &Path, segment: u64) -> String {
     dir.join(format!("{segment:020}.wal")).display().to_string()
 }
 
-/// Damage as a table with the advice below.
+/// Prints the damage as a table, followed by advice for each kind.
 pub(super) fn damage(out: &mut Text, places: &[DamageView]) {
     if places.is_empty() {
         writeln!(out, "no damage");
@@ -107,9 +107,9 @@ pub(super) fn damage(out: &mut Text, places: &[DamageView]) {
 pub(super) struct SumView {
     pub(super) records: u64,
     pub(super) samples: u64,
-    /// Of the records, without definitions and indexes.
+    /// The size of the records, without definitions and indexes.
     pub(super) bytes: u64,
-    /// RFC 3339; nothing without records.
+    /// The time of the oldest sample in RFC 3339, or `None` if there are no records.
     pub(super) oldest: Option<String>,
     pub(super) newest: Option<String>,
 }

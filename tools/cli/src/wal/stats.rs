@@ -1,4 +1,4 @@
-//! `ringscrape wal stats`: takes a log, and prints totals by time, target and endpoint.
+//! `ringscrape wal stats`: prints a log's totals by time, target and endpoint.
 
 use super::directory::Directory;
 use super::pace::Backlog;
@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Rows of samples by time.
+/// The maximum number of rows in the histogram of samples over time.
 const SLOTS_MAX: usize = 24;
-/// Characters of the longest bar.
+/// The width of the longest histogram bar, in characters.
 const BAR_WIDTH: u64 = 40;
 /// An endpoint with less lag than this counts as up to date.
 const BEHIND_SECONDS_FINE: f64 = 10.0;
@@ -29,7 +29,7 @@ const BEHIND_SECONDS_FINE: f64 = 10.0;
 struct StatsView {
     directory: String,
     in_use_by: Option<u32>,
-    /// Files, and all their bytes.
+    /// The number of segment files. `disk_bytes` is their total size.
     segments: u64,
     disk_bytes: u64,
     #[serde(flatten)]
@@ -76,14 +76,14 @@ struct TargetView {
 #[derive(Debug, Serialize)]
 struct EndpointView {
     endpoint: String,
-    /// What it has not acknowledged.
+    /// The records that the endpoint has not acknowledged.
     unsent: SumView,
-    /// From its oldest unsent sample to the newest one in the log, seconds.
+    /// The time from the oldest unsent sample to the newest sample in the log.
     behind_seconds: f64,
-    /// Until it has everything, at the present speed. Nothing if no process sends, or if it does
-    /// not catch up.
+    /// The estimated time to catch up at the current rate. `None` if no process is sending or the
+    /// backlog is not shrinking.
     seconds_left: Option<f64>,
-    /// Of the unsent samples those that were on their way when the cursors were saved.
+    /// The unsent samples that were in flight when the cursors were saved.
     unacknowledged_samples: u64,
     cursors: Vec<CursorView>,
 }
@@ -119,7 +119,8 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
     let mut quarantined_bytes = 0;
     let mut listed = Vec::new();
     for (name, dir) in &directory.shards {
-        // The cursors first: what is acknowledged while this reads is not counted as lost then.
+        // Read the cursors before the segments, so that data acknowledged in the meantime is not
+        // counted as lost.
         let cursors = cursors(&FsStorage, dir)?;
         listed.push((name, dir, cursors, segment_sizes(&FsStorage, dir)?));
     }
@@ -136,7 +137,7 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
         for (segment, bytes) in files {
             let walked = match walk(&FsStorage, dir, segment, &mut |head| survey.record(head)) {
                 Ok(walked) => walked,
-                // Acknowledged and deleted meanwhile.
+                // The running process deleted the segment after it was acknowledged.
                 Err(error) if error.source.kind() == ErrorKind::NotFound => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -281,13 +282,13 @@ fn render(out: &mut Text, view: &StatsView, notice: Option<String>) {
     if view.cursor_slots_damaged > 0 {
         writeln!(
             out,
-            "{} damaged slots in the cursor files: what its endpoints had may be sent again",
+            "{} damaged slots in the cursor files: some samples may be sent again",
             view.cursor_slots_damaged
         );
     }
     if view.quarantined_bytes > 0 {
         let bytes = size(view.quarantined_bytes);
-        writeln!(out, "{bytes} of damaged bytes in quarantine folders");
+        writeln!(out, "{bytes} of damaged data in quarantine folders");
     }
     report::damage(out, &view.damage);
 }

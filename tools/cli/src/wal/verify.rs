@@ -22,7 +22,7 @@ struct VerifyView {
     disk_bytes: u64,
     records: u64,
     samples: u64,
-    /// Indexes that do not say what their segment holds.
+    /// Segments whose index does not match their content.
     wrong_indexes: Vec<String>,
     /// Cursor files with a slot that cannot be read.
     damaged_cursors: Vec<String>,
@@ -48,7 +48,7 @@ fn read(directory: &Directory) -> Result<VerifyView, Failure> {
     let mut progress = directory.progress()?;
     for (name, dir) in &directory.shards {
         let files = segment_sizes(&FsStorage, dir)?;
-        // While a process writes one slot, the other one is good.
+        // A running process may be writing one of the two cursor slots, so tolerate one bad slot.
         if cursors(&FsStorage, dir)?.slots_damaged > u32::from(directory.in_use_by.is_some()) {
             view.damaged_cursors
                 .push(dir.join(CURSOR_FILE).display().to_string());
@@ -57,7 +57,7 @@ fn read(directory: &Directory) -> Result<VerifyView, Failure> {
         for (segment, bytes) in files {
             let report = match verify(Arc::new(FsStorage), dir, segment) {
                 Ok(report) => report,
-                // Acknowledged and deleted meanwhile.
+                // The running process deleted the segment after it was acknowledged.
                 Err(error) if error.source.kind() == ErrorKind::NotFound => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -71,7 +71,8 @@ fn read(directory: &Directory) -> Result<VerifyView, Failure> {
     Ok(view)
 }
 
-/// `is_active`: a process is appending to the segment, so a torn tail is no damage.
+/// Adds one segment's result. If `is_active`, a process is appending to it, so a torn tail is not
+/// damage.
 fn add_to_view(view: &mut VerifyView, dir: &Path, report: &SegmentReport, is_active: bool) {
     view.segments += 1;
     view.disk_bytes += report.bytes;
@@ -102,15 +103,15 @@ fn render(out: &mut Text, view: &VerifyView, notice: Option<String>) {
     for file in &view.damaged_cursors {
         writeln!(
             out,
-            "{file}: damaged; with one slot of two the other is used, without both everything \
-                 in this folder is sent again"
+            "{file}: damaged; if one of its two slots is intact, that one is used, otherwise \
+             everything in this directory is sent again"
         );
     }
     for file in &view.wrong_indexes {
         writeln!(
             out,
-            "{file}: its index does not say what it holds: some of its records may not be \
-                 sent. Report it"
+            "{file}: the index does not match the content, so some records may not be sent. \
+             Please report this as a bug"
         );
     }
     report::damage(out, &view.damage);

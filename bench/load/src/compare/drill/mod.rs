@@ -24,45 +24,52 @@ const CATCH_UP_MIN: f64 = 5.0;
 /// The highest acceptable lag at the healthy receiver.
 const OTHER_LAG_MS_MAX: f64 = 1_000.0;
 
-/// Take a receiver away while samples arrive, give it back, and see what becomes of them: for each
-/// agent, with a second receiver that is well throughout.
+/// Simulate a receiver outage and measure how each agent recovers.
+///
+/// Each agent writes to two receivers. One is taken down and later restored, while the other stays
+/// healthy. The report shows lost samples, memory use and catch-up speed.
 #[derive(Args, Clone, Debug)]
 pub struct DrillArgs {
-    /// Which agent to run; as in `load compare`. [default: ringscrape, and prometheus and vmagent
-    /// where they are installed]
+    /// Agent to run, in the syntax of `load compare --agent`. May be repeated.
+    ///
+    /// By default, runs ringscrape, and also prometheus and vmagent if they are installed.
     #[arg(long = "agent", value_name = "AGENT")]
     pub agents: Vec<String>,
-    /// Version of an agent whose program does not tell it, as NAME=VERSION; may be repeated.
+    /// Version to report for an agent that does not print its own. May be repeated.
     #[arg(long = "agent-version", value_name = "NAME=VERSION")]
     pub agent_versions: Vec<String>,
-    /// Samples that arrive while the receiver is down.
+    /// Number of samples to scrape while the receiver is down.
     #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub samples: u64,
-    /// Number of targets.
+    /// Number of targets to simulate.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub targets: u32,
-    /// Series of each target.
+    /// Number of series per target.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(3..=100_000))]
     pub series: u32,
-    /// Interval of the scrapes.
+    /// How often each target is scraped.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub scrape_interval: Duration,
-    /// How long the agent runs before the outage: the last half of it is the steady state.
+    /// How long the agent runs before the outage.
+    ///
+    /// The second half of this time is measured as the steady state.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub steady: Duration,
-    /// Longest outage, should the samples not arrive.
+    /// Maximum length of the outage, in case --samples is not reached.
     #[arg(long, value_name = "DURATION", default_value = "20m", value_parser = parse_duration)]
     pub outage_max: Duration,
-    /// Longest wait for the receiver to have everything.
+    /// Maximum time to wait for the agent to catch up after the outage.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub catch_up_max: Duration,
-    /// Directory for the agents' data; on a real disk, or the log costs memory.
+    /// Directory for the agents' data. Defaults to a temporary directory.
+    ///
+    /// Use a real disk: on tmpfs, the write-ahead log takes up memory.
     #[arg(long, value_name = "PATH")]
     pub dir: Option<PathBuf>,
-    /// Write all figures here as JSON.
+    /// Write all results to this file as JSON.
     #[arg(long, value_name = "PATH")]
     pub report: Option<PathBuf>,
-    /// Write the table here too, as Markdown.
+    /// Also write the Markdown table to this file.
     #[arg(long, value_name = "PATH")]
     pub markdown: Option<PathBuf>,
 }
@@ -78,7 +85,7 @@ pub struct DrillRecord {
     pub series: u32,
     /// Interval of the scrapes.
     pub interval_seconds: f64,
-    /// In the order of the command line.
+    /// The results of each agent, in command-line order.
     pub agents: Vec<Drilled>,
 }
 
@@ -91,21 +98,21 @@ pub struct Drilled {
     pub version: String,
     /// Why the agent failed, or empty.
     pub complaint: String,
-    /// Samples a second before the outage.
+    /// Samples per second before the outage.
     pub live_samples_per_second: f64,
     /// Length of the outage.
     pub outage_seconds: f64,
-    /// Samples that the other receiver got in the outage.
+    /// Samples that the healthy receiver got during the outage.
     pub outage_samples: u64,
     /// Fleet samples that the failing receiver got in total.
     pub delivered: u64,
     /// Fleet samples that only the healthy receiver got.
     pub lost: u64,
-    /// Samples that came after newer ones of their series; a receiver like Prometheus refuses them.
+    /// Samples that arrived after newer samples of their series. Prometheus would reject these.
     pub out_of_order: u64,
-    /// Samples that came again, unchanged.
+    /// Samples that were delivered twice with the same value.
     pub again: u64,
-    /// What the receiver found wrong; `none` if nothing.
+    /// A summary of the receiver's verification failures, or `none`.
     pub findings: String,
     /// Peak resident memory before the outage.
     pub memory_steady_bytes: u64,
@@ -117,13 +124,13 @@ pub struct Drilled {
     pub catch_up_seconds: Option<f64>,
     /// The sample rate while catching up.
     pub catch_up_samples_per_second: f64,
-    /// Median lag of what arrived in each 10 s after the return, in seconds.
+    /// The median lag in seconds for each 10 s period after the outage.
     pub lag_seconds: Vec<f64>,
     /// The worst one-second p99 lag at the healthy receiver since the outage began.
     pub other_lag_ms: f64,
     /// The worst one-second p99 lag at the healthy receiver before the outage.
     pub other_lag_steady_ms: f64,
-    /// Slots of the exporters' grids without a scrape since the beginning of the outage.
+    /// Scheduled scrapes that were missed since the outage began.
     pub slots_missed: u64,
     /// The p99 of the scrape jitter since the outage began.
     pub jitter_ms: f64,
@@ -132,7 +139,7 @@ pub struct Drilled {
 }
 
 impl Drilled {
-    /// Most memory in and after the outage, as a multiple of what it was before.
+    /// Peak memory during and after the outage, as a multiple of the peak before it.
     pub fn memory_ratio(&self) -> f64 {
         let most = self.memory_outage_bytes.max(self.memory_catch_up_bytes);
         most as f64 / self.memory_steady_bytes.max(1) as f64
@@ -143,7 +150,7 @@ impl Drilled {
         self.catch_up_samples_per_second / self.live_samples_per_second.max(1e-9)
     }
 
-    /// Whether the lag fell from each 10 s to the next.
+    /// Whether the lag never rose from one 10 s period to the next.
     pub fn lag_falls(&self) -> bool {
         self.lag_seconds.windows(2).all(|pair| pair[1] <= pair[0])
     }
@@ -164,7 +171,7 @@ impl Drilled {
                 self.catch_up_ratio() >= CATCH_UP_MIN,
                 "catching up was slow",
             ),
-            (self.lag_falls(), "the lag did not fall all the time"),
+            (self.lag_falls(), "the lag did not fall steadily"),
             (
                 self.other_lag_ms <= OTHER_LAG_MS_MAX.max(self.other_lag_steady_ms),
                 "the other receiver's lag grew",
@@ -186,11 +193,11 @@ impl DrillArgs {
     }
 }
 
-/// `ringscrape load drill`: prints a Markdown table. Exit code 0 if the first agent came through
-/// without a shortcoming, else 1.
+/// Runs `ringscrape load drill`, which prints a Markdown table. The exit code is 0 if the first
+/// agent met all criteria, and 1 otherwise.
 ///
 /// # Errors
-/// An agent that was asked for is not installed; a port or a file failed.
+/// A requested agent is not installed, or a port or file cannot be opened.
 pub fn run(args: DrillArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let chosen = setup::agents(&args.agents, &args.agent_versions, true)?;
@@ -257,7 +264,7 @@ mod tests {
         }
     }
 
-    /// Asserts that `change` gives a good result exactly this shortcoming.
+    /// Asserts that applying `change` to a good result causes exactly this shortcoming.
     #[track_caller]
     fn causes(shortcoming: &str, change: fn(&mut Drilled)) {
         let mut result = fine();
@@ -281,7 +288,7 @@ mod tests {
         causes("catching up was slow", |it| {
             it.catch_up_samples_per_second = 499.0
         });
-        causes("the lag did not fall all the time", |it| {
+        causes("the lag did not fall steadily", |it| {
             it.lag_seconds.push(1.1)
         });
         causes("the other receiver's lag grew", |it| {

@@ -1,5 +1,5 @@
-//! Takes one agent through steady state, outage and catch-up, and compares what its two receivers
-//! got.
+//! Runs one agent through steady state, outage and catch-up, and compares the samples that its two
+//! receivers got.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -20,9 +20,10 @@ const CAUGHT_UP_MS: f64 = 3_000.0;
 const CAUGHT_UP_POLLS: u32 = 3;
 /// The longest wait for outstanding samples after scraping has stopped.
 const SETTLE_MAX: Duration = Duration::from_secs(240);
-/// After this long without new samples the rest counts as lost. Agents back off for up to a minute.
+/// After this long without new samples, outstanding samples count as lost. Agents back off for up
+/// to a minute.
 const LOST_AFTER: Duration = Duration::from_secs(75);
-/// How long an agent may take to end.
+/// How long an agent may take to exit.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
 /// The measurements of one phase.
@@ -31,7 +32,7 @@ struct Phase {
     seconds: f64,
     /// Peak resident memory.
     memory_bytes: u64,
-    /// Samples at the receiver that has the outage, and at the other one.
+    /// Samples at the receiver that has the outage. `other_samples` is for the healthy receiver.
     samples: u64,
     other_samples: u64,
     other_lag_ms: f64,
@@ -50,7 +51,7 @@ struct Drill {
 }
 
 impl Drill {
-    /// Lets a second pass and adds what happened in it to `phase`.
+    /// Waits one poll interval and adds its measurements to `phase`.
     fn poll(&mut self, phase: &mut Phase) -> Result<Poll, Error> {
         let began = Instant::now();
         self.bench.pause(POLL_INTERVAL)?;
@@ -151,15 +152,15 @@ fn settle(
     }
 }
 
-/// Samples of the exporters that came, in order or not.
+/// The number of fleet samples received, including those that were out of order.
 fn arrived(report: &SinkReport) -> u64 {
     report.completeness.samples_seen + report.findings.out_of_order
 }
 
-/// Drills `agent` in `dir`.
+/// Runs the outage drill for `agent`, with `dir` as the working directory.
 ///
 /// # Errors
-/// The agent is not installed, ends by itself or delivers nothing; a port or a file fails.
+/// The agent is not installed, exits early or delivers nothing, or a port or file cannot be opened.
 pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled, Error> {
     let load = Load {
         fleet: args.fleet(),
@@ -173,13 +174,13 @@ pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled
     drill.bench.cold_start()?;
     let steady = drill.steady(args.steady)?;
     output::note(&format!(
-        "  steady: {:.0} samples/s; the receiver goes",
+        "  steady: {:.0} samples/s; taking the receiver down",
         steady.samples as f64 / steady.seconds.max(1e-9)
     ));
     let began = Instant::now();
     let outage = drill.outage(args.samples, args.outage_max)?;
     output::note(&format!(
-        "  {} samples in {:.0} s; the receiver comes back",
+        "  {} samples in {:.0} s; restoring the receiver",
         outage.other_samples, outage.seconds
     ));
     let mut lag_seconds = Vec::new();

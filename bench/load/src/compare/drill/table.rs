@@ -13,12 +13,12 @@ const ROWS: &[Row<Drilled>] = &[
     ("samples delivered", |it| it.delivered.to_string()),
     ("samples lost", |it| it.lost.to_string()),
     ("samples out of order", |it| it.out_of_order.to_string()),
-    ("samples again", |it| it.again.to_string()),
+    ("duplicate samples", |it| it.again.to_string()),
     ("memory before, MiB", |it| mib(it.memory_steady_bytes)),
-    ("… most in the outage, MiB", |it| {
+    ("… peak during outage, MiB", |it| {
         mib(it.memory_outage_bytes)
     }),
-    ("… most after it, MiB", |it| mib(it.memory_catch_up_bytes)),
+    ("… peak after it, MiB", |it| mib(it.memory_catch_up_bytes)),
     ("… ratio", |it| format!("{:.2}x", it.memory_ratio())),
     ("catch-up, s", |it| {
         let seconds = it.catch_up_seconds;
@@ -27,25 +27,27 @@ const ROWS: &[Row<Drilled>] = &[
     ("… samples/s", |it| {
         format!("{:.0}", it.catch_up_samples_per_second)
     }),
-    ("… to the live rate", |it| {
+    ("… relative to the live rate", |it| {
         format!("{:.1}x", it.catch_up_ratio())
     }),
     ("… CPU-seconds per million samples", |it| {
         format!("{:.3}", it.catch_up_cpu_seconds_per_million)
     }),
-    ("lag by 10 s after the return, s", |it| {
+    ("lag per 10 s after the outage, s", |it| {
         let lags = it.lag_seconds.iter().map(|lag| format!("{lag:.1}"));
         Vec::from_iter(lags).join(" ")
     }),
-    ("lag falls all the time", |it| {
+    ("lag falls steadily", |it| {
         let text = if it.lag_falls() { "yes" } else { "no" };
         text.to_owned()
     }),
-    ("other receiver's lag p99 before / since, ms", |it| {
+    ("other receiver's lag p99 before / since outage, ms", |it| {
         format!("{:.0} / {:.0}", it.other_lag_steady_ms, it.other_lag_ms)
     }),
-    ("scrapes missed since", |it| it.slots_missed.to_string()),
-    ("scrape jitter p99 since, ms", |it| {
+    ("scrapes missed since outage", |it| {
+        it.slots_missed.to_string()
+    }),
+    ("scrape jitter p99 since outage, ms", |it| {
         format!("{:.2}", it.jitter_ms)
     }),
     ("findings", |it| it.findings.clone()),

@@ -48,7 +48,8 @@ proptest! {
         prop_assert_eq!(read_v2(&encode::request_v2(&all)), Ok(all));
     }
 
-    /// A series has one key of either kind, in whichever version it comes, and no two share one.
+    /// For each key kind, a series has the same key in 1.0 and 2.0, and different series have
+    /// different keys.
     #[test]
     fn keys_are_those_of_the_labels(all in any_series()) {
         let (one, two) = (encode::request(&all), encode::request_v2(&all));
@@ -117,7 +118,7 @@ fn errors_by_name() {
 #[test]
 fn errors_of_references_by_name() {
     for (bytes, error) in [
-        // Symbol 1 of one, a name without a value, a reference that is not packed.
+        // A symbol index out of range, a name without a value, and a reference that is not packed.
         (&[0x22, 0, 0x2a, 4, 0x0a, 2, 0, 1][..], DecodeError::Symbol),
         (&[0x22, 0, 0x2a, 3, 0x0a, 1, 0], DecodeError::Symbol),
         (&[0x22, 0, 0x2a, 2, 0x08, 0], DecodeError::WireType),

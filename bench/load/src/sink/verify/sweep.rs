@@ -5,7 +5,7 @@ use crate::sink::report::{Completeness, Findings};
 use crate::sink::table::Series;
 use crate::sink::targets::Target;
 
-/// Samples that a constant series lacks between its first and its last one.
+/// The number of samples missing from a constant series between its first and last sample.
 pub(super) fn shortfall(state: &Series, target: &Target) -> u64 {
     if state.flags & CHANGING != 0 || state.first == 0 {
         return 0;
@@ -15,11 +15,11 @@ pub(super) fn shortfall(state: &Series, target: &Target) -> u64 {
 }
 
 impl Verifier {
-    /// All findings so far, with those that take a look at whole targets.
+    /// All findings so far, including those that need the state of a whole target.
     ///
-    /// A series that lacks samples at its end counts as ended without a marker only if at least two
-    /// later scrapes of its target arrived, the first of them before `settled_ms`: requests of one
-    /// scrape arrive in any order. Costs a pass over all series.
+    /// The requests of one scrape arrive in any order. So a series that stopped is reported as
+    /// missing its marker only if at least two later scrapes of its target arrived, the first of
+    /// them before `settled_ms`. This costs a pass over all series.
     pub fn sweep(&self, settled_ms: i64) -> Findings {
         let mut findings = self.findings;
         let since = |base| settled_ms.saturating_sub(base).clamp(0, u32::MAX.into()) as u32;
@@ -74,7 +74,7 @@ impl Verifier {
         all
     }
 
-    /// Sum of `up` samples with value 1 and with value 0.
+    /// The number of `up` samples with value 1, and with value 0.
     pub fn ups_and_downs(&self) -> (u64, u64) {
         let sum = |count: fn(&Target) -> u64| self.targets.list.iter().map(count).sum();
         (

@@ -80,8 +80,8 @@ impl Verifier {
         }
     }
 
-    /// Verifies a value of the scheme and remembers its place; `placed` says that the place before
-    /// is known and the series has not been away since.
+    /// Verifies a value and records its position in the cycle. `placed` is true if the previous
+    /// position is known and the series has not gone stale since.
     pub(super) fn check_value(
         &mut self,
         next: &mut Series,
@@ -100,7 +100,7 @@ impl Verifier {
             }
             Check::Wrong => {
                 self.findings.wrong_values += 1;
-                let detail = format!("{value:?} is no value of this series");
+                let detail = format!("{value:?} is not a valid value for this series");
                 return self.defect("wrong values", series, before_ms, at_ms, &detail);
             }
         };

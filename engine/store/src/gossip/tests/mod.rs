@@ -150,7 +150,7 @@ async fn what_one_node_stores_all_have_and_keep() {
     let missing = b.apply(vec![delete("x")]).await;
     assert_eq!(missing, Err(StoreError::Missing("x".into())));
     b.put("y", "1").await.unwrap();
-    // All nodes stop, and start again alone: it is on the disk of each that had it.
+    // Stop all nodes and restart one alone. It must load the data from its own disk.
     drop((a, b, c));
     let alone = Arc::new(Net {
         disks: net.disks.clone(),
@@ -198,7 +198,7 @@ async fn the_higher_of_two_concurrent_writes_wins() {
         matches!(halves, Err(StoreError::NotConnected(_))),
         "neither half is a majority"
     );
-    // Each half believes to be the whole: two clusters that will meet.
+    // Each half counts only its own nodes as voters, like two separate clusters that later merge.
     let side = |names: [&str; 2]| names.into_iter().map(Arc::from).collect();
     let counted = BTreeMap::from([(0, side(["a", "b"])), (1, side(["c", "d"]))]);
     *net.counted.lock().unwrap() = counted;
@@ -226,7 +226,7 @@ async fn a_write_that_no_majority_stored_is_not_confirmed_and_may_appear() {
     net.deaf.lock().unwrap().clear();
     b.until("it appears", has("x", "1")).await;
     c.until("it appears", has("x", "1")).await;
-    // One of three that stores nothing is no obstacle.
+    // A write succeeds even if one of the three nodes stores nothing.
     *net.deaf.lock().unwrap() = BTreeSet::from(["c".into()]);
     a.put("x", "2").await.unwrap();
 }
@@ -249,7 +249,7 @@ async fn a_node_that_was_away_for_too_long_forgets_what_it_had() {
         each.for_each(|disk| disk.in_touch(revision, elapsed_ms));
     };
     all_touch(&mut disks, made.revision, 0);
-    // Without the third one.
+    // The third node misses the deletion.
     let (made, entries) = write(&mut disks[0], &[delete("removed")]).unwrap();
     take(&mut disks[1], &entries);
     all_touch(&mut disks[..2], made.revision, REMOVAL_LIFETIME_MS);

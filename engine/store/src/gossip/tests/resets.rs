@@ -17,7 +17,7 @@ async fn what_was_found_stale_is_forgotten_once() {
     let net = Arc::new(Net::default());
     let node = net.add_quiet("a");
     entries_of(&mut node.disk.lock().unwrap(), "old");
-    // Two members find it at the same time.
+    // Two peers report the replica as stale at the same time.
     node.forget(0).await.unwrap();
     assert_eq!(node.names(), [""; 0]);
     entries_of(&mut node.disk.lock().unwrap(), "new");
@@ -40,7 +40,7 @@ async fn a_replica_votes_only_after_a_sync() {
     let push = || Question::push(written.clone());
     assert!(!is_stored(b.answer(push()).await));
     assert_eq!(b.names(), [""; 0]);
-    // A writer compares first, even if it has no mark and its peer is empty.
+    // A writer syncs with its peers first, even if it is new and they are empty.
     let members = a.members().await.unwrap();
     a.catch_up(&members).await.unwrap();
     assert_eq!(b.names(), ["x"]);

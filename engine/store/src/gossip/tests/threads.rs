@@ -52,7 +52,7 @@ impl Member {
             .unwrap();
         tokio::spawn(async move {
             while let Some(message) = from.recv().await {
-                // Questions of stores do not come this way.
+                // Store requests must not arrive on this channel.
                 let is_wrong =
                     matches!(message, FromGossip::Question { .. } | FromGossip::Failed(_));
                 assert!(!is_wrong, "{message:?}");
@@ -112,7 +112,7 @@ async fn nodes_of_a_cluster_keep_configurations_without_a_server() {
         node.store.until("an update", has("x", "2")).await;
         node.store.until("a large one", has("large", &large)).await;
     }
-    // Two of three are a majority; of two that were, one is not.
+    // Two of three nodes are a majority, but one of the remaining two is not.
     drop(c);
     a.put("x", "3").await;
     b.store.until("an update", has("x", "3")).await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const CONSUL_TOKEN: &str = "2b778dd9-f5f1-6f29-b4b4-9a5fa948757a";
 
-/// Makes two tests of each scenario.
+/// Generates an etcd test and a Consul test for each scenario.
 macro_rules! on_both_servers {
     ($($scenario:ident),* $(,)?) => {$(
         mod $scenario {
@@ -97,7 +97,7 @@ fn consul_settings(port: u16, token: Option<&str>) -> StoreKind {
     })
 }
 
-/// Direct access to the keys, as another program has it.
+/// A client that accesses the keys directly, as another program would.
 fn client(server: &Server) -> Box<dyn kv::protocol::Server> {
     crate::server(&settings(server.store())).unwrap().unwrap()
 }
@@ -215,7 +215,7 @@ async fn a_large_batch_is_all_or_nothing(server: Server) {
         matches!(again, Err(StoreError::Conflict { .. })),
         "{again:?}"
     );
-    // An update of some, a removal, and a condition that does not hold: nothing is done.
+    // A batch with updates, a deletion and one failing condition changes nothing.
     let mut batch: Vec<Change> = names[1..].iter().map(|name| put(name, "2")).collect();
     batch.push(delete("config-000"));
     let mut wrong = batch.clone();
@@ -322,7 +322,7 @@ async fn history_is_compacted_while_a_node_is_away() {
     proxy.cut(false);
     b.until("caught up", has("b", "1")).await;
     assert_eq!(b.names(), ["b"]);
-    // The watch works from there on.
+    // The watch keeps working after the compaction.
     a.put("c", "1").await.unwrap();
     b.until("a put", has("c", "1")).await;
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// A server with its data.
+/// An etcd or Consul process with its data directory.
 pub(super) struct Server {
     folder: tempfile::TempDir,
     process: Option<Child>,
@@ -29,7 +29,8 @@ pub(super) enum Kind {
 }
 
 impl Server {
-    /// Gives a server that answers. A missing program skips the test, or fails it with `CI=true`.
+    /// Starts a server and waits until it responds. A missing program skips the test, or fails it
+    /// with `CI=true`.
     pub(super) fn start(kind: Kind) -> Option<Self> {
         let programs: &[&str] = match kind {
             Kind::Etcd => &["etcd"],
@@ -131,7 +132,7 @@ impl Server {
         }
     }
 
-    /// The certificate of one that runs with TLS.
+    /// The path of the server's TLS certificate.
     pub(super) fn certificate(&self) -> PathBuf {
         self.folder.path().join("cert.pem")
     }
@@ -220,7 +221,7 @@ fn free_port() -> u16 {
     listener.local_addr().unwrap().port()
 }
 
-/// A forwarder to a server.
+/// A TCP proxy to a server, whose connections can be cut.
 pub(super) struct Proxy {
     pub(super) port: u16,
     is_cut: Arc<AtomicBool>,

@@ -69,9 +69,9 @@ fn two() -> ClusterView {
 fn status_of_two() {
     let expected = "\
 cluster blue, founded 2h1m ago, as a sees it
-! b is dead: others have its targets
+! b is dead: other nodes took its targets
 ! nobody scrapes 2 targets
-! job node has other settings, or is missing, on b: they own nothing of it
+! job node differs or is missing on b: those nodes do not scrape it
 
 NODE  STATE          RING  TARGETS  SAMPLES/S  WEIGHT  ZONE     HEARD      CLOCK   \
          NEXT CHANGE                    ADDRESS
@@ -82,7 +82,7 @@ b     dead         50.0 %     1500          -       1  eu [31m  250ms ago  -12 m
 
 3000 targets, 2 of them scraped by nobody
 
-changes of the last hour:
+changes in the last hour:
 WHEN      WHAT   NODES  MOVED  FROM -> TO
 1m5s ago  crash  b          2  b -> nobody: 2
 ! b: no connection
@@ -138,7 +138,7 @@ http://h:1/metrics (job node, key 00ff)
   next     b in 12s
   without  a: nobody
 
-2 more targets fit; say more of the target
+2 more targets match; be more specific
 ";
     assert_eq!(Text::of(|out| owners(out, &view)), expected);
 }
@@ -158,7 +158,7 @@ fn what_would_move() {
         nodes: vec![node("a", 10, 0), node("bb", 20, 30)],
     };
     let expected = "\
-if a left, 10 of 30 targets would move, and nobody would scrape 0
+if a left, 10 of 30 targets would move, and 0 would not be scraped
 
 NODE  NOW  THEN  DIFFERENCE
 a      10     0         -10

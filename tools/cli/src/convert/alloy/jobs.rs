@@ -1,4 +1,4 @@
-//! Takes a `prometheus.scrape` block and the sources of its targets, and gives `scrape_configs`.
+//! Converts an Alloy `prometheus.scrape` block and its target sources to `scrape_configs`.
 //!
 //! A job has one list of rules, so sources that are relabelled differently become separate jobs
 //! with the same `job` label.
@@ -27,7 +27,8 @@ const AZURE_METHODS: [(&str, &str); 4] = [
     ("workload_identity", "WorkloadIdentity"),
 ];
 
-/// `names` holds the job names that are taken, and gets the new ones.
+/// Converts one scrape block to jobs. `names` holds the job names in use, and the new ones are
+/// added to it.
 pub(super) fn convert<'a>(
     components: &mut Components<'a>,
     scrape: &'a Block,
@@ -79,7 +80,8 @@ pub(super) fn convert<'a>(
     Ok(jobs)
 }
 
-/// Gives the key of a job's list, and one entry for it.
+/// Converts one target source. Returns the job key that it belongs under, such as `static_configs`,
+/// and its entry.
 fn source(
     components: &mut Components<'_>,
     expression: &Expression,

@@ -1,5 +1,4 @@
-//! Takes the files of an Alloy configuration, and gives its Prometheus pipelines as one
-//! configuration.
+//! Converts the Prometheus pipelines in Alloy's configuration files to one configuration.
 
 mod jobs;
 mod pipeline;
@@ -18,19 +17,19 @@ use syntax::Block;
 
 const UNUSED: &str = "no converted prometheus.scrape is linked to it";
 
-/// Beginnings of the names of blocks that are left over, each with advice. The first match counts.
+/// Advice for blocks that were not converted, by name prefix. The first match wins.
 #[rustfmt::skip]
 const ADVICE: &[(&str, &str)] = &[
-    ("prometheus.exporter.", "run the exporter as a program of its own, and scrape it"),
+    ("prometheus.exporter.", "run the exporter as a separate process and scrape it"),
     ("prometheus.operator.", "add `kubernetes_monitors: {enabled: true}` to the file"),
-    ("prometheus.receive_http", "pushed metrics are not taken"),
-    ("prometheus.scrape", "it reaches no prometheus.remote_write"),
+    ("prometheus.receive_http", "pushed metrics are not supported"),
+    ("prometheus.scrape", "it does not forward to any prometheus.remote_write"),
     ("prometheus.relabel", UNUSED),
     ("prometheus.remote_write", UNUSED),
     ("discovery.", UNUSED),
     ("declare", "modules are not expanded"),
     ("import.", "modules are not expanded"),
-    ("http", "give certificates and users in --web.config.file"),
+    ("http", "configure certificates and users in --web.config.file"),
 ];
 
 pub(super) fn convert(files: &[PathBuf], report: &mut Report) -> Result<Mapping, String> {
@@ -97,7 +96,8 @@ fn scrapes<'a>(components: &mut Components<'a>) -> Result<Vec<Scrape<'a>>, Strin
     Ok(scrapes)
 }
 
-/// In a cluster, Alloy shares a job only if it asks for that. Here that is the default.
+/// Alloy distributes a job over the cluster only if the job opts in. In ringscrape that is the
+/// default, so the other jobs must opt out.
 fn convert_clustering(scrapes: &mut [Scrape<'_>], report: &mut Report) {
     let is_shared = |job: &Mapping| {
         let clustering = job.get("clustering").and_then(Mapping::of);

@@ -1,11 +1,11 @@
-//! Takes a `prometheus.scrape` block, follows its links, and gives where its targets come from and
-//! where its samples go.
+//! Follows the links of a `prometheus.scrape` block to its target sources and its receivers.
 
 use super::settings::{Components, is_concat};
 use super::syntax::{Block, Expression};
 use ringscrape_engine::config::yaml::Node;
 
-/// The `discovery.relabel` or `prometheus.relabel` components on a path, in the order of the data.
+/// The `discovery.relabel` or `prometheus.relabel` components on a path, in the order in which they
+/// apply.
 #[derive(Clone, Default)]
 pub(super) struct Chain<'a>(Vec<&'a Block>);
 
@@ -38,7 +38,7 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// The far end of a path, and the relabelling on the way.
+/// A target source or receiver, and the relabelling components between it and the scrape block.
 pub(super) type Path<'a> = (&'a Expression, Chain<'a>);
 
 /// The paths from literal targets and discovery components to `scrape`.

@@ -1,5 +1,4 @@
-//! Takes converted jobs with the `prometheus.remote_write` blocks that they forward to, and gives
-//! the whole configuration.
+//! Assembles the converted jobs and their `prometheus.remote_write` blocks into one configuration.
 //!
 //! In Prometheus' format every job goes to every endpoint. Where Alloy's links say otherwise,
 //! series get a label that names their scrape component; endpoints select by it and remove it.
@@ -16,16 +15,16 @@ const ROUTE_LABEL: &str = "_scrape_component";
 pub(super) struct Scrape<'a> {
     pub(super) block: &'a Block,
     pub(super) jobs: Vec<Mapping>,
-    /// The `prometheus.remote_write` components that it reaches; at least one.
+    /// The `prometheus.remote_write` components that this scrape forwards to; at least one.
     pub(super) routes: Vec<(&'a Block, Chain<'a>)>,
 }
 
 /// One `prometheus.remote_write` component.
 struct Writer<'a> {
     block: &'a Block,
-    /// The ids of the scrape components that reach it, each once.
+    /// The distinct IDs of the scrape components that forward to this writer.
     senders: Vec<&'a str>,
-    /// The different relabellings on the way; at least one.
+    /// The distinct relabelling chains in front of this writer; at least one.
     chains: Vec<Chain<'a>>,
 }
 
@@ -34,7 +33,7 @@ pub(super) fn assemble<'a>(components: &mut Components<'a>, scrapes: Vec<Scrape<
     let is_routed = writers
         .iter()
         .any(|writer| writer.senders.len() < scrapes.len());
-    // Like `prometheus.relabel`, an endpoint's rules see `up` too. So they are preferred.
+    // Prefer `write_relabel_configs`, because like `prometheus.relabel` they also apply to `up`.
     let relabels_at_endpoints = writers.iter().all(|writer| writer.chains.len() == 1);
     let mut config = Mapping::default();
     let mut endpoints = Vec::new();
@@ -69,7 +68,7 @@ pub(super) fn assemble<'a>(components: &mut Components<'a>, scrapes: Vec<Scrape<
             }
         }
         if settings.take("wal").is_some() {
-            let advice = "`wal` is left out: unsent samples are kept without a bound, unless --storage.retention-hours sets one";
+            let advice = "`wal` is left out: unsent samples are kept without a limit, unless --storage.retention-hours sets one";
             components.report.note(&writer.block.place, advice);
         }
         endpoints.extend(endpoints_of(settings, &rules));
@@ -81,7 +80,7 @@ pub(super) fn assemble<'a>(components: &mut Components<'a>, scrapes: Vec<Scrape<
         for job in scrape.jobs.iter_mut().filter(|_| is_routed) {
             let mark = set_label(Mapping::default(), ROUTE_LABEL, &scrape.block.id);
             job.append("relabel_configs", vec![mark.clone()]);
-            // These rules may have removed the label.
+            // Metric relabelling may have removed the route label, so set it again.
             if job.get("metric_relabel_configs").is_some() {
                 job.append("metric_relabel_configs", vec![mark]);
             }
@@ -132,14 +131,15 @@ fn select(senders: &[&str]) -> Vec<Node> {
     ]
 }
 
-/// The endpoints of one writer, with `rules` before their own.
+/// Builds the `remote_write` entries of one writer, with `rules` placed before each entry's own.
 fn endpoints_of(mut writer: Mapping, rules: &[Node]) -> Vec<Node> {
     let mut endpoints = Vec::new();
     for mut endpoint in writer.take_list("endpoints").iter().filter_map(Mapping::of) {
         endpoint.set_default("send_exemplars", "true");
         let own = endpoint.take_list("write_relabel_configs");
         endpoint.append("write_relabel_configs", [rules, &own].concat());
-        // What remains of the writer is unknown or unconverted. The reader will name it.
+        // Copy the writer's remaining, unconverted keys, so that the configuration parser reports
+        // them.
         for entry in writer.entries() {
             endpoint.set(&entry.key, entry.node.clone());
         }
@@ -160,7 +160,7 @@ fn relabel_in_jobs<'a>(components: &mut Components<'a>, scrape: &mut Scrape<'a>)
             job.mark_unconverted("forward_to", text(reason));
         }
     } else if !chain.is_empty() {
-        let note = "prometheus.relabel became `metric_relabel_configs`, which leave `up` and `scrape_*` alone";
+        let note = "prometheus.relabel became `metric_relabel_configs`, which do not apply to `up` and `scrape_*`";
         components.report.note(&scrape.block.place, note);
         for job in &mut scrape.jobs {
             job.append("metric_relabel_configs", chain.rules(components));

@@ -1,4 +1,4 @@
-//! Takes a block of Alloy, and gives its evaluated settings under the keys of Prometheus.
+//! Evaluates the settings of an Alloy block and maps them to Prometheus' keys.
 
 use super::syntax::{Block, Expression};
 use crate::convert::report::Report;
@@ -27,7 +27,7 @@ const REPEATED: [(&str, &str); 5] = [
     ("selectors", "selectors"),
     ("write_relabel_config", "write_relabel_configs"),
 ];
-/// Keys that have a twin `KEY_file`.
+/// Keys that also have a `KEY_file` form.
 const FILE_KEYS: [&str; 8] = [
     "username",
     "password",
@@ -54,7 +54,7 @@ pub(super) fn is_concat(function: &str) -> bool {
 }
 
 impl<'a> Components<'a> {
-    /// The component of which `expression` names an export.
+    /// The component whose export `expression` refers to, if any.
     pub(super) fn referenced(&self, expression: &Expression) -> Option<&'a Block> {
         let Expression::Reference(name) = expression else {
             return None;
@@ -114,7 +114,7 @@ impl<'a> Components<'a> {
                     settings.set_path(&[key, &header.key, "secrets"], header.node.clone());
                 }
             }
-            // Two attributes have this key, and either switches it on.
+            // Two Alloy attributes map to this key, and either one enables it.
             ("scrape_native_histograms", _) if settings.text(key) == Some("true") => {}
             ("files", _) => settings.append(key, items(node).into_iter().map(absolute).collect()),
             _ if key.ends_with("_file") => settings.set(key, absolute(node)),
@@ -140,7 +140,7 @@ impl<'a> Components<'a> {
             Expression::Sum(operands) if !operands.iter().any(is_number) => {
                 Ok(text(&self.joined(operands)?))
             }
-            Expression::Reference(name) => Err(format!("only Alloy knows the value of {name}")),
+            Expression::Reference(name) => Err(format!("{name} is only known at run time")),
             Expression::Sum(_) | Expression::Computed => {
                 Err("operators and indexes are not evaluated".to_owned())
             }

@@ -1,4 +1,4 @@
-//! Takes the text of an Alloy file, and gives its blocks with their attributes, not yet evaluated.
+//! Parses Alloy's configuration syntax into blocks with unevaluated attributes.
 //!
 //! Source: <https://grafana.com/docs/alloy/latest/get-started/syntax/>.
 
@@ -9,7 +9,7 @@ const OPERATORS: [&str; 14] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "^",
 ];
 
-/// `name "label" { ... }`.
+/// A block of the form `name "label" { ... }`.
 #[derive(Default)]
 pub(super) struct Block {
     pub(super) name: String,
@@ -41,7 +41,7 @@ impl Block {
     }
 }
 
-/// Gives the blocks at the top level. An error begins with `file` and the line.
+/// Parses the top-level blocks. Error messages begin with `file` and the line number.
 pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Block>, String> {
     let mut parser = Parser {
         file,
@@ -74,7 +74,7 @@ impl<'a> Parser<'a> {
         self.advance(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()))
     }
 
-    /// Skips white space and comments, and gives the next character.
+    /// Skips white space and comments, and returns the next character.
     fn peek(&mut self) -> Option<char> {
         loop {
             self.take_while(char::is_whitespace);
@@ -264,7 +264,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Appends what the text after a backslash stands for, and gives the length of the escape.
+/// Decodes the escape sequence after a backslash into `bytes`, and returns its length.
 fn unescape(text: &str, bytes: &mut Vec<u8>) -> Option<usize> {
     let kind = text.chars().next()?;
     let (digits, radix) = match kind {

@@ -1,4 +1,4 @@
-//! Takes vmagent's `-remoteWrite.*` flags, and gives the entries of `remote_write`.
+//! Converts vmagent's `-remoteWrite.*` flags to `remote_write` entries.
 
 use super::flags::{Flags, is_true, size};
 use super::{files, relabel};
@@ -13,7 +13,8 @@ type ToValue = fn(&str) -> Option<Node>;
 const TEXT: ToValue = |value| Some(text(value));
 const PATH: ToValue = |value| Some(absolute(text(value)));
 
-/// Flags after `-remoteWrite.`, each with its key.
+/// The `-remoteWrite.*` flags without their prefix, each with its configuration key and value
+/// conversion.
 #[rustfmt::skip]
 const KEYS: &[(&str, &str, ToValue)] = &[
     ("basicAuth.username", "basic_auth.username", TEXT),
@@ -55,7 +56,7 @@ const KEYS: &[(&str, &str, ToValue)] = &[
 pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node>, String> {
     let urls = flags.take_array("remoteWrite.url");
     if urls.is_empty() {
-        return Err("-remoteWrite.url is missing: give all of vmagent's flags".to_owned());
+        return Err("-remoteWrite.url is missing: pass all of vmagent's flags".to_owned());
     }
     let endpoint = |url: &String| Mapping::default().with("url", text(url));
     let mut endpoints: Vec<Mapping> = urls.iter().map(endpoint).collect();
@@ -87,7 +88,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node
 fn add_header(endpoint: &mut Mapping, header: &str) -> Result<(), String> {
     let (name, value) = header
         .split_once(':')
-        .ok_or("-remoteWrite.headers: give `Name:value`")?;
+        .ok_or("-remoteWrite.headers: expected `Name:value`")?;
     let (name, value) = (name.trim(), value.trim());
     match value.split_once(' ') {
         Some((kind, credentials)) if name.eq_ignore_ascii_case("authorization") => {
@@ -99,7 +100,8 @@ fn add_header(endpoint: &mut Mapping, header: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Keeps vmagent's order: the common rules, those of the URL, then `-remoteWrite.label`.
+/// Adds relabelling rules in vmagent's order: the common rules, the URL's own, then
+/// `-remoteWrite.label`.
 fn add_rules(
     endpoints: &mut [Mapping],
     flags: &mut Flags,
@@ -116,7 +118,7 @@ fn add_rules(
     {
         let (name, value) = label
             .split_once('=')
-            .ok_or("-remoteWrite.label: give `name=value`")?;
+            .ok_or("-remoteWrite.label: expected `name=value`")?;
         labels.push(set_label(Mapping::default(), name, value));
     }
     for (index, endpoint) in endpoints.iter_mut().enumerate() {

@@ -1,4 +1,4 @@
-//! Takes a YAML file of vmagent, and gives its tree with `%{VARIABLE}` replaced.
+//! Reads vmagent's YAML files, expanding `%{VARIABLE}` placeholders.
 
 use crate::convert::read_file;
 use crate::convert::report::Report;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 pub(super) fn read(path: &Path, report: &mut Report) -> Result<Node, String> {
     if path.starts_with("http:") || path.starts_with("https:") {
-        return Err("a file is given as a URL: download it, and give its path".to_owned());
+        return Err("cannot read a file from a URL: download it and pass its path".to_owned());
     }
     let text = expand(&read_file(path)?, report);
     yaml::parse(&text).map_err(|(at, message)| {

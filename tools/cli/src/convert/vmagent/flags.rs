@@ -1,4 +1,4 @@
-//! Takes the words of vmagent's command line, and gives its flags by name.
+//! Parses vmagent's command line into flags that can be looked up by name.
 //!
 //! A flag is removed when it is converted, so those that remain can be reported.
 
@@ -16,7 +16,7 @@ impl Flags {
         while let Some((word, number)) = words.next() {
             let flag = word.strip_prefix("--").or(word.strip_prefix('-'));
             let flag = flag.ok_or_else(|| {
-                format!("argument {number} is not a flag: give each of vmagent's flags as an argument of its own, such as -remoteWrite.url=URL")
+                format!("argument {number} is not a flag: pass each of vmagent's flags as a separate argument, such as -remoteWrite.url=URL")
             })?;
             let (name, value) = flag.split_once(['=', ' ']).unwrap_or_else(|| {
                 let value = words.next_if(|(word, _)| !word.starts_with('-'));
@@ -49,7 +49,8 @@ impl Flags {
             .collect()
     }
 
-    /// The values of `-remoteWrite.NAME` with the index of their URL. A single one is for all URLs.
+    /// The values of `-remoteWrite.NAME`, each with the index of its URL. A single value applies to
+    /// all URLs.
     pub(super) fn take_per_url(&mut self, name: &str, urls: usize) -> Vec<(usize, String)> {
         let mut values = self.take_array(&format!("remoteWrite.{name}"));
         if let [only] = &values[..] {
@@ -66,7 +67,7 @@ impl Flags {
     }
 }
 
-/// How flags of Go and YAML files spell true.
+/// Whether `value` means true in a Go flag or in YAML.
 pub(super) fn is_true(value: &str) -> bool {
     ["1", "t", "true", "y", "yes", "on"].contains(&value.to_ascii_lowercase().as_str())
 }
@@ -99,7 +100,8 @@ fn split_array(value: &str) -> Vec<String> {
     parts.map(unquoted).collect()
 }
 
-/// Rewrites a size for Prometheus, to which `MB` is a power of 1024; to vmagent it is one of 1000.
+/// Converts a vmagent size to bytes, because `MB` is a power of 1000 in vmagent but of 1024 in
+/// Prometheus.
 pub(super) fn size(value: &str) -> String {
     let number = value.trim_end_matches(char::is_alphabetic);
     let units = ["", "KB", "MB", "GB", "TB"];

@@ -1,5 +1,4 @@
-//! Takes vmagent's `-promscrape.*` flags and its scrape file, and gives `global` and
-//! `scrape_configs`.
+//! Converts vmagent's `-promscrape.*` flags and scrape file to `global` and `scrape_configs`.
 
 use super::flags::{Flags, is_true, size};
 use super::{files, relabel};
@@ -16,10 +15,10 @@ const RULE_KEYS: [&str; 2] = ["relabel_configs", "metric_relabel_configs"];
 const LOST_KEYS: [(&str, &str); 5] = [
     (
         "series_limit",
-        "the nearest is `sample_limit`, which fails the whole scrape",
+        "the closest match is `sample_limit`, which fails the whole scrape",
     ),
     ("no_stale_markers", "staleness markers are always sent"),
-    ("disable_keepalive", "connections are always kept"),
+    ("disable_keepalive", "connections are always kept alive"),
     (
         "scrape_align_interval",
         "scrapes are always spread over the interval",
@@ -44,7 +43,7 @@ const POLLED_KINDS: &str = "azure consul digitalocean dns docker dockerswarm ec2
 
 pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping, String> {
     let path = flags.take("promscrape.config").ok_or(
-        "-promscrape.config is missing: such a vmagent only takes pushed metrics, which ringscrape does not",
+        "-promscrape.config is missing: without it vmagent only receives pushed metrics, which ringscrape does not support",
     )?;
     let not_mapping = |what: &str| format!("{path}: {what} must be a mapping");
     let root = files::read(Path::new(&path), report)?;
@@ -55,7 +54,8 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
     };
     let folder = Path::new(&path).parent().unwrap_or(Path::new(""));
     let mut nodes = file.take_list("scrape_configs");
-    // Such a file holds a bare list of jobs, which Prometheus' format does not allow.
+    // vmagent's included files hold a bare list of jobs, which Prometheus' format does not allow,
+    // so inline them.
     for pattern in file.take_list("scrape_config_files") {
         let found = as_text(&pattern).map(|pattern| files_matching(&folder.join(pattern)));
         let what = format!("`scrape_config_files` in line {}", pattern.at.line);
@@ -76,7 +76,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
     if !folder.as_os_str().is_empty() {
         report.note(
             &path,
-            "save the new file in the same folder, where relative paths start",
+            "save the new file in the same directory, so that relative paths still work",
         );
     }
     if nodes.is_empty() {
@@ -149,7 +149,7 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     for header in job.take_list("headers") {
         match as_text(&header).and_then(|header| header.split_once(':')) {
             Some((name, value)) => headers.append(name.trim(), vec![text(value.trim())]),
-            None => report.lost(&place("headers"), "one is not of the form `Name: value`"),
+            None => report.lost(&place("headers"), "a header is not `Name: value`"),
         }
     }
     for header in headers.entries() {
@@ -169,7 +169,8 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     job
 }
 
-/// vmagent shortens a timeout to the interval, where Prometheus refuses the file.
+/// Caps the timeout at the interval. vmagent does this silently, whereas Prometheus rejects the
+/// file.
 fn cap_timeout(section: &mut Mapping, global: &Mapping) {
     let interval = section
         .text("scrape_interval")

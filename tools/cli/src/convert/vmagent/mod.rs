@@ -1,4 +1,4 @@
-//! Takes vmagent's command line, and gives a configuration and the flags for `ringscrape run`.
+//! Converts vmagent's command line to a configuration and flags for `ringscrape run`.
 //!
 //! Source of names and defaults: `vmagent -help`, version 1.145.
 
@@ -12,7 +12,7 @@ use super::report::Report;
 use super::tree::Mapping;
 use flags::Flags;
 
-/// Beginnings of flags that change nothing at targets and receivers.
+/// Prefixes of vmagent flags that affect neither targets nor receivers, so they need no conversion.
 const NOT_NEEDED: &[&str] = &[
     "enableTCP6",
     "fs.",
@@ -31,17 +31,17 @@ const NOT_NEEDED: &[&str] = &[
     "sortLabels",
 ];
 
-/// Parts of the names of flags that are not converted, each with advice. The first match counts.
+/// Advice for flags that are not converted, by a substring of the name. The first match wins.
 #[rustfmt::skip]
 const ADVICE: &[(&str, &str)] = &[
     ("cluster.replicationFactor", "give jobs `clustering: {replication_factor: N, replica_label: NAME}`"),
     ("promscrape.cluster.", "start all nodes with --cluster.enabled and --cluster.join-addresses, or each scrapes every target"),
     ("streamAggr.", "samples are neither aggregated nor deduplicated"),
     ("shardByURL", "every endpoint gets all series, unless `hashmod` in `write_relabel_configs` splits them"),
-    ("ListenAddr", "pushed metrics are not taken"),
-    ("-httpAuth.", "give users in --web.config.file"),
-    ("AuthKey", "give users in --web.config.file"),
-    ("-tls", "give certificates in --web.config.file"),
+    ("ListenAddr", "pushed metrics are not supported"),
+    ("-httpAuth.", "configure users in --web.config.file"),
+    ("AuthKey", "configure users in --web.config.file"),
+    ("-tls", "configure certificates in --web.config.file"),
     ("-envflag.", "add the flags that come from the environment, and convert again"),
 ];
 

@@ -1,6 +1,7 @@
-//! Takes relabelling rules with vmagent's extensions, and gives rules of Prometheus.
+//! Converts relabelling rules with vmagent's extensions to Prometheus rules.
 //!
-//! An extension without an equivalent stays in its rule, where the reader refuses it by name.
+//! An extension without an equivalent stays in its rule, so that the configuration parser reports
+//! it by name.
 
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, as_text, list, text};
@@ -35,11 +36,11 @@ fn convert_rule(mut rule: Mapping, line: u64, report: &mut Report) -> Mapping {
     }
     let place = format!("the relabelling rule in line {line}");
     if rule.get("if").is_some() {
-        report.lost(&place, "express `if` by `source_labels` and `regex`");
+        report.lost(&place, "rewrite `if` with `source_labels` and `regex`");
     }
     if let Some(template) = rule.text("replacement").filter(|text| text.contains("{{")) {
         rule.mark_unconverted("replacement", text(template));
-        report.lost(&place, "express `{{label}}` by `source_labels` and `$1`");
+        report.lost(&place, "rewrite `{{label}}` with `source_labels` and `$1`");
     }
     rule
 }
