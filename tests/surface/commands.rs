@@ -40,6 +40,41 @@ fn check_config_reports_errors_and_lint_findings() {
 }
 
 #[test]
+fn the_version_names_the_commit() {
+    let printed = run(&mut cli(&["--version"])).expect(0).stdout;
+    let commit = printed.strip_prefix("ringscrape 0.1.0 (").expect(&printed);
+    let commit = commit.strip_suffix(")\n").expect(&printed);
+    let mut git = std::process::Command::new("git");
+    match git.args(["rev-parse", "--verify", "HEAD"]).output() {
+        Ok(head) if head.status.success() => {
+            assert!(commit.len() >= 7 && commit.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        }
+        _ => assert_eq!(
+            commit,
+            option_env!("RINGSCRAPE_COMMIT").unwrap_or("unknown")
+        ),
+    }
+}
+
+#[test]
+fn bash_completes_flags_and_man_pages_describe_them() {
+    let dir = temp_dir();
+    let script = run(&mut cli(&["generate", "completions", "bash"])).expect(0);
+    let typed = "COMP_WORDS=(ringscrape run --wal.s); COMP_CWORD=2\n\
+                 _ringscrape ringscrape --wal.s run; echo ${COMPREPLY[@]}";
+    write(&dir, "complete.sh", &format!("{}\n{typed}", script.stdout));
+    let mut bash = std::process::Command::new("bash");
+    let completed = run(bash.arg(dir.path().join("complete.sh"))).expect(0);
+    assert_eq!(completed.stdout, "--wal.sync\n");
+
+    run(cli(&["generate", "man", "man1"]).current_dir(&dir)).expect(0);
+    let page = std::fs::read_to_string(dir.path().join("man1/ringscrape-run.1"));
+    assert_contains(&page.expect("a page for `run`"), "wal.sync");
+    let onto_a_file = run(cli(&["generate", "man", "complete.sh"]).current_dir(&dir));
+    onto_a_file.expect_message(1, "cannot write to complete.sh");
+}
+
+#[test]
 fn a_printed_configuration_hides_the_secrets_of_discovery() {
     let dir = temp_dir();
     let config = serde_json::json!({"scrape_configs": [{"job_name": "a", "ovhcloud_sd_configs": [

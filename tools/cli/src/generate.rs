@@ -1,10 +1,6 @@
 //! `ringscrape generate`: shell completions and man pages, made from the command-line definition.
 
-#[cfg(test)]
-mod flag_page;
-
-use crate::options::Cli;
-use clap::{CommandFactory, Subcommand};
+use clap::{Command, Subcommand};
 use clap_complete::Shell;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -25,10 +21,14 @@ pub(crate) enum GenerateCommand {
     },
 }
 
-pub(crate) fn run(command: &GenerateCommand) -> ExitCode {
+pub(crate) fn run(command: &GenerateCommand, program: Command) -> ExitCode {
     let (result, place) = match command {
-        GenerateCommand::Completions { shell } => (completions(*shell), "standard output".into()),
-        GenerateCommand::Man { directory } => (man_pages(directory), directory.to_string_lossy()),
+        GenerateCommand::Completions { shell } => {
+            (completions(*shell, program), "standard output".into())
+        }
+        GenerateCommand::Man { directory } => {
+            (man_pages(directory, program), directory.to_string_lossy())
+        }
     };
     match result {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -39,14 +39,14 @@ pub(crate) fn run(command: &GenerateCommand) -> ExitCode {
     }
 }
 
-fn completions(shell: Shell) -> io::Result<()> {
+fn completions(shell: Shell, mut program: Command) -> io::Result<()> {
     // The generator panics if a write fails, so it writes to memory.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "ringscrape", &mut script);
+    clap_complete::generate(shell, &mut program, "ringscrape", &mut script);
     io::stdout().write_all(&script)
 }
 
-fn man_pages(directory: &Path) -> io::Result<()> {
+fn man_pages(directory: &Path, program: Command) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    clap_mangen::generate_to(Cli::command(), directory)
+    clap_mangen::generate_to(program, directory)
 }

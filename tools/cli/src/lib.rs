@@ -8,6 +8,8 @@ mod cluster_flags;
 mod config_sync;
 mod convert;
 mod explain;
+#[cfg(test)]
+mod flag_page;
 mod flag_values;
 mod flags;
 mod generate;
@@ -54,7 +56,7 @@ pub fn main() -> ExitCode {
         Command::Explain(arguments) => explain::run(&arguments).unwrap_or_else(Failure::report),
         Command::Convert { from } => convert::run(&from),
         Command::Wal(arguments) => wal::run(&arguments),
-        Command::Generate { what } => generate::run(&what),
+        Command::Generate { what } => generate::run(&what, Cli::command()),
         Command::Load { what } => load(what).unwrap_or_else(fail),
         Command::Demo(arguments) => ringscrape_load::demo::run(arguments).unwrap_or_else(fail),
     }
