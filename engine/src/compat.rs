@@ -1,7 +1,7 @@
-//! Keeps the released paths of this crate working, whichever crate defines an item today.
+//! Re-exports that keep this crate's released paths working, whichever crate defines each item.
 //!
-//! Every name is listed, so an item that becomes `pub` in another crate does not appear here by
-//! itself. When a released item is renamed, its deprecated alias goes into the module of its path.
+//! Names are listed explicitly, so making an item `pub` in another crate does not export it here.
+//! When a released item is renamed, add its deprecated alias to the module of its released path.
 
 mod samples;
 mod serving;
@@ -18,7 +18,7 @@ pub mod fuzz {
     pub use ringscrape_scrape::fuzz::protobuf;
 }
 
-/// Builds the TLS settings of a client from files. New code uses [`ringscrape_client`].
+/// Builds a TLS client configuration from files. New code should use [`ringscrape_client`].
 pub mod tls {
     use ringscrape_client::pem::{certificates, private_key, roots, system_authorities};
     use ringscrape_client::rustls::ClientConfig;
@@ -29,7 +29,7 @@ pub mod tls {
     /// The PEM files of a TLS client.
     #[derive(Debug, Clone, Default)]
     pub struct ClientFiles {
-        /// The trusted authorities. The default is those of the system.
+        /// The trusted CA certificates. Defaults to the system's.
         pub authorities: Option<PathBuf>,
         /// The client certificate, which needs `key`.
         pub certificate: Option<PathBuf>,
@@ -37,10 +37,10 @@ pub mod tls {
         pub key: Option<PathBuf>,
     }
 
-    /// A client's settings for HTTP/1.1. Blocks on the disk.
+    /// Builds a TLS client configuration for HTTP/1.1. Reads the files with blocking I/O.
     ///
     /// # Errors
-    /// A file that cannot be used, or a certificate without its key.
+    /// A file is unreadable or invalid, or only one of `certificate` and `key` is set.
     pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, String> {
         let authorities = files
             .authorities
@@ -57,7 +57,7 @@ pub mod tls {
                 config.map_err(|error| format!("{}: {error}", key.display()))?
             }
             (None, None) => builder.with_no_client_auth(),
-            _ => return Err("a certificate and its key belong together".to_owned()),
+            _ => return Err("set both the client certificate and its key".to_owned()),
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tracing::info;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Runs for ever. Runs on: control; reads files on the runtime's blocking threads.
+/// Polls the configuration files for ever, and triggers a reload when they change. Runs on the
+/// control thread, and reads the files on the runtime's blocking threads.
 pub(crate) async fn reload_on_change(file: PathBuf, interval_ms: u64) {
     let look = || {
         let file = file.clone();
@@ -16,17 +17,17 @@ pub(crate) async fn reload_on_change(file: PathBuf, interval_ms: u64) {
     loop {
         tokio::time::sleep(Duration::from_millis(interval_ms)).await;
         let now = look().await.ok().flatten();
-        // A file that is being replaced is not there for a moment.
+        // Ignore a missing file: it may be in the middle of being replaced.
         if now.is_some() && now != known {
             known = now;
-            info!(file = %file.display(), "the configuration has changed, and is read again");
-            // The control loop reloads on this signal, and raising a valid one cannot fail.
+            info!(file = %file.display(), "the configuration has changed; reloading");
+            // The control loop reloads on SIGHUP. `raise` cannot fail for a valid signal.
             let _ = nix::sys::signal::raise(nix::sys::signal::SIGHUP);
         }
     }
 }
 
-/// A hash of the file and of its `scrape_config_files`.
+/// Hashes the configuration file and the files that its `scrape_config_files` match.
 fn hash(file: &Path) -> Option<u64> {
     let bytes = std::fs::read(file).ok()?;
     let mut hash = Xxh3::new();

@@ -1,7 +1,8 @@
 //! Scrapes the targets of a Prometheus configuration and sends their samples by remote write.
 //!
-//! The entry points below are meant for other programs. The other public items stay compatible
-//! (see `docs/compatibility.md`), but are internals of the `ringscrape` program.
+//! The entry points shown below are meant for use by other programs. All other public items are
+//! internals of the `ringscrape` program, although they too are kept backwards compatible (see
+//! `docs/compatibility.md`).
 //!
 //! # Checking a configuration
 //!

@@ -1,5 +1,5 @@
-//! Takes the options, locks the storage, starts all threads, and runs the control loop until it is
-//! asked to stop.
+//! Starts the engine: locks the storage directory, starts all threads, and runs the control loop
+//! until shutdown.
 
 use crate::config::Config;
 use crate::control::{Control, Gossip, Service, Shards, Threads};
@@ -25,8 +25,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-/// Runs the engine until SIGTERM or SIGINT, on io_uring if the kernel allows it. `Ok`: stopped as
-/// asked; what was not sent is in the log.
+/// Runs the engine until SIGTERM or SIGINT, on io_uring if the kernel allows it. Returns `Ok` after
+/// a clean shutdown; unsent samples remain in the write-ahead log.
 ///
 /// # Errors
 /// The process could not start, or a shard has died.
@@ -90,7 +90,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         let former: Arc<[OldShardLog]> = storage.former_logs(shard_count)?.into();
         let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);
         let connections_max = connections_max(shard_count);
-        // Others find a node dead after half of that at the earliest.
+        // Other nodes can declare this node dead after half the detection time at the earliest.
         let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
         let standstill_ms = detection_ms / 2;
         let mut shards = Vec::with_capacity(shard_count);
@@ -99,7 +99,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
                 shard,
                 shard_count,
                 io,
-                // Fewer threads than cores may move: others may be pinned to the same ones.
+                // Pin only if there is a shard for every core. Otherwise several processes might
+                // all pin their shards to the same few cores.
                 core: (shard_count >= cores.len()).then(|| cores[shard % cores.len()]),
                 former: former.clone(),
                 storage_path: storage.path().to_owned(),
@@ -120,7 +121,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             "http"
         };
         if let Some(reason) = &refused {
-            info!("shards do without io_uring: {reason}");
+            info!("using epoll because the shards have to do without io_uring: {reason}");
         }
         info!(
             version = env!("CARGO_PKG_VERSION"),
@@ -144,12 +145,12 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             .run(listeners)
             .await
     });
-    // A look-up that hangs in the system's resolver must not keep the process.
+    // Do not wait for blocking threads: a hung DNS lookup must not delay the exit.
     runtime.shutdown_background();
     result
 }
 
-/// Connections that may wait to be accepted.
+/// The listen backlog: how many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
 
 fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunError> {
@@ -166,7 +167,7 @@ fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunE
     listener.map_err(|source| RunError::Listen { address, source })
 }
 
-/// Starts this node's part in its cluster.
+/// Starts the gossip thread, which joins this node to the cluster.
 fn join(
     options: ClusterOptions,
     storage_path: &Path,
@@ -181,7 +182,7 @@ fn join(
     let thread = thread.map_err(|error| RunError::Cluster {
         reason: error.to_string(),
     })?;
-    info!(node = %thread.name, gossip = %thread.gossip_address, "part of a cluster");
+    info!(node = %thread.name, gossip = %thread.gossip_address, "cluster mode enabled");
     Ok(Gossip {
         thread,
         options,
@@ -189,7 +190,7 @@ fn join(
     })
 }
 
-/// Starts the store of configurations.
+/// Starts the configuration store and the scraping service that uses it.
 fn serve(
     config: &Config,
     settings: &Arc<ServiceSettings>,
@@ -200,7 +201,7 @@ fn serve(
         storage_path: storage.path().to_owned(),
     };
     let store = store::start_in_cluster(&settings.store, &place, links);
-    let store = store.map_err(|reason| RunError::start("the store of configurations", &reason))?;
+    let store = store.map_err(|reason| RunError::start("the configuration store", &reason))?;
     let service = Service::new(config, settings.clone(), store);
     service.map_err(|reason| RunError::start("the scraping service", &reason))
 }
@@ -208,8 +209,8 @@ fn serve(
 /// Open files that each shard needs besides its connections.
 const FILES_PER_SHARD: u64 = 16;
 
-/// Connections that one shard may keep open, out of the process's limit of open files; some are
-/// left for the log, the API and remote write.
+/// How many connections one shard may keep open: its share of the process's open file limit, after
+/// reserving descriptors for the log, the API and remote write.
 fn connections_max(shard_count: usize) -> usize {
     let (limit, _) = nofile_limits();
     let reserved = FILES_RESERVED + FILES_PER_SHARD * shard_count as u64;
@@ -217,21 +218,20 @@ fn connections_max(shard_count: usize) -> usize {
     if limit < 1024 {
         warn!(
             limit,
-            "the limit of open files is low: raise it (ulimit -n, or LimitNOFILE= in a systemd \
+            "the limit on open files is low: raise it (ulimit -n, or LimitNOFILE= in a systemd \
              unit) to more than the number of targets"
         );
     }
     (usable / shard_count).max(1)
 }
 
-/// One for each core that the process may use, or fewer if its control group has a quota of CPU
-/// time.
+/// The default shard count: one for each usable core, or fewer if the cgroup has a CPU quota.
 fn shards_default(cores: &[usize]) -> usize {
     let usable = std::thread::available_parallelism().map_or(cores.len(), usize::from);
     usable.min(cores.len())
 }
 
-/// Numbers of the cores that this process may run on.
+/// The IDs of the cores in this process's CPU affinity mask.
 fn usable_cores() -> Vec<usize> {
     let set = sched_getaffinity(Pid::from_raw(0)).unwrap_or_default();
     let is_usable = |core: &usize| set.is_set(*core) == Ok(true);

@@ -1,5 +1,5 @@
-//! Gives the program bad input, faults and operators' commands, and checks that it answers clearly
-//! and keeps running.
+//! End-to-end tests that give the program bad input, faults and operator commands, and check that
+//! it responds clearly and keeps running.
 
 mod check_metrics;
 mod clients;
@@ -36,13 +36,13 @@ use ringscrape_tests::recorder::Recorder;
 /// The timeout of every wait in this suite.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The engine under test, unless it cannot run here.
+/// The engine under test, or `None` if it is not available on this machine.
 fn subject() -> Option<Engine> {
     let engine = Engine::subject();
     engine.is_there().then_some(engine)
 }
 
-/// The engine under test if it is ringscrape, for behaviour in which Prometheus differs.
+/// The engine under test, but only if it is ringscrape. For tests in which Prometheus differs.
 fn ringscrape() -> Option<Engine> {
     subject().filter(|engine| *engine == Engine::Ringscrape)
 }

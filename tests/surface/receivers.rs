@@ -1,5 +1,5 @@
-//! Sends to receivers that are down or refuse, and checks that samples are retried, or dropped and
-//! counted.
+//! Tests remote write to receivers that are down or reject requests: samples must be retried, or
+//! dropped and counted.
 
 mod answers;
 mod away;
@@ -15,7 +15,7 @@ use ringscrape_tests::{net, wait};
 
 use crate::{LIMIT, one_job, ringscrape, start_between, subject};
 
-/// The values of `x` that arrived, in order.
+/// The values of the metric `x` that the receiver got, in order.
 fn numbers(recorder: &Recorder) -> Vec<f64> {
     let is_x = |sample: &&Sample| sample.name() == "x";
     recorder.with("w", |samples| {
@@ -23,7 +23,7 @@ fn numbers(recorder: &Recorder) -> Vec<f64> {
     })
 }
 
-/// Waits until `count` scrapes in a row, from the first one on, have arrived.
+/// Waits until the receiver has the first `count` scrapes, in order and without gaps.
 fn wait_for_all_from_the_first(running: &mut Running, recorder: &Recorder, count: usize) {
     let wanted: Vec<f64> = (1..=count).map(|n| n as f64).collect();
     let state = || format!("arrived: {:?}", numbers(recorder));
@@ -98,7 +98,7 @@ fn a_slow_receiver_delays_nothing_but_itself() {
     wait::until_true("the slow receiver holds a request", LIMIT, || {
         slow.requests().0 > 0
     });
-    // Scrapes go on, and reach the other receiver, while that request is unanswered.
+    // Scrapes continue and reach the other receiver while the slow receiver's request is pending.
     let count = exporter.scrapes() as usize + 3;
     wait_for_all_from_the_first(&mut running, &quick, count);
     assert_eq!(numbers(&slow), [0.0; 0]);

@@ -1,7 +1,7 @@
 //! Sends to Debian's VictoriaMetrics with zstd and snappy, and checks that every scrape is stored.
 //!
-//! Versions before 1.88 refuse zstd as a body that they cannot read. Then `auto` must fall back to
-//! snappy without losing anything.
+//! Versions before 1.88 reject a zstd body as unreadable. `compression: auto` must then fall back
+//! to snappy without losing samples.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -16,7 +16,7 @@ use crate::{LIMIT, one_job, ringscrape};
 
 const SCRAPES: u64 = 4;
 
-/// The values of `x` that are stored, in order.
+/// The values of the metric `x` that VictoriaMetrics has stored, in order.
 fn stored(address: SocketAddr) -> Vec<f64> {
     let Ok(answer) = http::get(address, "/api/v1/export?match%5B%5D=x") else {
         return Vec::new();
@@ -29,7 +29,8 @@ fn stored(address: SocketAddr) -> Vec<f64> {
     lines.flatten().filter_map(|value| value.as_f64()).collect()
 }
 
-/// Sends with this `compression`, and checks what is stored and which compression is in use.
+/// Runs with `compression` set to `configured`, and checks the stored samples and which compression
+/// is in use.
 fn all_is_stored(configured: &str) {
     let Some(engine) = ringscrape() else { return };
     let Some(program) = debian::program("victoria-metrics", "victoria-metrics") else {
@@ -43,7 +44,7 @@ fn all_is_stored(configured: &str) {
         .arg(format!("-storageDataPath={}/stored", dir.path().display()));
     let mut receiver = Process::spawn("victoria-metrics", &mut command);
     receiver.wait_serving(|| http::get(address, "/health"));
-    // This is how vmagent asks for zstd. An older receiver counts the question as an error.
+    // Probe for zstd support as vmagent does. An older receiver counts the probe as an error.
     let asked = http::send(
         address,
         "POST",
@@ -70,7 +71,7 @@ fn all_is_stored(configured: &str) {
     };
     running.wait_for_metric("ringscrape_remote_storage_compression", &[used], 1.0);
     if offers_zstd && !takes_zstd {
-        // One error is the question above; any further one is a zstd request.
+        // The probe above accounts for one error; any further error is a rejected zstd request.
         wait::until_true("the receiver has refused zstd", LIMIT, || {
             let page = http::get(address, "/metrics").expect("an answer").text();
             sum_of_metric(&page, "vm_http_request_errors_total", &[]) > 1.0

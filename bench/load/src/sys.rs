@@ -22,11 +22,11 @@ use crate::error::Error;
 /// A level-triggered epoll instance.
 pub(crate) struct Epoll(epoll::Epoll);
 
-/// A set of epoll events.
+/// A set of epoll event flags.
 pub(crate) type Interest = EpollFlags;
-/// Reading is possible or the peer has closed.
+/// The socket is readable, or the peer has closed it.
 pub(crate) const READABLE: Interest = Interest::EPOLLIN.union(Interest::EPOLLRDHUP);
-/// Writing is possible.
+/// The socket is writable.
 pub(crate) const WRITABLE: Interest = Interest::EPOLLOUT;
 /// The peer has closed its sending side or the connection is gone.
 pub(crate) const HUNG_UP: Interest = Interest::EPOLLRDHUP
@@ -55,7 +55,8 @@ impl Epoll {
         Ok(self.0.delete(fd)?)
     }
 
-    /// Waits for at most `timeout_ms` and returns how many of `events` are filled; 0 on a signal.
+    /// Waits at most `timeout_ms` and returns the number of `events` filled in, or 0 if a signal
+    /// interrupts the wait.
     pub(crate) fn wait(&self, events: &mut [Event], timeout_ms: i32) -> io::Result<usize> {
         let timeout = EpollTimeout::try_from(timeout_ms).unwrap_or(EpollTimeout::NONE);
         match self.0.wait(events, timeout) {
@@ -89,7 +90,7 @@ pub(crate) fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<(usiz
     Ok((message.bytes, stamp))
 }
 
-/// Raises the soft limit of open files to the hard one, and returns the limit in force.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit.
 pub(crate) fn raise_open_files() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return 1024;
@@ -97,10 +98,10 @@ pub(crate) fn raise_open_files() -> u64 {
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)
 }
 
-/// Raises the limit of open files and refuses a run that would need more.
+/// Raises the limit on open files, and checks that it is at least `needed`.
 ///
 /// # Errors
-/// `Invalid`, naming both numbers and the remedy.
+/// `Invalid` if the limit is too low. The message gives both numbers and how to raise it.
 pub(crate) fn need_open_files(needed: u64, what: &str) -> Result<(), Error> {
     let limit = raise_open_files();
     if needed <= limit {
@@ -114,7 +115,7 @@ pub(crate) fn need_open_files(needed: u64, what: &str) -> Result<(), Error> {
 
 static SIGNALLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-/// From now on SIGINT and SIGTERM make [`signalled`] true instead of ending the process.
+/// Installs handlers so that SIGINT and SIGTERM set [`signalled`] instead of ending the process.
 pub(crate) fn catch_signals() {
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         signal_hook::flag::register(signal as i32, Arc::clone(&SIGNALLED))
@@ -146,7 +147,7 @@ pub(crate) fn spawn(command: &mut Command, core: Option<usize>) -> io::Result<Ch
     })
 }
 
-/// Sends SIGTERM to a child process. It is no error if the child has ended.
+/// Sends SIGTERM to a child process. Does nothing if the child has already exited.
 pub(crate) fn terminate(child: &Child) {
     let _ = kill(Pid::from_raw(child.id() as i32), Signal::SIGTERM);
 }

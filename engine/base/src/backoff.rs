@@ -19,8 +19,9 @@ impl Backoff {
         }
     }
 
-    /// The next pause. `Retry-After` replaces it, and the following one is twice that, up to the
-    /// maximum. Zero is ignored: with skewed clocks every date would mean "retry at once".
+    /// Returns the next pause. A `Retry-After` value overrides it, and doubling continues from that
+    /// value, up to the maximum. A value of zero is ignored: with clock skew, every `Retry-After`
+    /// date could mean "retry at once".
     pub fn pause_ms(&mut self, retry_after_ms: Option<u64>) -> u64 {
         let delay_ms = retry_after_ms.filter(|delay_ms| *delay_ms > 0);
         let pause_ms = delay_ms.unwrap_or(self.next_ms);
@@ -28,7 +29,7 @@ impl Backoff {
         pause_ms
     }
 
-    /// Starts again at the minimum.
+    /// Resets the pause to the minimum.
     pub fn reset(&mut self) {
         self.next_ms = self.min_ms;
     }

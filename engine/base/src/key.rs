@@ -18,7 +18,7 @@ impl TargetKey {
     /// job name, URL, then name and value of each label.
     ///
     /// `labels`: the final labels, sorted by name in byte order, names unique, no empty values.
-    /// Lengths make the form unambiguous: two targets with different parts have different bytes.
+    /// The length prefixes ensure that different targets never produce the same hash input.
     pub fn new<'a>(
         job: &str,
         url: &str,
@@ -49,7 +49,7 @@ impl TargetKey {
 mod tests {
     use super::*;
 
-    /// If this fails, every target of every user changes its phase, owner and log identity.
+    /// If this fails, an upgrade would change every target's scrape offset, owner and log key.
     #[test]
     fn keys_never_change() {
         // The published value of XXH3-64 for no input, which confirms the algorithm.

@@ -1,6 +1,6 @@
 //! The few types and encodings that the log, the cluster and the engine share.
 //!
-//! This crate is internal. Its released items are re-exported by the crates that released them.
+//! This crate is internal. Items that belong to the public API are re-exported by other crates.
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,6 @@
 //! Metric types, and the names of the series that every scrape adds.
 
-/// TYPE of a metric family, numbered as `MetricMetadata.type` of remote write 1.0.
+/// The `# TYPE` of a metric family, numbered like `MetricMetadata.type` in remote write 1.0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 #[allow(missing_docs)]

@@ -1,5 +1,5 @@
-//! Checks that apply to configuration files but not to stored configurations, so that those already
-//! in a store keep running.
+//! Checks that apply only to configuration files. Stored configurations are exempt, so that any
+//! already in a store keep running.
 
 use super::remote_write::MAX_SHARDS_DEFAULT;
 use super::section::Problems;
@@ -20,8 +20,8 @@ pub(crate) fn check(root: &Node, problems: &Problems) {
     }
 }
 
-/// Settings that Prometheus refuses and ringscrape ignores, one phrase each. They cause a warning
-/// and not an error, because files that have them ran with a released version.
+/// Returns a message for each setting that Prometheus rejects but ringscrape ignores. These are
+/// warnings, not errors, to stay compatible with files that a released version accepts.
 pub(crate) fn ignored_settings(path: &Path, root: &Node) -> Vec<String> {
     let mut found = Vec::new();
     for job in items(root, "scrape_configs") {

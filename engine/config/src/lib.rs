@@ -1,8 +1,8 @@
 //! Reads and validates a Prometheus configuration file. Errors name the file, line and column.
 //!
-//! Nothing is ignored silently. Unknown keys, unusable values and keys of Prometheus that this
-//! version lacks are refused, and sections that only a server uses cause a warning. Keys are listed
-//! in tables (`Section`), which also produce `docs/configuration.md`.
+//! Nothing is ignored silently. Unknown keys, invalid values and unsupported Prometheus keys are
+//! errors, and sections that only a Prometheus server uses cause a warning. Keys are declared in
+//! tables (`Section`), from which `docs/configuration.md` is also generated.
 
 #![forbid(unsafe_code)]
 
@@ -58,8 +58,8 @@ use std::path::Path;
 use yaml::At;
 
 impl Config {
-    /// Reads and validates the file at `path`. Environment variables are looked up for
-    /// `external_labels` only. Blocks on the disk.
+    /// Reads and validates the file at `path`, with blocking I/O. Environment variables are
+    /// expanded in `external_labels` only.
     ///
     /// # Errors
     /// The file can't be read, is not YAML, or has invalid settings. All problems are reported.
@@ -67,7 +67,7 @@ impl Config {
         Self::load_with(path.as_ref(), Features::default())
     }
 
-    /// As [`Config::load`], with the features of `--enable-feature`.
+    /// Like [`Config::load`], with the features turned on by `--enable-feature`.
     ///
     /// # Errors
     /// As [`Config::load`].
@@ -92,7 +92,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Applies `--config.strict`, which refuses what Prometheus in agent mode refuses.
+    /// Applies `--config.strict`: rejects any configuration that Prometheus rejects in agent mode.
     ///
     /// # Errors
     /// The file has sections that only a server uses, or settings that are ignored.
@@ -107,8 +107,9 @@ impl Config {
         Err(ConfigError::new(path, of_each.collect()))
     }
 
-    /// Validates the text of a file. `path` appears in messages, and relative paths start at its
-    /// folder; nothing is read from it. `variable` looks up an environment variable.
+    /// Parses and validates configuration text. `path` is not read: it appears in messages, and
+    /// relative paths are resolved against its directory. `variable` looks up an environment
+    /// variable.
     ///
     /// # Errors
     /// As [`Config::load`].

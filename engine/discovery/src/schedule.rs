@@ -1,4 +1,4 @@
-//! Takes the outcome of a refresh, and gives the pause before the next one.
+//! Schedules discovery refreshes: the normal interval after a success, backoff after a failure.
 
 use crate::error::Error;
 use ringscrape_base::backoff;
@@ -14,7 +14,7 @@ fn jitter(whole: Duration) -> Duration {
     whole / 10_000 * (RandomState::new().hash_one(0) % 1_000) as u32
 }
 
-/// The shared backoff with discovery's bounds (one second to one minute), jitter and a timer.
+/// Exponential backoff for discovery, from one second to one minute, with jitter.
 #[derive(Debug)]
 pub struct Backoff(backoff::Backoff);
 
@@ -30,12 +30,13 @@ impl Backoff {
         tokio::time::sleep(self.pause(error, BACKOFF_MAX)).await;
     }
 
-    /// Starts again at the shortest pause.
+    /// Resets the backoff to the shortest pause.
     pub fn reset(&mut self) {
         self.0.reset();
     }
 
-    /// `Retry-After` is followed up to a minute or `interval`, whichever is longer.
+    /// Returns the pause before the next retry. `Retry-After` is honoured up to a minute or
+    /// `interval`, whichever is longer.
     fn pause(&mut self, error: &Error, interval: Duration) -> Duration {
         let pause = Duration::from_millis(self.0.pause_ms(None));
         let asked = error
@@ -46,7 +47,7 @@ impl Backoff {
     }
 }
 
-/// Paces a source that polls.
+/// The refresh schedule of a discovery source that polls.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     backoff: Backoff,
@@ -56,8 +57,8 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Sets the pause after a refresh. The first interval is a little longer at random, so that
-    /// agents that were started together do not go on asking together.
+    /// Sets the pause after a refresh. The first interval gets random jitter, so that agents that
+    /// started together do not keep polling at the same moment.
     pub(crate) fn advance(&mut self, interval: Duration, took: Duration, error: Option<&Error>) {
         if let Some(error) = error {
             self.pause = self.backoff.pause(error, interval);

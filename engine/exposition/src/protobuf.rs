@@ -1,13 +1,13 @@
 //! Reads and writes the varints and fields of protobuf messages without copying.
 //!
-//! Source: <https://protobuf.dev/programming-guides/encoding/>. Hostile input yields an error,
-//! never a panic and never more work than its length.
+//! Source: <https://protobuf.dev/programming-guides/encoding/>. Malformed input returns an error
+//! and never panics, and parsing time is linear in the input's length.
 
 use std::ops::Range;
 
 pub use ringscrape_base::varint::{put_varint, varint_len};
 
-/// Bytes that do not follow the wire form.
+/// The input is not valid protobuf wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed protobuf")]
 pub struct Malformed;
@@ -19,12 +19,12 @@ pub fn put_bytes(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Bytes of a length-delimited field with a one-byte tag.
+/// The encoded size of a length-delimited field with a one-byte tag and `content` bytes of data.
 pub fn field_len(content: usize) -> usize {
     1 + varint_len(content as u64) + content
 }
 
-/// Encodes a signed number as for `sint32` and `sint64`.
+/// Zigzag-encodes a signed integer, as protobuf does for `sint32` and `sint64`.
 pub fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
@@ -34,7 +34,7 @@ pub fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-/// Reads a varint at `at`, which moves past it.
+/// Reads the varint at offset `at` and advances `at` past it.
 pub fn get_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Malformed> {
     let mut value = 0_u64;
     for shift in (0..70).step_by(7) {
@@ -48,7 +48,8 @@ pub fn get_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Malformed> {
     Err(Malformed)
 }
 
-/// Reads a length at `at` and returns the range of the content; `at` moves past it.
+/// Reads a length prefix at offset `at`, returns the range of the data that follows, and advances
+/// `at` past that data.
 pub fn get_content(bytes: &[u8], at: &mut usize) -> Result<Range<usize>, Malformed> {
     let len = usize::try_from(get_varint(bytes, at)?).map_err(|_| Malformed)?;
     let end = at.checked_add(len).filter(|end| *end <= bytes.len());
@@ -57,16 +58,17 @@ pub fn get_content(bytes: &[u8], at: &mut usize) -> Result<Range<usize>, Malform
     Ok(range)
 }
 
-/// What a field holds.
+/// The value of a protobuf field, by wire type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {
     /// Wire type 0.
     Varint(u64),
     /// Wire type 1: eight bytes, as a little-endian number.
     Fixed64(u64),
-    /// Wire type 2: a text, bytes or a message.
+    /// Wire type 2: a string, bytes or a nested message.
     Bytes(&'a [u8]),
-    /// Wire type 5: four bytes, which no field that is read has.
+    /// Wire type 5: four bytes. The value is discarded, because no field that we read has this
+    /// type.
     Fixed32,
 }
 
@@ -105,7 +107,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// The fields of a message: number and value, in the order of the bytes. Ends after an error.
+/// Iterates over a message's fields as (number, value), in wire order. Stops after an error.
 #[derive(Debug, Clone)]
 pub struct Fields<'a> {
     bytes: &'a [u8],
@@ -113,7 +115,7 @@ pub struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The fields of a message.
+    /// Creates an iterator over the fields of the message in `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }

@@ -1,7 +1,7 @@
 //! Implements the fetcher's [`Driver`] with non-blocking sockets and edge-triggered epoll.
 //!
-//! Each socket is registered once. It reports arrival times (`SO_TIMESTAMPNS`), because the shard
-//! may read its bytes a tick later.
+//! Each socket is registered with epoll once. Sockets report kernel arrival times
+//! (`SO_TIMESTAMPNS`), because the shard may not read the data until its next tick.
 
 use super::driver::{Driver, EVENTS_MAX, Event, OpenError, Received};
 use super::socket::{errno, is_quiet, open, receive_with_time, retry, socket_error, unix_address};
@@ -30,7 +30,7 @@ pub struct Epoll {
 }
 
 impl Epoll {
-    /// A driver with no connections.
+    /// Creates a driver with no connections.
     ///
     /// # Errors
     /// epoll_create1(2) or eventfd(2) failed: too many open files, or no memory.
@@ -63,7 +63,7 @@ impl Epoll {
 }
 
 impl AsFd for Epoll {
-    /// Readable when there are events: to be watched by the shard's loop.
+    /// The epoll descriptor, for the shard's loop to poll. It is readable when events are pending.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.epoll.0.as_fd()
     }
@@ -93,8 +93,8 @@ impl Driver for Epoll {
             start: HEADROOM_BYTES,
             end: HEADROOM_BYTES + len,
             arrival_unix_ns,
-            // On a stream a short read means an empty buffer (epoll(7)). A following FIN has its
-            // own event.
+            // On a stream socket, a short read means that the kernel's buffer is empty (epoll(7)).
+            // A later FIN triggers its own event.
             drained: len < RECEIVE_BYTES,
             buffer: &mut self.buffer,
         })
@@ -121,7 +121,8 @@ impl Driver for Epoll {
     }
 
     fn wait(&mut self, timeout: Option<Duration>, wake_on_readable: bool) -> io::Result<()> {
-        // The waker is not in the epoll set, so that a shard can sleep through arriving bytes.
+        // The waker is not in the epoll set, so a shard can wait for it alone and not be woken by
+        // incoming data.
         let sockets = wake_on_readable.then(|| self.epoll.0.as_fd());
         self.waker.wait(timeout, sockets)
     }

@@ -1,4 +1,4 @@
-//! Opens sockets and reads from them with arrival times, for both drivers.
+//! Socket helpers shared by the epoll and io_uring drivers: opening, and timestamped reads.
 
 use super::driver::OpenError;
 use nix::errno::Errno;
@@ -12,7 +12,7 @@ use std::path::Path;
 #[repr(align(8))]
 struct Control([u8; 64]);
 
-/// Opens a stream socket for `address` with receive timestamps. `flags` are those of socket(2).
+/// Opens a stream socket for `address` with receive timestamps. `flags` are passed to socket(2).
 pub(super) fn open(address: &SockAddr, flags: libc::c_int) -> io::Result<Socket> {
     let kind = Type::from(libc::SOCK_STREAM | flags);
     let socket = Socket::new(address.domain(), kind, None)?;
@@ -49,7 +49,7 @@ pub(super) fn receive_with_time(fd: i32, room: &mut [u8]) -> io::Result<(usize, 
     Ok((message.bytes, arrival))
 }
 
-/// Calls again while a signal interrupts.
+/// Retries `call` for as long as it fails with `EINTR`.
 pub(super) fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

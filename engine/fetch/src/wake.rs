@@ -1,7 +1,7 @@
-//! Lets any thread end a driver's wait, through an eventfd.
+//! Lets any thread wake a waiting I/O driver, through an eventfd.
 //!
-//! All wake-ups between two waits share one system call. None is lost: data published before a
-//! wake-up is visible after the wait that it ends.
+//! Wake-ups between two waits are coalesced into one system call. No wake-up is lost: data written
+//! before a wake-up is visible to the woken thread.
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, ppoll};
@@ -14,16 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
 use std::time::Duration;
 
-/// Ends the wait of one driver. `Waker::from(Arc<LoopWaker>)` makes it a task's waker.
+/// Wakes one I/O driver. `Waker::from(Arc<LoopWaker>)` converts it into a task waker.
 #[derive(Debug)]
 pub struct LoopWaker {
     event: EventFd,
-    /// A wake-up is in the eventfd, or about to be.
+    /// Whether the eventfd has been written to, or is about to be.
     is_signalled: AtomicBool,
 }
 
 impl LoopWaker {
-    /// A waker that has not been used.
+    /// Creates a waker with no wake-up pending.
     ///
     /// # Errors
     /// eventfd(2) failed: too many open files, or no memory.
@@ -34,7 +34,7 @@ impl LoopWaker {
         }))
     }
 
-    /// Ends the present wait, or the next one if there is none.
+    /// Wakes the driver. If it is not waiting, its next wait returns immediately.
     pub fn end_wait(&self) {
         if self.is_signalled.swap(true, Ordering::AcqRel) {
             return;
@@ -43,8 +43,8 @@ impl LoopWaker {
         let _ = self.event.write(1);
     }
 
-    /// Waits until woken, until `timeout` (nothing: for ever), or, if `also` is given, until that
-    /// is readable.
+    /// Blocks until a wake-up arrives, `timeout` expires, or the descriptor `also` becomes
+    /// readable. A `timeout` of `None` means no limit.
     ///
     /// # Errors
     /// ppoll(2) failed: no memory.
@@ -71,7 +71,7 @@ impl LoopWaker {
         Ok(())
     }
 
-    /// Takes a wake-up, if there is one.
+    /// Consumes a pending wake-up, and returns whether there was one.
     pub(super) fn clear_if_signalled(&self) -> bool {
         let was_signalled = self.is_signalled.load(Ordering::Acquire);
         if was_signalled {
@@ -80,7 +80,7 @@ impl LoopWaker {
         was_signalled
     }
 
-    /// Readable when woken.
+    /// The eventfd, which is readable while a wake-up is pending.
     pub(super) fn as_fd(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }

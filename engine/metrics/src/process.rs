@@ -3,7 +3,7 @@
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{SysconfVar, sysconf};
 
-/// What `/proc/self` says. A figure that cannot be read is 0.
+/// Resource usage of this process, from `/proc/self`. A value that cannot be read is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct ProcessFigures {
     /// User and system time, in seconds.
@@ -17,7 +17,7 @@ pub struct ProcessFigures {
 }
 
 impl ProcessFigures {
-    /// Reads the figures now.
+    /// Reads the current values.
     pub fn read() -> Self {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
@@ -37,11 +37,11 @@ pub fn nofile_limits() -> (u64, u64) {
     getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((0, 0))
 }
 
-/// Raises the soft limit of open file descriptors to the hard one, as far as the system allows.
+/// Raises the soft limit on open file descriptors to the hard limit, if the system allows it.
 pub fn raise_nofile_limit() {
     let (soft, hard) = nofile_limits();
     if soft < hard {
-        // If this fails the old limit stays, and callers read the limit in force.
+        // A failure leaves the limit unchanged, and callers query the actual limit anyway.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
 }
@@ -55,7 +55,8 @@ fn page_bytes() -> u64 {
     bytes.map_or(4096, |bytes| bytes as u64)
 }
 
-/// utime and stime are fields 14 and 15 of proc(5) stat, counted after the name in parentheses.
+/// Returns utime + stime in seconds: fields 14 and 15 of `/proc/self/stat` (proc(5)). The process
+/// name may contain spaces, so parsing starts after its closing parenthesis.
 fn cpu_seconds(stat: &str, ticks_per_second: f64) -> f64 {
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let mut fields = after_name.split_ascii_whitespace().skip(11);
@@ -74,7 +75,7 @@ pub(crate) fn program_bytes() -> u64 {
     pages(&statm, 2) * page_bytes()
 }
 
-/// A field of `statm`: 1 counts the resident pages, 2 those of them that are mapped from files.
+/// Parses a field of `/proc/self/statm`: 1 is resident pages, 2 is file-backed resident pages.
 fn pages(statm: &str, field: usize) -> u64 {
     statm
         .split_ascii_whitespace()

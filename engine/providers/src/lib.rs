@@ -1,9 +1,9 @@
 //! Service discovery for registries, orchestrators and clouds.
 //!
-//! Each kind is one file and one entry in [`KINDS`]; `nomad.rs` is a short example. Keys,
-//! defaults and labels are those of Prometheus.
+//! Each kind of discovery has one file and one entry in [`KINDS`]; `nomad.rs` is a short example.
+//! Configuration keys, defaults and labels match Prometheus.
 
-// One test sets environment variables.
+// Tests may use `unsafe`, because one of them sets environment variables.
 #![cfg_attr(not(test), forbid(unsafe_code))]
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ mod triton;
 mod uyuni;
 mod zookeeper;
 
-// Clouds, and what they share.
+// Cloud providers and their shared helpers.
 mod aws;
 mod aws_api;
 mod azure;

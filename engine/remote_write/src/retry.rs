@@ -1,36 +1,37 @@
-//! Takes a receiver's response and decides what to do with the request.
+//! Retry policy for remote write: maps each response to an action, such as retrying or splitting.
 //!
-//! Status codes mean what the Prometheus remote write specifications say, with two differences:
-//! nothing is dropped that may still be accepted, and a refused request is searched for its cause.
+//! Status codes follow the Prometheus remote write specifications, with two differences: data that
+//! the receiver may accept later is not dropped, and a rejected request is bisected to find the
+//! offending samples.
 
 use std::time::UNIX_EPOCH;
 
 pub use ringscrape_base::backoff::Backoff;
 
-/// How a request ended.
+/// The outcome of sending a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SendResult {
-    /// The receiver answered.
+    /// The receiver responded.
     Status {
         /// HTTP status code.
         code: u16,
-        /// `Retry-After`, as time from now.
+        /// The `Retry-After` header, as a delay from now.
         retry_after_ms: Option<u64>,
-        /// The beginning of the answer's body.
+        /// The start of the response body.
         reason: String,
-        /// What the receiver says that it has written, if it says so: 2.0 receivers do.
+        /// The counts that the receiver reports as written. Remote write 2.0 receivers send them.
         written: Option<Written>,
     },
-    /// No answer within `remote_timeout`.
+    /// No response arrived within `remote_timeout`.
     TimedOut,
-    /// No answer: sending or reading failed. The text holds no credentials.
+    /// Sending the request or reading the response failed. The message contains no credentials.
     Failed(String),
-    /// No connection: nothing was sent. The text holds no credentials.
+    /// Connecting failed, so nothing was sent. The message contains no credentials.
     Unreached(String),
 }
 
-/// What a receiver has written of a request: `X-Prometheus-Remote-Write-*-Written`. A number that
-/// it leaves out is zero.
+/// The counts from the `X-Prometheus-Remote-Write-*-Written` response headers. A missing header
+/// counts as zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Written {
     /// Float samples written.
@@ -42,44 +43,44 @@ pub struct Written {
 }
 
 impl Written {
-    /// Written samples and histograms, at most the `series` that the request held.
+    /// The number of samples and histograms written, capped at the request's `series` count.
     pub(super) fn samples_up_to(self, series: u32) -> u32 {
         let all = self.samples.saturating_add(self.histograms);
         u32::try_from(all).unwrap_or(u32::MAX).min(series)
     }
 }
 
-/// What to do with a request that has ended.
+/// What to do with a request, given its outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// The receiver has it.
+    /// The receiver accepted the request.
     Done,
     /// The receiver stored everything but the faulty samples.
     PartlyStored,
-    /// Send it again after a pause.
+    /// Resend the request after a pause.
     Retry {
-        /// `Retry-After`, bounded.
+        /// The `Retry-After` delay, capped at `RETRY_AFTER_MS_MAX`.
         retry_after_ms: Option<u64>,
     },
     /// The URL, the credentials or the protocol is wrong: send again after a long pause and
     /// tell the operator.
     ConfigFault,
-    /// Send in halves, and make smaller requests from now on.
+    /// The request is too large: split it in half, and send smaller requests from now on.
     TooLarge,
-    /// Refused as older than or equal to what the receiver has.
+    /// The receiver rejected samples as out of order, duplicate or too old.
     OutOfOrder,
-    /// Some of the content is refused: halve to find it.
+    /// The receiver rejected some of the samples: bisect the request to find them.
     Refused,
-    /// Refused by a rate limit that the configuration says not to wait for.
+    /// The receiver returned 429 and `retry_on_http_429` is off, so the request is not retried.
     RateLimited,
 }
 
-/// Pause of a configuration fault.
+/// The pause before retrying after a response that indicates a configuration error.
 pub const CONFIG_FAULT_PAUSE_MS: u64 = 30_000;
-/// Longest `Retry-After` that is honoured: a typing error in it must not stop sending for a day.
+/// Upper limit on `Retry-After`, so that a mistyped value cannot stop sending for a day.
 pub const RETRY_AFTER_MS_MAX: u64 = 10 * 60_000;
 
-/// Decides by status code, body and `Written` headers.
+/// Chooses the action for a response from its status code, body and `Written` headers.
 pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
     let SendResult::Status {
         code,
@@ -104,9 +105,9 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
         408 | 425 => retry,
         413 => Action::TooLarge,
         // The address, the credentials or the protocol is wrong, not the samples. Redirects that
-        // can be followed safely do not come here.
+        // are safe to follow have already been followed.
         300..=399 | 401..=405 | 407 | 410 | 411 | 415 | 421 | 426 | 431 => Action::ConfigFault,
-        // Thanos: some samples are out of order or there already, the others are stored.
+        // Thanos returns 409 if some samples are out of order or duplicates, and stores the rest.
         409 => Action::PartlyStored,
         400..=499
             if stored_the_rest(reason) || written.is_some_and(|it| it.samples_up_to(1) > 0) =>
@@ -119,7 +120,7 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
     }
 }
 
-/// Whether the reason says that samples are out of order, duplicate or too old.
+/// Whether the response body says that samples are out of order, duplicate or too old.
 ///
 /// Source of the texts: Prometheus storage/interface.go `ErrOutOfOrderSample`,
 /// `ErrDuplicateSampleForTimestamp`, `ErrTooOldSample`, `ErrOutOfBounds`.
@@ -137,8 +138,8 @@ pub fn is_out_of_order(reason: &str) -> bool {
     .any(|text| reason.contains(text))
 }
 
-/// Whether the reason carries an error id of Mimir that concerns single samples or series: Mimir
-/// stores the rest of such a request. Source: Mimir, "About error codes".
+/// Whether the response body has a Mimir error ID about individual samples or series. Mimir stores
+/// the rest of such a request. Source: Mimir, "About error codes".
 fn stored_the_rest(reason: &str) -> bool {
     [
         "err-mimir-sample-",
@@ -155,8 +156,8 @@ fn stored_the_rest(reason: &str) -> bool {
     .any(|id| reason.contains(id))
 }
 
-/// Reads a `Retry-After` header: seconds, or an HTTP date, which is compared with
-/// `now_unix_ms`. `None` if it is neither; a date that has passed is 0.
+/// Parses a `Retry-After` header (seconds or an HTTP date) into a delay from `now_unix_ms`. Returns
+/// 0 for a date in the past, and `None` for an invalid value.
 ///
 /// Source: RFC 9110, sections 5.6.7 and 10.2.3.
 pub fn retry_after_ms(header: &str, now_unix_ms: i64) -> Option<u64> {

@@ -1,4 +1,4 @@
-//! The only place that asks the operating system what time it is.
+//! Reads the wall clock and the monotonic clock, in milliseconds or microseconds.
 
 use nix::time::ClockId;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -16,12 +16,12 @@ pub fn now_us() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds on a clock that never steps; its zero is arbitrary.
+/// Milliseconds on the monotonic clock, counted from an arbitrary starting point.
 pub fn monotonic_ms() -> u64 {
     monotonic_us() / 1_000
 }
 
-/// Microseconds on a clock that never steps; its zero is arbitrary.
+/// Microseconds on the monotonic clock, counted from an arbitrary starting point.
 pub fn monotonic_us() -> u64 {
     let time = ClockId::CLOCK_MONOTONIC.now();
     let time = time.expect("BUG: Linux always has CLOCK_MONOTONIC");

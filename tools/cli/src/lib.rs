@@ -29,7 +29,7 @@ use http::Failure;
 use options::{Cli, Command, LoadCommand};
 use std::process::ExitCode;
 
-/// Runs the command that the arguments of this process name.
+/// Parses the process's arguments and runs the chosen subcommand.
 pub fn main() -> ExitCode {
     panics::print_backtraces();
     ringscrape_engine::discovery::register_kinds();

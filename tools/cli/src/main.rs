@@ -1,4 +1,4 @@
-//! Starts the program: everything is in the library.
+//! The `ringscrape` binary, a thin wrapper around the library's `main`.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Runs a command for a limited time, and gives all that it wrote and how it ended.
+//! Runs a command with a timeout, and captures its output and outcome.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::run::{self, say};
 
-/// How often a command that still runs is named.
+/// How often to print a progress line while a command is running.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -21,7 +21,7 @@ pub(crate) enum Ending {
     TimedOut,
 }
 
-/// Runs `command`, and returns what it wrote to both streams, in order.
+/// Runs `command` for at most `limit`. Returns its interleaved stdout and stderr, and its outcome.
 pub(crate) fn run(name: &str, command: &mut Command, limit: Duration) -> (String, Ending) {
     let mut run = || -> io::Result<(String, Ending)> {
         let (writer, mut reader) = unlinked_file()?;
@@ -42,8 +42,8 @@ pub(crate) fn run(name: &str, command: &mut Command, limit: Duration) -> (String
     })
 }
 
-/// A file, open for writing and for reading. A pipe would not end while a process that the command
-/// has left behind holds it open.
+/// Creates an unlinked temporary file and returns a write handle and a read handle. A pipe would
+/// not reach EOF while a leftover child of the command keeps it open.
 fn unlinked_file() -> io::Result<(File, File)> {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -85,7 +85,7 @@ mod tests {
         command
     }
 
-    /// A process that has ended but was not waited for has an empty command line.
+    /// Whether the process is alive. A zombie has an empty command line, so it counts as dead.
     fn is_running(id: &str) -> bool {
         std::fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|line| !line.is_empty())
     }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_command_that_hangs_is_killed_with_its_descendants() {
-        // The limit grows until the machine is quick enough to start all three processes.
+        // Double the timeout until it is long enough for all three processes to start.
         let script = "sh -c 'sleep 600 & echo $!; wait'; echo never";
         let started = (0..6).find_map(|power| {
             let limit = Duration::from_secs(1 << power);

@@ -1,23 +1,23 @@
-//! Takes the output of a test program and gives its results and times.
+//! Parses the output of a test binary into test results and durations.
 
 use std::time::Duration;
 
-/// What the lines of libtest say.
+/// Test results collected from libtest's output.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) passed: usize,
     pub(crate) ignored: usize,
     pub(crate) failed: Vec<String>,
-    /// Tests by name, where their times are told.
+    /// The name and duration of each test for which libtest printed a time.
     pub(crate) took: Vec<(String, Duration)>,
-    /// Failures that the current program has named.
+    /// How many failed tests the current test binary has listed by name.
     named: usize,
     /// Tests that were reported as slow and have not ended since.
     unfinished: Vec<String>,
 }
 
 impl Counts {
-    /// Takes the next line.
+    /// Parses the next line of libtest's output.
     pub(crate) fn take(&mut self, line: &str) {
         if let Some((name, result)) = line
             .strip_prefix("test ")
@@ -43,9 +43,9 @@ impl Counts {
             };
             self.passed += number("passed");
             self.ignored += number("ignored");
-            // A name can be torn by a test's own output; the count cannot.
+            // A test's own output can garble its result line, so trust the summary's failure count.
             for _ in self.named..number("failed") {
-                self.failed.push("a test that is not named".to_owned());
+                self.failed.push("an unidentified test".to_owned());
             }
             self.named = 0;
         } else if let Some((name, _)) = line
@@ -56,7 +56,7 @@ impl Counts {
         }
     }
 
-    /// Counts the tests that still ran as failures, after their program was killed.
+    /// Marks the tests that were still running as failed. Call this after killing their binary.
     pub(crate) fn fail_unfinished(&mut self) {
         let named = |name| format!("test {name} did not end");
         self.failed.extend(self.unfinished.drain(..).map(named));
@@ -81,7 +81,7 @@ mod tests {
             counts.take(line);
         }
         assert_eq!((counts.passed, counts.ignored), (17, 3));
-        let failed = ["test c", "a test that is not named", "test e"];
+        let failed = ["test c", "an unidentified test", "test e"];
         assert_eq!(counts.failed, failed);
         let took = [("a::b", 1_250), ("c", 0)];
         let took = took.map(|(name, ms)| (name.to_owned(), Duration::from_millis(ms)));

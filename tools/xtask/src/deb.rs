@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::report::Report;
 use crate::{licences, run};
 
-/// Files of the repository, their places in the package, and their modes.
+/// The files to package: path in the repository, path in the package, and file mode.
 const FILES: [(&str, &str, u32); 10] = [
     ("tools/deploy/debian/postinst", "DEBIAN/postinst", 0o755),
     ("tools/deploy/debian/prerm", "DEBIAN/prerm", 0o755),
@@ -52,7 +52,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ),
 ];
 
-/// Builds the program with the release profile, and packs it.
+/// Builds the program with the release profile, and packages it as a `.deb`.
 pub(crate) fn run(root: &Path, report: &mut Report) {
     let built = run::shown(&mut run::cargo(root, &["build", "--release", "--locked"]));
     report.step("build", &built);
@@ -73,7 +73,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     }
 }
 
-/// Packs a program into `folder`, and returns the package's path.
+/// Builds a `.deb` of `program` in `folder`, and returns the package's path.
 ///
 /// # Errors
 /// A file cannot be copied, or a command fails.

@@ -1,8 +1,8 @@
 //! Builds the fuzz targets with coverage and the address sanitizer, and runs each for a while.
 //!
-//! No tool is installed: libFuzzer comes with the `libfuzzer-sys` crate, and the stable compiler
-//! has the instrumentation; `RUSTC_BOOTSTRAP` unlocks `-Zsanitizer`, for these builds only.
-//! The flags are those that cargo-fuzz passes.
+//! cargo-fuzz is not needed: libFuzzer comes with the `libfuzzer-sys` crate, and the stable
+//! compiler has the instrumentation. `RUSTC_BOOTSTRAP` unlocks `-Zsanitizer` for these builds only.
+//! The compiler flags are the ones that cargo-fuzz passes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use std::process::Command;
 use crate::report::Report;
 use crate::run::{self, say};
 
-/// How long each target runs.
+/// How long each fuzz target runs by default.
 pub(crate) const SECONDS: u32 = 20;
 
 const TARGETS: &[&str] = &[
@@ -34,7 +34,7 @@ const FLAGS: &str = "-Zsanitizer=address -Cpasses=sancov-module \
 /// gcc merges two equal constants of libdeflate, which the sanitizer then reports as defined twice.
 const SANITIZER_OPTIONS: &str = "detect_odr_violation=0";
 
-/// Builds all targets, then runs them two at a time. What was found is kept under `target/fuzz`.
+/// Builds all fuzz targets and runs them two at a time. Failing inputs are saved in `target/fuzz`.
 pub(crate) fn run(root: &Path, seconds: u32, report: &mut Report) {
     let complaints = build(root);
     if !complaints.is_empty() {
@@ -56,10 +56,10 @@ fn folder(root: &Path) -> PathBuf {
     root.join("target").join("fuzz")
 }
 
-/// Builds all targets at idle priority, and returns what went wrong.
+/// Builds all fuzz targets at idle priority, and returns any error messages.
 pub(crate) fn build(root: &Path) -> Vec<String> {
     let project = root.join("tests/fuzz");
-    // The same versions as everything else is tested with.
+    // Use the same dependency versions as the main workspace.
     if let Err(error) = std::fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock")) {
         return vec![format!("cannot copy Cargo.lock: {error}")];
     }
@@ -76,7 +76,7 @@ fn fuzz(root: &Path, name: &str, seconds: u32) -> Vec<String> {
     let findings = folder.join("findings").join(name);
     for dir in [&corpus, &findings] {
         if let Err(error) = std::fs::create_dir_all(dir) {
-            return vec![format!("cannot make {}: {error}", dir.display())];
+            return vec![format!("cannot create {}: {error}", dir.display())];
         }
     }
     let mut command = Command::new(folder.join(PLATFORM).join("release").join(name));
@@ -103,7 +103,7 @@ fn fuzz(root: &Path, name: &str, seconds: u32) -> Vec<String> {
     }
     let lines: Vec<&str> = text.lines().collect();
     let from = lines.len().saturating_sub(40);
-    let mut complaints = vec![format!("found something; see {}", findings.display())];
+    let mut complaints = vec![format!("failed; inputs saved in {}", findings.display())];
     complaints.extend(lines[from..].iter().map(|line| (*line).to_owned()));
     complaints
 }

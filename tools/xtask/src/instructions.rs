@@ -1,7 +1,7 @@
 //! Runs fixed workloads under valgrind and compares their instructions per sample with a budget.
 //!
-//! Each workload runs twice with different repeat counts, and the difference excludes its start-up.
-//! Unlike times, the counts do not depend on the machine's load.
+//! Each workload runs twice with different repeat counts, and subtracting the two totals cancels
+//! out the start-up cost. Unlike timings, instruction counts do not depend on the machine's load.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,25 +16,25 @@ const HEAD: &str = "\
 # Instructions per sample of the workloads in examples/workloads.rs, release build, under callgrind.
 # `cargo xtask instructions` compares, `cargo xtask instructions --update` writes.
 ";
-/// A count above the budget by this factor fails.
+/// The check fails if a count exceeds its budget times this factor.
 const FACTOR_MAX: f64 = 1.03;
-/// A count below the budget by this factor asks for a lower budget.
+/// A count below its budget times this factor prints a suggestion to lower the budget.
 const FACTOR_LOW: f64 = 0.90;
-/// Runs of the first count and of the second.
+/// The repeat counts of a workload's two runs under valgrind.
 const RUNS: [u32; 2] = [10, 40];
 
-/// What to do with the counts.
+/// What to do with the measured instruction counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Compare them with the budget; without valgrind that is a failure.
+    /// Compare the counts with the budget. Fails if valgrind is missing.
     Compare,
     /// Like `Compare`, but a missing valgrind is only noted.
     CompareIfInstalled,
-    /// Make them the budget.
+    /// Write the counts to the budget file.
     Update,
 }
 
-/// Counts all workloads.
+/// Measures every workload, then checks or updates the budget according to `purpose`.
 pub(crate) fn run(root: &Path, purpose: Purpose, report: &mut Report) {
     if run::output(Command::new("valgrind").arg("--version")).is_err() {
         let text = "valgrind is missing (Debian: apt-get install valgrind)";
@@ -91,7 +91,8 @@ fn count_all(root: &Path) -> Result<Counts, String> {
     Ok(counts)
 }
 
-/// Instructions of the whole program, and the samples of one run.
+/// Runs a workload `runs` times under callgrind. Returns the process's total instruction count and
+/// the number of samples per run.
 fn count(program: &Path, target: &Path, name: &str, runs: u32) -> Result<(u64, f64), String> {
     let profile: PathBuf = target.join(format!("callgrind.{name}.out"));
     let mut command = Command::new("valgrind");
@@ -115,7 +116,7 @@ fn count(program: &Path, target: &Path, name: &str, runs: u32) -> Result<(u64, f
     }
 }
 
-/// The total that callgrind prints at its end.
+/// Parses the total instruction count that callgrind prints on exit.
 fn collected(log: &str) -> Option<u64> {
     let (_, count) = log
         .lines()
@@ -151,7 +152,7 @@ fn compare(budget: &Counts, counts: &Counts) -> Verdict {
     for name in budget.keys().filter(|name| !counts.contains_key(*name)) {
         verdict
             .complaints
-            .push(format!("{name}: in {BUDGET}, but no workload"));
+            .push(format!("{name}: in {BUDGET}, but no such workload exists"));
     }
     verdict
 }
@@ -164,7 +165,7 @@ fn text_of(counts: &Counts) -> String {
     text
 }
 
-/// Lines of `name = number`; others do not count.
+/// Parses the budget file's `name = number` lines, and ignores all other lines.
 fn read(text: &str) -> Counts {
     let lines = text.lines().filter_map(|line| line.split_once('='));
     lines

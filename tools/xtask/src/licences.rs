@@ -1,4 +1,4 @@
-//! Collects the licence texts of the crates in the program, for packages and images to carry.
+//! Collects the licence texts of the program's dependencies, to ship in packages and images.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 ringscrape contains the Rust standard library (MIT OR Apache-2.0) and the crates below, all
 unchanged. The source of each is on crates.io under the name and version given.
 ";
-/// File names that hold a licence begin with one of these, in any case.
+/// Prefixes of licence file names, matched case-insensitively.
 const NAMES: [&str; 6] = [
     "license",
     "licence",
@@ -21,7 +21,8 @@ const NAMES: [&str; 6] = [
     "notice",
     "unlicense",
 ];
-/// How deep to look in a crate. Bundled C libraries have their licences in subfolders.
+/// How many directory levels to search in a crate. Bundled C libraries keep their licences in
+/// subdirectories.
 const DEPTH: usize = 2;
 
 /// Writes the list of crates, then each distinct licence text with the crates that carry it.

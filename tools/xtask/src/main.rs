@@ -91,8 +91,8 @@ fn usage() -> ExitCode {
     ExitCode::from(2)
 }
 
-/// The workspace root. Cargo's current value is preferred, since the binary may have been built in
-/// another checkout.
+/// The workspace root. Prefers the run-time value of `CARGO_MANIFEST_DIR` to the compile-time
+/// value, because the binary may have been built in another checkout.
 fn root() -> PathBuf {
     let built = || env!("CARGO_MANIFEST_DIR").into();
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(built);

@@ -1,4 +1,4 @@
-//! Takes the list of programs that tests need and installs the missing ones.
+//! Installs the external programs that the tests need, if they are missing.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,25 +6,25 @@ use std::process::Command;
 use crate::report::Report;
 use crate::run;
 
-/// A program that must be found, and the Debian package that has it.
+/// The programs that the tests need, each with the Debian package that provides it.
 const NEEDED: &[(&str, &str)] = &[
     ("prometheus", "prometheus"),
     ("prometheus-node-exporter", "prometheus-node-exporter"),
     ("etcd", "etcd-server"),
-    // Looks at the pages.
+    // Renders the web UI.
     ("chromium", "chromium"),
     // Shifts the clock of a node.
     ("faketime", "faketime"),
-    // Answers for names that nodes look up.
+    // A DNS server for the names that nodes resolve.
     ("dnsmasq", "dnsmasq-base"),
     ("victoria-metrics", "victoria-metrics"),
-    // Asks for client certificates and passwords.
+    // A web server that requires client certificates and passwords.
     ("nginx", "nginx"),
     // A forward proxy.
     ("tinyproxy", "tinyproxy"),
-    // Makes certificates.
+    // Generates certificates.
     ("openssl", "openssl"),
-    // Asks web servers.
+    // An HTTP client.
     ("curl", "curl"),
     // A SOCKS5 proxy.
     ("microsocks", "microsocks"),
@@ -34,10 +34,10 @@ const NEEDED: &[(&str, &str)] = &[
     ("c++", "g++"),
 ];
 
-/// What `--deep` needs besides.
+/// The additional programs or files that `--deep` needs, each with its Debian package.
 const NEEDED_DEEP: &[(&str, &str)] = &[
     ("dockerd", "docker.io"),
-    // The only file of the image that the Docker test makes.
+    // busybox is the only file in the image that the Docker test builds.
     ("/usr/share/doc/busybox-static/copyright", "busybox-static"),
     ("java", "default-jre-headless"),
     ("/usr/share/java/zookeeper.jar", "libzookeeper-java"),
@@ -48,17 +48,17 @@ const CONDA_PACKAGES: [&str; 8] = [
     "kubernetes-server=1.34",
     "kubernetes-client=1.34",
     "kubernetes-helm",
-    // Debian's has no Kubernetes discovery.
+    // Debian's Prometheus is built without Kubernetes discovery.
     "prometheus=2.34",
     "consul",
     "nomad",
     "python=3.12",
     "pip",
 ];
-/// An imitation of AWS, from PyPI.
+/// The PyPI packages for moto, a mock AWS server.
 const MOTO: [&str; 3] = ["moto==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"];
 
-/// Installs the servers of `--deep`, those that Debian lacks into `folder`.
+/// Installs the servers that `--deep` needs. Any that Debian does not package go into `folder`.
 pub(crate) fn install_servers(folder: &Path, report: &mut Report) {
     install(NEEDED_DEEP, report);
     if folder.join("bin/moto_server").exists() {
@@ -76,8 +76,8 @@ pub(crate) fn install_servers(folder: &Path, report: &mut Report) {
     report.step("servers", &complaints);
 }
 
-/// Installs what is missing; what stays missing is a note, since tests say themselves what they
-/// skip (or, with `CI=true`, fail on).
+/// Installs missing Debian packages. A package that cannot be installed only produces a note,
+/// because each test reports its own skip (or fails, with `CI=true`).
 pub(crate) fn run(report: &mut Report) {
     install(NEEDED, report);
 }
@@ -90,7 +90,7 @@ fn install(needed: &[(&str, &'static str)], report: &mut Report) {
     run::say(&format!("missing Debian packages: {}", missing.join(" ")));
     let Some(prefix) = administrator() else {
         report.note(&format!(
-            "may not install Debian packages here; run: apt-get install {}",
+            "cannot install Debian packages here; run: apt-get install {}",
             missing.join(" ")
         ));
         return;
@@ -117,7 +117,8 @@ fn missing(needed: &[(&str, &'static str)]) -> Vec<&'static str> {
         .collect()
 }
 
-/// The words before `apt-get`: none for root, sudo where it asks for no password.
+/// The prefix that runs `apt-get` as root: empty for root, or `sudo -n` if sudo needs no password.
+/// `None` if neither applies, or if the system is not Debian-based.
 fn administrator() -> Option<Vec<&'static str>> {
     if !Path::new("/etc/debian_version").exists() {
         return None;
@@ -131,7 +132,7 @@ fn administrator() -> Option<Vec<&'static str>> {
 }
 
 fn apt(prefix: &[&str], words: &[&str]) -> bool {
-    // At run level 1 the packages' services are not started: tests start what they need.
+    // `RUNLEVEL=1` stops the packages from starting their services; tests start their own.
     let mut all: Vec<&str> = prefix.to_vec();
     all.extend([
         "env",

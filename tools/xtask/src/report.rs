@@ -1,14 +1,14 @@
-//! Takes the results of steps and tests and prints their times and `N passed, N failed`.
+//! Collects the results of steps and tests, and prints their durations and `N passed, N failed`.
 
 use std::time::{Duration, Instant};
 
 use crate::counts::Counts;
 use crate::run::say;
 
-/// So many of the slowest tests are named.
+/// How many entries the lists of slowest steps and tests show.
 const SLOWEST: usize = 20;
 
-/// What has been counted so far.
+/// The results of the steps and tests that have run so far.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     passed: usize,
@@ -16,13 +16,14 @@ pub(crate) struct Report {
     pub(crate) ignored: usize,
     failures: Vec<String>,
     notes: Vec<String>,
-    /// Steps and suites.
+    /// The duration of each step and test suite.
     took: Vec<(String, Duration)>,
     tests_took: Vec<(String, Duration)>,
 }
 
 impl Report {
-    /// Counts one step; what it complained about is shown at once and named in the summary.
+    /// Records the result of a step, which fails if there are any `complaints`. They are printed
+    /// immediately, and the summary lists the step as failed.
     pub(crate) fn step(&mut self, name: &str, complaints: &[String]) {
         for complaint in complaints {
             say(&format!("{name}: {complaint}"));
@@ -32,11 +33,11 @@ impl Report {
             say(&format!("{name}: ok"));
         } else {
             self.failures
-                .push(format!("{name} ({} complaints)", complaints.len()));
+                .push(format!("{name} ({} problems)", complaints.len()));
         }
     }
 
-    /// Counts the tests of one suite.
+    /// Records the test results of one suite.
     pub(crate) fn suite(&mut self, name: &str, counts: Counts) {
         self.passed += counts.passed;
         self.ignored += counts.ignored;
@@ -46,17 +47,17 @@ impl Report {
         self.tests_took.extend(counts.took.into_iter().map(timed));
     }
 
-    /// Something that the reader should know and that is no failure.
+    /// Adds an informational note to the summary. It does not count as a failure.
     pub(crate) fn note(&mut self, text: &str) {
         self.notes.push(text.to_owned());
     }
 
-    /// How long a step or suite took.
+    /// Records how long a step or suite took.
     pub(crate) fn took(&mut self, name: &str, time: Duration) {
         self.took.push((name.to_owned(), time));
     }
 
-    /// Does a step and remembers how long it took.
+    /// Runs a step and records how long it took.
     pub(crate) fn timed<T>(&mut self, name: &str, step: impl FnOnce(&mut Self) -> T) -> T {
         let began = Instant::now();
         let result = step(self);
@@ -81,7 +82,7 @@ impl Report {
 
     /// Prints the summary.
     pub(crate) fn print(&self) {
-        print_longest("steps and suites, some side by side", &self.took);
+        print_longest("slowest steps and suites (may overlap)", &self.took);
         print_longest("slowest tests", &self.tests_took);
         say("");
         for note in &self.notes {
@@ -101,14 +102,14 @@ impl Report {
 fn print_longest(title: &str, took: &[(String, Duration)]) {
     let longest = longest(took);
     if !longest.is_empty() {
-        say(&format!("\nseconds of {title}:"));
+        say(&format!("\n{title}, in seconds:"));
     }
     for (name, time) in longest {
         say(&format!("{:7.1}  {name}", time.as_secs_f64()));
     }
 }
 
-/// Those that took longest, the longest first; what took no time is left out.
+/// Returns the slowest entries, slowest first. Entries under 50 ms are omitted.
 fn longest(took: &[(String, Duration)]) -> Vec<&(String, Duration)> {
     let is_worth_a_line = |one: &&(String, Duration)| one.1 >= Duration::from_millis(50);
     let mut all: Vec<_> = took.iter().filter(is_worth_a_line).collect();

@@ -1,23 +1,23 @@
-//! Runs commands and gives their result or their output.
+//! Helpers for running external commands and managing their processes.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// Prints one line; a reader that went away is no error.
+/// Prints a line to stdout, ignoring errors such as a broken pipe.
 pub(crate) fn say(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// The cargo that runs this, in the root of the workspace.
+/// Builds a cargo command that runs in `root`, using the cargo binary that started xtask.
 pub(crate) fn cargo(root: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root).args(arguments);
     command
 }
 
-/// The folder that cargo builds in.
+/// Cargo's target directory.
 pub(crate) fn target_dir(root: &Path) -> PathBuf {
     root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
@@ -28,13 +28,14 @@ pub(crate) fn metadata(root: &Path, flags: &[&str]) -> Result<serde_json::Value,
     serde_json::from_str(&text).map_err(|error| error.to_string())
 }
 
-/// Wraps a command to run under `SCHED_IDLE` (sched(7)), if `chrt` is there.
+/// Wraps a command to run under `SCHED_IDLE` (sched(7)), if `chrt` is available.
 pub(crate) fn in_idle_time(command: &Command) -> Command {
     static HAS_CHRT: LazyLock<bool> = LazyLock::new(|| {
         let can = output(Command::new("chrt").args(["--idle", "0", "true"]));
         if let Err(error) = &can {
             say(&format!(
-                "what is built beside tests may slow them (chrt is in Debian's util-linux): {error}"
+                "cannot lower the priority of builds, so they may slow down the tests (chrt is in \
+                 Debian's util-linux): {error}"
             ));
         }
         can.is_ok()
@@ -62,7 +63,8 @@ pub(crate) fn kill_with_descendants(id: u32) {
         // The process may have ended meanwhile.
         let _ = output(Command::new("sh").args(["-c", &format!("kill -{name} {id}")]));
     };
-    // All are stopped first: a running process can fork, and a killed one loses its children.
+    // Stop every process before killing any: a running process could fork, and the children of a
+    // killed process are reparented and could not be found.
     let mut stopped = Vec::new();
     visit_tree(id, &mut |id| {
         signal("STOP", id);
@@ -71,7 +73,7 @@ pub(crate) fn kill_with_descendants(id: u32) {
     stopped.into_iter().for_each(|id| signal("KILL", id));
 }
 
-/// Visits a process, then the children that it has after the visit, and so on.
+/// Visits a process and then its descendants. Children are listed only after visiting their parent.
 fn visit_tree(id: u32, visit: &mut dyn FnMut(u32)) {
     visit(id);
     for (child, _) in parents().into_iter().filter(|(_, parent)| *parent == id) {
@@ -79,20 +81,20 @@ fn visit_tree(id: u32, visit: &mut dyn FnMut(u32)) {
     }
 }
 
-/// The ids of all processes, each with that of its parent.
+/// The PID and parent PID of every process.
 fn parents() -> Vec<(u32, u32)> {
     let folders = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pair = |folder: std::fs::DirEntry| {
         let id = folder.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read_to_string(folder.path().join("stat")).ok()?;
-        // Behind the name, which may have anything in it: the state, then the parent.
+        // The process name may contain any character. The state and the parent PID follow it.
         let (_, rest) = stat.rsplit_once(')')?;
         Some((id, rest.split_whitespace().nth(1)?.parse().ok()?))
     };
     folders.filter_map(pair).collect()
 }
 
-/// `start` with the arguments, variables and folder of `command`.
+/// Copies the arguments, environment and working directory of `command` to `start`.
 fn with_settings_of(mut start: Command, command: &Command) -> Command {
     start.args(command.get_args());
     if let Some(folder) = command.get_current_dir() {
@@ -107,7 +109,8 @@ fn with_settings_of(mut start: Command, command: &Command) -> Command {
     start
 }
 
-/// Runs a command with its output shown; what went wrong as complaints.
+/// Runs a command without capturing its output. Returns an error message if it fails, or an empty
+/// list on success.
 pub(crate) fn shown(command: &mut Command) -> Vec<String> {
     say(&format!("$ {}", text_of(command)));
     match command.status() {
@@ -117,10 +120,10 @@ pub(crate) fn shown(command: &mut Command) -> Vec<String> {
     }
 }
 
-/// Runs a command and gives its standard output.
+/// Runs a command and returns its standard output.
 ///
 /// # Errors
-/// When it cannot start or fails; its error output is in the text.
+/// The command cannot start, or fails. The message includes its stderr.
 pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let output = command
         .output()
@@ -133,7 +136,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     }
 }
 
-/// The command line, without the folder of its program.
+/// Formats the command line for display, without the program's directory.
 pub(crate) fn text_of(command: &Command) -> String {
     let program = Path::new(command.get_program());
     let name = program.file_name().unwrap_or_default().to_string_lossy();

@@ -8,7 +8,7 @@ use crate::bounded::{self, Ending};
 use crate::report::Report;
 use crate::run;
 
-/// The runs that `tests/simulator/README.md` describes, with their flags.
+/// The name and flags of each simulation described in `tests/simulator/README.md`.
 const RUNS: [(&str, &str); 3] = [
     (
         "50 nodes, 300 faults",
@@ -25,10 +25,10 @@ const RUNS: [(&str, &str); 3] = [
          --start-gap-ms 25 --costs --minutes 0",
     ),
 ];
-/// Seeds of small clusters with many faults each.
+/// Random seeds for the simulations of small clusters with many faults.
 const SEEDS: std::ops::Range<u32> = 31..131;
 
-/// Runs them with the simulator in this folder, each for at most `limit`.
+/// Runs all simulations, each for at most `limit`. `programs` is the simulator binary's directory.
 pub(crate) fn run(programs: &Path, limit: Duration, report: &mut Report) {
     let simulate = |flags: &str| -> Vec<String> {
         let mut command = Command::new(programs.join("ringscrape-simulator"));

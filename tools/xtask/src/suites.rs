@@ -1,4 +1,4 @@
-//! Takes cargo's build messages, runs the test programs in them, and counts their tests.
+//! Finds test binaries (suites) in cargo's build messages, runs them, and counts the results.
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
@@ -16,16 +16,17 @@ use crate::counts::Counts;
 use crate::report::Report;
 use crate::run::{self, say};
 
-/// The package whose tests drive whole processes, and mostly wait.
+/// The package of end-to-end tests, which start real processes and spend most of their time
+/// waiting.
 const DRIVING: &str = "ringscrape-tests";
-/// Tests of one such suite that run at once.
+/// How many tests of one end-to-end suite run in parallel.
 pub(crate) const WAITING_THREADS: &str = "--test-threads=8";
-/// Such suites that run at once.
+/// How many end-to-end suites run in parallel.
 const AT_ONCE: usize = 3;
-/// Those that take longest, which begin first.
+/// The slowest suites, which are started first.
 const LONG: [&str; 5] = ["cluster", "surface", "crash", "service", "waltools"];
 
-/// How suites are started.
+/// The settings with which test suites are run.
 #[derive(Debug, Default)]
 pub(crate) struct Environment {
     pub(crate) variables: Vec<(&'static str, OsString)>,
@@ -35,7 +36,7 @@ pub(crate) struct Environment {
     pub(crate) time_limit: Duration,
 }
 
-/// What cargo has built.
+/// An executable that cargo has built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Built {
     Program(PathBuf),
@@ -43,7 +44,7 @@ pub(crate) enum Built {
 }
 
 impl Built {
-    /// From one of cargo's messages; `None` if it tells of anything else.
+    /// Parses one of cargo's JSON messages. Returns `None` if it does not announce an executable.
     fn of(message: &Value) -> Option<Self> {
         let program = PathBuf::from(message["executable"].as_str()?);
         if message["profile"]["test"] == true {
@@ -54,13 +55,13 @@ impl Built {
     }
 }
 
-/// A test program.
+/// A test binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Suite {
     package: String,
     version: String,
-    /// `wal all`, `wal lib`: the package, without the prefix that most share, and the target or
-    /// its kind.
+    /// The display name, such as `wal all` or `wal lib`: the package without its `ringscrape-`
+    /// prefix, then the target's name or kind.
     pub(crate) name: String,
     manifest: PathBuf,
     program: PathBuf,
@@ -71,7 +72,7 @@ pub(crate) struct Suite {
 impl Suite {
     fn of(message: &Value, program: PathBuf) -> Option<Self> {
         let (place, id) = message["package_id"].as_str()?.rsplit_once('#')?;
-        // A package that is called as its folder is named by the version alone.
+        // Cargo omits the package name from the ID if it equals the directory name.
         let folder = place.rsplit('/').next().unwrap_or_default();
         let (package, version) = id.split_once('@').unwrap_or((folder, id));
         let target = message["target"]["name"].as_str()?;
@@ -92,18 +93,19 @@ impl Suite {
         })
     }
 
-    /// Whether its tests start whole processes, most of which wait.
+    /// Whether this is an end-to-end suite, whose tests start real processes and mostly wait.
     pub(crate) fn drives_processes(&self) -> bool {
         self.package == DRIVING
     }
 
-    /// Where it stands in the order in which suites begin.
+    /// The suite's position in the start order. The slowest suites come first.
     pub(crate) fn rank(&self) -> usize {
         let place = LONG.iter().position(|name| *name == self.name);
         place.unwrap_or(LONG.len())
     }
 
-    /// Runs it in its package's folder, with the variables that cargo would give it.
+    /// Builds the command that runs the suite in its package's directory, with the environment
+    /// variables that cargo would set.
     fn command(&self, environment: &Environment) -> Command {
         let folder = self.manifest.parent().unwrap_or(Path::new("."));
         let mut command = Command::new(&self.program);
@@ -127,9 +129,10 @@ impl Suite {
     }
 }
 
-/// Builds what `command` says; hands each program on as soon as it is there, with cargo's id.
+/// Runs the cargo build `command`, and calls `take` with each executable as soon as it is built,
+/// together with cargo's PID.
 ///
-/// Every warning and error comes back as a complaint.
+/// Returns the first line of every warning and error.
 pub(crate) fn build(command: &mut Command, mut take: impl FnMut(Built, u32)) -> Vec<String> {
     say(&format!("$ {}", run::text_of(command)));
     command.arg("--message-format=json");
@@ -167,7 +170,7 @@ pub(crate) fn run(name: &str, command: &mut Command, limit: Duration, report: &m
         counts.fail_unfinished();
     }
     if ending != Ending::Success && counts.failed.is_empty() {
-        counts.failed.push("no test named".to_owned());
+        counts.failed.push("no failing test identified".to_owned());
     }
     let seconds = began.elapsed().as_secs_f64();
     say(&match counts.failed.is_empty() {
@@ -178,7 +181,7 @@ pub(crate) fn run(name: &str, command: &mut Command, limit: Duration, report: &m
     report.suite(name, counts);
 }
 
-/// Runs suites side by side, as they come, and shows each when it ends.
+/// Runs suites in parallel as they arrive on the channel, and prints each result when it is ready.
 pub(crate) fn side_by_side(suites: Receiver<Suite>, environment: &Environment) -> Report {
     let (suites, report) = (Mutex::new(suites), Mutex::new(Report::default()));
     let next = || lock(&suites).recv().ok();
@@ -200,7 +203,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs suites one after another, as they come, at idle priority.
+/// Runs suites sequentially as they arrive, at idle priority.
 pub(crate) fn in_idle_time(
     suites: impl IntoIterator<Item = Suite>,
     environment: &Environment,

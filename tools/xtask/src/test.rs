@@ -1,7 +1,7 @@
 //! Runs every check and test of the repository and counts the results.
 //!
-//! Suites that drive processes mostly wait, so they run side by side as soon as the program is
-//! built. Unit tests and the rest of the build use the idle time.
+//! End-to-end suites spend most of their time waiting, so they run in parallel as soon as the
+//! program is built. Unit tests and the rest of the build run alongside them at idle priority.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -18,10 +18,10 @@ use crate::{deny, fuzz, packages, public_items, run, simulations, tidy};
 /// One profile for everything, so that nothing is built twice.
 const PROFILE: &str = "checked";
 
-/// How much is run.
+/// Which checks and tests to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Without the suites that drive whole processes.
+    /// Skips the end-to-end suites, which start real processes.
     Quick,
     /// All tests that are not marked `#[ignore]`.
     Usual,
@@ -29,11 +29,12 @@ pub(crate) enum Extent {
     Deep,
 }
 
-/// One build of everything: separate builds would compile dependencies with different features.
+/// Cargo arguments that build everything at once. Separate builds would recompile dependencies with
+/// different features.
 const ALL: [&str; 5] = ["build", "--workspace", "--bins", "--tests", "--examples"];
-/// The program that suites drive.
+/// The binary that the end-to-end suites run.
 const PROGRAM: &str = "ringscrape";
-/// The usual run has the same random cases each time, so a failure points to a change.
+/// A fixed proptest seed for runs without `--deep`, so that a new failure points to a code change.
 const SAME_CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 /// Larger random runs for `--deep`, unless the environment sets these variables.
 const DEEP: [(&str, &str); 4] = [
@@ -42,13 +43,14 @@ const DEEP: [(&str, &str); 4] = [
     ("RINGSCRAPE_POWER_CASES", "600"),
     ("RINGSCRAPE_TEST_OUTAGE_S", "120"),
 ];
-/// The time limit of a suite, so that a test that hangs ends the run with its name. The longest
-/// suite takes about 200 s.
+/// The timeout of one suite, so that a hung test is reported by name instead of blocking the run.
+/// The slowest suite takes about 200 s.
 const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// The same with `--deep`, where the longest takes about 450 s.
+/// The timeout of one suite with `--deep`, where the slowest takes about 450 s.
 const DEEP_TIME_LIMIT: Duration = Duration::from_secs(60 * 60);
 
-/// Runs all steps; a failed one does not stop the others, except that tests need a build.
+/// Runs all steps. A failed step does not stop later ones, except that tests need a successful
+/// build.
 pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     report.timed("packages", |report| {
         packages::run(report);
@@ -137,7 +139,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
     });
 }
 
-/// Repeats the usual tests of two suites with epoll in place of io_uring.
+/// Reruns the `crash` and `surface` suites with epoll instead of io_uring.
 fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
     let mut command = cargo(root, &["test", "--workspace"]);
     command
@@ -154,17 +156,17 @@ fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
 
 /// Hands each built suite to its runner.
 struct Dispatcher {
-    /// The runner of suites that drive processes; `None` with `--quick`.
+    /// The queue of end-to-end suites; `None` with `--quick`.
     driving: Option<Sender<Suite>>,
-    /// The runner of unit tests.
+    /// The queue of unit test suites.
     unit: Sender<Suite>,
-    /// Suites that were built before the program, which they may start.
+    /// Suites that are held back until the `ringscrape` binary is built, because they may run it.
     early: Vec<Suite>,
     is_program_built: bool,
 }
 
 impl Dispatcher {
-    /// `cargo` is the id of the process that builds the remaining targets.
+    /// Handles a newly built executable. `cargo` is the PID of the build, which is still running.
     fn take(&mut self, built: Built, cargo: u32) {
         match built {
             Built::Program(path) if path.ends_with(PROGRAM) => {
@@ -192,14 +194,14 @@ impl Dispatcher {
     }
 }
 
-/// A cargo command with the profile of the tests.
+/// Builds a cargo command that uses the tests' build profile.
 fn cargo(root: &Path, words: &[&str]) -> Command {
     let mut command = run::cargo(root, words);
     command.args(["--profile", PROFILE]);
     command
 }
 
-/// What the tests find in their environment.
+/// The environment variables and settings for running the test suites.
 fn environment(root: &Path, extent: Extent) -> Environment {
     let program = programs(root).join(PROGRAM).into_os_string();
     let mut all = vec![("RINGSCRAPE_BIN", program)];
@@ -231,7 +233,7 @@ fn servers(root: &Path) -> PathBuf {
     run::target_dir(root).join("servers")
 }
 
-/// Adds rustfmt and clippy where rustup is there and they are not.
+/// Installs rustfmt and clippy with rustup if they are missing.
 fn components(report: &mut Report) {
     for (program, component) in [("cargo-fmt", "rustfmt"), ("cargo-clippy", "clippy")] {
         if run::output(Command::new(program).arg("--version")).is_err() {

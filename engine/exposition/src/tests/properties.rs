@@ -1,4 +1,4 @@
-//! Tests the parser on random bodies that are generated together with their meaning.
+//! Tests the parser on random bodies that are generated together with their expected samples.
 
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -6,14 +6,14 @@ use proptest::sample::select;
 use super::*;
 use crate::fuzz;
 
-/// A body's text and its meaning.
+/// A generated body and the rows that parsing it should produce.
 #[derive(Debug, Clone)]
 struct Body {
     text: String,
     rows: Vec<Row>,
 }
 
-/// One sample with the lines before it.
+/// One sample line and the comment lines before it.
 #[derive(Debug, Clone)]
 struct Line {
     comments: String,
@@ -22,7 +22,7 @@ struct Line {
     labels: Vec<(String, String)>,
     value: (String, f64),
     timestamp: Option<(String, i64)>,
-    /// Its text, and how a test shows it.
+    /// The exemplar as written in the body, and as expected in `Row::exemplar`.
     exemplar: Option<(String, String)>,
 }
 
@@ -72,7 +72,7 @@ fn number() -> impl Strategy<Value = (String, f64)> {
     ]
 }
 
-/// The label list as exposed and what it means; names are unique.
+/// Generates a series as exposition text, together with its labels. Label names are unique.
 fn label_list(dialect: Dialect) -> impl Strategy<Value = (String, Vec<(String, String)>)> {
     let label = (label_name(), any_text(), any::<bool>(), any_blank(dialect));
     let name = (metric_name(), "[.ü -]{0,2}", any::<bool>());
@@ -114,7 +114,7 @@ fn label_list(dialect: Dialect) -> impl Strategy<Value = (String, Vec<(String, S
     )
 }
 
-/// Blanks where the text format takes them.
+/// Optional whitespace, which only the Prometheus text format allows.
 fn any_blank(dialect: Dialect) -> impl Strategy<Value = String> {
     match dialect {
         Dialect::Text => "[ \t]{0,2}".boxed(),
@@ -171,7 +171,7 @@ fn line(dialect: Dialect) -> impl Strategy<Value = Line> {
                 value,
                 timestamp: timestamp.map(|ms| {
                     let seconds = format!("{}.{:03}", ms / 1000, ms % 1000);
-                    // The same arithmetic as the specification of the format gives.
+                    // OpenMetrics timestamps are float seconds, so expect the same rounding.
                     let from_float = (seconds.parse::<f64>().unwrap() * 1000.0) as i64;
                     let text = if om { seconds } else { ms.to_string() };
                     (text, if om { from_float } else { i64::from(ms) })
@@ -233,7 +233,8 @@ fn as_prometheus_writes(number: f64) -> String {
     }
 }
 
-/// The expected labels of a series: sorted, without empty ones, with normalised bounds.
+/// The expected labels of a series: sorted, without empty values, and with `le` and `quantile`
+/// normalised.
 fn meaning(labels: &[(String, String)], kind: FamilyKind) -> String {
     let mut builder = LabelsBuilder::new();
     for (name, value) in labels {
@@ -252,7 +253,8 @@ fn meaning(labels: &[(String, String)], kind: FamilyKind) -> String {
     shown(&builder)
 }
 
-/// The prefix and length of each piece of a body that arrives as two windows, cut at `cut`.
+/// Parses a body that arrives in two parts, split at `cut`. Returns the prefix and length of each
+/// piece (a sample line with its preceding comments).
 fn cut_at(dialect: Dialect, body: &[u8], cut: usize) -> Vec<(&[u8], usize)> {
     let (mut at, mut there, mut pieces) = (0, cut, Vec::new());
     loop {
@@ -311,7 +313,7 @@ proptest! {
         check_bytes(&bytes);
     }
 
-    /// A small alphabet reaches most of the grammar.
+    /// Draws from a small set of tokens, so that random input exercises most of the grammar.
     #[test]
     fn near_misses_keep_the_promises(
         text in "([ab_]|\\{|\\}|[=\",1\n \t]|\"[a\\\\]?\"|# (TYPE|HELP|UNIT|EOF)?|\0|\r|é|1e5){0,24}"
@@ -319,7 +321,7 @@ proptest! {
         check_bytes(text.as_bytes());
     }
 
-    /// A good body with a few bytes changed, cut or doubled.
+    /// Corrupts a valid body by truncating it, or by changing, removing or inserting a few bytes.
     #[test]
     fn damaged_bodies_keep_the_promises(
         body in prop_oneof![body(Dialect::Text), body(Dialect::OpenMetrics)],

@@ -1,7 +1,7 @@
-//! Runs the tasks of a shard on a thread of its own: on glommio where the kernel allows io_uring,
-//! elsewhere on tokio and ordinary files.
+//! Runs a shard's tasks on a dedicated thread: on glommio if the kernel allows io_uring, otherwise
+//! on tokio with blocking file I/O.
 //!
-//! The functions here serve the task that calls them, on whichever of the two it runs.
+//! The task functions here (`spawn`, `sleep` and so on) detect which executor the caller runs on.
 
 mod awake;
 
@@ -19,18 +19,18 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// Buffers registered with the executor's rings, in bytes. The log writes through the page cache
-/// and needs few.
+/// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
+/// log writes through the page cache.
 const IO_MEMORY_BYTES: usize = 128 << 10;
-/// Entries of the executor's rings. The scrape sockets are not on it.
+/// Queue depth of the executor's io_uring rings. Scrape sockets do not use these rings.
 const RING_DEPTH: usize = 256;
-/// Longest time for which one task keeps another one waiting.
+/// glommio's preemption interval: how long a task may run before it should yield to others.
 const PREEMPT: Duration = Duration::from_millis(5);
 /// How long an executor may take to start its task.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many executors are tried before the start fails.
+/// How many executors to try before giving up on starting the shard.
 const STARTS_MAX: usize = 20;
-/// The lowest limit of locked memory with which glommio runs.
+/// The smallest `RLIMIT_MEMLOCK` that glommio works with.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 
 /// The I/O backend of the shards.
@@ -67,8 +67,8 @@ pub fn uring_refused() -> Option<String> {
         && limit < LOCKED_BYTES_MIN
     {
         return Some(format!(
-            "only {} KiB of memory may be locked, and it needs {} (ulimit -l, or LimitMEMLOCK= in \
-             a systemd unit)",
+            "the locked memory limit is {} KiB, but io_uring needs {} KiB (raise it with ulimit \
+             -l, or LimitMEMLOCK= in a systemd unit)",
             limit >> 10,
             LOCKED_BYTES_MIN >> 10
         ));
@@ -77,7 +77,7 @@ pub fn uring_refused() -> Option<String> {
     Some(format!("the kernel refuses io_uring_setup: {error}"))
 }
 
-/// A started thread.
+/// The handle of a running executor thread.
 pub(crate) enum Thread {
     Uring(ExecutorJoinHandle<()>),
     Epoll(std::thread::JoinHandle<()>),
@@ -113,7 +113,7 @@ pub(crate) fn start<F: Future<Output = ()> + 'static>(
     match io {
         Io::Uring => {
             let thread = start_glommio(name, core, main);
-            thread.map_err(|error| format!("{error}; --io=epoll does without io_uring"))
+            thread.map_err(|error| format!("{error}; try --io=epoll to run without io_uring"))
         }
         Io::Epoll => {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -133,8 +133,9 @@ pub(crate) fn start<F: Future<Output = ()> + 'static>(
     }
 }
 
-/// The sleep that `awake` describes can also come before the first poll, when there is no waker to
-/// end it. So this starts further executors until one of them takes `main`.
+/// Runs `main` on a new glommio executor. The glommio bug described in the `awake` module can stall
+/// an executor before its first poll, when there is no waker yet to wake it. So this keeps starting
+/// executors until one of them picks up `main`.
 fn start_glommio<F: Future<Output = ()> + 'static>(
     name: &str,
     core: Option<usize>,
@@ -168,14 +169,15 @@ fn start_glommio<F: Future<Output = ()> + 'static>(
         threads.push(thread.map_err(|error| error.to_string())?);
         match starts.recv_timeout(START_TIMEOUT) {
             Ok((number, true)) => return Ok(Thread::Uring(threads.swap_remove(number))),
-            // An executor that lost the race also reports `false`, but then `main` is taken.
+            // An executor that lost the race also reports `false`. It is only a failure if no
+            // executor has picked up `main`.
             Ok((_, false)) if main.lock().is_ok_and(|main| main.is_some()) => {
                 return Err("its executor did not start".to_owned());
             }
             _ => {}
         }
     }
-    Err("its executor does not run".to_owned())
+    Err("its executor stalled on every start attempt".to_owned())
 }
 
 /// Reports, when dropped, whether an executor has started its task.
@@ -220,7 +222,7 @@ impl Task {
         }
     }
 
-    /// Lets the task run on without a handle.
+    /// Detaches the task, so that it keeps running in the background.
     pub(crate) fn detach(self) {
         if let Self::Uring(task) = self {
             let _running = task.detach();
@@ -259,7 +261,7 @@ pub(crate) async fn sleep(time: Duration) {
 /// Runs blocking work on another thread.
 ///
 /// # Panics
-/// If `work` does.
+/// If `work` panics.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = blocking_erased(Box::new(move || Box::new(work()))).await;
     *done.downcast().expect("BUG: the result is that of `work`")
@@ -342,7 +344,7 @@ mod tests {
         }
     }
 
-    /// Holds up the interrupted thread, as a kernel does that has something else to run.
+    /// Signal handler that stalls the interrupted thread, to simulate the kernel descheduling it.
     extern "C" fn deschedule(_signal: libc::c_int) {
         std::thread::sleep(PREEMPT + Duration::from_millis(1));
     }
@@ -366,9 +368,9 @@ mod tests {
         let thread = start(Io::Uring, "test", None, main).expect("a thread");
         let next_turn = || turns.recv_timeout(Duration::from_secs(60)).expect("a turn");
         for round in 0..400 {
-            // The first turns may be from before the signal.
+            // Wait for three loop iterations, because the first two may predate the last signal.
             let id = [next_turn(), next_turn(), next_turn()][0];
-            // About one signal in a hundred arrives at the critical point of the executor's loop.
+            // About one signal in a hundred hits the race window in glommio's loop.
             std::thread::sleep(Duration::from_micros(round % 100));
             pthread_kill(id, nix::sys::signal::SIGUSR1).expect("the thread runs");
         }

@@ -1,11 +1,11 @@
-//! Takes a benchmark record and gives an SVG bar chart of CPU, memory and wire bytes by agent.
+//! Draws a benchmark record as an SVG bar chart of each agent's CPU, memory and wire bytes.
 
 use std::fmt::Write as _;
 
 use super::record::{Agent, Record, thousands};
 
 const WIDTH: f64 = 760.0;
-/// Where bars begin, and the room for the number behind the longest one.
+/// The margins: `LEFT` for the agent names, `RIGHT` for the value after the longest bar.
 const LEFT: f64 = 170.0;
 const RIGHT: f64 = 70.0;
 const BAR: f64 = 18.0;
@@ -33,7 +33,7 @@ const PANELS: &[Panel] = &[
     ),
 ];
 
-/// The chart of the record's first load; less is better in each panel.
+/// Draws the chart for the record's first load scenario. Lower is better in every panel.
 pub(super) fn svg(record: &Record) -> String {
     let load = record.loads.first();
     let agents = load.map_or(&[][..], |load| &load.agents);

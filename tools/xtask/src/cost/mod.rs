@@ -1,4 +1,4 @@
-//! Takes the newest records in `bench/records` and writes or checks the README's cost section.
+//! Generates and checks the README's cost section from the newest results in `bench/records`.
 
 mod chart;
 mod record;
@@ -17,12 +17,12 @@ const README: &str = "README.md";
 const BEGIN: &str = "<!-- cost: written by `cargo xtask cost` -->";
 const END: &str = "<!-- /cost -->";
 
-/// Writes the section and the chart.
+/// Writes the README's cost section and its SVG chart.
 pub(crate) fn write(root: &Path, report: &mut Report) {
     let written = generate(root).and_then(|files| {
         if files.is_empty() {
             return Err(format!(
-                "no record in {FOLDER}: `ringscrape load compare --report`"
+                "no record in {FOLDER}; create one with `ringscrape load compare --report`"
             ));
         }
         files.iter().try_for_each(|(path, text)| {
@@ -33,37 +33,37 @@ pub(crate) fn write(root: &Path, report: &mut Report) {
     report.step("cost", written.err().as_slice());
 }
 
-/// Names the files that differ from what the newest records give.
+/// Returns an error message for each generated file that does not match the newest records.
 pub(crate) fn stale(root: &Path) -> Vec<String> {
     match generate(root) {
         Ok(files) => files
             .iter()
             .filter(|(path, text)| fs::read_to_string(root.join(path)).ok().as_ref() != Some(text))
-            .map(|(path, _)| format!("{path}: not what {FOLDER} says: `cargo xtask cost`"))
+            .map(|(path, _)| format!("{path}: out of date with {FOLDER}; run `cargo xtask cost`"))
             .collect(),
         Err(complaint) => vec![complaint],
     }
 }
 
-/// The path and the new text of README and chart. Without records there are none.
+/// Returns the path and new contents of the README and the chart, or nothing if there is no record.
 fn generate(root: &Path) -> Result<Vec<(String, String)>, String> {
     let records = records(root)?;
     let newest = |key: &str| records.iter().rfind(|(_, json)| !json[key].is_null());
     let Some((path, json)) = newest("scenarios") else {
         return Ok(Vec::new());
     };
-    let record = record::read(json).ok_or_else(|| format!("{path}: lacks figures"))?;
+    let record = record::read(json).ok_or_else(|| format!("{path}: fields are missing"))?;
     let chart = Path::new(path).with_extension("svg").display().to_string();
     let saturation = newest("saturation").map(|(_, json)| &json["saturation"]);
     let section = table::section(&record, path, &chart, saturation);
     let old =
         fs::read_to_string(root.join(README)).map_err(|error| format!("{README}: {error}"))?;
     let new = between(&old, BEGIN, END, &section)
-        .ok_or_else(|| format!("{README}: no `{BEGIN}` with a `{END}` behind it"))?;
+        .ok_or_else(|| format!("{README}: expected `{BEGIN}` followed by `{END}`"))?;
     Ok(vec![(README.to_owned(), new), (chart, chart::svg(&record))])
 }
 
-/// `text` with what is between two markers replaced; `None` without the markers.
+/// Replaces the part of `text` between `begin` and `end` with `new`. `None` if a marker is missing.
 fn between(text: &str, begin: &str, end: &str, new: &str) -> Option<String> {
     let start = text.find(begin)? + begin.len();
     let stop = start + text[start..].find(end)?;
@@ -75,7 +75,8 @@ fn between(text: &str, begin: &str, end: &str, new: &str) -> Option<String> {
     ))
 }
 
-/// All records by path. Their names begin with the date, so the newest comes last.
+/// Reads all benchmark records, keyed by path. File names begin with the date, so the newest is
+/// last.
 fn records(root: &Path) -> Result<BTreeMap<String, Value>, String> {
     let entries = fs::read_dir(root.join(FOLDER))
         .into_iter()
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A record of three agents under two loads.
+    /// A benchmark record with three agents and two load scenarios.
     pub(super) fn fixture() -> Value {
         let agents = [("ringscrape", 1.0), ("prometheus", 9.0), ("vmagent", 4.0)];
         let agents = agents.map(|(name, cost)| {
@@ -142,7 +143,7 @@ mod tests {
         let mut report = Report::default();
         write(&root, &mut report);
         assert_eq!((report.failed(), stale(&root).len()), (0, 0));
-        // A newer record makes both stale: the README and the chart that it now asks for.
+        // A newer record makes two files stale: the README, and the record's own missing chart.
         put(
             "bench/records/2026-01-02-b.json",
             &fixture().to_string().replace("\"6.1.0\"", "\"6.2.0\""),

@@ -1,15 +1,15 @@
-//! Takes the JSON of `ringscrape load compare --report` and gives the figures for the README.
+//! Parses the JSON from `ringscrape load compare --report` into the figures for the README.
 
 use serde_json::Value;
 
-/// One run of the comparison.
+/// The results of one `ringscrape load compare` run.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) machine: String,
     pub(super) loads: Vec<Load>,
 }
 
-/// One load with all its agents.
+/// One load scenario, with the results of every agent.
 #[derive(Debug)]
 pub(super) struct Load {
     pub(super) name: String,
@@ -23,7 +23,7 @@ pub(super) struct Agent {
     pub(super) name: String,
     pub(super) version: String,
     pub(super) protocol: String,
-    /// Whether it delivered anything; else all figures are 0.
+    /// Whether the agent delivered any samples. If not, all figures are 0.
     pub(super) delivered: bool,
     pub(super) cpu_seconds_per_million: f64,
     pub(super) resident_bytes_per_series: f64,
@@ -40,7 +40,7 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    /// Name and version; the version is left out where the program does not tell it.
+    /// The agent's name and version for display. The version is omitted if it is unknown.
     pub(super) fn title(&self) -> String {
         let version = self.version.split(['+', '~']).next().unwrap_or_default();
         let name = self.name.split('-').next().unwrap_or_default();
@@ -48,7 +48,7 @@ impl Agent {
     }
 }
 
-/// Reads a record; `None` if a figure is not there.
+/// Parses a benchmark record. Returns `None` if a required field is missing.
 pub(super) fn read(content: &Value) -> Option<Record> {
     let machine = &content["machine"];
     let loads = content["scenarios"].as_array()?.iter().map(load);
@@ -109,7 +109,7 @@ fn agent(value: &Value) -> Option<Agent> {
     })
 }
 
-/// A whole number with a comma for every three digits.
+/// Formats `value` as an integer with commas as thousands separators.
 pub(super) fn thousands(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut out = String::new();

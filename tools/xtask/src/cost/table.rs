@@ -1,13 +1,13 @@
-//! Takes a benchmark record and gives the Markdown of the README's cost section.
+//! Renders a benchmark record as the Markdown of the README's cost section.
 
 use serde_json::Value;
 
 use super::record::{Agent, Record, thousands};
 
-/// Stands for the figures of an agent that delivered nothing.
+/// Shown in place of the figures of an agent that delivered no samples.
 const FAILED: &str = "failed";
 
-/// A row that is there if the record has one such figure.
+/// The title of an optional row, shown only if the log's CPU was measured for at least one agent.
 const LOG_CPU: &str = "CPU of the log, ns per sample";
 
 type Row = (&'static str, fn(&Agent) -> String);
@@ -54,7 +54,8 @@ fn pair([one, two]: [f64; 2], digits: usize) -> String {
     format!("{one:.digits$} / {two:.digits$}")
 }
 
-/// The section: the chart, the first load in full, the others in short.
+/// Renders the cost section: the chart, a full table for the first load scenario, and a summary
+/// table for the other scenarios.
 pub(super) fn section(
     record: &Record,
     path: &str,

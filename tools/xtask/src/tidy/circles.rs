@@ -1,7 +1,8 @@
-//! Takes the source files and reports sibling modules that import each other in a circle.
+//! Reports import cycles between sibling modules.
 //!
-//! It follows paths that begin with `crate` or `super`, and the parent's re-exports. A module may
-//! use what its parent defines, and tests and deprecated aliases (`compat`) may use anything.
+//! The check follows paths that begin with `crate` or `super`, and the parent's re-exports. A
+//! module may use items that its parent defines. Tests and deprecated aliases (`compat`) are
+//! exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,8 +55,8 @@ pub(super) fn check(files: &[File]) -> Vec<String> {
                 .filter_map(|one| one.last().copied())
                 .collect();
             format!(
-                "{}: {}: in a circle no module can be read first; move what they share to a \
-                 module of its own",
+                "{}: {}: this is an import cycle; move the items that these modules share to a \
+                 separate module",
                 circle[0].join("/"),
                 names.join(" uses ")
             )
@@ -96,7 +97,7 @@ fn module_of(path: &str) -> Option<ModulePath<'_>> {
     Some([folder].into_iter().chain(names).collect())
 }
 
-/// Every path that the code names, made absolute; `a::{b, c}` gives two.
+/// Every path that the code refers to, made absolute. `a::{b, c}` yields two paths.
 fn named_paths<'a>(module: &ModulePath<'a>, text: &'a str) -> Vec<ModulePath<'a>> {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let code = text.lines().take(code_end(text));

@@ -1,9 +1,9 @@
-//! Checks that each of our crates uses exactly the crates that are listed for it.
+//! Checks that each workspace crate depends on exactly the workspace crates listed in `MAY_USE`.
 
 use serde_json::Value;
 
-/// Our crates in the order of the data flow, each with those that it may use, in any kind of
-/// dependency. Before adding one, ask whether the item that is needed belongs in `base`.
+/// Our crates in data flow order, each with the crates that it may depend on (including dev and
+/// build dependencies). Before adding a dependency, consider moving the item you need to `base`.
 const MAY_USE: &[(&str, &str)] = &[
     ("base", ""),
     ("wal", "base"),
@@ -66,7 +66,7 @@ pub(super) fn check(metadata: &Value) -> Vec<String> {
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = short_name(package);
         let Some(allowed) = may_use(name) else {
-            complaints.push(format!("package {name}: give it a place in {}", file!()));
+            complaints.push(format!("package {name}: add it to MAY_USE in {}", file!()));
             continue;
         };
         let dependencies = package["dependencies"].as_array().into_iter().flatten();
@@ -112,7 +112,7 @@ mod tests {
             1
         );
         assert_eq!(complaints("ringscrape-wal", &[]), 1);
-        // Being earlier in the data flow is not enough.
+        // `wal` is earlier in the data flow, but is not listed for `exposition`, so it is reported.
         let exposition = [base, "ringscrape-model", "ringscrape-wal"];
         assert_eq!(complaints("ringscrape-exposition", &exposition), 1);
         assert_eq!(complaints("newcomer", &[]), 1);

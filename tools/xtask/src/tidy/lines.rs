@@ -1,12 +1,12 @@
-//! Takes a text file and reports a missing head, excess length or width, and reminders.
+//! Per-file checks: the header comment, file length, line width, `unsafe` and to-do markers.
 
 use super::File;
 
-/// Most lines of a Rust file, tests included.
+/// The maximum number of lines in a Rust file, tests included.
 const LINES_MAX: usize = 500;
-/// Most characters in a line; one that holds a link or a text in quotes may be longer.
+/// The maximum line width in characters. Lines with a URL or a string literal may be longer.
 const COLUMNS_MAX: usize = 100;
-/// Words that put something off.
+/// Forbidden to-do markers. They are split in two so that this file passes its own check.
 const REMINDERS: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 /// The crates that need `unsafe`. All others must forbid it.
 const MAY_BE_UNSAFE: [&str; 7] = [
@@ -28,7 +28,7 @@ pub(super) fn check(file: &File) -> Vec<String> {
         if let Some(word) = REMINDERS.iter().find(|word| line.contains(**word)) {
             complain(
                 index + 1,
-                format!("{word}: do it, or make it an open task elsewhere"),
+                format!("{word}: fix it, or track it outside the code"),
             );
         }
     }

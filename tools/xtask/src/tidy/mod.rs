@@ -1,4 +1,4 @@
-//! Takes the repository and reports breaches of the rules that no other tool checks.
+//! `cargo xtask tidy`: checks the repository rules that no other tool enforces.
 
 mod circles;
 mod layers;
@@ -14,7 +14,7 @@ use crate::{cost, run};
 /// A text file of the repository.
 #[derive(Debug)]
 pub(crate) struct File {
-    /// Relative to the root, with `/`.
+    /// The path relative to the repository root, with `/` as separator.
     path: String,
     text: String,
 }
@@ -45,7 +45,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     report.step("tidy", &complaints);
 }
 
-/// The text files that rules look at, sorted by path.
+/// Reads the repository's `.rs`, `.md` and `.toml` files, sorted by path.
 fn files(root: &Path, complaints: &mut Vec<String>) -> Vec<File> {
     let mut paths = Vec::new();
     walk(root, &root.join("target"), &mut paths);
@@ -65,7 +65,8 @@ fn files(root: &Path, complaints: &mut Vec<String>) -> Vec<File> {
     files
 }
 
-/// `build` is the folder for build output; other workspaces have theirs where cargo marks it.
+/// Collects the files to check, recursively. Skips `.git`, the target directory `build`, and other
+/// workspaces' target directories, which cargo marks with `CACHEDIR.TAG`.
 fn walk(folder: &Path, build: &Path, paths: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -84,7 +85,8 @@ fn walk(folder: &Path, build: &Path, paths: &mut Vec<PathBuf>) {
     }
 }
 
-/// Where the code of a Rust file ends and its inner `mod tests` begins, as a line index.
+/// The index of the line where a file's inline `mod tests` begins, or the line count if it has
+/// none.
 fn code_end(text: &str) -> usize {
     let lines: Vec<&str> = text.lines().collect();
     lines

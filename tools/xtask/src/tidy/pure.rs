@@ -1,10 +1,10 @@
-//! Takes the files of pure logic and reports any runtime, socket, file or clock that they name.
+//! Checks that code listed as pure uses no async runtime, socket, file or clock.
 //!
-//! What is listed here runs in fuzzers, property tests and simulations as it is.
+//! This lets fuzzers, property tests and simulations run that code unchanged.
 
 use super::{File, code_end, is_test_file};
 
-/// Files (`x.rs`) and folders (`x/`) without a runtime, a socket, a file or a clock.
+/// The files (`x.rs`) and directories (`x/`) that must not use a runtime, socket, file or clock.
 const PURE: &[&str] = &[
     "cluster/src/",
     "engine/assignment/src/",
@@ -71,7 +71,7 @@ const PURE: &[&str] = &[
     "wal/src/tools/survey.rs",
 ];
 
-/// What they may not name. Addresses are in `core::net`.
+/// Names that pure code must not use. For address types, use `core::net` instead of `std::net`.
 const BANNED: &[&str] = &[
     "glommio",
     "tokio",
@@ -94,7 +94,7 @@ fn check_against(files: &[File], pure: &[&str]) -> Vec<String> {
     for entry in pure {
         if !files.iter().any(|file| covers(entry, &file.path)) {
             complaints.push(format!(
-                "{entry}: listed as pure in the tidy table, but not there"
+                "{entry}: listed as pure in the tidy table, but does not exist"
             ));
         }
     }
@@ -109,7 +109,7 @@ fn check_against(files: &[File], pure: &[&str]) -> Vec<String> {
             }
             for word in BANNED.iter().filter(|word| line.contains(**word)) {
                 let at = index + 1;
-                complaints.push(format!("{}:{at}: names {word}, but is pure", file.path));
+                complaints.push(format!("{}:{at}: pure code must not use {word}", file.path));
             }
         }
     }

@@ -1,6 +1,6 @@
-//! Takes the names in the repository's root and reports those that do not belong there.
+//! Checks that the repository root contains only the allowed files and directories.
 
-/// What a visitor sees first, and no more.
+/// The entries allowed in the repository root. The list is short because visitors see it first.
 const ALLOWED: &[&str] = &[
     "Cargo.lock",
     "Cargo.toml",
@@ -18,7 +18,7 @@ pub(super) fn check(names: impl Iterator<Item = String>) -> Vec<String> {
     names
         .filter(|name| !name.starts_with('.') && name != "target")
         .filter(|name| !ALLOWED.contains(&name.as_str()))
-        .map(|name| format!("{name}: not a name for the root; put it into a room"))
+        .map(|name| format!("{name}: not allowed in the root; move it to a subdirectory"))
         .collect()
 }
 
