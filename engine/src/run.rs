@@ -121,7 +121,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             "http"
         };
         if let Some(reason) = &refused {
-            info!("using epoll because the shards have to do without io_uring: {reason}");
+            info!("using epoll, since the shards have to do without io_uring: {reason}");
         }
         info!(
             version = env!("CARGO_PKG_VERSION"),

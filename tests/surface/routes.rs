@@ -2,17 +2,20 @@
 
 use ringscrape_tests::engine::Running;
 
-use crate::ringscrape;
+use crate::{LIMIT, ringscrape};
 
 #[test]
 fn released_routes_are_served() {
     let Some(engine) = ringscrape() else { return };
     let config = "scraping_service: {enabled: true, kvstore: {store: local}}\n";
-    // Without `--web.enable-lifecycle`, the routes that would stop the process answer 403.
-    let running = Running::start_temp(engine, config, &[]).ready();
-    let is_served = |route: &str| {
+    let mut running = Running::start_temp(engine, config, &[]).ready();
+    let mut is_served = |route: &str| {
         let (method, path) = route.split_once(' ').expect("METHOD PATH");
         let answer = running.send(method, path, "");
+        if path == "/-/quit" && answer.status == 200 {
+            assert!(running.process.wait(LIMIT).success());
+            running.restart();
+        }
         // The router's own 404 and 405 have no body; those of a handler explain themselves.
         !(matches!(answer.status, 404 | 405) && answer.body.is_empty())
     };

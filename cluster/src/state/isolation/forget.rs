@@ -17,7 +17,7 @@ pub enum ForgetError {
     #[error("the cluster has no member of that name; `ringscrape cluster status` lists them")]
     Unknown,
     /// The name is that of the node that received the command.
-    #[error("a node cannot forget itself; stop or drain it instead")]
+    #[error("it is the node that was asked; stop or drain it instead")]
     ThisNode,
     /// The member is still reachable.
     #[error("it still answers; stop or drain it instead")]
