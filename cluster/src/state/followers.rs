@@ -52,6 +52,12 @@ impl Confirmations {
 
     /// Sets this node's bit, at index `me`, for the current table.
     pub(super) fn follow(&mut self, me: usize) {
+        debug_assert!(
+            self.epochs
+                .front()
+                .is_some_and(|epoch| me < epoch.roster.len()),
+            "BUG: this node's bit is outside the roster"
+        );
         let bits = self.epochs.front_mut().map(|epoch| &mut epoch.bits);
         if let Some(byte) = bits.and_then(|bits| bits.get_mut(me / 8)) {
             *byte |= 1 << (me % 8);
@@ -60,6 +66,14 @@ impl Confirmations {
 
     pub(super) fn clear(&mut self) {
         self.epochs.clear();
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let fits = |epoch: &Epoch| epoch.bits.len() == epoch.roster.len().div_ceil(8);
+        debug_assert!(
+            self.epochs.iter().all(fits),
+            "BUG: confirmations are not sized to their roster"
+        );
     }
 
     /// Starts tracking a new table. `me` is this node's index, if it may confirm the table.

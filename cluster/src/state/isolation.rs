@@ -3,7 +3,7 @@
 //! A node declares others dead only if it has a quorum: it reaches at least half of the members of
 //! the last hour, itself included. Only answers received after the silence began count. Without a
 //! quorum it keeps its own targets until the silent members are forgotten (`forget`). A node that
-//! was paused declares nothing and scrapes nothing until a peer has answered.
+//! was paused (`pause`) declares nothing and scrapes nothing until a peer has answered.
 
 mod forget;
 
@@ -78,70 +78,24 @@ struct Silent {
 }
 
 impl State {
-    /// Detects that the process was paused. Every input calls this first.
-    pub(super) fn detect_pause(&mut self, now: Now) {
-        let late_ms = now.monotonic_ms.saturating_sub(self.due_ms);
-        self.due_ms = self.due_ms.max(now.monotonic_ms);
-        if late_ms <= self.own.detection_ms / 2 {
-            return;
-        }
-        // Silence during our own pause proves nothing.
-        for peer in self.peers.iter_mut() {
-            peer.since_ms = now.monotonic_ms;
-        }
-        if self.is_member_scraping(now) && self.woke_ms.is_none() {
-            self.events.push(Event::StoodStill { late_ms });
-            self.woke_ms = Some(now.monotonic_ms);
-        } else if self.woke_ms.is_some() {
-            self.woke_ms = Some(now.monotonic_ms);
-        }
-    }
-
-    fn is_member_scraping(&self, now: Now) -> bool {
-        let own = self.table.member(&self.own.name);
-        let scrapes = |own: &Arc<Member>| own.stage_at(now.unix_ms).is_active && !self.is_dead(own);
-        self.start.is_published && own.is_some_and(scrapes)
-    }
-
-    /// Whether this node was paused, and scrapes nothing until a peer has answered.
-    pub fn is_standing_still(&self) -> bool {
-        self.woke_ms.is_some()
-    }
-
-    /// Called when a peer has answered. Resumes scraping if this node was waiting after a pause.
-    pub(super) fn wake(&mut self, round_trip_ms: u64, now: Now) {
-        let woken = self.woke_ms.filter(|woke_ms| {
-            // An answer to a request from before the pause may be outdated.
-            now.monotonic_ms.saturating_sub(round_trip_ms) >= *woke_ms
-        });
-        if woken.is_some() {
-            self.resume();
-        }
-    }
-
-    fn resume(&mut self) {
-        self.woke_ms = None;
-        self.events.push(Event::GoOn);
-    }
-
     /// Declares silent members dead, or this node isolated. Returns whether polling has to
     /// continue.
     pub(super) fn detect_crashes(&mut self, now: Now) -> bool {
-        if !self.start.is_published || self.start.is_refused {
-            return self.woke_ms.is_some() || self.is_isolated;
+        if !self.may_gossip() {
+            return self.is_standing_still() || self.quorum.is_isolated();
         }
-        if self.woke_ms.is_some() && self.living(now).next().is_none() {
+        if self.is_standing_still() && self.living(now).next().is_none() {
             self.resume();
         }
         let silent = self.silent(now);
         if silent.is_empty() {
             self.set_isolated(false, now);
-            return self.woke_ms.is_some();
+            return self.is_standing_still();
         }
         let grace_ms = self.grace_ms(now);
         let counted = self.counted(now);
         let poll = self.choose_poll(&counted, &silent, grace_ms, now);
-        let was_isolated = self.is_isolated;
+        let was_isolated = self.quorum.is_isolated();
         let mut is_isolated = false;
         let (mut accused, mut forgotten) = (Vec::new(), Vec::new());
         for one in &silent {
@@ -149,7 +103,7 @@ impl State {
             let since_ms = self.heard_since_ms(&poll, one, now);
             let (reached, of) = poll.reached(since_ms);
             if reached * 2 < of {
-                is_isolated |= self.is_isolated || quiet_ms >= self.own.detection_ms / 2;
+                is_isolated |= self.quorum.is_isolated() || quiet_ms >= self.own.detection_ms / 2;
                 // If this process started in the minority, the other side has never heard of it and
                 // could not void the crash entries that it writes.
                 let has_had_quorum = poll.reached(0).0 * 2 >= of;
@@ -184,7 +138,18 @@ impl State {
     }
 
     fn record_crash(&mut self, crash: Crash, now: Now) {
-        self.is_changed |= self.table.put_crash(Arc::new(crash), now.unix_ms);
+        debug_assert!(crash.name != self.own.name, "BUG: a node accuses itself");
+        debug_assert!(
+            crash.until_ms <= crash.made_ms,
+            "BUG: a crash is dated ahead"
+        );
+        debug_assert!(
+            crash.side.members > 0,
+            "BUG: an accuser is not on its own side"
+        );
+        if self.table.put_crash(Arc::new(crash), now.unix_ms) {
+            self.derived.mark_changed();
+        }
     }
 
     /// Whether a member does not answer, even if the failure detector has not reported it.
@@ -207,7 +172,7 @@ impl State {
             .max(GRACE_ROUND_TRIPS * round_trip_ms)
             .min(GRACE_MS_MAX);
         // The failure detector may have counted our own pause as a peer's silence.
-        if self.woke_ms.is_some() || now.monotonic_ms < self.trusts_from_ms {
+        if self.is_standing_still() || self.quorum.is_healing(now) {
             grace_ms.max(self.own.detection_ms)
         } else {
             grace_ms
@@ -216,27 +181,22 @@ impl State {
 
     /// Resumes scraping after a pause if no peer answers, like any other isolated node.
     fn resume_if_isolated(&mut self, now: Now) {
-        let is_over =
-            |since_ms: u64| now.monotonic_ms.saturating_sub(since_ms) >= RESUME_ISOLATED_MS;
-        let is_still = self.woke_ms.is_some_and(is_over);
-        if is_still && self.is_isolated && is_over(self.isolated_ms) {
+        let is_still = self.pause.has_waited(RESUME_ISOLATED_MS, now);
+        if is_still && self.quorum.is_isolated_for(RESUME_ISOLATED_MS, now) {
             self.resume();
         }
     }
 
     fn set_isolated(&mut self, is_isolated: bool, now: Now) {
-        if self.is_isolated == is_isolated {
+        if self.quorum.is_isolated() == is_isolated {
             return;
         }
-        self.is_isolated = is_isolated;
         self.events.push(Event::Isolated(is_isolated));
-        self.isolated_ms = now.monotonic_ms;
-        if !is_isolated {
-            // When a partition heals, the other members need time to be heard too.
-            self.trusts_from_ms = now.monotonic_ms.saturating_add(2 * self.own.detection_ms);
-            for peer in self.peers.iter_mut() {
-                peer.since_ms = now.monotonic_ms;
-            }
+        if is_isolated {
+            self.quorum.lose(now);
+        } else {
+            self.quorum.regain(self.own.detection_ms, now);
+            self.peers.restart_silences(now);
         }
     }
 
@@ -306,7 +266,10 @@ impl State {
     /// hour, and this node.
     fn counted(&self, now: Now) -> BTreeSet<Arc<str>> {
         let is_counted = |member: &&Arc<Member>| {
-            let dead_ms = self.dead.until_ms(&member.name, member.incarnation);
+            let dead_ms = self
+                .derived
+                .dead()
+                .until_ms(&member.name, member.incarnation);
             member.stage_at(now.unix_ms).is_active
                 && dead_ms.is_none_or(|ms| ms.saturating_add(MEMORY_MS) > now.unix_ms)
         };
@@ -403,11 +366,11 @@ impl State {
 
     /// The peers to poll because a member is silent, or because this node was paused.
     pub(super) fn to_ask_for_quorum(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
-        if !self.start.is_published || self.start.is_refused || !self.is_polling_quorum {
+        if !self.may_gossip() || !self.quorum.is_polling() {
             return Vec::new();
         }
         let mut names = BTreeSet::new();
-        if self.woke_ms.is_some() {
+        if self.is_standing_still() {
             let mut others: Vec<&Arc<str>> = self.living(now).map(|m| &m.name).collect();
             // Pick other peers on each try, since the chosen ones may be dead.
             let round = now.monotonic_ms / RETRY_MS;
@@ -428,7 +391,7 @@ impl State {
             let guessed = silent.iter().filter(|one| one.needs_probe);
             names.extend(guessed.map(|one| one.member.name.clone()));
         }
-        let retry_ms = if self.is_isolated {
+        let retry_ms = if self.quorum.is_isolated() {
             RETRY_ISOLATED_MS
         } else {
             RETRY_MS

@@ -2,17 +2,24 @@
 //! state, and derives the timeline and the peers to contact next.
 //!
 //! Nodes exchange `messages` (`talk`) until their `table`s are equal. The valid `crashes` and the
-//! `views` follow from the table. A node joins in `start`, proposes changes in `plan`, and detects
+//! `views` are `derived` from it. A node joins in `start`, proposes changes in `plan`, and detects
 //! crashes in `isolation`; `settle` runs these steps in order.
+//!
+//! Each part of the state keeps its fields private to its module. Debug builds check the
+//! `invariants` between the parts.
 
 mod crashes;
+mod derived;
 pub mod events;
 mod followers;
+mod invariants;
 mod isolation;
 mod lead;
 pub mod messages;
+mod pause;
 mod peers;
 mod plan;
+mod quorum;
 mod settle;
 pub mod snapshot;
 mod spread;
@@ -25,24 +32,26 @@ mod views;
 
 #[allow(deprecated)]
 pub use crate::compat::{Wish, state::Known};
-use crate::limits::{HEAVY_MAX, JOBS_MAX, is_incarnation};
+use crate::limits::is_incarnation;
 use crate::member::{HeavyTarget, JobVersion, Member};
 use crate::now::Now;
 use crate::timeline::Timeline;
 use core::net::SocketAddr;
-use crashes::Dead;
+use derived::Derived;
 pub use events::{Death, Event, Refusal};
-use followers::Confirmations;
+use invariants::History;
 pub use isolation::ForgetError;
 pub use messages::{Cluster, Crash, Delta, MemberVersion, Part, Side, Sketch, Summary, Wants};
+use pause::Pause;
 use peers::{Peer, Peers};
-use plan::Proposal;
+use plan::Plan;
+use quorum::Quorum;
+use settle::Schedule;
 pub use snapshot::{MemberState, Snapshot};
-use spread::Late;
+use spread::Spread;
 use start::Start;
 use std::sync::Arc;
 use table::Table;
-use views::Tracks;
 
 /// A node's identity and fixed settings.
 #[derive(Debug, Clone)]
@@ -95,80 +104,20 @@ pub struct State {
     own: Own,
     start: Start,
     table: Table,
-    dead: Dead,
-    tracks: Tracks,
-    timeline: Arc<Timeline>,
+    derived: Derived,
     peers: Peers,
-    desired: Option<DesiredState>,
-    proposal: Option<Proposal>,
-    /// When the engine became ready to scrape; monotonic.
-    ready_since_ms: Option<u64>,
-    is_isolated: bool,
-    /// How long an isolated node waits before it forgets silent members; 0 = for ever.
-    forget_after_ms: u64,
-    /// Until this monotonic time, silent members get longer to answer.
-    trusts_from_ms: u64,
-    /// When this node noticed that it had been paused; monotonic. `None` once it scrapes again.
-    woke_ms: Option<u64>,
-    /// The table has changed since `dead` and `timeline` were computed.
-    is_changed: bool,
-    /// Only other members' entries have changed. A large cluster batches such changes.
-    is_stale: bool,
-    refreshed_ms: u64,
-    /// The members that have confirmed the current table.
-    followers: Confirmations,
-    /// In a large cluster, the members that have confirmed the current aims (each member's latest
-    /// stage); see `spread`.
-    aim_confirmations: Confirmations,
-    /// The digest of the members' aims at the last check.
-    aims_seen: u64,
-    /// When `aims_seen` last changed; monotonic.
-    aims_news_ms: u64,
-    /// When `aim_confirmations` was last reset for new aims; monotonic.
-    aims_epoch_ms: u64,
-    /// This node's index in `aim_confirmations`, as long as it has not set its own bit there.
-    aims_unconfirmed: Option<usize>,
-    /// Caches the members' names and incarnations, with the table's `roster` counter at which they
-    /// were collected.
-    roster: (u64, Arc<[followers::MemberId]>),
-    /// When the table last changed; monotonic.
-    news_ms: u64,
-    /// When `followers` was last reset for a new table; monotonic.
-    epoch_ms: u64,
-    /// When this node's entry was last written; monotonic.
-    written_ms: u64,
-    /// When a large cluster may next poll for confirmations; monotonic.
-    ask_ms: u64,
-    /// When a large cluster may next poll for the quorum; monotonic.
-    quorum_poll_ms: u64,
-    /// In a large cluster: a version of our entry, and the peers that it is pushed to.
-    pushed_to: (u64, Vec<Arc<str>>),
-    /// The member whose confirmation was missing at the last check.
-    lacking: Option<Arc<str>>,
-    /// When the desired state began to differ from the published one; monotonic.
-    wanted_ms: Option<u64>,
-    /// Proposals that arrived too late to confirm.
-    late: Vec<Late>,
-    /// The job settings that this node or its previous incarnation last published.
-    had_jobs: Arc<[JobVersion]>,
-    /// When `is_isolated` last changed; monotonic.
-    isolated_ms: u64,
-    /// Whether the last check found a silent member or a pause.
-    is_polling_quorum: bool,
-    due_ms: u64,
-    tidy_ms: u64,
+    plan: Plan,
+    spread: Spread,
+    quorum: Quorum,
+    pause: Pause,
+    schedule: Schedule,
+    history: History,
     events: Vec<Event>,
 }
 
 /// A cluster with more members than this is "large": it samples and gossips instead of asking every
 /// member.
 const SMALL_CLUSTER_MAX: usize = 33;
-/// How long a large cluster sends extra gossip after a change.
-const SPREAD_MS: u64 = 4_000;
-/// The minimum time between two polls for the quorum in a large cluster.
-const QUORUM_POLL_MS: u64 = 50;
-/// The interval at which expired entries are removed.
-const TIDY_MS: u64 = 10_000;
 /// The maximum number of concurrent exchanges.
 const EXCHANGES_MAX: usize = 32;
 /// The maximum number of concurrent exchanges while a large cluster polls for the quorum.
@@ -182,46 +131,18 @@ impl State {
     /// Creates the state of a node that has not joined a cluster yet; see
     /// [`State::join_round_over`].
     pub fn new(own: Own, now: Now) -> Self {
-        let nobody = vec![(i64::MIN, Arc::default())];
         Self {
-            timeline: Arc::new(Timeline::new(own.name.clone(), nobody)),
+            derived: Derived::new(own.name.clone()),
+            history: History::new(own.incarnation),
             own,
             start: Start::default(),
             table: Table::default(),
-            dead: Dead::default(),
-            tracks: Tracks::default(),
             peers: Peers::default(),
-            desired: None,
-            proposal: None,
-            ready_since_ms: None,
-            is_isolated: false,
-            forget_after_ms: 0,
-            trusts_from_ms: 0,
-            woke_ms: None,
-            is_changed: false,
-            is_stale: false,
-            refreshed_ms: 0,
-            followers: Confirmations::default(),
-            aim_confirmations: Confirmations::default(),
-            aims_seen: 0,
-            aims_news_ms: 0,
-            aims_epoch_ms: 0,
-            aims_unconfirmed: None,
-            roster: (u64::MAX, [].into()),
-            news_ms: 0,
-            epoch_ms: 0,
-            written_ms: 0,
-            ask_ms: 0,
-            quorum_poll_ms: 0,
-            pushed_to: (0, Vec::new()),
-            lacking: None,
-            wanted_ms: None,
-            late: Vec::new(),
-            had_jobs: [].into(),
-            isolated_ms: 0,
-            is_polling_quorum: false,
-            due_ms: now.monotonic_ms,
-            tidy_ms: now.monotonic_ms.saturating_add(TIDY_MS),
+            plan: Plan::default(),
+            spread: Spread::default(),
+            quorum: Quorum::default(),
+            pause: Pause::default(),
+            schedule: Schedule::new(now),
             events: Vec::new(),
         }
     }
@@ -239,7 +160,7 @@ impl State {
     /// The table's digest, or 0 without a cluster. Every packet carries it, and peers with
     /// different digests start an exchange.
     pub fn digest(&self) -> u64 {
-        self.digest_in(self.start.size_class)
+        self.digest_in(self.start.size_class())
     }
 
     /// The digest that the table would have with this size class.
@@ -253,8 +174,7 @@ impl State {
 
     /// Whether extra gossip is due, because the table of a large cluster has just changed.
     pub fn is_spreading(&self, now: Now) -> bool {
-        let is_new = now.monotonic_ms.saturating_sub(self.news_ms) < SPREAD_MS;
-        is_new && self.is_large() && self.may_gossip()
+        self.spread.has_news(now) && self.is_large() && self.may_gossip()
     }
 
     fn is_large(&self) -> bool {
@@ -263,7 +183,7 @@ impl State {
 
     /// Whether this node may gossip. It must first know that no other node has its name.
     pub fn may_gossip(&self) -> bool {
-        self.start.is_published && !self.start.is_refused
+        self.start.is_published() && !self.start.is_refused()
     }
 
     /// Records an authentic datagram, with the sender's table digest and confirmation bits.
@@ -298,7 +218,7 @@ impl State {
         if let Some(peer) = self.peer(name, incarnation, now) {
             peer.record_verdict(false, now);
             // Schedules an early tick.
-            self.is_polling_quorum = true;
+            self.quorum.set_polling(true);
         }
         self.settle_all(true, now);
     }
@@ -312,18 +232,6 @@ impl State {
         self.own.incarnation
     }
 
-    /// Raises the incarnation if it is named in a crash entry that is currently void. Such an entry
-    /// would become valid once the entry that overrules it expires.
-    fn renew_if_accused(&mut self, now: Now) {
-        let (name, incarnation) = (&self.own.name, self.own.incarnation);
-        let is_me = |one: &Arc<Crash>| one.name == *name && one.incarnation == incarnation;
-        let is_accused = self.table.crashes().any(is_me);
-        if is_accused && self.start.is_published {
-            self.renew_incarnation(now);
-            self.is_changed = false;
-        }
-    }
-
     fn renew_incarnation(&mut self, now: Now) {
         let former = self.own.incarnation;
         self.raise_incarnation(now);
@@ -331,7 +239,7 @@ impl State {
         self.events.push(raised);
         let own = self.table.member(&self.own.name).cloned();
         // An older incarnation's entry is replaced by `rejoin_after_death` instead.
-        let is_it = |own: &Arc<Member>| self.start.is_published && own.incarnation == former;
+        let is_it = |own: &Arc<Member>| self.start.is_published() && own.incarnation == former;
         if let Some(own) = own.filter(is_it) {
             let member = Member {
                 incarnation: self.own.incarnation,
@@ -345,53 +253,41 @@ impl State {
     /// node founds one, unless a node with a lower name is also looking.
     pub fn join_round_over(&mut self, now: Now) {
         self.detect_pause(now);
-        self.start.is_round_over = true;
+        self.start.end_round();
         self.settle(now);
     }
 
     /// Sets the state that this node proposes to the cluster.
-    pub fn set_desired(&mut self, mut desired: DesiredState, now: Now) {
+    pub fn set_desired(&mut self, desired: DesiredState, now: Now) {
         self.detect_pause(now);
-        // Peers would reject a larger entry.
-        if desired.jobs.len() > JOBS_MAX {
-            desired.jobs = desired.jobs[..JOBS_MAX].into();
-        }
-        if let Some(heavy) = desired
-            .heavy
-            .as_mut()
-            .filter(|heavy| heavy.len() > HEAVY_MAX)
-        {
-            *heavy = heavy[..HEAVY_MAX].into();
-        }
-        self.desired = Some(desired);
+        self.plan.set_desired(desired);
         self.settle_all(true, now);
     }
 
     /// Does the work that is due at `next_due_ms`.
     pub fn tick(&mut self, now: Now) {
         self.detect_pause(now);
-        if now.monotonic_ms >= self.tidy_ms {
-            self.tidy_ms = now.monotonic_ms.saturating_add(TIDY_MS);
+        if self.schedule.take_tidy_turn(now) {
             self.table.forget(&self.own.name, now.unix_ms);
+            self.table.check_invariants();
             let table = &self.table;
             self.peers.forget(|name| table.member(name).is_some(), now);
             // Recompute the timeline, so that expired views are dropped too.
-            self.is_changed = true;
+            self.derived.mark_changed();
         }
         self.settle_all(true, now);
     }
 
     /// When to call `tick`, on the monotonic clock.
     pub fn next_due_ms(&self) -> u64 {
-        self.due_ms
+        self.schedule.due_ms()
     }
 
     /// The peers to open an exchange with now, besides those whose digest differs. Call it after
     /// each tick and exchange. A peer is returned again only after its retry interval.
     pub fn to_exchange_with(&mut self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         let mut to_ask = Vec::new();
-        if !self.is_large() || now.monotonic_ms >= self.quorum_poll_ms {
-            self.quorum_poll_ms = now.monotonic_ms.saturating_add(QUORUM_POLL_MS);
+        if self.quorum.take_poll_turn(self.is_large(), now) {
             to_ask = self.to_ask_for_quorum(now);
         }
         to_ask.extend(self.ask_for_plan(now));
@@ -402,7 +298,7 @@ impl State {
             }
         }
         let under_way = |(_, peer): &(_, &Peer)| peer.is_being_asked(EXCHANGE_PATIENCE_MS, now);
-        let most = match self.is_polling_quorum && self.is_large() {
+        let most = match self.quorum.is_polling() && self.is_large() {
             true => QUORUM_EXCHANGES_MAX,
             false => EXCHANGES_MAX,
         };
@@ -425,12 +321,12 @@ impl State {
 
     /// The owners of all targets over time. Replaced at each [`Event::TimelineChanged`].
     pub fn timeline(&self) -> &Arc<Timeline> {
-        &self.timeline
+        self.derived.timeline()
     }
 
     /// Whether the timeline lags behind the table, because a large cluster batches changes.
     pub fn is_timeline_stale(&self) -> bool {
-        self.is_stale
+        self.derived.is_stale()
     }
 
     /// Returns the events since the last call.
@@ -447,7 +343,14 @@ impl State {
         self.peers.present(name, incarnation, now)
     }
 
+    fn is_member_scraping(&self, now: Now) -> bool {
+        let own = self.table.member(&self.own.name);
+        let scrapes = |own: &Arc<Member>| own.stage_at(now.unix_ms).is_active && !self.is_dead(own);
+        self.start.is_published() && own.is_some_and(scrapes)
+    }
+
     fn is_dead(&self, member: &Member) -> bool {
-        !self.dead.of(&member.name, member.incarnation).is_empty()
+        let dead = self.derived.dead();
+        !dead.of(&member.name, member.incarnation).is_empty()
     }
 }

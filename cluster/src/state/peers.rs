@@ -82,8 +82,19 @@ impl Peers {
         self.by_name.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
         self.by_name.values_mut()
+    }
+
+    /// Counts every peer's silence from now.
+    pub(super) fn restart_silences(&mut self, now: Now) {
+        self.iter_mut()
+            .for_each(|peer| peer.since_ms = now.monotonic_ms);
+    }
+
+    /// Forgets which versions of this node's entry the peers have.
+    pub(super) fn reset_confirmations(&mut self) {
+        self.iter_mut().for_each(|peer| peer.seen = None);
     }
 
     /// Resets all retry timers.

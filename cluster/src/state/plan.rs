@@ -5,15 +5,17 @@
 //! marks it as agreed. A change that is not agreed never takes effect, so missing a proposal does
 //! no harm.
 
+mod poll;
+
 use super::lead::{self, Others, SKEW_MS_MAX};
 use super::peers::Peer;
 use super::{DesiredState, Event, State};
+use crate::limits::{HEAVY_MAX, JOBS_MAX};
 use crate::member::{HeavyTarget, JobId, JobVersion, Member, Planned, Stage};
 use crate::now::Now;
-use core::net::SocketAddr;
+use poll::Polling;
 use std::collections::HashMap;
 use std::sync::Arc;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Members stop confirming this long before the proposer's deadline, or a fifth of the lead time if
 /// that is less.
@@ -22,33 +24,85 @@ const IN_TIME_MS: i64 = 400;
 const FOLD_MS: i64 = 10_000;
 /// An inactive node rewrites its entry this often, so that it does not expire.
 const RENEW_MS: i64 = super::table::KEEP_MS / 2;
-/// The retry interval for contacting a peer that has not confirmed.
-const RETRY_MS: u64 = 150;
-/// The retry interval in a large cluster.
-const RETRY_OF_MANY_MS: u64 = 1_000;
-/// In a large cluster, the number of peers that a change is pushed to.
-const GOSSIP_FANOUT: usize = 4;
-/// How long a large cluster relies on gossip before it polls for missing confirmations.
-const POLL_AFTER_MS: u64 = 2_000;
-/// The number of members in one poll.
-const POLLED_MEMBERS: usize = 4;
-/// About this many proposers poll at a time.
-const POLLING_PROPOSERS: u64 = 4;
-/// The interval between polls.
-const ASK_EVERY_MS: u64 = 200;
 /// The base length of a round of proposals in a large cluster.
 const ROUND_MS_MIN: u64 = 1_800;
 /// The extra length of a round for each member.
 const ROUND_MS_PER_NODE: u64 = 5;
 
+/// What this node wants to change, and how far it has got.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    desired: Option<DesiredState>,
+    proposal: Option<Proposal>,
+    /// When the engine became ready to scrape; monotonic.
+    ready_since_ms: Option<u64>,
+    /// When the desired state began to differ from the published one; monotonic.
+    wanted_ms: Option<u64>,
+    /// When this node's entry was last written; monotonic.
+    written_ms: u64,
+    /// The job settings that this node or its previous incarnation last published.
+    had_jobs: Arc<[JobVersion]>,
+    polling: Polling,
+}
+
 /// This node's pending proposal, which other members have yet to confirm.
 #[derive(Debug)]
-pub(super) struct Proposal {
+struct Proposal {
     /// When it was first proposed; monotonic.
     first_ms: u64,
     lead_ms: i64,
     /// The number of failed attempts.
     failures: u32,
+}
+
+impl Plan {
+    pub(super) fn desired(&self) -> Option<&DesiredState> {
+        self.desired.as_ref()
+    }
+
+    pub(super) fn set_desired(&mut self, mut desired: DesiredState) {
+        // Peers would reject a larger entry.
+        if desired.jobs.len() > JOBS_MAX {
+            desired.jobs = desired.jobs[..JOBS_MAX].into();
+        }
+        if let Some(heavy) = desired
+            .heavy
+            .as_mut()
+            .filter(|heavy| heavy.len() > HEAVY_MAX)
+        {
+            *heavy = heavy[..HEAVY_MAX].into();
+        }
+        self.desired = Some(desired);
+    }
+
+    /// Whether a change is waiting to be proposed or confirmed.
+    pub(super) fn is_pending(&self) -> bool {
+        self.proposal.is_some() || self.wanted_ms.is_some()
+    }
+
+    /// How long a change has been waiting to be proposed. The first call begins the wait.
+    pub(super) fn wait_to_propose_ms(&mut self, now: Now) -> u64 {
+        let wanted_ms = *self.wanted_ms.get_or_insert(now.monotonic_ms);
+        now.monotonic_ms.saturating_sub(wanted_ms)
+    }
+
+    pub(super) fn has_proposal(&self) -> bool {
+        self.proposal.is_some()
+    }
+
+    /// Gives up the proposal, because the entry that holds it no longer counts.
+    pub(super) fn drop_proposal(&mut self) {
+        self.proposal = None;
+    }
+
+    /// Remembers the previous incarnation's job settings, so that they keep their age.
+    pub(super) fn inherit_jobs(&mut self, jobs: Arc<[JobVersion]>) {
+        self.had_jobs = jobs;
+    }
+
+    pub(super) fn note_written(&mut self, now: Now) {
+        self.written_ms = now.monotonic_ms;
+    }
 }
 
 /// Whether this node may confirm a member's entry. It may not confirm a proposal so late that the
@@ -118,7 +172,7 @@ pub(super) fn round_ms(members: usize) -> i64 {
 impl State {
     /// Advances this node's entry towards the desired state.
     pub(super) fn plan_step(&mut self, now: Now) {
-        if !self.start.is_published || self.start.is_refused {
+        if !self.may_gossip() {
             return;
         }
         let own = self.table.member(&self.own.name).cloned();
@@ -137,7 +191,7 @@ impl State {
         let stage = own.stage_at(now.unix_ms);
         let wanted = self.wanted(stage, now);
         if wanted.is_none() {
-            self.wanted_ms = None;
+            self.plan.wanted_ms = None;
         }
         if let Some(wanted) = wanted {
             if let Some(from_ms) = self.time_to_propose(now) {
@@ -163,7 +217,7 @@ impl State {
 
     /// The desired state, if it differs from `stage`.
     fn wanted(&mut self, stage: &Stage, now: Now) -> Option<DesiredState> {
-        let desired = self.desired.clone()?;
+        let desired = self.plan.desired.clone()?;
         let may_start = stage.is_active || desired.is_active && self.is_size_met(now);
         let is_same = if desired.is_active && may_start {
             stage.is_active
@@ -188,7 +242,7 @@ impl State {
                 *since_ms = version.since_ms.min(*since_ms);
             }
         };
-        self.had_jobs.iter().for_each(&mut note);
+        self.plan.had_jobs.iter().for_each(&mut note);
         for member in self.table.members() {
             let next = member.next.as_ref().map(|next| &next.stage);
             let stages = next.into_iter().chain([&member.now]);
@@ -201,13 +255,13 @@ impl State {
                 ..*version
             }
         };
-        self.had_jobs = jobs.iter().map(since).collect();
-        self.had_jobs.clone()
+        self.plan.had_jobs = jobs.iter().map(since).collect();
+        self.plan.had_jobs.clone()
     }
 
     /// Whether the cluster has reached `wait_for_size`, or the wait has timed out.
     fn is_size_met(&mut self, now: Now) -> bool {
-        let since_ms = *self.ready_since_ms.get_or_insert(now.monotonic_ms);
+        let since_ms = *self.plan.ready_since_ms.get_or_insert(now.monotonic_ms);
         let waited_ms = now.monotonic_ms.saturating_sub(since_ms);
         let timeout_ms = self.own.wait_timeout_ms;
         if timeout_ms > 0 && waited_ms >= timeout_ms {
@@ -235,11 +289,11 @@ impl State {
             jobs: self.backdate_jobs(&desired.jobs),
             heavy: costs_to_publish(&desired, &before),
         };
-        self.wanted_ms = None;
+        self.plan.wanted_ms = None;
         let proposed_ms = now.unix_ms;
         let others = self.others(now).count();
         // An isolated node must not act as if it were the only member.
-        if others == 0 && !self.is_isolated {
+        if others == 0 && !self.quorum.is_isolated() {
             let from_ms = stage.from_ms;
             let next = Planned {
                 stage,
@@ -247,7 +301,7 @@ impl State {
                 proposed_ms,
             };
             self.write_own(before, Some(next), now);
-            self.proposal = None;
+            self.plan.proposal = None;
             let after_ms = failed.map_or(0, |f| now.monotonic_ms.saturating_sub(f.first_ms));
             self.events.push(Event::Agreed { from_ms, after_ms });
             return;
@@ -273,6 +327,10 @@ impl State {
             true => (least_ms, least_ms.saturating_sub(now.unix_ms)),
             false => (from_ms, lead_ms),
         };
+        debug_assert!(
+            lead_ms > 0 && from_ms > now.unix_ms,
+            "BUG: a proposal leaves no time to confirm it"
+        );
         stage.from_ms = from_ms;
         let next = Planned {
             stage,
@@ -280,7 +338,7 @@ impl State {
             proposed_ms,
         };
         self.write_own(before, Some(next), now);
-        self.proposal = Some(Proposal {
+        self.plan.proposal = Some(Proposal {
             first_ms: failed.map_or(now.monotonic_ms, |failed| failed.first_ms),
             lead_ms,
             failures,
@@ -315,7 +373,7 @@ impl State {
     /// Marks the proposal as agreed once all have confirmed it, or proposes it again after its
     /// deadline.
     fn agree_or_retry(&mut self, own: &Member, asked: &Planned, now: Now) {
-        let proposal = self.proposal.as_ref();
+        let proposal = self.plan.proposal.as_ref();
         let Some((first_ms, lead_ms)) = proposal.map(|one| (one.first_ms, one.lead_ms)) else {
             self.write_own(own.now.clone(), None, now);
             return;
@@ -324,23 +382,23 @@ impl State {
         let is_late = now.unix_ms > from_ms.saturating_sub(lead::agreement_ms(lead_ms));
         let entry = (own.incarnation, own.version);
         if is_late {
-            self.wanted_ms.get_or_insert(self.written_ms);
+            self.plan.wanted_ms.get_or_insert(self.plan.written_ms);
             let Some(least_ms) = self.time_to_propose(now) else {
                 return;
             };
-            let failed = self.proposal.take();
+            let failed = self.plan.proposal.take();
             match self.wanted(&own.now, now) {
                 Some(desired) => self.propose(own.now.clone(), (desired, least_ms), failed, now),
                 None => self.write_own(own.now.clone(), None, now),
             }
-        } else if !self.is_isolated && self.is_known_to_all(entry, now) {
+        } else if !self.quorum.is_isolated() && self.is_known_to_all(entry, now) {
             let after_ms = now.monotonic_ms.saturating_sub(first_ms);
             let agreed = Planned {
                 is_agreed: true,
                 proposed_ms: asked.proposed_ms,
                 stage: asked.stage.clone(),
             };
-            self.proposal = None;
+            self.plan.proposal = None;
             self.write_own(own.now.clone(), Some(agreed), now);
             // Send the agreement at once, even to peers that were just contacted.
             self.peers.reset_retries();
@@ -385,93 +443,8 @@ impl State {
         member.name != self.own.name && (is_active || is_up(member, peer)) && !self.is_dead(member)
     }
 
-    /// Whether a change needs a member's confirmation. A large cluster skips members that have not
-    /// proposed to scrape: they learn of all changes while their own proposal is confirmed.
-    fn is_waited_for(&self, member: &Member, now: Now) -> bool {
-        (!self.is_large() || member.aim().is_some()) && self.has_to_know(member, now)
-    }
-
-    fn is_known_to_all(&mut self, entry: (u64, u64), now: Now) -> bool {
-        let lacks = |member: &&Arc<Member>| {
-            let peer = self.peers.get(&member.name);
-            !peer.is_some_and(|peer| peer.has_seen(entry)) && self.is_waited_for(member, now)
-        };
-        // Resume at the member that was missing last time; those before it had confirmed.
-        let before = self.lacking.as_deref().unwrap_or("");
-        let lacking = self.table.members_from(before).find(lacks);
-        self.lacking = lacking.map(|member| member.name.clone());
-        self.lacking.is_none()
-    }
-
     fn is_up(&self, member: &Member) -> bool {
         is_up(member, self.peers.get(&member.name))
-    }
-
-    /// The peers to contact about this node's pending or recently agreed change.
-    pub(super) fn ask_for_plan(&mut self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
-        let own = self.table.member(&self.own.name);
-        let Some(own) = own.filter(|_| self.start.is_published) else {
-            return Vec::new();
-        };
-        let is_open = own.next.as_ref().is_some_and(|next| {
-            !next.is_agreed || next.stage.from_ms.saturating_add(FOLD_MS) > now.unix_ms
-        });
-        if !is_open {
-            return Vec::new();
-        }
-        let entry = (own.incarnation, own.version);
-        let needs_entry = |other: &&Arc<Member>, retry_ms| {
-            let peer = self.peers.get(&other.name);
-            peer.is_none_or(|peer| !peer.has_seen(entry) && peer.may_be_asked(retry_ms, now))
-        };
-        let address = |other: &Arc<Member>| (other.name.clone(), other.gossip_address);
-        if !self.is_large() {
-            let lack = self
-                .others(now)
-                .filter(|other| needs_entry(other, RETRY_MS));
-            return lack.map(address).collect();
-        }
-        // Rely on gossip first: if every proposer asked every member, the cost would be quadratic.
-        let is_gossiping = now.monotonic_ms.saturating_sub(self.written_ms) < POLL_AFTER_MS;
-        if !is_gossiping && now.monotonic_ms < self.ask_ms {
-            return Vec::new();
-        }
-        let by_chance = |member: &Member, seed: u64| {
-            xxh3_64_with_seed(member.name.as_bytes(), self.own.seed ^ seed)
-        };
-        if is_gossiping {
-            if self.pushed_to.0 != entry.1 {
-                let mut others: Vec<&Arc<Member>> = self.others(now).collect();
-                others.sort_by_cached_key(|other| by_chance(other, entry.1));
-                let pushed_to = others
-                    .into_iter()
-                    .take(GOSSIP_FANOUT)
-                    .map(|other| other.name.clone());
-                self.pushed_to = (entry.1, pushed_to.collect());
-            }
-            let pushed_to = self.pushed_to.1.iter();
-            let pushed_to = pushed_to.filter_map(|name| self.table.member(name));
-            let pushed_to = pushed_to.filter(|other| needs_entry(other, RETRY_OF_MANY_MS));
-            return pushed_to.map(address).collect();
-        }
-        self.ask_ms = now.monotonic_ms.saturating_add(ASK_EVERY_MS);
-        // Only a few proposers poll; gossip carries the confirmations to the others.
-        let is_new = |member: &&Arc<Member>| {
-            let next = member.next.as_ref();
-            next.is_some_and(|next| next.stage.from_ms.saturating_add(FOLD_MS) > now.unix_ms)
-        };
-        let changes = self.table.members().filter(is_new).count().max(1) as u64;
-        if by_chance(own, now.monotonic_ms) % changes >= POLLING_PROPOSERS {
-            return Vec::new();
-        }
-        // Start at a random member, which is cheaper than shuffling all.
-        let lives = &self.roster.1;
-        let seed = self.own.seed ^ self.ask_ms;
-        let first = xxh3_64_with_seed(&[], seed) % (lives.len() as u64).max(1);
-        let first = lives.get(first as usize).map_or("", |(name, _)| name);
-        let lack = self.table.members_from(first);
-        let lack = lack.filter(|o| needs_entry(o, RETRY_OF_MANY_MS) && self.is_waited_for(o, now));
-        lack.take(POLLED_MEMBERS).map(address).collect()
     }
 }
 

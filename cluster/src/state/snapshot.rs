@@ -108,7 +108,7 @@ impl State {
     pub fn snapshot(&self, now: Now) -> Snapshot {
         let members = self.table.members();
         let is_valid = |crash: &Arc<Crash>| {
-            let valid = self.dead.of(&crash.name, crash.incarnation);
+            let valid = self.derived.dead().of(&crash.name, crash.incarnation);
             valid.iter().any(|other| other == crash)
         };
         let mut crashes: Vec<CrashStatus> = self
@@ -125,7 +125,7 @@ impl State {
             incarnation: self.own.incarnation,
             founder: self.founder(),
             digest: self.digest(),
-            is_isolated: self.is_isolated,
+            is_isolated: self.quorum.is_isolated(),
             is_standing_still: self.is_standing_still(),
             waits_for: self.waits_for(now),
             members: members.map(|member| self.status(member, now)).collect(),
@@ -157,7 +157,8 @@ impl State {
             .peers
             .get(&member.name)
             .is_some_and(|p| p.has_verdict && !p.is_up);
-        let is_down = is_down || self.is_isolated && is_active && self.is_silent(member, now);
+        let is_down =
+            is_down || self.quorum.is_isolated() && is_active && self.is_silent(member, now);
         if self.is_dead(member) {
             MemberState::Dead
         } else if !is_me && is_down && (is_active || will_be == Some(true)) {
@@ -179,17 +180,16 @@ impl State {
     }
 
     fn waits_for(&self, now: Now) -> Option<WaitsFor> {
-        if !self.start.is_published && self.founder().is_none() {
+        if !self.start.is_published() && self.founder().is_none() {
             return Some(WaitsFor::Cluster);
         }
         let own = self.table.member(&self.own.name);
-        let own = own.filter(|_| self.start.is_published);
-        let is_dead =
-            self.start.waits_since_ms.is_some() || own.is_some_and(|own| self.is_dead(own));
+        let own = own.filter(|_| self.start.is_published());
+        let is_dead = self.start.is_waiting_to_rejoin() || own.is_some_and(|own| self.is_dead(own));
         if !is_dead && own.is_some_and(|own| own.stage_at(now.unix_ms).is_active) {
             return None;
         }
-        match &self.desired {
+        match self.plan.desired() {
             None => Some(WaitsFor::Discovery),
             Some(desired) if !desired.is_active => None,
             // The node was declared dead and is waiting to rejoin.

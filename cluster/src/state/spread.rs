@@ -8,12 +8,14 @@
 //!
 //! [`Member::aim`]: crate::member::Member::aim
 
-use super::followers::MemberId;
+use super::followers::{Confirmations, MemberId};
 use super::{State, plan};
 use crate::member::Member;
 use crate::now::Now;
 use std::sync::Arc;
 
+/// How long a large cluster sends extra gossip after a change.
+const SPREAD_MS: u64 = 4_000;
 /// The minimum time between two resets of the confirmation bits in a large cluster.
 const EPOCH_MS_MIN: u64 = 50;
 /// A change is proposed without waiting for a round if no member has proposed one for this long.
@@ -23,9 +25,42 @@ const BEGINNING: i64 = 4;
 /// The size in a datagram of the digest of the members' aims.
 const AIMS_BYTES: usize = 8;
 
+/// Which members have confirmed this node's table, and what keeps this node from confirming it.
+#[derive(Debug, Default)]
+pub(super) struct Spread {
+    /// The members that have confirmed the current table.
+    followers: Confirmations,
+    /// When the table last changed; monotonic.
+    news_ms: u64,
+    /// When `followers` was last reset for a new table; monotonic.
+    epoch_ms: u64,
+    /// Caches the members' names and incarnations.
+    roster: Arc<[MemberId]>,
+    /// The table's `roster` counter at which `roster` was collected.
+    roster_counter: Option<u64>,
+    aims: Aims,
+    /// Proposals that arrived too late to confirm.
+    late: Vec<Late>,
+}
+
+/// In a large cluster, the confirmations of the members' aims.
+#[derive(Debug, Default)]
+struct Aims {
+    /// The members that have confirmed the current aims.
+    confirmations: Confirmations,
+    /// The digest of the aims at the last check.
+    seen: u64,
+    /// When `seen` last changed; monotonic.
+    news_ms: u64,
+    /// When `confirmations` was last reset for new aims; monotonic.
+    epoch_ms: u64,
+    /// This node's index in `confirmations`, as long as it has not set its own bit there.
+    unconfirmed: Option<usize>,
+}
+
 /// A proposal that arrived too late to be confirmed.
 #[derive(Debug)]
-pub(super) struct Late {
+struct Late {
     name: Arc<str>,
     incarnation: u64,
     version: u64,
@@ -33,11 +68,45 @@ pub(super) struct Late {
     until_ms: u64,
 }
 
+impl Spread {
+    /// Whether the table has just changed.
+    pub(super) fn has_news(&self, now: Now) -> bool {
+        now.monotonic_ms.saturating_sub(self.news_ms) < SPREAD_MS
+    }
+
+    /// The members at the last reset of the table's confirmations, sorted by name.
+    pub(super) fn roster(&self) -> &[MemberId] {
+        &self.roster
+    }
+
+    /// Drops everything that refers to the previous cluster's table.
+    pub(super) fn leave_cluster(&mut self) {
+        self.followers.clear();
+        self.aims.confirmations.clear();
+        self.late.clear();
+        self.roster = Arc::default();
+        self.roster_counter = None;
+    }
+
+    pub(super) fn check_invariants(&self, is_large: bool, is_published: bool) {
+        debug_assert!(
+            is_published || self.followers.digest().is_none(),
+            "BUG: a node without an entry confirms a table"
+        );
+        debug_assert!(
+            is_large && is_published || self.aims.confirmations.digest().is_none(),
+            "BUG: aims are confirmed outside a large cluster"
+        );
+        self.followers.check_invariants();
+        self.aims.confirmations.check_invariants();
+    }
+}
+
 impl State {
     /// Remembers a proposal that arrived too late, so that no table with it is confirmed.
     pub(super) fn note_lateness(&mut self, member: &Member, now: Now) {
         if let Some(open_ms) = plan::open_ms_of_late(member, now) {
-            self.late.push(Late {
+            self.spread.late.push(Late {
                 name: member.name.clone(),
                 incarnation: member.incarnation,
                 version: member.version,
@@ -48,7 +117,7 @@ impl State {
 
     /// Whether no proposal that arrived too late is still open.
     fn is_in_time(&mut self, now: Now) -> bool {
-        while let Some(late) = self.late.last() {
+        while let Some(late) = self.spread.late.last() {
             let member = self.table.member(&late.name);
             let is_open = member.is_some_and(|member| {
                 let is_same =
@@ -58,7 +127,7 @@ impl State {
             if is_open && now.monotonic_ms < late.until_ms {
                 return false;
             }
-            self.late.pop();
+            self.spread.late.pop();
         }
         true
     }
@@ -71,60 +140,73 @@ impl State {
 
     fn begin_table_epoch(&mut self, now: Now) {
         let digest = self.digest();
-        if self.followers.digest() == Some(digest) {
+        if self.spread.followers.digest() == Some(digest) {
             return;
         }
-        self.news_ms = now.monotonic_ms;
+        self.spread.news_ms = now.monotonic_ms;
         // No peer would ever confirm such a short-lived table.
-        let is_soon = now.monotonic_ms.saturating_sub(self.epoch_ms) < EPOCH_MS_MIN;
+        let is_soon = now.monotonic_ms.saturating_sub(self.spread.epoch_ms) < EPOCH_MS_MIN;
         if is_soon && self.is_large() {
             return;
         }
-        self.epoch_ms = now.monotonic_ms;
+        self.spread.epoch_ms = now.monotonic_ms;
         let own = self.table.member(&self.own.name);
         let Some(own) = own.filter(|_| self.may_gossip()) else {
-            self.followers.clear();
+            self.spread.followers.clear();
             return;
         };
         let own = (own.incarnation, own.version);
-        if self.roster.0 != self.table.roster() {
-            self.roster = (self.table.roster(), self.member_ids(|_| true));
+        if self.spread.roster_counter != Some(self.table.roster()) {
+            self.spread.roster_counter = Some(self.table.roster());
+            self.spread.roster = self.member_ids(|_| true);
         }
-        let roster = self.roster.1.clone();
+        let roster = self.spread.roster.clone();
+        debug_assert!(
+            roster.len() == self.table.len(),
+            "BUG: the cached roster is not that of the table"
+        );
         let me = self.is_in_time(now).then(|| place(&roster, &self.own.name));
-        self.followers
+        self.spread
+            .followers
             .begin_epoch(digest, own, roster, me.flatten());
     }
 
     /// Resets the confirmations of the aims, which only a large cluster uses.
     fn begin_aims_epoch(&mut self, now: Now) {
         let Some(digest) = self.aims().filter(|_| self.is_large() && self.may_gossip()) else {
-            self.aim_confirmations.clear();
+            self.spread.aims.confirmations.clear();
             return;
         };
-        if self.aim_confirmations.digest() == Some(digest) {
-            if let Some(me) = self.aims_unconfirmed.filter(|_| self.is_in_time(now)) {
-                self.aim_confirmations.follow(me);
-                self.aims_unconfirmed = None;
+        if self.spread.aims.confirmations.digest() == Some(digest) {
+            if let Some(me) = self
+                .spread
+                .aims
+                .unconfirmed
+                .filter(|_| self.is_in_time(now))
+            {
+                self.spread.aims.confirmations.follow(me);
+                self.spread.aims.unconfirmed = None;
             }
             return;
         }
-        if self.aims_seen != digest {
-            self.aims_seen = digest;
-            self.aims_news_ms = now.monotonic_ms;
+        if self.spread.aims.seen != digest {
+            self.spread.aims.seen = digest;
+            self.spread.aims.news_ms = now.monotonic_ms;
         }
-        if now.monotonic_ms.saturating_sub(self.aims_epoch_ms) < EPOCH_MS_MIN {
+        if now.monotonic_ms.saturating_sub(self.spread.aims.epoch_ms) < EPOCH_MS_MIN {
             return;
         }
-        self.aims_epoch_ms = now.monotonic_ms;
+        self.spread.aims.epoch_ms = now.monotonic_ms;
         let own = self.table.member(&self.own.name);
         // An agreed entry is not confirmed this way: a peer with equal aims may have only the
         // proposal.
         let asked = own.filter(|own| own.next.as_ref().is_some_and(|next| !next.is_agreed));
         let own = asked.map_or((0, 0), |own| (own.incarnation, own.version));
         let roster = self.member_ids(|member| member.aim().is_some());
-        self.aims_unconfirmed = place(&roster, &self.own.name);
-        self.aim_confirmations
+        self.spread.aims.unconfirmed = place(&roster, &self.own.name);
+        self.spread
+            .aims
+            .confirmations
             .begin_epoch(digest, own, roster, None);
         self.begin_aims_epoch(now);
     }
@@ -148,17 +230,17 @@ impl State {
     /// A large cluster prefixes them with `[digest of the aims 8][bits, zero-padded to the table's
     /// size]`. The length tells the two forms apart.
     pub fn followers(&self) -> Vec<u8> {
-        let is_present = self.followers.digest() == Some(self.digest());
+        let is_present = self.spread.followers.digest() == Some(self.digest());
         let of_table = if is_present {
-            self.followers.bits()
+            self.spread.followers.bits()
         } else {
             &[]
         };
-        let Some(digest) = self.aim_confirmations.digest() else {
+        let Some(digest) = self.spread.aims.confirmations.digest() else {
             return of_table.to_vec();
         };
         let mut bytes = digest.to_be_bytes().to_vec();
-        bytes.extend(self.aim_confirmations.bits());
+        bytes.extend(self.spread.aims.confirmations.bits());
         let least = AIMS_BYTES + self.table.len().div_ceil(8);
         bytes.resize(bytes.len().max(least), 0);
         bytes.extend(of_table);
@@ -170,18 +252,21 @@ impl State {
         let peers = &mut self.peers;
         if let Some((aims, bits)) = bytes.split_first_chunk::<AIMS_BYTES>() {
             let aims = u64::from_be_bytes(*aims);
-            let count = self.aim_confirmations.bytes_of(aims);
+            let count = self.spread.aims.confirmations.bytes_of(aims);
             if let Some(bits) = count.and_then(|count| bits.get(..count)) {
-                self.aim_confirmations
+                self.spread
+                    .aims
+                    .confirmations
                     .learn(aims, bits, |life, entry| peers.follows(life, entry));
             }
         }
-        let count = self.followers.bytes_of(digest).unwrap_or(0);
+        let count = self.spread.followers.bytes_of(digest).unwrap_or(0);
         let of_table = match bytes.len() == AIMS_BYTES + 2 * count {
             true => &bytes[AIMS_BYTES + count..],
             false => bytes,
         };
-        self.followers
+        self.spread
+            .followers
             .learn(digest, of_table, |life, entry| peers.follows(life, entry));
     }
 
@@ -191,11 +276,10 @@ impl State {
     /// Changes proposed in one round take effect together two rounds later: one round to confirm
     /// them, one to spread the agreement.
     pub(super) fn time_to_propose(&mut self, now: Now) -> Option<i64> {
-        let wanted_ms = *self.wanted_ms.get_or_insert(now.monotonic_ms);
+        let waited_ms = self.plan.wait_to_propose_ms(now) as i64;
         if !self.is_large() {
             return Some(i64::MIN);
         }
-        let waited_ms = now.monotonic_ms.saturating_sub(wanted_ms) as i64;
         let round_ms = plan::round_ms(self.table.len());
         let begun_ms = now.unix_ms.rem_euclid(round_ms);
         if begun_ms < waited_ms && begun_ms < round_ms / BEGINNING {
@@ -207,7 +291,7 @@ impl State {
             next.is_some_and(|next| next.stage.from_ms > now.unix_ms)
                 && member.name != self.own.name
         };
-        let quiet_ms = now.monotonic_ms.saturating_sub(self.aims_news_ms);
+        let quiet_ms = now.monotonic_ms.saturating_sub(self.spread.aims.news_ms);
         let is_alone = quiet_ms >= QUIET_MS && !self.table.members().any(is_open);
         is_alone.then_some(i64::MIN)
     }

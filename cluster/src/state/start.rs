@@ -28,20 +28,73 @@ const CLASHES_MS: u64 = 60_000;
 /// The progress of joining.
 #[derive(Debug, Default)]
 pub(super) struct Start {
-    pub(super) founder: Option<Founder>,
+    founder: Option<Founder>,
     /// See [`Cluster::size_class`].
-    pub(super) size_class: u8,
-    /// Whether this node's own entry is in the table.
-    pub(super) is_published: bool,
-    pub(super) is_refused: bool,
-    pub(super) is_round_over: bool,
+    size_class: u8,
+    /// Whether this node has written its own entry into the table.
+    is_published: bool,
+    is_refused: bool,
+    is_round_over: bool,
     /// The deadline for an answer from the node that previously had this name at another address.
     name_check_until_ms: Option<u64>,
     is_name_free: bool,
     /// When this node, having been declared dead, began to wait for the rebalancing; monotonic.
-    pub(super) waits_since_ms: Option<u64>,
+    waits_since_ms: Option<u64>,
     /// The times at which another process's entry under this node's name was seen.
     clashes_ms: Vec<u64>,
+}
+
+impl Start {
+    pub(super) fn size_class(&self) -> u8 {
+        self.size_class
+    }
+
+    /// The size class never falls, so that all members arrive at the same one.
+    pub(super) fn raise_size_class(&mut self, size_class: u8) {
+        self.size_class = self.size_class.max(size_class);
+    }
+
+    /// Whether this node has written its entry. Until then, an entry with its name is another
+    /// process's.
+    pub(super) fn is_published(&self) -> bool {
+        self.is_published
+    }
+
+    /// Whether this node has given up because another one has its name.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
+    /// Whether this node was declared dead, and rejoins once loads are rebalanced.
+    pub(super) fn is_waiting_to_rejoin(&self) -> bool {
+        self.waits_since_ms.is_some()
+    }
+
+    /// Records that every join address has answered or timed out.
+    pub(super) fn end_round(&mut self) {
+        self.is_round_over = true;
+    }
+
+    /// Begins anew in another cluster, where this node has no entry and its name may be taken.
+    fn join(&mut self, cluster: Cluster) {
+        self.founder = Some(cluster.founder);
+        self.size_class = cluster.size_class;
+        self.is_published = false;
+        self.waits_since_ms = None;
+        self.name_check_until_ms = None;
+        self.is_name_free = false;
+    }
+
+    pub(super) fn check_invariants(&self) {
+        debug_assert!(
+            self.founder.is_some() || !self.is_published,
+            "BUG: an entry was published without a cluster"
+        );
+        debug_assert!(
+            self.name_check_until_ms.is_some() || !self.is_name_free,
+            "BUG: the name counts as free without a check"
+        );
+    }
 }
 
 impl State {
@@ -64,7 +117,7 @@ impl State {
             |member: &&Arc<Member>| member.stage_at(now.unix_ms).is_active && !self.is_dead(member);
         let count = self.table.members().filter(is_active).count();
         let size_class = count.max(1).ilog2() as u8;
-        self.start.size_class = self.start.size_class.max(size_class);
+        self.start.raise_size_class(size_class);
     }
 
     /// Joins the sender's cluster if this node has none, or if that one takes precedence. Returns
@@ -88,8 +141,7 @@ impl State {
                     });
                 }
                 self.leave_table();
-                self.start.founder = Some(theirs.founder);
-                self.start.size_class = theirs.size_class;
+                self.start.join(theirs);
                 self.events.push(Event::Joined(theirs.founder));
                 true
             }
@@ -99,18 +151,11 @@ impl State {
     /// Discards all state that belonged to the previous cluster.
     fn leave_table(&mut self) {
         self.table = Default::default();
-        self.tracks = Default::default();
-        self.proposal = None;
-        self.start.is_published = false;
-        self.start.waits_since_ms = None;
-        self.start.name_check_until_ms = None;
-        self.start.is_name_free = false;
-        self.peers.iter_mut().for_each(|peer| peer.seen = None);
-        self.followers.clear();
-        self.aim_confirmations.clear();
-        self.late.clear();
-        self.roster = (u64::MAX, [].into());
-        self.is_changed = true;
+        self.derived.leave_cluster();
+        self.plan.drop_proposal();
+        self.peers.reset_confirmations();
+        self.spread.leave_cluster();
+        self.history.leave_cluster();
     }
 
     /// Handles a summary from a node that has this node's name; refuses this node if it is the
@@ -175,7 +220,7 @@ impl State {
     fn refuse(&mut self, address: SocketAddr) {
         if !self.start.is_refused {
             self.start.is_refused = true;
-            self.is_changed = true;
+            self.derived.mark_changed();
             let name = self.own.name.clone();
             self.events
                 .push(Event::Refused(Refusal::DuplicateName { name, address }));
@@ -207,7 +252,8 @@ impl State {
             self.write(self.inactive(now), now);
             return;
         };
-        self.had_jobs = former.stage_at(now.unix_ms).jobs.clone();
+        let jobs = former.stage_at(now.unix_ms).jobs.clone();
+        self.plan.inherit_jobs(jobs);
         if former.incarnation >= self.own.incarnation {
             self.own.incarnation = former.incarnation.saturating_add(1);
             let raised = Event::IncarnationRaised(self.own.incarnation);
@@ -221,17 +267,16 @@ impl State {
             || agreed.as_ref().is_some_and(|next| next.stage.is_active);
         // A change of zone moves targets, so it needs agreement and the entry cannot be resumed.
         let is_elsewhere = former.zone != self.own.zone;
-        let death_times = self.dead.death_times(&former.name, former.incarnation);
+        let death_times = self
+            .derived
+            .dead()
+            .death_times(&former.name, former.incarnation);
         if is_active && death_times.is_some_and(|death_times| self.has_to_wait(death_times, now)) {
             return;
         }
         if !is_active || is_elsewhere || death_times.is_some() {
             self.write(self.inactive(now), now);
-        } else if self
-            .desired
-            .as_ref()
-            .is_some_and(|desired| desired.is_active)
-        {
+        } else if self.plan.desired().is_some_and(|desired| desired.is_active) {
             let member = Member {
                 now: former.now.clone(),
                 next: agreed,
@@ -259,7 +304,11 @@ impl State {
         let Some(former) = own.filter(|own| self.start.is_published && is_former(own)) else {
             return;
         };
-        match self.dead.death_times(&former.name, former.incarnation) {
+        match self
+            .derived
+            .dead()
+            .death_times(&former.name, former.incarnation)
+        {
             Some(death_times) if self.has_to_wait(death_times, now) => {}
             Some(_) => self.write(self.inactive(now), now),
             // The crash entry has become void.
@@ -361,9 +410,17 @@ impl State {
 
     /// Puts this node's entry into the table.
     pub(super) fn write(&mut self, member: Member, now: Now) {
+        if cfg!(debug_assertions) {
+            self.check_write(&member, now);
+        }
         let put = self.table.put(Arc::new(member), now.unix_ms);
-        self.is_changed |= put == Put::Matters || !self.start.is_published;
-        self.written_ms = now.monotonic_ms;
+        if put == Put::Known {
+            self.history.note_rejected_write();
+        }
+        if put == Put::Matters || !self.start.is_published {
+            self.derived.mark_changed();
+        }
+        self.plan.note_written(now);
         self.start.is_published = true;
         self.start.waits_since_ms = None;
     }

@@ -8,6 +8,8 @@
 //! expired entry is not accepted. A node that returns with an old table therefore cannot bring such
 //! entries back.
 
+mod check;
+
 use super::messages::{Cluster, Crash, Delta, MemberVersion, Part, Sketch, Summary, Wants};
 use crate::limits::{
     CRASHES_MAX, CRASHES_PER_LIFE_MAX, DELTA_BYTES_MAX, MEMBERS_MAX, is_incarnation,

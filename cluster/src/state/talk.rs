@@ -29,7 +29,7 @@ impl State {
             gossip_address: self.own.gossip_address,
             cluster: self.cluster(),
             unix_ms: now.unix_ms,
-            is_published: self.start.is_published,
+            is_published: self.start.is_published(),
             digest: self.digest(),
             has_of_you: in_time.map(|member| (member.incarnation, member.version)),
         }
@@ -95,7 +95,7 @@ impl State {
     /// Merges entries from a peer. Call it before `heard` with the same frame's summary.
     pub fn merge(&mut self, delta: Delta, now: Now) {
         self.detect_pause(now);
-        if self.start.is_refused || !self.meet(&delta, now) {
+        if self.start.is_refused() || !self.meet(&delta, now) {
             return;
         }
         // A member whose crash entry has expired must not come back as alive.
@@ -111,12 +111,14 @@ impl State {
             {
                 continue;
             }
-            if member.name == self.own.name && self.start.is_published {
+            if member.name == self.own.name && self.start.is_published() {
                 self.defend_name(&member, now);
                 continue;
             }
             let put = self.table.put(member.clone(), now.unix_ms);
-            self.is_stale |= put == Put::Matters;
+            if put == Put::Matters {
+                self.derived.mark_stale();
+            }
             if put != Put::Known && member.name != self.own.name {
                 // The silence of a newly learned incarnation counts from now.
                 self.peers.present(&member.name, member.incarnation, now);
@@ -124,7 +126,9 @@ impl State {
             }
         }
         for crash in delta.crashes {
-            self.is_changed |= self.table.put_crash(crash, now.unix_ms);
+            if self.table.put_crash(crash, now.unix_ms) {
+                self.derived.mark_changed();
+            }
         }
         self.settle(now);
     }
@@ -150,7 +154,7 @@ impl State {
         let mine = self.founder();
         let same = theirs.cluster.filter(|other| Some(other.founder) == mine);
         if let Some(same) = same {
-            self.start.size_class = self.start.size_class.max(same.size_class);
+            self.start.raise_size_class(same.size_class);
         }
         let Some(peer) = self.peers.present(&theirs.name, theirs.incarnation, now) else {
             return;

@@ -132,6 +132,10 @@ impl Tracks {
                 }
             }
         }
+        debug_assert!(
+            self.tracks.len() == table.len(),
+            "BUG: tracks and members are not paired"
+        );
         for (track, member) in self.tracks.values_mut().zip(table.members()) {
             let is_current = |entry: &Arc<Member>| Arc::ptr_eq(entry, member);
             if !track.entry.as_ref().is_some_and(is_current) {
@@ -250,6 +254,11 @@ impl Track {
             self.steps.retain(|step| step.stage.from_ms < stage.from_ms);
             self.steps.push(Step::new(member, stage));
         }
+        debug_assert!(
+            self.steps
+                .is_sorted_by(|a, b| a.stage.from_ms < b.stage.from_ms),
+            "BUG: a member's stages are not sorted"
+        );
     }
 
     /// The number of steps that have begun by `at_ms`.

@@ -28,7 +28,7 @@ impl State {
     /// Sets how long an isolated node waits before it forgets silent members. With 0, the initial
     /// value, it waits for [`State::forget`].
     pub fn set_forget_after_ms(&mut self, after_ms: u64) {
-        self.forget_after_ms = after_ms;
+        self.quorum.set_forget_after_ms(after_ms);
     }
 
     /// Declares a silent member dead. Does nothing if it is dead already, or has left.
@@ -65,8 +65,7 @@ impl State {
     /// would void its crash entries, and it would evict a healthy majority when the partition
     /// heals.
     pub(super) fn is_forget_due(&self, quiet_ms: u64, reached: usize, of: usize, now: Now) -> bool {
-        self.is_isolated
-            && (1..=quiet_ms).contains(&self.forget_after_ms)
+        self.quorum.is_out_of_patience(quiet_ms)
             && reached * LOAD_FACTOR_MAX >= of
             && self.is_member_scraping(now)
     }

@@ -4,6 +4,7 @@ mod aims;
 mod changes;
 mod chaos;
 mod faults;
+mod forged;
 mod forgetting;
 mod network;
 mod starts;

@@ -1,0 +1,175 @@
+//! Keeps the dead members and the timeline up to date with the table.
+
+use super::crashes::Dead;
+use super::messages::Crash;
+use super::views::Tracks;
+use super::{Death, Event, State};
+use crate::now::Now;
+use crate::timeline::Timeline;
+use std::sync::Arc;
+
+/// The minimum time between two recomputations of a large cluster's timeline.
+const REFRESH_MS: u64 = 200;
+/// The minimum time between two recomputations of the timeline, per member: their cost grows with
+/// the cluster.
+const REFRESH_MS_PER_MEMBER: f64 = 0.5;
+
+/// What follows from the table, and how far it lags behind.
+#[derive(Debug)]
+pub(super) struct Derived {
+    dead: Dead,
+    tracks: Tracks,
+    timeline: Arc<Timeline>,
+    /// The table has changed since `dead` and `timeline` were computed.
+    is_changed: bool,
+    /// Only other members' entries have changed. A large cluster batches such changes.
+    is_stale: bool,
+    /// When `dead` and `timeline` were computed; monotonic.
+    refreshed_ms: u64,
+}
+
+impl Derived {
+    pub(super) fn new(me: Arc<str>) -> Self {
+        Self {
+            dead: Dead::default(),
+            tracks: Tracks::default(),
+            timeline: Arc::new(Timeline::new(me, vec![(i64::MIN, Arc::default())])),
+            is_changed: false,
+            is_stale: false,
+            refreshed_ms: 0,
+        }
+    }
+
+    pub(super) fn dead(&self) -> &Dead {
+        &self.dead
+    }
+
+    pub(super) fn timeline(&self) -> &Arc<Timeline> {
+        &self.timeline
+    }
+
+    /// Whether changes of other members' entries are waiting for their batch.
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    /// Notes a change that the next refresh must take up.
+    pub(super) fn mark_changed(&mut self) {
+        self.is_changed = true;
+    }
+
+    /// Notes a change of another member's entry, which a large cluster may take up later.
+    pub(super) fn mark_stale(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Drops the members' history, which means nothing in another cluster.
+    pub(super) fn leave_cluster(&mut self) {
+        self.tracks = Tracks::default();
+        self.mark_changed();
+    }
+
+    /// Whether a refresh is due. If so, all changes so far count as taken up.
+    fn take_refresh_turn(&mut self, members: usize, is_large: bool, now: Now) -> bool {
+        let every_ms = REFRESH_MS.max((members as f64 * REFRESH_MS_PER_MEMBER) as u64);
+        let is_late = now.monotonic_ms.saturating_sub(self.refreshed_ms) >= every_ms;
+        let is_due = self.is_changed || self.is_stale && (is_late || !is_large);
+        if is_due {
+            self.is_changed = false;
+            self.is_stale = false;
+            self.refreshed_ms = now.monotonic_ms;
+        }
+        is_due
+    }
+
+    pub(super) fn check_invariants(&self, is_large: bool, may_gossip: bool) {
+        debug_assert!(!self.is_changed, "BUG: a change was not taken up");
+        debug_assert!(
+            is_large || !self.is_stale,
+            "BUG: a small cluster batches changes"
+        );
+        debug_assert!(
+            may_gossip || matches!(self.timeline.views(), [(_, view)] if view.members().is_empty()),
+            "BUG: a node that is not a member knows owners"
+        );
+    }
+}
+
+impl State {
+    /// Recomputes the dead members and the timeline, and handles this node's own death.
+    pub(super) fn refresh(&mut self, now: Now) {
+        let (members, is_large) = (self.table.len(), self.is_large());
+        if !self.derived.take_refresh_turn(members, is_large, now) {
+            return;
+        }
+        let before = std::mem::replace(&mut self.derived.dead, Dead::new(self.table.crashes()));
+        for crash in self.derived.dead.beyond(&before) {
+            let is_me = crash.name == self.own.name;
+            if !is_me && self.start.is_published() {
+                self.events.push(Event::Crashed {
+                    name: crash.name.clone(),
+                    incarnation: crash.incarnation,
+                    until_ms: crash.until_ms,
+                    by: crash.by.clone(),
+                });
+            }
+        }
+        let of_me = self
+            .derived
+            .dead
+            .of(&self.own.name, self.own.incarnation)
+            .first()
+            .cloned();
+        if let Some(crash) = of_me.filter(|_| self.start.is_published()) {
+            self.raise_incarnation(now);
+            self.plan.drop_proposal();
+            self.events.push(Event::Died {
+                reason: Death::Accused {
+                    by: crash.by.clone(),
+                    until_ms: crash.until_ms,
+                },
+                incarnation: self.own.incarnation,
+            });
+        }
+        self.renew_if_accused(now);
+        self.note_size(now);
+        let before = &self.derived.timeline;
+        // Until this node has published its entry, the entry with its name is another process's.
+        let timeline = if self.may_gossip() {
+            let (table, dead) = (&self.table, &self.derived.dead);
+            self.derived
+                .tracks
+                .timeline(before, table, dead, now.unix_ms)
+        } else {
+            nobody(&self.own.name, before)
+        };
+        if !timeline.is_same(before) {
+            self.derived.timeline = Arc::new(timeline);
+            self.events.push(Event::TimelineChanged);
+        }
+    }
+
+    /// Raises the incarnation if it is named in a crash entry that is currently void. Such an entry
+    /// would become valid once the entry that overrules it expires.
+    fn renew_if_accused(&mut self, now: Now) {
+        let (name, incarnation) = (&self.own.name, self.own.incarnation);
+        let is_me = |one: &Arc<Crash>| one.name == *name && one.incarnation == incarnation;
+        let is_accused = self.table.crashes().any(is_me);
+        if is_accused && self.start.is_published() {
+            self.renew_incarnation(now);
+            self.derived.is_changed = false;
+        }
+    }
+}
+
+/// A timeline without members. Reuses the previous view if that is empty.
+fn nobody(me: &Arc<str>, before: &Timeline) -> Timeline {
+    let first = &before.views()[0].1;
+    let is_nobody = first.members().is_empty();
+    let view = if is_nobody {
+        first.clone()
+    } else {
+        Arc::default()
+    };
+    Timeline::new(me.clone(), vec![(i64::MIN, view)])
+}

@@ -1,0 +1,117 @@
+//! Checks in debug builds that the parts of the state fit together, so that a simulation stops
+//! where a fault begins.
+//!
+//! No check visits all members, and none can fail because of what a peer sends.
+
+use super::State;
+use crate::member::Member;
+use crate::now::Now;
+
+/// What the checks have to know of the past. Nothing else reads it.
+#[derive(Debug)]
+pub(super) struct History {
+    /// This node's incarnation at the last check.
+    incarnation: u64,
+    /// Whether the table has rejected an entry of this node, because it had expired, the table was
+    /// full or the incarnation was beyond its limit. Peers can cause that. The entry in the table
+    /// may then be missing, outdated or another process's.
+    has_rejected_write: bool,
+}
+
+impl History {
+    pub(super) fn new(incarnation: u64) -> Self {
+        Self {
+            incarnation,
+            has_rejected_write: false,
+        }
+    }
+
+    pub(super) fn note_rejected_write(&mut self) {
+        self.has_rejected_write = true;
+    }
+
+    pub(super) fn leave_cluster(&mut self) {
+        self.has_rejected_write = false;
+    }
+}
+
+impl State {
+    /// Checks what holds whenever the state has settled.
+    pub(super) fn check_invariants(&mut self) {
+        let (is_large, is_published) = (self.is_large(), self.start.is_published());
+        self.start.check_invariants();
+        self.derived.check_invariants(is_large, self.may_gossip());
+        self.spread.check_invariants(is_large, is_published);
+        self.quorum.check_invariants();
+        let before = std::mem::replace(&mut self.history.incarnation, self.own.incarnation);
+        debug_assert!(before <= self.own.incarnation, "BUG: the incarnation fell");
+        debug_assert!(
+            self.founder().is_some() || self.table.len() == 0,
+            "BUG: members without a cluster"
+        );
+        debug_assert!(
+            is_published || !self.plan.has_proposal(),
+            "BUG: a proposal without an entry"
+        );
+        if is_published {
+            self.check_own_entry();
+        }
+    }
+
+    fn check_own_entry(&self) {
+        let own = self.table.member(&self.own.name);
+        debug_assert!(
+            own.is_none_or(|own| own.incarnation <= self.own.incarnation),
+            "BUG: this node's entry is ahead of its incarnation"
+        );
+        if self.history.has_rejected_write {
+            return;
+        }
+        debug_assert!(
+            own.is_some_and(|own| own.gossip_address == self.own.gossip_address),
+            "BUG: the published entry is not in the table"
+        );
+        let current = own.filter(|own| own.incarnation == self.own.incarnation);
+        let next = current.and_then(|own| own.next.as_ref());
+        debug_assert!(
+            !self.plan.has_proposal() || next.is_some_and(|next| !next.is_agreed),
+            "BUG: a proposal that this node's entry does not hold"
+        );
+    }
+
+    /// Checks that `new` may replace this node's entry.
+    pub(super) fn check_write(&self, new: &Member, now: Now) {
+        debug_assert!(
+            new.name == self.own.name
+                && new.incarnation == self.own.incarnation
+                && Some(new.founder) == self.founder(),
+            "BUG: writing an entry that is not this node's"
+        );
+        let Some(old) = self.table.member(&self.own.name) else {
+            return;
+        };
+        // A version taken over from another process's entry may be at its limit.
+        debug_assert!(
+            (new.incarnation, new.version) > (old.incarnation, old.version)
+                || old.version == u64::MAX,
+            "BUG: the entry's version did not rise"
+        );
+        if new.incarnation != old.incarnation {
+            return;
+        }
+        let was_agreed = old.next.as_ref().filter(|next| next.is_agreed);
+        debug_assert!(
+            was_agreed
+                .is_none_or(|next| next.stage.from_ms <= now.unix_ms && next.stage == new.now),
+            "BUG: an agreed change was withdrawn"
+        );
+        // A node that is alone agrees with itself, with immediate effect.
+        let ahead = new.next.as_ref();
+        let ahead = ahead.filter(|next| next.is_agreed && next.stage.from_ms > now.unix_ms);
+        let proposed = old.next.as_ref().map(|next| &next.stage);
+        debug_assert!(
+            ahead.is_none_or(|next| proposed == Some(&next.stage)),
+            "BUG: a change was agreed that was not proposed"
+        );
+    }
+}

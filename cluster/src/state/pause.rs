@@ -1,0 +1,64 @@
+//! Notices that the process was paused, and stops its scraping until a peer has answered.
+//!
+//! The other members may have declared the node dead meanwhile, and taken over its targets.
+
+use super::{Event, State};
+use crate::now::Now;
+
+/// Whether this node is waiting for an answer after a pause.
+#[derive(Debug, Default)]
+pub(super) struct Pause {
+    /// When this node noticed that it had been paused; monotonic. `None` once it scrapes again.
+    woke_ms: Option<u64>,
+}
+
+impl Pause {
+    /// Whether this node has been waiting for an answer for at least `least_ms`.
+    pub(super) fn has_waited(&self, least_ms: u64, now: Now) -> bool {
+        let is_over = |woke_ms| now.monotonic_ms.saturating_sub(woke_ms) >= least_ms;
+        self.woke_ms.is_some_and(is_over)
+    }
+
+    /// Whether the request behind an answer was sent after the pause. An answer to an earlier one
+    /// may be outdated.
+    fn is_ended_by_answer(&self, round_trip_ms: u64, now: Now) -> bool {
+        let asked_ms = now.monotonic_ms.saturating_sub(round_trip_ms);
+        self.woke_ms.is_some_and(|woke_ms| asked_ms >= woke_ms)
+    }
+}
+
+impl State {
+    /// Detects that the process was paused. Every input calls this first.
+    pub(super) fn detect_pause(&mut self, now: Now) {
+        let late_ms = self.schedule.take_delay_ms(now);
+        if late_ms <= self.own.detection_ms / 2 {
+            return;
+        }
+        // Silence during our own pause proves nothing.
+        self.peers.restart_silences(now);
+        if self.is_standing_still() {
+            self.pause.woke_ms = Some(now.monotonic_ms);
+        } else if self.is_member_scraping(now) {
+            self.events.push(Event::StoodStill { late_ms });
+            self.pause.woke_ms = Some(now.monotonic_ms);
+        }
+    }
+
+    /// Whether this node was paused, and scrapes nothing until a peer has answered.
+    pub fn is_standing_still(&self) -> bool {
+        self.pause.woke_ms.is_some()
+    }
+
+    /// Called when a peer has answered. Resumes scraping if this node was waiting after a pause.
+    pub(super) fn wake(&mut self, round_trip_ms: u64, now: Now) {
+        if self.pause.is_ended_by_answer(round_trip_ms, now) {
+            self.resume();
+        }
+    }
+
+    pub(super) fn resume(&mut self) {
+        debug_assert!(self.is_standing_still(), "BUG: resuming without a pause");
+        self.pause.woke_ms = None;
+        self.events.push(Event::GoOn);
+    }
+}

@@ -1,0 +1,84 @@
+//! Records whether this node reaches enough members to declare others dead, and when it polls them.
+//!
+//! The decisions are made in `isolation`.
+
+use crate::now::Now;
+
+/// The minimum time between two polls for the quorum in a large cluster.
+const POLL_MS: u64 = 50;
+
+/// The outcome of the checks for silent members.
+#[derive(Debug, Default)]
+pub(super) struct Quorum {
+    /// When this node lost the quorum; monotonic. `None` while it is not isolated.
+    isolated_ms: Option<u64>,
+    /// Until this monotonic time, silent members get longer to answer.
+    trusts_from_ms: u64,
+    /// How long an isolated node waits before it forgets silent members; 0 = for ever.
+    forget_after_ms: u64,
+    /// Whether the last check found a silent member or a pause.
+    is_polling: bool,
+    /// When a large cluster may next poll; monotonic.
+    poll_ms: u64,
+}
+
+impl Quorum {
+    pub(super) fn is_isolated(&self) -> bool {
+        self.isolated_ms.is_some()
+    }
+
+    /// Whether this node has been isolated for at least `least_ms`.
+    pub(super) fn is_isolated_for(&self, least_ms: u64, now: Now) -> bool {
+        let is_over = |since_ms| now.monotonic_ms.saturating_sub(since_ms) >= least_ms;
+        self.isolated_ms.is_some_and(is_over)
+    }
+
+    pub(super) fn lose(&mut self, now: Now) {
+        debug_assert!(!self.is_isolated(), "BUG: the quorum was lost twice");
+        self.isolated_ms = Some(now.monotonic_ms);
+    }
+
+    pub(super) fn regain(&mut self, detection_ms: u64, now: Now) {
+        debug_assert!(self.is_isolated(), "BUG: the quorum was not lost");
+        self.isolated_ms = None;
+        self.trusts_from_ms = now.monotonic_ms.saturating_add(2 * detection_ms);
+    }
+
+    /// Whether a partition has just healed, so that the other members need time to be heard too.
+    pub(super) fn is_healing(&self, now: Now) -> bool {
+        now.monotonic_ms < self.trusts_from_ms
+    }
+
+    pub(super) fn set_forget_after_ms(&mut self, after_ms: u64) {
+        self.forget_after_ms = after_ms;
+    }
+
+    /// Whether this node is isolated, and a silence of `quiet_ms` has reached the timeout.
+    pub(super) fn is_out_of_patience(&self, quiet_ms: u64) -> bool {
+        self.is_isolated() && (1..=quiet_ms).contains(&self.forget_after_ms)
+    }
+
+    pub(super) fn is_polling(&self) -> bool {
+        self.is_polling
+    }
+
+    pub(super) fn set_polling(&mut self, is_polling: bool) {
+        self.is_polling = is_polling;
+    }
+
+    /// Whether members may be polled now. If so, the next interval begins.
+    pub(super) fn take_poll_turn(&mut self, is_large: bool, now: Now) -> bool {
+        let is_due = !is_large || now.monotonic_ms >= self.poll_ms;
+        if is_due {
+            self.poll_ms = now.monotonic_ms.saturating_add(POLL_MS);
+        }
+        is_due
+    }
+
+    pub(super) fn check_invariants(&self) {
+        debug_assert!(
+            self.is_polling || !self.is_isolated(),
+            "BUG: an isolated node has stopped polling"
+        );
+    }
+}
