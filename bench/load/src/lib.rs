@@ -27,6 +27,8 @@ pub mod sink;
 // The commands built on the exporters and the receiver.
 pub mod compare;
 pub mod demo;
+#[doc(hidden)]
+pub mod faults;
 pub mod portrait;
 
 #[cfg(test)]

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
+
 use crate::error::Error;
 use crate::sys;
 
@@ -78,6 +80,18 @@ impl Process {
             Ok(None) => Ok(()),
             Ok(Some(status)) => Err(self.ended(status)),
             Err(source) => Err(Error::io(format!("watch {}", self.name))(source)),
+        }
+    }
+
+    /// The exit status, or `None` while the process runs.
+    pub(crate) fn status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok().flatten()
+    }
+
+    /// Sends a signal, unless the process has ended and its ID may belong to another one.
+    pub(crate) fn signal(&mut self, signal: Signal) {
+        if self.status().is_none() {
+            sys::signal(&self.child, signal);
         }
     }
 

@@ -149,7 +149,12 @@ pub(crate) fn spawn(command: &mut Command, core: Option<usize>) -> io::Result<Ch
 
 /// Sends SIGTERM to a child process. Does nothing if the child has already exited.
 pub(crate) fn terminate(child: &Child) {
-    let _ = kill(Pid::from_raw(child.id() as i32), Signal::SIGTERM);
+    signal(child, Signal::SIGTERM);
+}
+
+/// Sends a signal to a child process. It is no error if the child has ended.
+pub(crate) fn signal(child: &Child, signal: Signal) {
+    let _ = kill(Pid::from_raw(child.id() as i32), signal);
 }
 
 /// Clock ticks per second, the unit of CPU times in `/proc/PID/stat`.

@@ -1,4 +1,4 @@
-//! Makes a blocking GET request to a local address and returns the body.
+//! Makes a blocking request to a local address and returns the answer.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -14,6 +14,26 @@ const BODY_BYTES_MAX: u64 = 256 << 20;
 /// # Errors
 /// `Http` if the connection fails or times out after 5 s, or the status is not 200.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Vec<u8>, Error> {
+    match send(address, "GET", path, "", &[])? {
+        (200, body) => Ok(body),
+        (status, _) => Err(Error::Http {
+            url: format!("http://{address}{path}"),
+            reason: format!("status {status}"),
+        }),
+    }
+}
+
+/// Sends a request and returns the status and body of the response. `headers` are complete lines.
+///
+/// # Errors
+/// `Http` if the connection fails or times out after 5 s.
+pub(crate) fn send(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &[u8],
+) -> Result<(u16, Vec<u8>), Error> {
     let fail = |reason: String| Error::Http {
         url: format!("http://{address}{path}"),
         reason,
@@ -22,8 +42,12 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Vec<u8>, Error> {
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).map_err(io)?;
     stream.set_read_timeout(Some(TIMEOUT)).map_err(io)?;
     stream.set_write_timeout(Some(TIMEOUT)).map_err(io)?;
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).map_err(io)?;
+    let request = format!(
+        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n"
+    );
+    stream
+        .write_all(&[request.as_bytes(), body].concat())
+        .map_err(io)?;
     let mut answer = Vec::new();
     stream
         .take(BODY_BYTES_MAX)
@@ -32,13 +56,10 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Vec<u8>, Error> {
     let mut headers = [httparse::EMPTY_HEADER; 64];
     let mut response = httparse::Response::new(&mut headers);
     match response.parse(&answer) {
-        Ok(httparse::Status::Complete(head)) if response.code == Some(200) => {
-            Ok(answer.split_off(head))
+        Ok(httparse::Status::Complete(head)) => {
+            let status = response.code.unwrap_or_default();
+            Ok((status, answer.split_off(head)))
         }
-        Ok(httparse::Status::Complete(_)) => Err(fail(format!(
-            "status {}",
-            response.code.unwrap_or_default()
-        ))),
         _ => Err(fail("no HTTP response".into())),
     }
 }

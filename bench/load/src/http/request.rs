@@ -15,11 +15,12 @@ pub(crate) struct Request<'a> {
     pub(crate) headers: Headers<'a>,
 }
 
-/// The request headers that the fleet or the sink uses.
+/// The request headers that the servers of this crate use.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Headers<'a> {
     pub(crate) accept: &'a [u8],
     pub(crate) accept_encoding: &'a [u8],
+    pub(crate) authorization: &'a [u8],
     pub(crate) content_encoding: &'a [u8],
     pub(crate) content_type: &'a [u8],
     pub(crate) close: bool,
@@ -58,6 +59,9 @@ pub(crate) fn parse(bytes: &[u8], body_bytes_max: usize, arrival_ns: u64) -> Par
                 headers.close = value.eq_ignore_ascii_case(b"close");
             }
             12 if header.name.eq_ignore_ascii_case("content-type") => headers.content_type = value,
+            13 if header.name.eq_ignore_ascii_case("authorization") => {
+                headers.authorization = value;
+            }
             14 if header.name.eq_ignore_ascii_case("content-length") => {
                 let text = std::str::from_utf8(value).ok();
                 match text.and_then(|text| text.trim().parse().ok()) {

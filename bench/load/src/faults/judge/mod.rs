@@ -1,0 +1,203 @@
+//! Checks the evidence of a drill against the four rules, and words the verdict.
+
+mod freshness;
+mod markers;
+mod samples;
+mod slots;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::evidence::{Evidence, Ms, SECOND, Scrape};
+use super::plan::Kind;
+
+/// How long before and after a kill, a pause or a full disk its effects are excused.
+const AROUND: Ms = 10 * SECOND;
+/// How long after the receiver's return a backlog may remain.
+const CATCH_UP: Ms = 30 * SECOND;
+/// The most targets that a breach lists.
+const LISTED_MAX: usize = 12;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rule {
+    Books,
+    Loss,
+    Freshness,
+    Markers,
+    Processes,
+}
+
+impl Rule {
+    fn name(self) -> &'static str {
+        match self {
+            Rule::Books => "1 books",
+            Rule::Loss => "2 loss",
+            Rule::Freshness => "3 freshness",
+            Rule::Markers => "4 markers",
+            Rule::Processes => "processes",
+        }
+    }
+}
+
+/// A target and a time at which something was wrong with it.
+type Spot = (usize, Ms);
+
+#[derive(Debug)]
+struct Breach {
+    rule: Rule,
+    text: String,
+    targets: BTreeSet<usize>,
+    from: Ms,
+    to: Ms,
+}
+
+/// The outcome of one seed.
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    breaches: Vec<Breach>,
+    /// Figures for the summary line.
+    figures: Vec<String>,
+}
+
+/// Applies all rules.
+pub(super) fn judge(evidence: &Evidence) -> Verdict {
+    let mut scrapes = vec![Vec::new(); evidence.targets.len()];
+    for scrape in &evidence.scrapes {
+        if let Some(list) = scrapes.get_mut(scrape.target) {
+            list.push(*scrape);
+        }
+    }
+    let case = Case {
+        evidence,
+        scrapes,
+        stored: samples::group(evidence),
+    };
+    let mut verdict = Verdict::default();
+    let unmarked = markers::check(&case, &mut verdict);
+    samples::check(&case, unmarked, &mut verdict);
+    slots::check(&case, &mut verdict);
+    freshness::check(evidence, &mut verdict);
+    for (at, text) in &evidence.incidents {
+        verdict.breaches.push(Breach {
+            rule: Rule::Processes,
+            text: text.clone(),
+            targets: BTreeSet::new(),
+            from: *at,
+            to: *at,
+        });
+    }
+    verdict
+        .breaches
+        .sort_by_key(|breach| (breach.rule, breach.from));
+    verdict
+}
+
+/// The evidence, arranged by target.
+struct Case<'a> {
+    evidence: &'a Evidence,
+    scrapes: Vec<Vec<Scrape>>,
+    stored: Vec<Vec<samples::StoredScrape>>,
+}
+
+impl Case<'_> {
+    /// Whether `at` is close to a fault of these kinds.
+    ///
+    /// With `backlog`, it is enough that what was scraped at `at` could still be unsent then.
+    fn is_around(&self, kinds: &[Kind], at: Ms, backlog: bool) -> bool {
+        let faults = &self.evidence.faults;
+        let mut unsent_until = at + AROUND;
+        // Faults are in the order of their start, so one pass follows a chain of outages.
+        for fault in faults {
+            let is_outage = matches!(fault.kind, Kind::ReceiverAll | Kind::ReceiverOne);
+            if backlog && is_outage && fault.from <= unsent_until && at <= fault.to + CATCH_UP {
+                unsent_until = unsent_until.max(fault.to + CATCH_UP);
+            }
+        }
+        let is_near = |from: Ms, to: Ms| from <= unsent_until && at <= to + AROUND;
+        faults
+            .iter()
+            .filter(|fault| kinds.contains(&fault.kind))
+            .any(|fault| match fault.kind {
+                Kind::KillForGood => is_near(fault.from, fault.from),
+                Kind::Kill => {
+                    is_near(fault.from, fault.from) || (fault.to..=fault.to + AROUND).contains(&at)
+                }
+                _ => is_near(fault.from, fault.to),
+            })
+    }
+}
+
+impl Verdict {
+    pub(super) fn passed(&self) -> bool {
+        self.breaches.is_empty()
+    }
+
+    /// Adds one breach. Without spots it is about the whole run, which lasted until `end`.
+    fn add(&mut self, rule: Rule, text: String, spots: &[Spot], end: Ms) {
+        let times = || spots.iter().map(|spot| spot.1);
+        let targets = spots.iter().map(|spot| spot.0).collect();
+        let (from, to) = (times().min().unwrap_or(0), times().max().unwrap_or(end));
+        self.breaches.push(Breach {
+            rule,
+            text,
+            targets,
+            from,
+            to,
+        });
+    }
+
+    /// Adds a breach for each run of spots that are close in time. `what` follows their number.
+    fn add_runs(&mut self, rule: Rule, what: &str, mut spots: Vec<Spot>) {
+        spots.sort_by_key(|spot| spot.1);
+        for run in spots.chunk_by(|a, b| b.1 - a.1 <= AROUND) {
+            self.add(rule, format!("{} {what}", run.len()), run, 0);
+        }
+    }
+
+    /// One line for each breach, and a summary line.
+    pub(super) fn report(&self, seed: u64, evidence: &Evidence) -> String {
+        let mut out = String::new();
+        let mut rules = BTreeMap::new();
+        for breach in &self.breaches {
+            rules.insert(breach.rule, breach.rule.name());
+            let (from, to) = (breach.from as f64 / 1e3, breach.to as f64 / 1e3);
+            out += &format!(
+                "  rule {}: {}; at {from:.1}..{to:.1} s",
+                breach.rule.name(),
+                breach.text
+            );
+            if !breach.targets.is_empty() {
+                let listed: String = breach
+                    .targets
+                    .iter()
+                    .take(LISTED_MAX)
+                    .map(|target| format!(" t{target}"))
+                    .collect();
+                let more = if breach.targets.len() > LISTED_MAX {
+                    " ..."
+                } else {
+                    ""
+                };
+                out += &format!("; {} targets:{listed}{more}", breach.targets.len());
+            }
+            let near = evidence.faults.iter().filter(|fault| {
+                fault.from <= breach.to + AROUND && breach.from <= fault.to + CATCH_UP
+            });
+            let near = Vec::from_iter(near.map(ToString::to_string)).join(", ");
+            out += &format!(
+                "; faults: {}\n",
+                if near.is_empty() { "none" } else { &near }
+            );
+        }
+        let outcome = match self.passed() {
+            true => "passed".to_owned(),
+            false => format!(
+                "BREACHED {}",
+                Vec::from_iter(rules.into_values()).join(", ")
+            ),
+        };
+        out + &format!("seed {seed}: {outcome} ({})\n", self.figures.join("; "))
+    }
+}

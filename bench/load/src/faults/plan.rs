@@ -1,0 +1,295 @@
+//! Turns a seed into a schedule of overlapping faults.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use super::evidence::{Ms, SECOND};
+
+/// The length of an episode, in which two or three faults overlap.
+const EPISODE: Ms = 90 * SECOND;
+/// No schedule leaves fewer nodes than this.
+const NODES_MIN: usize = 3;
+
+/// What can go wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+pub(super) enum Kind {
+    ReceiverAll,
+    ReceiverOne,
+    DiscoveryEmpty,
+    DiscoveryLate,
+    Unreachable,
+    FullDisk,
+    Join,
+    Leave,
+    Rollout,
+    Kill,
+    KillForGood,
+    Pause,
+    Targets,
+}
+
+impl Kind {
+    /// Whether it is a lasting condition, during which other faults can happen.
+    fn lasts(self) -> bool {
+        use Kind::*;
+        matches!(
+            self,
+            ReceiverAll | ReceiverOne | DiscoveryEmpty | DiscoveryLate | Unreachable | FullDisk
+        )
+    }
+
+    /// Whether it stops a node's process, for a time or for good.
+    fn stops(self) -> bool {
+        matches!(
+            self,
+            Kind::Leave | Kind::Kill | Kind::KillForGood | Kind::Pause
+        )
+    }
+}
+
+/// One fault. Times count from the start of the schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(super) struct Fault {
+    pub(super) kind: Kind,
+    /// The node that it hits, counted from 1, or 0 if it hits all.
+    pub(super) node: usize,
+    pub(super) from: Ms,
+    pub(super) to: Ms,
+    /// Decides the details: how the receiver fails, or which targets change.
+    pub(super) detail: u64,
+}
+
+impl Fault {
+    /// Whether an absent receiver closes connections instead of answering 503.
+    pub(super) fn hangs_up(&self) -> bool {
+        self.detail % 2 == 1
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = self
+            .kind
+            .to_possible_value()
+            .expect("BUG: no kind is hidden");
+        write!(
+            out,
+            "{}..{} s {}",
+            self.from / SECOND,
+            self.to / SECOND,
+            kind.get_name()
+        )?;
+        if self.node != 0 {
+            write!(out, " node-{}", self.node)?;
+        }
+        match self.kind {
+            Kind::ReceiverAll | Kind::ReceiverOne if self.hangs_up() => write!(out, " (closed)"),
+            Kind::ReceiverAll | Kind::ReceiverOne => write!(out, " (503)"),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Random numbers that depend only on the seed.
+struct Dice(u64, u64);
+
+impl Dice {
+    fn below(&mut self, bound: usize) -> usize {
+        self.1 += 1;
+        (xxhash_rust::xxh3::xxh3_64_with_seed(&self.1.to_le_bytes(), self.0) % bound as u64)
+            as usize
+    }
+
+    fn between(&mut self, low: Ms, high: Ms) -> Ms {
+        low + self.below((high - low + 1) as usize) as Ms
+    }
+
+    fn pick<T: Copy>(&mut self, items: impl Iterator<Item = T>) -> Option<T> {
+        let items = Vec::from_iter(items);
+        (!items.is_empty()).then(|| items[self.below(items.len())])
+    }
+}
+
+struct Planner {
+    dice: Dice,
+    /// The nodes that run at the start of the episode and are not removed in it.
+    members: Vec<usize>,
+    /// The highest number of a node so far.
+    highest: usize,
+    faults: Vec<Fault>,
+}
+
+/// Plans faults that all end within `length`, of the kinds in `only`, or of all if it is empty.
+pub(super) fn plan(seed: u64, nodes: usize, length: Ms, only: &[Kind]) -> Vec<Fault> {
+    let kinds = if only.is_empty() {
+        Kind::value_variants()
+    } else {
+        only
+    };
+    let mut planner = Planner {
+        dice: Dice(seed, 0),
+        members: (1..=nodes).collect(),
+        highest: nodes,
+        faults: Vec::new(),
+    };
+    let episodes = (length / EPISODE).max(1);
+    for index in 0..episodes {
+        planner.episode(kinds, index * (length / episodes), length / episodes);
+    }
+    planner.faults.sort_by_key(|fault| fault.from);
+    planner.faults
+}
+
+impl Planner {
+    /// Adds a lasting fault, if one is allowed, and others that meet within it.
+    fn episode(&mut self, kinds: &[Kind], start: Ms, length: Ms) {
+        let percent = |share: Ms| start + length * share / 100;
+        let mut episode: Vec<Fault> = Vec::new();
+        let meeting = self.dice.between(percent(15), percent(45));
+        for _ in 0..2 + self.dice.below(2) {
+            let lead = episode.is_empty() && kinds.iter().any(|kind| kind.lasts());
+            let open = kinds.iter().copied().filter(|&kind| {
+                (kind.lasts() || !lead)
+                    && self.allows(kind)
+                    && episode.iter().all(|fault| fault.kind != kind)
+            });
+            // An absent receiver makes every other fault harder, so it leads more often.
+            let outage = kinds
+                .iter()
+                .copied()
+                .filter(|&kind| lead && kind == Kind::ReceiverAll);
+            let open = Vec::from_iter(open.chain(outage.cycle().take(2)));
+            let Some(kind) = self.dice.pick(open.into_iter()) else {
+                break;
+            };
+            let from = match lead {
+                true => self.dice.between(percent(2), percent(8)),
+                false => meeting - self.dice.between(0, 1400),
+            };
+            let to = match kind {
+                Kind::ReceiverAll => self.dice.between(percent(50), percent(70)),
+                // Long enough for the deadline for a sick node to pass.
+                _ if lead => self.dice.between(percent(80), percent(97)),
+                _ if kind.lasts() => self.dice.between(percent(55), percent(97)),
+                Kind::Pause => from + self.dice.between(1500, 12 * SECOND),
+                Kind::Kill => from + self.dice.between(1500, length / 4),
+                _ => from + 5 * SECOND,
+            };
+            let node = self.victim(kind, &episode);
+            if matches!(kind, Kind::Leave | Kind::KillForGood) {
+                self.members.retain(|&member| member != node);
+            }
+            let detail = self.dice.below(1 << 16) as u64;
+            episode.push(Fault {
+                kind,
+                node,
+                from,
+                to,
+                detail,
+            });
+        }
+        let joined = episode.iter().filter(|fault| fault.kind == Kind::Join);
+        self.members.extend(joined.map(|fault| fault.node));
+        self.faults.extend(episode);
+    }
+
+    fn allows(&self, kind: Kind) -> bool {
+        let spare = self.members.len() > NODES_MIN;
+        match kind {
+            Kind::Leave => spare,
+            // Dead nodes go on counting as members, and the living must stay a majority.
+            Kind::KillForGood => spare && self.faults.iter().all(|fault| fault.kind != kind),
+            _ => true,
+        }
+    }
+
+    /// Chooses the node to hit. No process is stopped in two ways at once.
+    fn victim(&mut self, kind: Kind, episode: &[Fault]) -> usize {
+        match kind {
+            Kind::ReceiverAll | Kind::Rollout | Kind::Targets => 0,
+            Kind::Join => {
+                self.highest += 1;
+                self.highest
+            }
+            _ => {
+                let stopped = |node| {
+                    episode
+                        .iter()
+                        .any(|fault| fault.node == node && fault.kind.stops())
+                };
+                let free = self
+                    .members
+                    .iter()
+                    .copied()
+                    .filter(|&node| !(kind.stops() && stopped(node)));
+                self.dice
+                    .pick(free)
+                    .expect("BUG: at most two of three nodes are stopped")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_decides_the_schedule() {
+        assert_eq!(plan(1, 5, 180_000, &[]), plan(1, 5, 180_000, &[]));
+        assert_ne!(plan(1, 5, 180_000, &[]), plan(2, 5, 180_000, &[]));
+    }
+
+    #[test]
+    fn two_or_three_faults_overlap_and_all_end() {
+        for seed in 0..500 {
+            for (nodes, length) in [(3, 30_000), (5, 180_000), (4, 900_000)] {
+                let faults = plan(seed, nodes, length, &[]);
+                let mut gone = Vec::new();
+                for index in 0..(length / EPISODE).max(1) {
+                    let episode =
+                        Vec::from_iter(faults.iter().filter(|fault| fault.from / EPISODE == index));
+                    assert!((2..=3).contains(&episode.len()), "{seed}");
+                    let last = episode.last().unwrap().from;
+                    assert!(
+                        episode
+                            .iter()
+                            .all(|fault| last < fault.to && fault.to <= length),
+                        "{seed}"
+                    );
+                    assert!(
+                        episode.iter().all(|fault| !gone.contains(&fault.node)),
+                        "{seed}"
+                    );
+                    let removed = episode
+                        .iter()
+                        .filter(|fault| matches!(fault.kind, Kind::Leave | Kind::KillForGood));
+                    gone.extend(removed.map(|fault| fault.node));
+                }
+                let joined = faults
+                    .iter()
+                    .filter(|fault| fault.kind == Kind::Join)
+                    .count();
+                assert!(nodes + joined - gone.len() >= NODES_MIN, "{seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn twenty_seeds_have_every_kind() {
+        let faults = Vec::from_iter((1..=20).flat_map(|seed| plan(seed, 5, 180_000, &[])));
+        for kind in Kind::value_variants() {
+            assert!(faults.iter().any(|fault| fault.kind == *kind), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn kinds_can_be_chosen() {
+        let only = [Kind::Join, Kind::Leave];
+        let faults = plan(1, 5, 180_000, &only);
+        assert_eq!(faults.len(), 4);
+        assert!(faults.iter().all(|fault| only.contains(&fault.kind)));
+    }
+}
