@@ -69,7 +69,7 @@ fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {
         LoadCommand::Sink(arguments) => sink::run(arguments),
         LoadCommand::Compare(arguments) => compare::run(arguments),
         LoadCommand::Saturate(arguments) => compare::saturate::run(arguments),
-        LoadCommand::Drill(arguments) => compare::drill::run(arguments),
+        LoadCommand::Drill(arguments) => ringscrape_load::faults::run(arguments),
         LoadCommand::Breakdown(arguments) => compare::breakdown::run(arguments),
         LoadCommand::Profile(arguments) => portrait::run(arguments),
     }

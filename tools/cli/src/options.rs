@@ -176,7 +176,9 @@ pub(crate) enum LoadCommand {
     ///
     /// Each agent writes to two receivers. One is taken down and later restored, while the other
     /// stays healthy. The report shows lost samples, memory use and catch-up speed.
-    Drill(ringscrape_load::DrillArgs),
+    ///
+    /// With --faults, a cluster of five nodes goes through random, overlapping faults instead.
+    Drill(ringscrape_load::faults::Arguments),
     /// Profile an agent and show its CPU time per sample for each stage. Requires `perf`.
     Breakdown(ringscrape_load::BreakdownArgs),
     /// Print statistics about the responses of each simulated exporter profile.

@@ -64,6 +64,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
         root,
         &target.join("release/ringscrape"),
         &target.join("debian"),
+        "gzip",
     ) {
         Ok(package) => {
             run::say(&package.display().to_string());
@@ -77,7 +78,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
 ///
 /// # Errors
 /// A file cannot be copied, or a command fails.
-fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
+fn pack(root: &Path, program: &Path, folder: &Path, compression: &str) -> Result<PathBuf, String> {
     let tree = folder.join("ringscrape");
     let _ = fs::remove_dir_all(&tree);
     let put = |from: &Path, to: &str, mode: u32| {
@@ -129,7 +130,7 @@ fn pack(root: &Path, program: &Path, folder: &Path) -> Result<PathBuf, String> {
     );
     let package = folder.join(name);
     let mut command = Command::new("dpkg-deb");
-    command.args(["--build", "--root-owner-group", "-Zgzip"]);
+    command.args(["--build", "--root-owner-group", &format!("-Z{compression}")]);
     run::output(command.arg(&tree).arg(&package))?;
     Ok(package)
 }
@@ -151,7 +152,8 @@ mod tests {
                 "skipped: RINGSCRAPE_BIN names no program; `cargo xtask test` sets it"
             );
         };
-        let package = pack(&root, &program, &folder);
+        // Compressing a program with debug information would take longer than any other test.
+        let package = pack(&root, &program, &folder, "none");
         let look = |words: &[&str]| {
             let package = package.as_ref().expect("it is packed");
             run::output(Command::new("dpkg-deb").args(words).arg(package)).expect("it can be read")
