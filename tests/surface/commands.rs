@@ -107,7 +107,7 @@ fn check_service_discovery_shows_targets_and_what_was_dropped() {
     let all = check(&dir, "service-discovery all.yml");
     assert_eq!(all.stdout, out);
     assert_contains(&all.stderr, "file_sd_configs (c.yml) of job b: ");
-    check(&dir, "service-discovery c.yml b").expect_message(1, "no job \"b\"; there are: a");
+    check(&dir, "service-discovery c.yml b").expect_message(1, "no job \"b\"; its jobs are: a");
 }
 
 #[test]

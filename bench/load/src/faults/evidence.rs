@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::plan::Fault;
+pub(super) use super::plan::{Ms, SECOND};
 
-/// Milliseconds. In [`Evidence`] they count from the start of the schedule.
-pub(super) type Ms = i64;
-pub(super) const SECOND: Ms = 1000;
 /// The scrape interval.
 pub(super) const INTERVAL: Ms = 2 * SECOND;
 /// The series that is in every scrape. Like all exposed series, its value is the scrape's number.

@@ -5,7 +5,9 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use super::evidence::{Ms, SECOND};
+/// Milliseconds. In a plan and in its evidence they count from the start of the schedule.
+pub(super) type Ms = i64;
+pub(super) const SECOND: Ms = 1000;
 
 /// The length of an episode, in which two or three faults overlap.
 const EPISODE: Ms = 90 * SECOND;
