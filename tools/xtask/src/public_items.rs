@@ -33,6 +33,8 @@ const MOVED: [&str; 8] = [
     "REPLICAS_MAX",
     "TOKENS_PER_WEIGHT",
 ];
+/// The modules here stand for re-exports of the release, which the tool did not see.
+const COMPAT: &str = "in file engine/src/compat/";
 /// Items that were made public on purpose since the release, as the tool names them.
 const ADDED: [&str; 0] = [];
 
@@ -81,7 +83,7 @@ fn compare(root: &Path) -> Result<Vec<String>, String> {
             complaints.push(format!("{package} breaks {RELEASE}: {lint}: {item}"));
         }
         for finding in added?.iter().filter(|one| one.lint.ends_with("_missing")) {
-            if !finding.misses_one_of(&ADDED) {
+            if !finding.misses_one_of(&ADDED) && !finding.item.contains(COMPAT) {
                 complaints.push(format!(
                     "{package} has a new public item: make it private or #[doc(hidden)], or list \
                      it in {}: {}",
