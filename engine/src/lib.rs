@@ -54,6 +54,7 @@ mod follow;
 mod options;
 mod resolve;
 mod run;
+mod send_log;
 mod storage;
 mod unclustered;
 
@@ -67,9 +68,13 @@ pub use compat::*;
 
 pub use control::trial::ConfigTrial;
 pub use options::{MoreOptions, RunError, RunOptions};
+#[doc(hidden)]
+pub use ringscrape_api::cluster::fitness::FitnessView;
 pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
 pub use run::{run, run_with};
+#[doc(hidden)]
+pub use send_log::send_log;
 pub use server::{Mount, check_web_config};
 pub use storage::{Storage, StorageError};

@@ -174,6 +174,7 @@ fn join(
     api_address: SocketAddr,
 ) -> Result<Gossip, RunError> {
     let (control, messages) = mpsc::channel(GOSSIP_MESSAGES_MAX);
+    let loopback = control.downgrade();
     let place = Place {
         storage_path: storage_path.to_owned(),
         api_address,
@@ -187,6 +188,7 @@ fn join(
         thread,
         options,
         messages,
+        loopback,
     })
 }
 

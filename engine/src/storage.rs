@@ -133,19 +133,10 @@ impl Storage {
         let present = format!("{shard_count} {SHARING}");
         let mut is_same = false;
         let before = match std::fs::read_to_string(&file) {
-            Ok(text) => match text.split_whitespace().next().map(str::parse::<usize>) {
-                Some(Ok(count)) if (1..=SHARDS_MAX).contains(&count) => {
-                    is_same = text.trim() == present;
-                    Some(count)
-                }
-                _ => {
-                    let error = std::io::Error::other(format!(
-                        "{text:?} is not a shard count; set the file's content to the number of \
-                         shard-NNN directories next to it"
-                    ));
-                    return Err(io("parse", &file)(error));
-                }
-            },
+            Ok(text) => {
+                is_same = text.trim() == present;
+                Some(parse_shard_count(&text).map_err(io("parse", &file))?)
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(io("read", &file)(error)),
         };
@@ -186,9 +177,29 @@ impl Storage {
         Ok(former)
     }
 
+    /// The shard count with which the log in `path` was written.
+    ///
+    /// # Errors
+    /// There is no log, or the count is damaged.
+    pub(crate) fn shard_count(path: &Path) -> Result<usize, StorageError> {
+        let file = path.join("wal/shards");
+        let text = std::fs::read_to_string(&file).map_err(io("find a log: cannot read", &file))?;
+        parse_shard_count(&text).map_err(io("parse", &file))
+    }
+
     /// The storage path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+fn parse_shard_count(text: &str) -> std::io::Result<usize> {
+    match text.split_whitespace().next().map(str::parse) {
+        Some(Ok(count)) if (1..=SHARDS_MAX).contains(&count) => Ok(count),
+        _ => Err(std::io::Error::other(format!(
+            "{text:?} is not a shard count; set the file's content to the number of shard-NNN \
+             directories next to it"
+        ))),
     }
 }
 

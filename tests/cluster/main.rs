@@ -12,6 +12,7 @@ mod names;
 mod pages;
 mod planned;
 mod replicas;
+mod sick;
 
 use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};

@@ -61,6 +61,23 @@ pub fn next_segment(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError>
     Ok(last.max(cursors).unwrap_or(0).saturating_add(1))
 }
 
+/// Moves the cursors of these endpoints past all records of a directory that has no writer, because
+/// another node sends them. Blocking.
+///
+/// # Errors
+/// The directory cannot be read, or the cursor file cannot be written.
+#[doc(hidden)]
+pub fn mark_sent(storage: &dyn Storage, dir: &Path, endpoints: &[&str]) -> Result<(), ReadError> {
+    // Not the start of the next segment: the next run would then skip that number.
+    let end = Position::new(next_segment(storage, dir)? - 1, u32::MAX);
+    let mut cursors = read_cursors(storage, dir)?.cursors;
+    for endpoint in endpoints {
+        cursors.add(endpoint, end);
+        cursors.advance(endpoint, end, end);
+    }
+    write_cursors(storage, dir, &mut cursors)
+}
+
 /// Recovers the segments numbered below `before`. Trusts a valid index, and otherwise scans the
 /// frames. Truncates torn tails and records that were rewritten to a later segment, and copies
 /// damaged bytes to `quarantine/`. Blocking; may run while the live log is being written.

@@ -1,6 +1,7 @@
 //! The gossip thread's event loop: feeds datagrams, messages and the time to the node, and sends
 //! its output.
 
+use super::founding::Founding;
 use super::incarnation::Incarnation;
 use super::join::{self, Found, JoinAddress};
 use super::mailbox::{FromGossip, GossipStatus, ToGossip};
@@ -25,9 +26,7 @@ use tracing::{debug, info, warn};
 /// The most datagrams that are read in one iteration of the loop.
 const DATAGRAMS_PER_TURN: usize = 64;
 /// How long a join round waits for addresses that do not answer.
-const JOIN_TIMEOUT: Duration = Duration::from_millis(JOIN_TIMEOUT_MS);
-/// The join timeout in ms; also how long a newly started node keeps retrying its join addresses.
-const JOIN_TIMEOUT_MS: u64 = 2_000;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between join rounds while a newly started node retries.
 const JOIN_PAUSE_MS: u64 = 150;
 /// A node without live peers retries its join addresses at least this often.
@@ -38,6 +37,7 @@ pub(super) struct Driver {
     pub(super) core: Core,
     pub(super) options: ClusterOptions,
     pub(super) incarnation: Incarnation,
+    pub(super) founding: Founding,
     pub(super) join: Vec<JoinAddress>,
 }
 
@@ -86,6 +86,9 @@ impl Driver {
             tcp,
             options: self.options,
             incarnation: self.incarnation,
+            founding: self.founding,
+            lookup_errors: Vec::new(),
+            has_said_why: false,
             join_addresses: self.join.into(),
             control,
             waiting: Waiting::default(),
@@ -112,6 +115,11 @@ struct GossipLoop {
     tcp: TcpListener,
     options: ClusterOptions,
     incarnation: Incarnation,
+    founding: Founding,
+    /// The errors of the last look-up of the join addresses, which are logged only when new.
+    lookup_errors: Vec<String>,
+    /// Whether the wait before founding a cluster has been logged.
+    has_said_why: bool,
     join_addresses: Rc<[JoinAddress]>,
     control: mpsc::Sender<FromGossip>,
     /// Messages that did not fit in the control loop's mailbox.
@@ -287,6 +295,11 @@ impl GossipLoop {
         if round_over {
             self.end_round(core)?;
         }
+        // A lack of peers counts only once this node is the sole member.
+        let has_peers = core.node.alive_count() > 0;
+        if has_peers || timeline.view_at(clock::now_ms()).members().len() == 1 {
+            self.founding.set_has_peers(has_peers);
+        }
         Ok(())
     }
 
@@ -320,9 +333,15 @@ impl GossipLoop {
         } = found;
         let shared = self.shared.clone();
         let core = &mut *shared.core.borrow_mut();
-        for error in errors {
+        for error in errors
+            .iter()
+            .filter(|one| !self.lookup_errors.contains(one))
+        {
             warn!(%error, "a join address is not found in DNS");
         }
+        self.founding
+            .set_unresolved(addresses.is_empty() && !errors.is_empty());
+        self.lookup_errors = errors;
         addresses.shuffle(&mut core.rng);
         match self.options.max_join_peers {
             0 => {}
@@ -362,8 +381,19 @@ impl GossipLoop {
         let is_first = !std::mem::replace(&mut self.has_tried, true);
         let in_vain = round.answered == 0 && round.refusals.is_empty();
         let waited_ms = clock::monotonic_ms() - self.started_ms;
-        if is_first && in_vain && !self.join_addresses.is_empty() && waited_ms < JOIN_TIMEOUT_MS {
+        let delay_ms = self.founding.delay_ms();
+        if is_first && in_vain && waited_ms < delay_ms && core.node.alive_count() == 0 {
             self.has_tried = false;
+            if let Some(reason) = self.founding.reason_to_wait()
+                && !std::mem::replace(&mut self.has_said_why, true)
+            {
+                let limit = Duration::from_millis(delay_ms);
+                info!(
+                    reason,
+                    ?limit,
+                    "looking for other nodes before founding a cluster"
+                );
+            }
             // Retry before founding a second cluster: a stream may have broken, or a peer may be
             // starting.
             self.next_join_ms = Some(clock::monotonic_ms() + JOIN_PAUSE_MS);

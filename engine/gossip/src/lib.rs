@@ -12,6 +12,7 @@
 
 mod address;
 mod driver;
+mod founding;
 mod incarnation;
 mod join;
 mod key_file;

@@ -2,6 +2,7 @@
 
 use super::address::{advertise_address, check_secrecy, listen_address};
 use super::driver::Driver;
+use super::founding::Founding;
 use super::incarnation::Incarnation;
 use super::join::JoinAddress;
 use super::key_file;
@@ -112,6 +113,7 @@ impl GossipThread {
             core,
             options,
             incarnation,
+            founding: Founding::open(&place.storage_path, !join.is_empty()),
             join,
         };
         let thread = std::thread::Builder::new()

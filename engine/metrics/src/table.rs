@@ -41,9 +41,13 @@ impl Kind {
 }
 
 macro_rules! metrics {
-    ($($ident:ident = $kind:ident $name:literal [$($label:literal),*] $help:literal;)*) => {
+    ($(
+        $(#[$attribute:meta])*
+        $ident:ident = $kind:ident $name:literal [$($label:literal),*] $help:literal;
+    )*) => {
         $(
             #[doc = $help]
+            $(#[$attribute])*
             pub static $ident: Metric =
                 Metric { name: $name, kind: Kind::$kind, labels: &[$($label),*], help: $help };
         )*
@@ -146,7 +150,7 @@ metrics! {
     SLOT_LATENESS = Summary "ringscrape_slot_lateness_seconds" []
         "Delay between the scheduled and the actual start of a scrape, in seconds.";
     SLOTS_MISSED = Counter "ringscrape_slots_missed_total" ["cause"]
-        "Scheduled scrapes that were skipped, by cause: overrun (the previous scrape was still running), late (the process fell behind), held (the node had stalled and was confirming which targets it still owns).";
+        "Scheduled scrapes that were skipped, by cause: overrun (the previous scrape was still running), late (the process fell behind), held (the node had stalled and was confirming which targets it still owns), restart (the node was killed and came back before others took over).";
     TAKEOVER_MISSED = Counter "ringscrape_takeover_missed_slots_total" []
         "Scheduled scrapes that no node made, between the crash of a target's owner and this node taking it over.";
     TAKEOVER_SECONDS = Summary "ringscrape_takeover_seconds" []
@@ -339,6 +343,18 @@ metrics! {
         "Another node's clock minus this node's, in seconds, as measured in the last exchange.";
     CLUSTER_CONTACT = Gauge "ringscrape_cluster_last_contact_seconds" ["node"]
         "Time since another node was last heard from, in seconds. Omits nodes that are dead or have left.";
+    #[doc(hidden)]
+    CLUSTER_UNFIT = Gauge "ringscrape_cluster_unfit" ["cause"]
+        "1 while this node is worse off than its peers and has given up targets, by cause: receiver, log, targets, crash_loop, discovery.";
+    #[doc(hidden)]
+    CLUSTER_RELAYED = Counter "ringscrape_cluster_relayed_requests_total" []
+        "Remote write requests that this node sent through another node, because it could not reach the receiver.";
+    #[doc(hidden)]
+    CLUSTER_LOGS_KEPT = Gauge "ringscrape_cluster_adopted_logs" []
+        "Logs of stopped nodes that this node has taken over and not finished sending.";
+    #[doc(hidden)]
+    CLUSTER_CRASHES = Gauge "ringscrape_cluster_recent_crashes" []
+        "Times that this node was killed or crashed in the last five minutes.";
     CLUSTER_DRIFT = Gauge "ringscrape_cluster_drifted_jobs" []
         "Jobs whose settings differ between active members.";
 

@@ -12,6 +12,8 @@
 
 mod dealer;
 mod failed;
+#[doc(hidden)]
+pub mod route;
 
 use super::pace::{Ended, Load, Pace};
 use super::queue::Request;
@@ -103,6 +105,7 @@ pub struct Poster {
     call: Arc<Call>,
     pace: Pace,
     reporter: Option<FormReporter>,
+    route: Option<Arc<dyn route::Route>>,
 }
 
 /// Reports the negotiated protocol version and compression, so that they are saved across restarts.
@@ -178,6 +181,7 @@ impl Poster {
                 endpoint.queue.requests_in_flight_max,
             ),
             reporter: None,
+            route: None,
         })
     }
 
@@ -195,7 +199,6 @@ impl Poster {
     ///
     /// `shards[i]` receives the results of shard `i`. Requests beyond the limit of `pace` wait here
     /// in order. After cancellation it is unknown whether the requests in flight arrived.
-    // Boxed, so that it is compiled here, with the optimisation of the data plane.
     pub fn run(
         self,
         requests: mpsc::Receiver<ShardRequest>,
@@ -213,6 +216,7 @@ impl Poster {
             call,
             mut pace,
             mut reporter,
+            route,
         } = self;
         let began = Instant::now();
         let now_us = || began.elapsed().as_micros() as u64;
@@ -272,7 +276,7 @@ impl Poster {
                 && pace.may_start(now_us(), in_flight.len())
                 && let Some(next) = waiting.pop_front()
             {
-                let call = call.clone();
+                let (call, route) = (call.clone(), route.clone());
                 let started_us = now_us();
                 let owner = InFlight {
                     shard: next.shard,
@@ -283,7 +287,10 @@ impl Poster {
                 };
                 let task = in_flight.spawn(async move {
                     let started = Instant::now();
-                    let result = call.post(next.request).await;
+                    let result = match route {
+                        Some(route) => route.post(next.request).await,
+                        None => Call::post(&call, next.request).await,
+                    };
                     (result, started.elapsed().as_micros() as u64)
                 });
                 pace.started(started_us, in_flight.len());

@@ -14,6 +14,8 @@ pub mod mailbox;
 pub mod memory;
 mod messages;
 mod options;
+#[doc(hidden)]
+pub mod orders;
 mod thread;
 mod waiting;
 
@@ -59,6 +61,7 @@ use log::driver::{Driver, DriverOptions};
 use log::{SyncPolicy, prepare, restore, shard_dir};
 use mailbox::{EndpointLink, FromShard, ShardIndex, ToShard};
 use old_logs::OldShardLogs;
+use orders::Order;
 use ringscrape_fetch::{Epoll, FetcherLimits, Sockets, Uring};
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::scrape::Scrape;
@@ -71,7 +74,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
 /// The poll interval for urgent work: a pending connection, a partly received response, shutdown.
@@ -100,6 +103,11 @@ struct Shard {
     messages: mpsc::Receiver<ToShard>,
     /// A message received just before sleeping, to be handled in the next iteration.
     message: Option<ToShard>,
+    orders: mpsc::UnboundedReceiver<Order>,
+    /// Like `message`, for an order.
+    order: Option<Order>,
+    /// Receives the figures when the shard stops.
+    last_figures: Option<oneshot::Sender<figures::ShardFigures>>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     fetcher: Fetcher,
     scrapes: Scrapes,
@@ -140,6 +148,7 @@ impl Shard {
     fn open(
         options: ShardOptions,
         messages: mpsc::Receiver<ToShard>,
+        orders: mpsc::UnboundedReceiver<Order>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let limits = FetcherLimits {
@@ -201,6 +210,9 @@ impl Shard {
             restored,
             messages,
             message: None,
+            orders,
+            order: None,
+            last_figures: None,
             reports,
             restoring,
             tick_ms: TICK_MS,
@@ -230,6 +242,7 @@ impl Shard {
             }
             self.turn_began_ms = now.monotonic_ns / 1_000_000;
             self.take_messages();
+            self.take_orders();
             // Check after the messages, because a queued `Resume` predates the stall.
             self.detect_stall(self.turn_began_ms, self.turn_at_ms);
             self.set_endpoints();
@@ -262,6 +275,10 @@ impl Shard {
                 break;
             }
             self.wait(more, send_at_ms).await?;
+        }
+        if let Some(answer) = self.last_figures.take() {
+            // The requester may be gone.
+            let _ = answer.send(self.figures());
         }
         self.driver.stop();
         while !self.driving.has_ended() {

@@ -1,11 +1,13 @@
 //! Moves targets between [`Lifecycle`] states when they are removed, their assignment ends or
 //! scraping pauses. Handovers to other nodes start here.
 
-use crate::Fetcher;
 use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal};
 use crate::scrapes::Scrapes;
 use crate::targets::{Lifecycle, TargetEntry};
+use crate::{Fetcher, clock};
+use ringscrape_wal::definition::{Layout, Run, next_id};
 use ringscrape_wal::scrape::Scrape;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// How long a handover is kept for a target that is not assigned to this shard.
@@ -145,16 +147,43 @@ impl Scrapes {
             return;
         }
         let known = match entry.last_scrape_ms {
-            Some(at_ms) => entry
-                .state()
-                .hand_over(&mut self.tables, at_ms)
-                .map(Arc::new),
-            None => self.handovers.take(entry.target.key.0),
+            Some(at_ms) => entry.state().hand_over(&mut self.tables, at_ms),
+            None => (self.handovers.take(entry.target.key.0)).map(Arc::unwrap_or_clone),
         };
         if let Some(scrape) = known {
             self.figures.handovers_sent += 1;
-            self.handovers.push(to, scrape);
+            // The new owner needs the route if it has to end the series.
+            let route = entry.route.clone();
+            self.handovers
+                .push(to, Arc::new(Scrape { route, ..scrape }));
         }
+    }
+
+    /// Logs staleness markers for the series of a handed-over target that no node continues.
+    pub(super) fn end_unclaimed(&mut self, last: &Scrape) {
+        if self.handovers.received.remove(&last.target.key).is_some() {
+            self.figures.handovers_unused += 1;
+        }
+        let stale = tracked_runs(last);
+        let count: u32 = stale.iter().map(|run| run.to - run.from).sum();
+        self.figures.stale_markers += u64::from(count);
+        let now_ms = clock::now_ms();
+        let markers = Scrape {
+            target: last.target.clone(),
+            route: last.route.clone(),
+            timestamp_ms: now_ms.max(last.timestamp_ms.saturating_add(1)),
+            layout: Arc::new(Layout {
+                id: next_id(),
+                runs: Box::default(),
+                len: 0,
+            }),
+            values: Vec::new(),
+            stale: stale.into(),
+            sides: None,
+        };
+        let mut log = self.log.borrow_mut();
+        log.append(Arc::new(markers), now_ms);
+        log.forget_target(last.target.id);
     }
 
     /// Accepts the previous owners' last scrapes of targets that move to this node. The first
@@ -224,4 +253,25 @@ impl Scrapes {
             self.schedule(index);
         }
     }
+}
+
+/// The series of a handover that get staleness markers: all but those with explicit timestamps.
+fn tracked_runs(last: &Scrape) -> Vec<Run> {
+    let sides = last.sides.iter();
+    let untracked: HashSet<u32> = sides.flat_map(|sides| &sides.skipped).copied().collect();
+    let runs = last.layout.runs.iter();
+    let series = runs.flat_map(|run| (run.from..run.to).map(move |index| (&run.block, index)));
+    let mut tracked = Vec::<Run>::new();
+    for ((block, index), position) in series.zip(0_u32..) {
+        match tracked.last_mut() {
+            _ if untracked.contains(&position) => {}
+            Some(run) if Arc::ptr_eq(&run.block, block) && run.to == index => run.to += 1,
+            _ => tracked.push(Run {
+                block: block.clone(),
+                from: index,
+                to: index + 1,
+            }),
+        }
+    }
+    tracked
 }

@@ -74,15 +74,17 @@ impl Shard {
                 self.sending.hurry();
                 let _ = answer.send(self.log.borrow().end());
             }
+            // Without its endpoints, the shard would report that nothing is lacking.
+            ToShard::Lacking(..) if self.links.is_some() => {}
             ToShard::Lacking(ends, answer) => {
                 // Another node holds samples back until these are sent.
                 self.sending.hurry();
                 let log = self.log.borrow();
                 let ends = ends.get(self.options.shard).map_or(&[][..], Vec::as_slice);
-                let targets = &self.scrapes.targets;
+                let (targets, now_ms) = (&self.scrapes.targets, crate::clock::now_ms());
                 let is_here = |key| {
                     let found = targets.find(key);
-                    found.is_some_and(|index| !targets.slab[index].lifecycle.is_past_last_slot())
+                    found.is_some_and(|index| targets.slab[index].is_scraped_here(now_ms))
                 };
                 let lacking = ends
                     .iter()
@@ -120,6 +122,7 @@ impl Shard {
             ToShard::Stop { deadline_ms } => {
                 self.stop_deadline_ms = Some(deadline_ms);
                 self.scrapes.cancel_running(&mut self.fetcher);
+                self.scrapes.end_removed(&mut self.fetcher);
                 self.sending.flush();
             }
         }

@@ -161,6 +161,28 @@ impl Scrapes {
         }
     }
 
+    /// Logs the staleness markers of all removed targets at shutdown, without the usual delay.
+    pub(super) fn end_removed(&mut self, fetcher: &mut Fetcher) {
+        let now_ms = clock::now_ms();
+        let removed = self.targets.slab.iter().filter_map(|(index, entry)| {
+            let Lifecycle::Removed {
+                stale_at_ms: Some(at_ms),
+            } = entry.lifecycle
+            else {
+                return None;
+            };
+            // A marker in the future would collide with a scrape if the target came back.
+            let earliest_ms = entry.last_scrape_ms.map_or(i64::MIN, |ms| ms + 1);
+            Some((index, at_ms.min(now_ms).max(earliest_ms)))
+        });
+        for (index, at_ms) in Vec::from_iter(removed) {
+            if let Some(timer) = self.targets.slab[index].timer.take() {
+                self.wheel.cancel(timer);
+            }
+            self.end_series(fetcher, index, Some(at_ms));
+        }
+    }
+
     /// Logs the staleness markers of a removed target and drops it.
     fn end_series(&mut self, fetcher: &mut Fetcher, index: usize, stale_at_ms: Option<i64>) {
         fetcher.forget(index as u32);

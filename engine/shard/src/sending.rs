@@ -40,6 +40,8 @@ pub(crate) struct Sending {
     polled: Vec<Request>,
     /// For each handover, the targets that are held back and the position where that starts.
     held_back: BTreeMap<u64, (Arc<[u64]>, Position)>,
+    /// The endpoints that were down when the previous run ended.
+    pub(crate) were_down: Arc<[String]>,
 }
 
 impl Sending {
@@ -61,6 +63,7 @@ impl Sending {
             queues: Vec::new(),
             polled: Vec::new(),
             held_back: BTreeMap::new(),
+            were_down: Arc::default(),
         }
     }
 
@@ -139,6 +142,9 @@ impl Sending {
                     let mut queue = ShardQueue::new(options, now);
                     if let Some(form) = link.form {
                         queue.know_form(form);
+                    }
+                    if self.were_down.contains(&link.endpoint.identity) {
+                        queue.trust_cursor();
                     }
                     // Apply the holds now, while the queue is still at its cursor in the live log.
                     for (handover, (targets, from)) in &self.held_back {

@@ -104,7 +104,7 @@ impl Lifecycle {
         matches!(self, Self::Leaving { .. })
     }
 
-    fn is_removed(&self) -> bool {
+    pub(super) fn is_removed(&self) -> bool {
         matches!(self, Self::Removed { .. })
     }
 }
@@ -130,6 +130,12 @@ pub(super) struct RunningScrape {
 }
 
 impl TargetEntry {
+    /// Whether no other node has the target now. One that is assigned from a later time may have
+    /// been here before, and be on its way back.
+    pub(super) fn is_scraped_here(&self, now_ms: i64) -> bool {
+        self.from_ms <= now_ms && !self.lifecycle.is_past_last_slot()
+    }
+
     pub(super) fn state(&mut self) -> &mut TargetState {
         self.state.get_or_insert_with(|| {
             let logged = wal::Target::new(self.target.key.0, self.target.labels.to_pairs());

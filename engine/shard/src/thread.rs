@@ -4,6 +4,7 @@ use super::Shard;
 use crate::executor::{self, Io, Thread};
 use crate::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, ToShard};
 use crate::options::ShardOptions;
+use crate::orders::Order;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::sync::mpsc;
 pub struct ShardThread {
     /// The channel to the shard.
     pub mailbox: mpsc::Sender<ToShard>,
+    orders: mpsc::UnboundedSender<Order>,
     thread: Thread,
 }
 
@@ -27,6 +29,8 @@ impl ShardThread {
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let (mailbox, messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        // Orders are rare, and the shard takes all of them in each iteration.
+        let (orders, ordered) = mpsc::unbounded_channel();
         let shard = options.shard;
         let exit_reporter = ExitReporter {
             shard,
@@ -37,14 +41,24 @@ impl ShardThread {
         let main = move || async move {
             let mut exit_reporter = exit_reporter;
             let work = async {
-                let shard = Shard::open(options, messages, reports)?;
+                let shard = Shard::open(options, messages, ordered, reports)?;
                 shard.run().await
             };
             let result = AssertUnwindSafe(work).catch_unwind().await;
             exit_reporter.report(result.unwrap_or_else(|panic| Err(panic_text(&*panic))));
         };
         let thread = executor::start(io, &format!("shard-{shard}"), core, main)?;
-        Ok(Self { mailbox, thread })
+        Ok(Self {
+            mailbox,
+            orders,
+            thread,
+        })
+    }
+
+    /// The channel for the messages that the shard gets only in a cluster.
+    #[doc(hidden)]
+    pub fn orders(&self) -> &mpsc::UnboundedSender<Order> {
+        &self.orders
     }
 
     /// The shard's I/O backend.

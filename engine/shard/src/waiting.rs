@@ -71,7 +71,11 @@ impl Shard {
             // A closed mailbox means that the control loop has ended.
             self.message = Some(received.unwrap_or(ToShard::Stop { deadline_ms: 0 }));
         }
-        self.sending.poll_answers(&mut context).is_ready() || self.message.is_some()
+        if let Poll::Ready(order) = self.orders.poll_recv(&mut context) {
+            self.order = order;
+        }
+        let has_message = self.message.is_some() || self.order.is_some();
+        self.sending.poll_answers(&mut context).is_ready() || has_message
     }
 
     /// The earliest monotonic time at which a record can be logged, or 0 if unknown.

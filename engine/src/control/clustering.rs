@@ -1,42 +1,65 @@
 //! Connects the control loop to the cluster: applies the gossip thread's timelines to the jobs, and
 //! proposes this node's desired state.
 
+mod adopted;
+mod answers;
+mod arrivals;
+mod condition;
 mod cost_watch;
+mod fitness;
 mod gossip;
 mod handover;
 mod history;
 mod joining;
 mod leave;
+mod log_files;
+mod log_move;
 mod marks;
 mod predecessors;
+mod relay;
+mod requests;
+mod runs;
+mod serving;
+mod stopping;
 #[cfg(test)]
 mod tests;
 
 use super::cluster_figures::ClusterFigures;
 use super::jobs::{Change, Jobs};
 use super::shards::{ForCluster, Shards};
-use crate::api::cluster::{Fleet, peers, status};
+use crate::api::cluster::{Fleet, status};
 use crate::api::{Query, Readiness};
+use crate::config::Endpoint;
+use crate::discovery::{Discovery, JobUpdate};
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
-use crate::task;
+use adopted::Adopted;
+use arrivals::Arrivals;
 use cost_watch::CostWatch;
+use fitness::{Fitness, Round};
 pub(crate) use gossip::Gossip;
 use handover::Outgoing;
 use history::History;
 use joining::Joining;
 use leave::Leaving;
+use log_move::LogMover;
 use marks::Marks;
 use predecessors::Predecessors;
+use relay::Links;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::{CostReport, ToShard};
-use std::path::Path;
+use ringscrape_shard::orders::Order;
+use runs::Runs;
+use serving::Serving;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+pub(super) use stopping::Flush;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tracing::{debug, error};
+use tracing::debug;
 
 /// The default of `--cluster.forget-after`, chosen so that a surviving node has all targets within
 /// a minute.
@@ -47,6 +70,8 @@ pub(super) struct Clustering {
     pub(super) gossip: Gossip,
     /// The ownership timeline. It has no members until this node has found its cluster.
     timeline: Arc<Timeline>,
+    /// The timeline that the jobs have.
+    applied: Arc<Timeline>,
     /// When to apply the timeline to the jobs next: at once if it is new, else when its next view
     /// begins.
     apply_at_ms: Option<i64>,
@@ -58,7 +83,14 @@ pub(super) struct Clustering {
     leaving: Option<Leaving>,
     pub(super) outgoing: Outgoing,
     pub(super) marks: Marks,
-    predecessors: Predecessors,
+    arrivals: Arrivals,
+    serving: Serving,
+    fitness: Fitness,
+    runs: Runs,
+    /// When the previous run crashed, if this one has kept its targets and not counted the gap yet.
+    gap_from_ms: Option<i64>,
+    slots_missed_by_restart: u64,
+    storage_path: PathBuf,
     costs: CostWatch,
     history: History,
 }
@@ -67,37 +99,70 @@ pub(super) struct Clustering {
 pub(super) enum ClusterEvent {
     Gossip(FromGossip),
     Costs(Vec<CostReport>),
+    Fitness(Round),
     /// A view begins, or a component's timer is due.
     Timer,
 }
 
 impl Clustering {
-    pub(super) fn new(gossip: Gossip, storage_path: &Path, shards: &Shards) -> Self {
+    pub(super) fn new(
+        gossip: Gossip,
+        storage_path: &Path,
+        shards: &Shards,
+        network: Handle,
+    ) -> Self {
         let nobody = vec![(i64::MIN, Arc::default())];
-        let marks = Marks::new(shards.mailboxes());
+        let timeline = Arc::new(Timeline::new(gossip.thread.name.clone(), nobody));
+        let (peers, runs) = (gossip.peers(), Runs::open(storage_path));
+        let (marks, links) = (Marks::new(shards.mailboxes()), Links::new(peers.clone()));
+        let predecessors = Predecessors::new(storage_path, shards.mailboxes(), peers.clone());
         Self {
-            timeline: Arc::new(Timeline::new(gossip.thread.name.clone(), nobody)),
+            applied: timeline.clone(),
+            timeline,
             apply_at_ms: Some(i64::MIN),
             proposed: None,
             joining: Joining::new(),
             is_drained: false,
             is_isolated: false,
             leaving: None,
-            outgoing: Outgoing::new(gossip.thread.mailbox.clone(), marks.clone()),
+            outgoing: Outgoing::new(peers.clone(), marks.clone()),
+            arrivals: Arrivals::new(peers.clone(), predecessors.clone(), marks.clone()),
             marks,
-            predecessors: Predecessors::new(storage_path, shards.mailboxes(), gossip.peers()),
+            fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
+            serving: Serving {
+                adopted: Adopted::new(storage_path, peers, links.clone(), network),
+                links,
+                predecessors,
+            },
+            runs,
+            gap_from_ms: None,
+            slots_missed_by_restart: 0,
+            storage_path: storage_path.to_owned(),
             costs: CostWatch::new(gossip.options.budget_samples_per_s),
             history: History::default(),
             gossip,
         }
     }
 
+    /// The links through which all posters are to be routed.
+    pub(super) fn links(&self) -> Links {
+        self.serving.links.clone()
+    }
+
+    pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
+        self.serving.links.keep_only(endpoints);
+        self.serving.adopted.set_endpoints(endpoints);
+    }
+
     /// Configures gossip and resumes saved handover waits. Call before the shards get their
     /// endpoints.
-    pub(super) async fn start(&mut self, forget_after_ms: Option<u64>) {
+    pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
-        self.predecessors.resume().await;
+        shards.order(|| Order::WereDown(self.runs.endpoints_were_down()));
+        self.runs.record(self.links());
+        self.serving.predecessors.resume().await;
+        self.serving.adopted.resume().await;
     }
 
     /// Waits for the next event; never completes without a cluster. Cancel safe.
@@ -109,6 +174,7 @@ impl Clustering {
         tokio::select! {
             message = this.gossip.receive() => ClusterEvent::Gossip(message),
             Some(reports) = this.costs.reports.recv() => ClusterEvent::Costs(reports),
+            Some(round) = this.fitness.rounds.recv() => ClusterEvent::Fitness(round),
             () = tokio::time::sleep_until(due.into()) => ClusterEvent::Timer,
         }
     }
@@ -119,8 +185,17 @@ impl Clustering {
             Instant::now() + Duration::from_millis(wait_ms.unsigned_abs())
         });
         let leave = self.leaving.as_ref().map(|leaving| leaving.due);
-        let timers = [view, leave, self.joining.due()].into_iter().flatten();
-        timers.fold(self.costs.due, Instant::min)
+        let timers = [
+            view,
+            leave,
+            self.joining.due(),
+            self.arrivals.due(),
+            self.fitness.due,
+        ];
+        timers
+            .into_iter()
+            .flatten()
+            .fold(self.costs.due, Instant::min)
     }
 
     /// Passes an event to the component that it concerns.
@@ -130,13 +205,23 @@ impl Clustering {
     pub(super) async fn handle(
         &mut self,
         event: ClusterEvent,
-        shards: &Shards,
-        jobs: &Jobs,
+        (shards, jobs): (&Shards, &Jobs),
+        discovery: &Discovery,
         queries: &mpsc::Sender<Query>,
     ) -> Result<(), RunError> {
         match event {
-            ClusterEvent::Gossip(message) => self.handle_gossip(message, shards, queries).await?,
-            ClusterEvent::Timer => self.costs.ask_if_due(shards).await,
+            ClusterEvent::Gossip(message) => {
+                self.handle_gossip(message, (shards, jobs), queries).await?
+            }
+            ClusterEvent::Timer => {
+                self.costs.ask_if_due(shards).await;
+                self.arrivals.end_unclaimed(Instant::now(), jobs, shards);
+                self.fitness.check_if_due(shards, jobs, discovery);
+            }
+            ClusterEvent::Fitness(round) => {
+                let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
+                self.fitness.conclude(round, jobs, has_budgets);
+            }
             ClusterEvent::Costs(reports) => {
                 self.costs.learn(&reports, &self.timeline, jobs);
                 if self.costs.take_refusal_check(&self.timeline) {
@@ -150,7 +235,7 @@ impl Clustering {
     async fn handle_gossip(
         &mut self,
         message: FromGossip,
-        shards: &Shards,
+        (shards, jobs): (&Shards, &Jobs),
         queries: &mpsc::Sender<Query>,
     ) -> Result<(), RunError> {
         match message {
@@ -162,7 +247,12 @@ impl Clustering {
                 match &event {
                     Event::StoodStill { .. } => shards.broadcast(|| ToShard::Pause).await,
                     Event::GoOn => shards.broadcast(|| ToShard::Resume).await,
-                    Event::Crashed { name, .. } => self.predecessors.died(name),
+                    Event::Crashed { name, .. } => {
+                        (self.serving.all_predecessors().iter()).for_each(|one| one.died(name));
+                    }
+                    Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
+                    // The nodes that take over count the gap.
+                    Event::Died { .. } => self.gap_from_ms = None,
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
                 }
@@ -170,7 +260,7 @@ impl Clustering {
             }
             FromGossip::ResumeShard(shard) => shards.send(shard, ToShard::Resume).await,
             FromGossip::HandOver { from, bytes, taken } => {
-                let _ = taken.send(self.receive_handover(&from, bytes, shards).await);
+                let _ = taken.send(self.receive_handover(&from, bytes, (shards, jobs)).await);
             }
             FromGossip::Question {
                 from,
@@ -178,10 +268,7 @@ impl Clustering {
                 answer,
             } => {
                 debug!(node = %from, "received a query from another node");
-                let queries = queries.clone();
-                task::spawn(async move {
-                    let _ = answer.send(Ok(peers::answer(&queries, &bytes).await));
-                });
+                self.answer((bytes, answer), (shards, jobs), queries).await;
             }
             FromGossip::Failed(reason) => return Err(RunError::Cluster { reason }),
         }
@@ -197,35 +284,8 @@ impl Clustering {
         }
     }
 
-    /// Decodes a handover and passes the last scrapes of the incoming targets to the shards. Takes
-    /// milliseconds.
-    async fn receive_handover(
-        &mut self,
-        from: &Arc<str>,
-        bytes: Vec<u8>,
-        shards: &Shards,
-    ) -> Result<(), String> {
-        let shard_count = shards.len();
-        let id = handover::id(&bytes);
-        let decode = move || handover::restore(&bytes, shard_count);
-        let messages = match crate::task::blocking(decode).await {
-            Ok(Ok(messages)) => messages,
-            Ok(Err(error)) => {
-                error!(node = %from, %error, "cannot decode a handover from another node");
-                return Err(error.to_string());
-            }
-            Err(_) => return Err("this node is stopping".to_owned()),
-        };
-        let targets = handover::targets(&messages, shard_count);
-        self.predecessors.follow(from, id, targets).await;
-        for (shard, message) in messages {
-            shards.send(shard, message).await;
-        }
-        Ok(())
-    }
-
     /// Reassigns all targets if the timeline is new or another of its views has begun.
-    pub(super) fn apply_timeline(&mut self, jobs: &mut Jobs) -> Vec<Change> {
+    pub(super) async fn apply_timeline(&mut self, jobs: &mut Jobs, shards: &Shards) -> Vec<Change> {
         let now_ms = clock::now_ms();
         if self.apply_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
             return Vec::new();
@@ -234,16 +294,51 @@ impl Clustering {
         self.costs.observe(&self.timeline);
         let changes = jobs.set_timeline(Some(self.timeline.clone()), now_ms);
         self.history.record_moves(&self.timeline, jobs, now_ms);
+        let before = std::mem::replace(&mut self.applied, self.timeline.clone());
+        self.arrivals.hold_orphans(&changes, &before, shards).await;
         changes
+    }
+
+    /// Returns a discovery update, unless the peers have to confirm it first.
+    pub(super) fn admit(&mut self, update: JobUpdate, jobs: &Jobs) -> Option<JobUpdate> {
+        let has_cluster = !self.timeline.view_at(clock::now_ms()).members().is_empty();
+        let job = jobs.found_for(&update).filter(|_| has_cluster);
+        self.fitness.admit(update, job.map(|job| job.discovered))
+    }
+
+    /// The discovery updates that the peers have confirmed since the last call.
+    pub(super) fn take_confirmed(&mut self) -> Vec<JobUpdate> {
+        self.fitness.take_confirmed()
+    }
+
+    /// Keeps the samples of replaced targets in order. Call it before assigning their successors.
+    pub(super) async fn hold_replacements(&self, jobs: &mut Jobs, shards: &Shards) {
+        let view = self.timeline.view_at(clock::now_ms());
+        self.arrivals.hold_replacements(jobs, view, shards).await;
+    }
+
+    /// Notes whether this node scrapes, and counts the slots that it missed by a crash.
+    pub(super) fn note_progress(&mut self, jobs: &Jobs) {
+        let is_scraping =
+            self.joining.due().is_none() && !matches!(self.readiness(), Readiness::Starting);
+        self.runs.set_scraping(is_scraping);
+        if let Some(from_ms) = self.gap_from_ms.take_if(|_| is_scraping) {
+            self.slots_missed_by_restart += jobs.slots_between(from_ms, clock::now_ms());
+        }
     }
 
     /// Sends this node's desired state to the gossip thread, if it has changed.
     pub(super) async fn propose(&mut self, jobs: &Jobs, knows_stored: bool) {
-        let may_join = self.joining.is_over(jobs, knows_stored);
+        // After a crash the node still has its share, which nobody scrapes while it waits.
+        let may_join = self.joining.is_over(jobs, knows_stored)
+            || knows_stored
+                && self.runs.crashed_ms().is_some()
+                && self.fitness.has_given_up_silent(jobs);
+        let is_willing = may_join && !self.is_drained && self.leaving.is_none();
         let desired = DesiredState {
-            is_active: may_join && !self.is_drained && self.leaving.is_none(),
+            is_active: self.fitness.is_active(is_willing),
             weight: self.gossip.options.weight,
-            jobs: jobs.job_versions(),
+            jobs: self.fitness.fit_jobs(jobs.job_versions()),
             heavy: self.costs.to_publish(),
         };
         if self.proposed.as_ref() != Some(&desired) {
@@ -276,15 +371,45 @@ impl Clustering {
         let Some(leaving) = &mut self.leaving else {
             return false;
         };
-        leaving
-            .is_over(&self.timeline, shards, &self.outgoing, &self.marks)
-            .await
+        let is_over = leaving.is_over(&self.timeline, shards, &self.outgoing, &self.marks);
+        leaving.has_ended = is_over.await;
+        leaving.has_ended
     }
 
-    /// Ends the gossip thread. Returns the part of `flush_ms` that the leave has not used up.
-    pub(super) async fn stop(self, flush_ms: u64) -> u64 {
-        self.gossip.send(ToGossip::Stop).await;
-        self.leaving.map_or(flush_ms, Leaving::flush_left_ms)
+    /// Stops the shards and the gossip thread. After a complete leave, the peers get what is
+    /// unsent, unless `signal` completes first.
+    ///
+    /// # Errors
+    /// A shard did not stop cleanly.
+    pub(super) async fn stop(
+        self,
+        (shards, jobs): (Shards, &Jobs),
+        mut flush: Flush,
+        signal: impl Future<Output = ()>,
+    ) -> Result<(), RunError> {
+        let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
+        let left_ms = self
+            .leaving
+            .map_or(flush.deadline_ms, Leaving::flush_left_ms);
+        let mover = LogMover {
+            peers: self.gossip.peers(),
+            adopted: self.serving.adopted.clone(),
+            storage_path: self.storage_path,
+            shard_count: shards.len(),
+            predecessors: self.serving.predecessors.clone(),
+            kept_keys: jobs.assigned_keys().collect(),
+        };
+        let node = (self.gossip, self.serving);
+        let result = if has_left {
+            stopping::stop_after_leave(node, (shards, mover), (flush, left_ms), signal).await
+        } else {
+            flush.deadline_ms = left_ms;
+            stopping::stop_at_once(node, shards, flush).await
+        };
+        if result.is_ok() {
+            self.runs.end().await;
+        }
+        result
     }
 
     /// A node is ready once it has its share of the targets.

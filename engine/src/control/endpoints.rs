@@ -18,8 +18,10 @@ const REQUESTS_WAITING_MAX: usize = 16;
 /// configuration has stopped using it.
 const LINGER_MS: i64 = 10 * 60_000;
 
+type Prepare = Box<dyn Fn(&Endpoint, &mut Poster) + Send>;
+
 /// The endpoints that have a running poster.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Endpoints {
     in_force: Vec<Arc<Endpoint>>,
     /// The endpoints of stored configurations by identity, with an expiry if they are unused.
@@ -27,6 +29,7 @@ pub(super) struct Endpoints {
     /// Whether links have been sent to the shards at least once.
     has_sent_links: bool,
     forms: Forms,
+    prepare: Option<Prepare>,
 }
 
 impl Endpoints {
@@ -36,6 +39,19 @@ impl Endpoints {
             forms: Forms::open(storage_path),
             ..Self::default()
         }
+    }
+
+    /// The endpoints that have a poster.
+    pub(super) fn in_force(&self) -> &[Arc<Endpoint>] {
+        &self.in_force
+    }
+
+    /// Calls `prepare` with each new poster before it starts.
+    pub(super) fn prepare_with(
+        &mut self,
+        prepare: impl Fn(&Endpoint, &mut Poster) + Send + 'static,
+    ) {
+        self.prepare = Some(Box::new(prepare));
     }
 
     /// Starts a poster for each new or changed endpoint; a replaced one finishes its requests.
@@ -84,6 +100,9 @@ impl Endpoints {
         for (endpoint, poster) in wanted {
             let channels = poster.map(|mut poster| {
                 self.forms.subscribe(&endpoint, &mut poster);
+                if let Some(prepare) = &self.prepare {
+                    prepare(&endpoint, &mut poster);
+                }
                 start(poster, shard_count)
             });
             let mut channels = channels.map(Vec::into_iter);

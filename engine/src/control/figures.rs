@@ -66,6 +66,7 @@ impl Control {
         let clustering = self.clustering.as_ref();
         let failed = clustering.map_or(0, |one| one.outgoing.failed());
         let cluster = clustering.map(|one| (one.figures(&self.jobs), one.fleet(&self.jobs)));
+        let condition = clustering.map(|one| one.condition());
         let speeds = self.figures.speeds.clone();
         let asked = self.shards.ask(ToShard::Figures).await;
         task::spawn(async move {
@@ -80,9 +81,13 @@ impl Control {
                     cluster_figures::render(&mut out, &figures);
                 }
             }
-            if let Some(shards) = collect(asked).await {
+            if let Some(mut shards) = collect(asked).await {
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 metrics::shards::write(&mut out, &shards);
+                if let (Some(condition), Some(first)) = (condition, shards.first_mut()) {
+                    condition.write(&mut out);
+                    first.endpoints.extend(condition.adopted);
+                }
                 metrics::endpoints::write(&mut out, &shards, &mut speeds);
                 out.sample(&HANDOVER_TARGETS, &[("result", "failed")], failed as f64);
                 let _ = answer.send(out.into_text());

@@ -52,7 +52,7 @@ pub(super) struct Job {
     pub(super) limit_error: Option<ForcedError>,
     /// The route or `limit_error` has changed, so all assignments must be sent again.
     pub(super) resends_all: bool,
-    route: Arc<Route>,
+    pub(super) route: Arc<Route>,
     /// Targets relabelled in advance for a reload that has not been applied yet.
     upcoming: TargetCache,
     /// Counts the calls of `reconcile`.
@@ -75,9 +75,9 @@ pub(super) struct Syncs {
 
 /// The last assignment of a target that was sent to its shard.
 pub(super) struct SentAssignment {
-    target: Arc<Target>,
+    pub(super) target: Arc<Target>,
     /// Together with `until`, a compact form of [`OwnSlots`]; most assignments have no end.
-    from_ms: i64,
+    pub(super) from_ms: i64,
     until: Option<Box<Until>>,
     /// The assignment that follows when these slots end.
     next: Option<Box<(Arc<Target>, OwnSlots)>>,
@@ -242,7 +242,7 @@ impl Job {
                 }
                 let from_ms = sent.get(key).map(|known| known.from_ms);
                 let (first, second) = ownership.own_slots(job, *key, from_ms);
-                let wanted = |own| self.wanted(*key, own);
+                let wanted = |own| self.wanted(*key, own, ownership);
                 if let Some(first) = first.and_then(wanted) {
                     let second = second.and_then(wanted);
                     let shard = shard_of(*key, change.len());
@@ -276,14 +276,35 @@ impl Job {
         }
     }
 
-    fn wanted(&self, key: u64, own: VersionSlots) -> Option<DesiredAssignment<'_>> {
+    fn wanted(
+        &self,
+        key: u64,
+        mut own: VersionSlots,
+        ownership: Ownership<'_>,
+    ) -> Option<DesiredAssignment<'_>> {
         let version = &self.versions[own.version];
         let target = version.found.get(&key)?;
+        if let Some(until) = &mut own.slots.until
+            && until.series == Ending::Replaced
+        {
+            until.series = self.replacement(target, ownership, until.at_ms);
+        }
         Some(DesiredAssignment {
             version,
             target,
             slots: own.slots,
         })
+    }
+
+    /// How the series of a replaced target end. In a cluster they go to the successor's owner.
+    fn replacement(&self, target: &Target, ownership: Ownership<'_>, at_ms: i64) -> Ending {
+        let owner = ownership.timeline.and_then(|timeline| {
+            let view = timeline.view_at(at_ms);
+            let hash = view.job(self.id)?.config_hash;
+            let version = self.versions.iter().find(|one| one.hash == hash)?;
+            view.owner_of(self.id, &version.with_labels(&target.labels)?.spot)
+        });
+        owner.map_or(Ending::Replaced, |node| Ending::HandOverTo(node.into()))
     }
 
     fn assignment(&self, wanted: &DesiredAssignment<'_>) -> Assignment {
@@ -369,7 +390,9 @@ impl Job {
             let series = match newest {
                 _ if has_no_owner => Ending::Stale,
                 _ if stays_elsewhere || (is_found && view.is_some()) => Ending::ContinuedElsewhere,
-                Some(newest) if newest.has_labels(&known.target.labels) => Ending::Replaced,
+                Some(newest) if newest.with_labels(&known.target.labels).is_some() => {
+                    self.replacement(&known.target, ownership, ownership.now_ms)
+                }
                 _ => Ending::Stale,
             };
             let removal = Removal { key: *key, series };

@@ -1,12 +1,15 @@
 //! The set of all jobs: turns discovered groups and the cluster's timeline into the targets that
 //! each shard must add and remove.
 
+mod lookup;
+
 pub(super) use super::job::{Change, Configured};
 use super::job::{Job, Syncs};
 use super::version::Version;
 use crate::api::{DiscoveredJob, JobView};
 use crate::discovery::JobUpdate;
 use crate::target::Target;
+pub(super) use lookup::discovered;
 use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::{JobId, JobVersion, ZoneId};
@@ -32,6 +35,8 @@ pub(super) struct Jobs {
     versions: Arc<[JobVersion]>,
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     pub(super) awaits_monitors: bool,
+    /// The targets that discovery has replaced since `take_replaced`, with their successors.
+    replaced: Vec<(Arc<Target>, Arc<Target>)>,
 }
 
 /// Figures of one job for `/metrics`.
@@ -57,6 +62,7 @@ impl Jobs {
             timeline: None,
             versions: Arc::from([]),
             awaits_monitors: false,
+            replaced: Vec::new(),
         }
     }
 
@@ -179,6 +185,12 @@ impl Jobs {
         job.groups = update.groups;
         job.has_answered |= update.complete;
         job.build();
+        for version in &mut job.versions {
+            let replaced = std::mem::take(&mut version.replaced);
+            if self.timeline.is_some() && version.config.is_clustered {
+                self.replaced.extend(replaced);
+            }
+        }
         let config = job.stored_in.clone();
         let mut touched = vec![index];
         if let Some(config) = config {

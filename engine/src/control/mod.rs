@@ -14,6 +14,7 @@ mod figures;
 mod forms;
 mod job;
 mod jobs;
+mod log_sender;
 mod monitors;
 mod old_logs;
 mod outage;
@@ -41,10 +42,11 @@ use crate::options::{MoreOptions, RunError, RunOptions};
 use crate::server::{self, Sites};
 use crate::task;
 pub(crate) use clustering::Gossip;
-use clustering::{ClusterEvent, Clustering};
+use clustering::{ClusterEvent, Clustering, Flush};
 use endpoints::Endpoints;
 use figures::ControlFigures;
 use jobs::Jobs;
+pub(crate) use log_sender::{LogSender, lacking};
 use pages::Pages;
 use reconcile::Changed;
 use relabelling::Relabelling;
@@ -139,6 +141,16 @@ impl Control {
             gossip,
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
+        let mut endpoints = Endpoints::new(&options.storage_path);
+        let clustering = gossip.map(|gossip| {
+            let on_network = network.enter();
+            let handle = tokio::runtime::Handle::current();
+            drop(on_network);
+            let clustering = Clustering::new(gossip, &options.storage_path, &shards, handle);
+            let links = clustering.links();
+            endpoints.prepare_with(move |endpoint, poster| links.attach(endpoint, poster));
+            clustering
+        });
         Self {
             config,
             reloader: Reloader::start((options.clone(), more.clone()), sites.clone()),
@@ -146,11 +158,10 @@ impl Control {
             discovery: Discovery::new(discovered),
             updates,
             relabelling: Relabelling::default(),
-            clustering: gossip
-                .map(|gossip| Clustering::new(gossip, &options.storage_path, &shards)),
+            clustering,
             jobs: Jobs::new(shards.len()),
             routes: Routes::default(),
-            endpoints: Endpoints::new(&options.storage_path),
+            endpoints,
             figures: ControlFigures::new(),
             pages: Pages::new(clock::now_ms()),
             config_changes: Arc::default(),
@@ -217,11 +228,28 @@ impl Control {
         // Pending queries now get the answer that the process is stopping.
         drop(asked);
         drop(self.discovery);
-        let mut flush_ms = self.options.flush_deadline_ms;
-        if let Some(clustering) = self.clustering {
-            flush_ms = clustering.stop(flush_ms).await;
+        let flush = Flush {
+            deadline_ms: self.options.flush_deadline_ms,
+            stops_early: self.more.stops_early,
+        };
+        let signal = async {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
+        let stopped = match self.clustering {
+            Some(clustering) => {
+                clustering
+                    .stop((self.shards, &self.jobs), flush, signal)
+                    .await
+            }
+            None => self.shards.stop(flush.deadline_ms, flush.stops_early).await,
+        };
+        if !matches!(stopped, Err(RunError::Stop { .. })) {
+            info!("stopped");
         }
-        outcome.and(self.shards.stop(flush_ms, self.more.stops_early).await)
+        outcome.and(stopped)
     }
 
     /// Restores the state saved on disk, and applies the first configuration.
@@ -231,10 +259,23 @@ impl Control {
             service.take(&known);
         }
         if let Some(clustering) = &mut self.clustering {
-            clustering.start(self.more.forget_after_ms).await;
+            clustering
+                .start(self.more.forget_after_ms, &self.shards)
+                .await;
         }
         let applied = self.reconcile(Changed::Everything).await;
         applied.map_err(|error| RunError::start("remote write", &error))
+    }
+
+    /// Queues a discovery update, unless the cluster has to confirm it first.
+    fn admit(&mut self, update: JobUpdate) {
+        let admitted = match &mut self.clustering {
+            Some(clustering) => clustering.admit(update, &self.jobs),
+            None => Some(update),
+        };
+        if let Some(update) = admitted {
+            self.relabelling.add_update(update);
+        }
     }
 
     /// Passes an event to its component. Returns what has changed, or `Break` to stop.
@@ -256,17 +297,20 @@ impl Control {
             Event::Cluster(event) => {
                 if let Some(clustering) = &mut self.clustering {
                     clustering
-                        .handle(event, &self.shards, &self.jobs, queries)
+                        .handle(event, (&self.shards, &self.jobs), &self.discovery, queries)
                         .await?;
                     if clustering.has_left(&self.shards).await {
                         return Ok(Break(()));
                     }
+                    for update in clustering.take_confirmed() {
+                        self.relabelling.add_update(update);
+                    }
                 }
             }
             Event::Discovered(update) => {
-                self.relabelling.add_update(update);
+                self.admit(update);
                 while let Ok(update) = self.updates.try_recv() {
-                    self.relabelling.add_update(update);
+                    self.admit(update);
                 }
                 return Ok(Continue(Changed::Relabelling));
             }

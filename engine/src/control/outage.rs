@@ -1,8 +1,9 @@
-//! Cuts the final flush short at shutdown if the only unsent samples are for receivers that are
-//! down.
+//! Finds out from the shards which receivers are down, and cuts the final flush short if only those
+//! lack samples.
 
 use crate::metrics::ShardFigures;
 use crate::metrics::endpoints::by_identity;
+use crate::remote_write::LastAnswer;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub(super) async fn cut_flush_short(shards: Vec<mpsc::Sender<ToShard>>) {
     while !is_waiting_futile(&shards).await {
         sleep(POLL).await;
     }
-    info!("not waiting for receivers that are down: their samples are sent after the next start");
+    info!("not waiting for receivers that are down: their samples are sent later");
     for shard in shards {
         let _ = shard.send(ToShard::Stop { deadline_ms: 0 }).await;
     }
@@ -40,6 +41,26 @@ pub(super) async fn is_waiting_futile(shards: &[mpsc::Sender<ToShard>]) -> bool 
     only_down_receivers_lack(&figures, clock::now_ms())
 }
 
+/// The endpoints whose requests are being retried. `None` if a shard does not answer.
+pub(super) async fn endpoints_down(shards: &[mpsc::Sender<ToShard>]) -> Option<Vec<String>> {
+    let mut figures = Vec::new();
+    for shard in shards {
+        let (answer, answered) = oneshot::channel();
+        shard.send(ToShard::Figures(answer)).await.ok()?;
+        figures.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
+    }
+    let mut endpoints = by_identity(&figures);
+    endpoints.retain(|_, parts| {
+        let is_retrying = parts.sum(&|part| part.stats.batches_pending.into()) > 0;
+        is_retrying && parts.latest(|part| &part.answer).is_some_and(is_outage)
+    });
+    Some(endpoints.into_keys().map(str::to_owned).collect())
+}
+
+fn is_outage(answer: &LastAnswer) -> bool {
+    matches!(answer.status, 0 | 401..=405 | 500..)
+}
+
 fn only_down_receivers_lack(shards: &[ShardFigures], now_ms: i64) -> bool {
     let mut lacking = by_identity(shards);
     lacking.retain(|_, parts| parts.0.iter().any(|part| !part.is_drained));
@@ -48,10 +69,7 @@ fn only_down_receivers_lack(shards: &[ShardFigures], now_ms: i64) -> bool {
         .map(|parts| parts.latest(|part| &part.answer));
     !lacking.is_empty()
         && answers.all(|answer| {
-            answer.is_some_and(|answer| {
-                matches!(answer.status, 0 | 401..=405 | 500..)
-                    && now_ms - answer.since_ms >= DOWN_AFTER_MS
-            })
+            answer.is_some_and(|one| is_outage(one) && now_ms - one.since_ms >= DOWN_AFTER_MS)
         })
 }
 
@@ -59,7 +77,6 @@ fn only_down_receivers_lack(shards: &[ShardFigures], now_ms: i64) -> bool {
 mod tests {
     use super::*;
     use crate::metrics::EndpointFigures;
-    use crate::remote_write::LastAnswer;
 
     #[test]
     fn a_receiver_that_works_or_has_only_just_failed_is_waited_for() {

@@ -39,7 +39,9 @@ impl Control {
     /// An endpoint of the current configuration cannot be used.
     pub(super) async fn reconcile(&mut self, changed: Changed) -> Result<(), PostError> {
         if let Some(clustering) = &mut self.clustering {
-            let changes = clustering.apply_timeline(&mut self.jobs);
+            let changes = clustering
+                .apply_timeline(&mut self.jobs, &self.shards)
+                .await;
             self.assign(changes).await;
         }
         match changed {
@@ -57,6 +59,7 @@ impl Control {
         if let Some(clustering) = &mut self.clustering {
             let knows_stored = self.service.as_ref().is_none_or(Service::has_answered);
             clustering.propose(&self.jobs, knows_stored).await;
+            clustering.note_progress(&self.jobs);
         }
         Ok(())
     }
@@ -68,6 +71,11 @@ impl Control {
         }
         touched.sort_unstable();
         touched.dedup();
+        if let Some(clustering) = &self.clustering {
+            clustering
+                .hold_replacements(&mut self.jobs, &self.shards)
+                .await;
+        }
         let changes = self.jobs.reconcile(&touched, clock::now_ms());
         self.assign(changes).await;
     }
@@ -137,6 +145,9 @@ impl Control {
             now_ms,
         )?;
         drop(on_network);
+        if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
+            clustering.set_endpoints(self.endpoints.in_force());
+        }
         for (shard, links) in links.into_iter().flatten().enumerate() {
             self.shards.send(shard, ToShard::Endpoints(links)).await;
         }

@@ -11,13 +11,14 @@ use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::access::AccessReader;
 use ringscrape_shard::mailbox::{FromShard, ShardIndex, TARGETS_PER_MESSAGE_MAX, ToShard};
+use ringscrape_shard::orders::Order;
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use tracing::{error, info};
+use tracing::error;
 
 /// How long shards may take to finish their logs after the flush deadline: an fsync may be slow.
 const STOP_TIMEOUT_MS: u64 = 30_000;
@@ -144,6 +145,34 @@ impl Shards {
         }
     }
 
+    /// Sends each shard an order.
+    pub(super) fn order(&self, order: impl Fn() -> Order) {
+        for shard in &self.threads {
+            // Ignore the error: a shard that has ended reports that itself.
+            let _ = shard.orders().send(order());
+        }
+    }
+
+    /// Like [`Shards::ask`], for a question that is an order.
+    pub(super) fn ask_by_order<T>(
+        &self,
+        question: impl Fn(oneshot::Sender<T>) -> Order,
+    ) -> Vec<oneshot::Receiver<T>> {
+        let ask = |shard: &ShardThread| {
+            let (answer, answered) = oneshot::channel();
+            let _ = shard.orders().send(question(answer));
+            answered
+        };
+        self.threads.iter().map(ask).collect()
+    }
+
+    /// Writes staleness markers for the series of these last scrapes.
+    pub(super) fn end_series(&self, scrapes: Vec<Arc<Scrape>>) {
+        for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
+            let _ = self.threads[shard].orders().send(Order::EndSeries(scrapes));
+        }
+    }
+
     /// Sends each shard the targets that it has to remove and add.
     pub(super) async fn assign(&self, changes: Vec<Change>) {
         for change in merged(changes) {
@@ -233,7 +262,6 @@ impl Shards {
         for shard in self.threads {
             shard.join();
         }
-        info!("stopped");
         result
     }
 

@@ -5,7 +5,7 @@ use crate::config::{ScrapeConfig, settings_hash};
 use crate::discovery::TargetGroup;
 use crate::labels::Labels;
 use crate::target::{Discovered, JobTargets, Target, TargetCache};
-use ahash::{AHashMap, AHashSet};
+use ahash::AHashMap;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
 use ringscrape_cluster::member::ZoneId;
@@ -39,7 +39,11 @@ pub(super) struct Version {
     /// The number of targets that share their ring position with another.
     merged: u64,
     unstable: Unstable,
-    labels: OnceCell<AHashSet<Labels>>,
+    by_labels: OnceCell<AHashMap<Labels, Arc<Target>>>,
+    /// The targets that the last build replaced, each with its successor of the same labels.
+    pub(super) replaced: Vec<(Arc<Target>, Arc<Target>)>,
+    /// The sum of the targets' keys. It is equal on nodes that have found the same targets.
+    pub(super) digest: u64,
     pub(super) cache: TargetCache,
 }
 
@@ -60,15 +64,18 @@ impl Version {
             places: AHashMap::new(),
             merged: 0,
             unstable: Unstable::default(),
-            labels: OnceCell::new(),
+            by_labels: OnceCell::new(),
+            replaced: Vec::new(),
+            digest: 0,
             cache: TargetCache::default(),
         }
     }
 
-    /// Whether a target with these labels is among the targets.
-    pub(super) fn has_labels(&self, labels: &Labels) -> bool {
-        let all = || self.found.values().map(|target| target.labels.clone());
-        self.labels.get_or_init(|| all().collect()).contains(labels)
+    /// A target with these labels.
+    pub(super) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
+        let entry = |target: &Arc<Target>| (target.labels.clone(), target.clone());
+        let all = || self.found.values().map(entry).collect();
+        self.by_labels.get_or_init(all).get(labels)
     }
 
     /// Builds the targets from the groups. Unchanged targets keep their `Arc`. Changes and problems
@@ -88,12 +95,18 @@ impl Version {
         self.changes_all |= self.forced != forced;
         self.forced = forced;
         let before = std::mem::take(&mut self.found);
+        let mut added = Vec::new();
         let kept = |target: Arc<Target>| {
             let key = target.key.0;
-            let known = before.get(&key).filter(|known| same(known, &target));
+            let known = before.get(&key);
+            if known.is_none() && !before.is_empty() {
+                added.push(target.clone());
+            }
+            let known = known.filter(|known| same(known, &target));
             (key, known.cloned().unwrap_or(target))
         };
         self.found = built.targets.into_iter().map(kept).collect();
+        self.replaced = replacements(&before, &self.found, added);
         if is_newest
             && self.config.is_clustered
             && let Some(label) = self.unstable.observe(&before, &self.found)
@@ -106,10 +119,12 @@ impl Version {
                  labels in `key_labels`"
             );
         }
-        self.labels = OnceCell::new();
+        self.by_labels = OnceCell::new();
+        self.digest = 0;
         self.zones.clear();
         self.places.clear();
         for target in self.found.values() {
+            self.digest = self.digest.wrapping_add(target.key.0);
             let placement = &target.spot;
             let zone = (placement.zone, placement.replica.index);
             *self.zones.entry(zone).or_default() += 1;
@@ -196,7 +211,7 @@ impl SettingsVersion for Version {
 
     fn continues_series(&self, previous: &Self, key: u64) -> bool {
         let target = previous.found.get(&key);
-        target.is_some_and(|target| self.has_labels(&target.labels))
+        target.is_some_and(|target| self.with_labels(&target.labels).is_some())
     }
 }
 
@@ -210,4 +225,19 @@ pub(super) fn same(known: &Arc<Target>, target: &Arc<Target>) -> bool {
             && known.blocked == target.blocked
             && known.spot == target.spot
             && known.discovered == target.discovered
+}
+
+/// Pairs each target that is gone with an `added` one that has its labels.
+fn replacements(
+    before: &AHashMap<u64, Arc<Target>>,
+    found: &AHashMap<u64, Arc<Target>>,
+    added: Vec<Arc<Target>>,
+) -> Vec<(Arc<Target>, Arc<Target>)> {
+    if before.len() + added.len() == found.len() || added.is_empty() {
+        return Vec::new();
+    }
+    let gone = before.iter().filter(|(key, _)| !found.contains_key(key));
+    let gone: AHashMap<&Labels, _> = gone.map(|(_, old)| (&old.labels, old)).collect();
+    let pair = |new: Arc<Target>| Some((Arc::clone(gone.get(&new.labels)?), new));
+    added.into_iter().filter_map(pair).collect()
 }

@@ -48,7 +48,10 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
         ("limit", &limit),
     ];
     let client = Client::new(&arguments.address, &arguments.access)?;
-    let data = client.get("/api/v1/discovery/targets", &parameters)?;
+    let mut data = client.get("/api/v1/discovery/targets", &parameters)?;
+    for target in data["targets"].as_array_mut().into_iter().flatten() {
+        target["scrapes"] = scrapes(&client, target)?.into();
+    }
     let targets = list(&data["targets"]);
     let explanation = |target| Text::of(|out| explain(out, target));
     match arguments.output.as_str() {
@@ -66,6 +69,28 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
         eprintln!("ringscrape: more targets match; narrow the search or raise --limit");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The owner and the last scrape of each replica of a kept target, on whichever node.
+fn scrapes(client: &Client, target: &Value) -> Result<Vec<Value>, Failure> {
+    let Some(url) = target["url"].as_str() else {
+        return Ok(Vec::new());
+    };
+    let parameters = [
+        ("job", text(&target["job"])),
+        ("search", url),
+        ("scope", "all"),
+    ];
+    let found = client.get("/api/v1/cluster/targets", &parameters)?;
+    let is_same = |one: &&Value| {
+        one["url"] == url && one["labels"]["instance"] == target["labels"]["instance"]
+    };
+    let scrape = |one: &Value| serde_json::json!({"owner": one["owner"], "health": one["health"]});
+    Ok(list(&found["targets"])
+        .iter()
+        .filter(is_same)
+        .map(scrape)
+        .collect())
 }
 
 fn explain(out: &mut Text, target: &Value) {
@@ -93,6 +118,14 @@ fn explain(out: &mut Text, target: &Value) {
     }
     if let Some(url) = target["url"].as_str() {
         labels(out, &format!("  result: {url}"), &target["labels"]);
+    }
+    for scrape in list(&target["scrapes"]) {
+        let health = scrape["health"]["health"].as_str().unwrap_or("unknown");
+        let owner = scrape["owner"].as_str().unwrap_or("no node");
+        match text(&scrape["health"]["lastError"]) {
+            "" => writeln!(out, "  health on {owner}: {health}"),
+            error => writeln!(out, "  health on {owner}: {health}: {error}"),
+        }
     }
 }
 

@@ -109,6 +109,20 @@ groups:
     annotations:
       summary: "The node reaches less than half of its cluster."
       description: "Check the other nodes and the network between them."
+  - alert: RingscrapeNodeUnfit
+    # A node that cannot tell whether it is well again takes its targets back now and then.
+    expr: max_over_time(ringscrape_cluster_unfit[5m]) == 1
+    for: 7m
+    labels: {severity: warning}
+    annotations:
+      summary: "The node is worse off than its peers ({{ $labels.cause }}) and has given up targets."
+      description: "`ringscrape cluster status` names the problem. Other nodes scrape in its place."
+  - alert: RingscrapeNodeCrashing
+    expr: ringscrape_cluster_recent_crashes >= 3
+    labels: {severity: warning}
+    annotations:
+      summary: "The node was killed or has crashed {{ $value }} times in five minutes."
+      description: "Check its last log lines and its memory limit."
   - alert: RingscrapeConfigurationsDiffer
     expr: ringscrape_cluster_drifted_jobs > 0
     for: 15m

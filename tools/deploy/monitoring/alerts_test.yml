@@ -15,6 +15,8 @@ tests:
   - {series: 'process_open_fds', values: 50x30 95x30}
   - {series: 'ringscrape_cluster_unscraped_targets', values: 0x30 156x30}
   - {series: 'ringscrape_cluster_isolated', values: 0x30 1x30}
+  - {series: 'ringscrape_cluster_unfit{cause="receiver"}', values: 0x30 1x30}
+  - {series: 'ringscrape_cluster_recent_crashes', values: 1x30 3x30}
   - {series: 'ringscrape_cluster_drifted_jobs', values: 0x30 1x30}
   - {series: 'ringscrape_cluster_clock_skew_seconds', values: 0.1x30 -2x30}
   - {series: 'ringscrape_config_store_up', values: 1x30 0x30}
@@ -31,6 +33,8 @@ tests:
     - {labels: '{alertname="RingscrapeOpenFilesNearLimit"}', value: 1}
     - {labels: '{alertname="RingscrapeTargetsUnscraped"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeIsolated"}', value: 1}
+    - {labels: '{alertname="RingscrapeNodeUnfit"}', value: 1}
+    - {labels: '{alertname="RingscrapeNodeCrashing"}', value: 1}
     - {labels: '{alertname="RingscrapeConfigurationsDiffer"}', value: 1}
     - {labels: '{alertname="RingscrapeClockSkew"}', value: 1}
     - {labels: '{alertname="RingscrapeStoreDown"}', value: 1}

@@ -6,6 +6,8 @@
 
 mod commands;
 mod find;
+#[doc(hidden)]
+pub mod fitness;
 mod fleet;
 pub mod moves;
 mod ownership;

@@ -24,6 +24,7 @@ pub(crate) fn routes() -> Router<Context> {
         .route("/debug/ring", get(agent_ring))
         .route("/api/v1/overview", get(overview))
         .route("/api/v1/cluster", get(cluster))
+        .route("/api/v1/cluster/fitness", get(super::fitness::list))
         .route("/api/v1/cluster/what-if", get(what_if_leaves))
         .route("/api/v1/cluster/targets", get(super::targets::list))
         .merge(super::commands::routes())

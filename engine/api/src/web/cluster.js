@@ -30,6 +30,16 @@ export function cluster(main) {
     { head: "Heard", class: "nowrap", show: (one) => one.isSelf ? "–" : ago(one.lastContactMs, now) },
     { head: "Clock", number: true, show: skew },
   ]);
+  const fitness = table("How each node fares", [
+    { head: "Node", class: "break", show: (one) => one.name },
+    { head: "Fitness", show: (one) => one.isUnfit ? badge("gave up targets", "bad")
+      : one.problems.length > 0 ? badge("has problems", "warn") : badge("well", "good") },
+    { head: "Lag", number: true, show: (one) => span(one.lagMs) },
+    { head: "Unsent", number: true, show: (one) => compact(one.backlogSamples) },
+    { head: "Targets down", number: true, show: (one) => count(one.targetsDown) },
+    { head: "Sends for", class: "break", show: (one) => one.adoptedLogs.join(", ") || "–" },
+  ]);
+  const fitnessPart = make("div", {}, make("h2", {}, "Fitness"), fitness);
   const moves = table("Changes of the last hour", [
     { head: "When", class: "nowrap", show: (one) => ago(one.atMs, now) },
     { head: "What", show: (one) => one.cause },
@@ -40,7 +50,7 @@ export function cluster(main) {
   ]);
   const drift = make("div");
   const [finder, leaver] = [ownerForm(), whatIfForm()];
-  main.append(notices, figures, make("h2", {}, "Members"), members,
+  main.append(notices, figures, make("h2", {}, "Members"), members, fitnessPart,
     make("h2", {}, "Who scrapes a target?"), finder,
     make("h2", {}, "What if a node leaves?"), leaver.node,
     make("h2", {}, "Moves of the last hour"), moves, drift);
@@ -99,9 +109,13 @@ export function cluster(main) {
   }
 
   async function refresh() {
-    const view = await ask("/api/v1/cluster?scope=all");
+    const [view, { nodes }] = await Promise.all([
+      ask("/api/v1/cluster?scope=all"), ask("/api/v1/cluster/fitness"),
+    ]);
     now = view.nowMs;
-    fill(notices, warnings(view));
+    fill(notices, problemNotices(nodes), warnings(view));
+    fitnessPart.hidden = nodes.length === 0;
+    fitness.show(nodes, (one) => one.name, "No node answers.");
     const alive = view.members.filter((one) => !["dead", "terminating"].includes(one.state));
     const rates = view.members.map((one) => one.samplesPerSecond).filter((one) => one != null);
     figures.show([
@@ -123,6 +137,11 @@ export function cluster(main) {
     return view.thisNode;
   }
   return { refresh, pause_ms: 2000 };
+}
+
+/** One notice for each problem that a node of the cluster reports. */
+export function problemNotices(nodes) {
+  return nodes.flatMap((node) => node.problems.map((text) => notice(`${node.name} ${text}.`, true)));
 }
 
 /** Runs a question of the reader's and shows its answer, or why there is none. */

@@ -3,6 +3,7 @@
 import {
   ago, ask, badge, cards, compact, count, fill, link, make, notice, pageLink, span, table,
 } from "./dom.js";
+import { problemNotices } from "./cluster.js";
 import { reloadNotice } from "./status.js";
 
 const DOWN_SHOWN = 10;
@@ -21,7 +22,7 @@ export function overview(main) {
     { head: "Status", show: (one) => status(one.lastAnswer) },
     { head: "Last error", class: "error", show: (one) => lastError(one, now) },
   ]);
-  const down = table("Targets of this node whose last scrape failed", [
+  const down = table("Targets whose last scrape failed, on any node", [
     { head: "Target", class: "break", show: (one) => link(one.url) },
     { head: "Job", show: (one) => one.job },
     { head: "Last scrape", class: "nowrap", show: (one) => ago(one.health?.lastScrapeMs, now) },
@@ -39,16 +40,17 @@ export function overview(main) {
     make("h2", {}, "Targets that are down"), down, moreDown);
 
   async function refresh() {
-    const [view, list, info, { sources }] = await Promise.all([
-      ask("/api/v1/overview"), ask(`/api/v1/cluster/targets?state=down&limit=${DOWN_SHOWN}`),
-      ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"),
+    const [view, list, info, { sources }, { nodes }] = await Promise.all([
+      ask("/api/v1/overview"),
+      ask(`/api/v1/cluster/targets?state=down&scope=all&limit=${DOWN_SHOWN}`),
+      ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"), ask("/api/v1/cluster/fitness"),
     ]);
     now = view.nowMs;
     const failed = Object.entries(view.scrapes).filter(([result]) => result !== "ok");
     const scrapes = Object.values(view.scrapes).reduce((sum, one) => sum + one, 0);
     const failures = failed.reduce((sum, [, one]) => sum + one, 0);
     figures.show([
-      ["Targets", count(view.targets), `${count(list.matched)} down`],
+      ["Targets", count(view.targets), `${count(list.matched)} down${nodes.length > 1 ? " in the cluster" : ""}`],
       ["Samples per second", compact(view.samplesPerSecond),
         `${compact(view.samplesTotal)} since the start`],
       ["Scrapes", compact(scrapes), `${compact(failures)} failed`],
@@ -63,7 +65,7 @@ export function overview(main) {
     refused.show(series, (one) => one.series, "None.");
     down.show(list.targets, (one) => one.key, "None.");
     const late = view.endpoints.filter((one) => one.lagMs > 60_000);
-    fill(notices, reloadNotice(info), late.map((one) => notice(
+    fill(notices, reloadNotice(info), problemNotices(nodes), late.map((one) => notice(
       `${one.name} is ${span(one.lagMs)} behind: it is slow or does not answer.`, true)),
     sources.some((one) => one.state === "failing") ? notice(["A source of targets is failing: see ",
       pageLink("service-discovery", {}, "service discovery"), "."], true) : null,

@@ -69,7 +69,7 @@ impl ShardQueue {
                     self.read_slice = 0;
                 }
                 Next::Record(entry)
-                    if self.is_live && self.held.has(entry.scrape.target.key, entry.position) =>
+                    if self.is_live && self.held.skips(&entry.scrape, entry.position) =>
                 {
                     self.read = entry.end;
                     self.read_slice = 0;

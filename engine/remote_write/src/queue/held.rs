@@ -8,7 +8,7 @@ use super::fill::Filled;
 use super::{Now, Request, ShardQueue};
 use crate::source::{LogSource, Next};
 use ahash::AHashMap;
-use ringscrape_wal::scrape::Position;
+use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;
 
 /// The maximum log reads of the second pass in one poll.
@@ -25,6 +25,8 @@ struct Held {
     handovers: VecDeque<(u64, Position)>,
     /// The log position at which the target last moved here.
     since: Position,
+    /// The time of the oldest record that was skipped and has not been sent since.
+    oldest_ms: Option<i64>,
 }
 
 impl Held {
@@ -54,13 +56,25 @@ pub(super) struct HeldTargets {
 }
 
 impl HeldTargets {
-    /// Whether the main reader must skip this target's record at `position`.
-    pub(super) fn has(&self, target: u64, position: Position) -> bool {
+    /// Whether the main reader must skip this record. If so, its age counts as lag.
+    pub(super) fn skips(&mut self, scrape: &Scrape, position: Position) -> bool {
         if self.targets.is_empty() {
             return false;
         }
-        let held = self.targets.get(&target);
-        held.is_some_and(|held| position >= held.done)
+        let held = self.targets.get_mut(&scrape.target.key);
+        let Some(held) = held.filter(|held| position >= held.done) else {
+            return false;
+        };
+        held.oldest_ms.get_or_insert(scrape.timestamp_ms);
+        true
+    }
+
+    /// The time of the oldest record that is held back.
+    pub(super) fn oldest_ms(&self) -> Option<i64> {
+        self.targets
+            .values()
+            .filter_map(|held| held.oldest_ms)
+            .min()
     }
 
     /// The position of the oldest held record that may still have to be sent.
@@ -82,6 +96,7 @@ impl HeldTargets {
             done: from,
             handovers: VecDeque::new(),
             since: from,
+            oldest_ms: None,
         });
         // After a restart, handovers are resumed in any order.
         held.done = held.done.min(from);
@@ -153,6 +168,7 @@ impl HeldTargets {
         for (key, until) in self.pass.take().into_iter().flat_map(|pass| pass.targets) {
             if let Some(held) = self.targets.get_mut(&key) {
                 held.done = held.done.max(until.min(read));
+                held.oldest_ms = held.oldest_ms.filter(|_| held.done < read);
             }
         }
         self.has_changed = true;
@@ -254,6 +270,7 @@ impl ShardQueue {
                 && let Some(held) = self.held.targets.get_mut(&key)
             {
                 held.done = entry.end;
+                held.oldest_ms = Some(entry.scrape.timestamp_ms);
             }
             samples_left = samples_left.saturating_sub(samples.max(10));
         }

@@ -274,6 +274,14 @@ impl ShardQueue {
         self.negotiation.know(form);
     }
 
+    /// Tells the queue that the previous run ended during an outage, and so sent nothing beyond its
+    /// saved cursor. If the receiver refuses such records as out of order, they are lost, not
+    /// resent.
+    #[doc(hidden)]
+    pub fn trust_cursor(&mut self) {
+        self.resend_end = self.highest_sent;
+    }
+
     /// Reads and encodes records, and appends at most `requests_free` requests to `out`.
     ///
     /// Work is bounded: about 10,000 samples are encoded and a batch or two compressed.
@@ -420,6 +428,7 @@ impl ShardQueue {
         stats.timestamp_ms_oldest_pending = active()
             .map(|batch| batch.timestamp_ms_oldest)
             .chain(open)
+            .chain(self.held.oldest_ms())
             .min();
         stats
     }

@@ -1,10 +1,13 @@
 //! The control loop's interface to the gossip thread and, through it, to other nodes.
 
+use super::requests::{self, Request};
 use crate::api::cluster::peers::{Answering, Peers};
 use crate::gossip::{self, ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
 use crate::service::store::GossipLinks;
 use crate::task;
-use ringscrape_cluster::state::ForgetError;
+use futures_util::future::join_all;
+use ringscrape_cluster::state::snapshot::MemberStatus;
+use ringscrape_cluster::state::{ForgetError, MemberState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -13,12 +16,19 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest that `forget` waits for the failure detector; less than the command line's timeout.
 const FORGET_WAIT_MS_MAX: u64 = 10_000;
 const FORGET_POLL: Duration = Duration::from_millis(100);
+/// An inactive member counts as running if it was heard from within this time.
+const HEARD_MS: i64 = 30_000;
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Notices in flight; a node may open 64 streams.
+const NOTICES_AT_ONCE: usize = 16;
 
 /// The control loop's handle to the gossip thread.
 pub(crate) struct Gossip {
     pub(crate) thread: GossipThread,
     pub(crate) options: ClusterOptions,
     pub(crate) messages: mpsc::Receiver<FromGossip>,
+    /// The sending side of `messages`, for requests that this node addresses to itself.
+    pub(crate) loopback: mpsc::WeakSender<FromGossip>,
 }
 
 impl Gossip {
@@ -37,34 +47,35 @@ impl Gossip {
         let _ = self.thread.mailbox.send(message).await;
     }
 
-    pub(super) fn peers(&self) -> Arc<dyn Peers> {
-        let mailbox = self.thread.mailbox.clone();
-        Arc::new(GossipPeers { mailbox })
+    pub(super) fn peers(&self) -> Arc<GossipPeers> {
+        Arc::new(GossipPeers {
+            me: self.thread.name.clone(),
+            mailbox: self.thread.mailbox.clone(),
+            loopback: self.loopback.clone(),
+        })
     }
 
     /// The members and the traffic counters; `None` if the thread does not answer.
     pub(super) fn status(&self) -> impl Future<Output = Option<GossipStatus>> + Send + use<> {
-        let mailbox = self.thread.mailbox.clone();
-        async move {
-            let asked = gossip::request(&mailbox, ToGossip::Status);
-            tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok()?.ok()
-        }
+        let peers = self.peers();
+        async move { peers.status().await }
     }
 
-    /// Declares an unresponsive member dead. A member killed a moment ago still looks alive, so the
-    /// failure detector gets some time before the request is refused.
+    /// Declares an unresponsive member dead, and makes all nodes stop waiting for it. A member
+    /// killed a moment ago still looks alive, so the failure detector gets some time before the
+    /// request is refused.
     pub(in crate::control) fn forget(
         &self,
         node: String,
         answer: oneshot::Sender<Result<(), String>>,
     ) {
-        let mailbox = self.thread.mailbox.clone();
+        let peers = self.peers();
         let wait_ms = (3 * self.options.detection_time_ms).min(FORGET_WAIT_MS_MAX);
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         task::spawn(async move {
             let result = loop {
                 let forget = |reply| ToGossip::Forget(node.clone(), reply);
-                match gossip::request(&mailbox, forget).await {
+                match gossip::request(&peers.mailbox, forget).await {
                     Ok(Err(ForgetError::StillAnswers)) if Instant::now() < deadline => {
                         tokio::time::sleep(FORGET_POLL).await
                     }
@@ -72,20 +83,104 @@ impl Gossip {
                     Err(_) => return,
                 }
             };
+            if result.is_ok() {
+                peers
+                    .tell_all(&Request::Forget { node: node.clone() })
+                    .await;
+            }
             let _ = answer.send(result.map_err(|error| format!("cannot forget {node:?}: {error}")));
         });
     }
 }
 
-/// Reaches other nodes through the gossip thread's streams.
+/// Reaches other nodes through the gossip thread's streams, and this node through its mailbox.
 #[derive(Debug)]
-struct GossipPeers {
-    mailbox: mpsc::Sender<ToGossip>,
+pub(super) struct GossipPeers {
+    pub(super) me: Arc<str>,
+    pub(super) mailbox: mpsc::Sender<ToGossip>,
+    pub(super) loopback: mpsc::WeakSender<FromGossip>,
+}
+
+impl GossipPeers {
+    pub(super) async fn status(&self) -> Option<GossipStatus> {
+        let asked = gossip::request(&self.mailbox, ToGossip::Status);
+        tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok()?.ok()
+    }
+
+    /// The other nodes that are probably running, in random order, each with whether it is active.
+    pub(super) async fn running(&self) -> Vec<(Arc<str>, bool)> {
+        let Some(status) = self.status().await else {
+            return Vec::new();
+        };
+        let of_member = |one: MemberStatus| {
+            let is_heard = |at_ms: i64| status.now_ms - at_ms < HEARD_MS;
+            let is_active = match one.state {
+                _ if one.member.name == self.me => return None,
+                MemberState::Active => true,
+                MemberState::Dead => return None,
+                _ => one.last_contact_ms.is_some_and(is_heard).then_some(false)?,
+            };
+            Some((one.member.name.clone(), is_active))
+        };
+        let mut running = Vec::from_iter(status.snapshot.members.into_iter().filter_map(of_member));
+        let random = ahash::RandomState::new();
+        running.sort_by_cached_key(|(name, _)| random.hash_one(name));
+        running
+    }
+
+    /// Sends a notice to this node and to all running others. Returns whether all active ones got
+    /// it.
+    pub(super) async fn tell_all(&self, notice: &Request) -> bool {
+        let mut nodes = self.running().await;
+        nodes.push((self.me.clone(), false));
+        let mut have_all = true;
+        for some in nodes.chunks(NOTICES_AT_ONCE) {
+            let tell = |name| requests::ask::<()>(self, name, (notice, &[]), NOTICE_TIMEOUT);
+            let replies = join_all(some.iter().map(|(name, _)| tell(name))).await;
+            let mut told = some.iter().zip(replies);
+            have_all &= told.all(|((_, is_active), reply)| reply.is_ok() || !is_active);
+        }
+        have_all
+    }
+
+    /// Delivers the encoded last scrapes of targets to their new owner.
+    pub(super) async fn hand_over(&self, to: Arc<str>, bytes: Vec<u8>) -> Result<(), String> {
+        if to != self.me {
+            let message = |done| ToGossip::HandOver { to, bytes, done };
+            return gossip::request(&self.mailbox, message).await?;
+        }
+        let message = |taken| FromGossip::HandOver {
+            from: to,
+            bytes,
+            taken,
+        };
+        ask_self(self.loopback.clone(), message).await
+    }
+}
+
+async fn ask_self<T>(
+    loopback: mpsc::WeakSender<FromGossip>,
+    message: impl FnOnce(oneshot::Sender<Result<T, String>>) -> FromGossip,
+) -> Result<T, String> {
+    let stopping = || "this node is stopping".to_owned();
+    let (reply, replied) = oneshot::channel();
+    let control = loopback.upgrade().ok_or_else(stopping)?;
+    control.send(message(reply)).await.map_err(|_| stopping())?;
+    drop(control);
+    replied.await.map_err(|_| stopping())?
 }
 
 impl Peers for GossipPeers {
-    fn ask(&self, node: &str, question: Vec<u8>) -> Answering {
-        let mailbox = self.mailbox.clone();
-        Box::pin(gossip::ask_peer(mailbox, node.into(), question))
+    fn ask(&self, node: &str, bytes: Vec<u8>) -> Answering {
+        if *node != *self.me {
+            return Box::pin(gossip::ask_peer(self.mailbox.clone(), node.into(), bytes));
+        }
+        let from = self.me.clone();
+        let message = |answer| FromGossip::Question {
+            from,
+            bytes,
+            answer,
+        };
+        Box::pin(ask_self(self.loopback.clone(), message))
     }
 }

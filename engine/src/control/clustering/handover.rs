@@ -4,20 +4,20 @@
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! slot, at most one interval away.
 
+use super::gossip::GossipPeers;
 use super::marks::Marks;
-use crate::gossip::{self, ToGossip};
 use crate::task;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
 use ringscrape_shard::mailbox::{ShardIndex, TARGETS_PER_MESSAGE_MAX, ToShard};
-use ringscrape_wal::handover::{self, HandoverError};
+use ringscrape_wal::handover;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
-use tracing::warn;
+use tracing::{error, warn};
 
 /// How long to wait for more targets that go to the same node.
 const GATHER: Duration = Duration::from_millis(50);
@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The handovers on their way to other nodes.
 pub(in crate::control) struct Outgoing {
-    gossip: mpsc::Sender<ToGossip>,
+    gossip: Arc<GossipPeers>,
     marks: Marks,
     /// The queue of each new owner's task, which ends when its queue is dropped.
     nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Vec<Arc<Scrape>>>>,
@@ -47,7 +47,7 @@ struct Counts {
 }
 
 impl Outgoing {
-    pub(super) fn new(gossip: mpsc::Sender<ToGossip>, marks: Marks) -> Self {
+    pub(super) fn new(gossip: Arc<GossipPeers>, marks: Marks) -> Self {
         Self {
             gossip,
             marks,
@@ -92,7 +92,7 @@ impl Outgoing {
 /// The task that sends handovers to one new owner.
 struct Sending {
     to: Arc<str>,
-    gossip: mpsc::Sender<ToGossip>,
+    gossip: Arc<GossipPeers>,
     marks: Marks,
     counts: Arc<Counts>,
 }
@@ -126,11 +126,11 @@ impl Sending {
     }
 
     async fn send_bytes(&self, targets: u64, bytes: Vec<u8>) {
-        self.marks.record(id(&bytes)).await;
+        self.marks.record([id(&bytes)].into()).await.await;
         let (mut tries, began) = (0, Instant::now());
         let reason = loop {
             tries += 1;
-            match self.try_send(bytes.clone()).await {
+            match self.gossip.hand_over(self.to.clone(), bytes.clone()).await {
                 Ok(()) => return,
                 Err(reason) if tries >= TRIES_MIN && began.elapsed() >= RETRY_TIME_MIN => {
                     break reason;
@@ -145,11 +145,6 @@ impl Sending {
              their previous series"
         );
     }
-
-    async fn try_send(&self, bytes: Vec<u8>) -> Result<(), String> {
-        let to = self.to.clone();
-        gossip::request(&self.gossip, |done| ToGossip::HandOver { to, bytes, done }).await?
-    }
 }
 
 /// The id of a handover: a hash of its bytes, which both nodes can compute.
@@ -157,33 +152,40 @@ pub(super) fn id(bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes)
 }
 
-/// Decodes a handover into messages for the shards. Takes milliseconds for many targets.
+/// Decodes a handover. Takes milliseconds for many targets, so it runs on a blocking thread.
 ///
 /// # Errors
 /// The bytes are truncated or malformed.
-pub(super) fn restore(
-    bytes: &[u8],
-    shard_count: usize,
-) -> Result<Vec<(ShardIndex, ToShard)>, HandoverError> {
+pub(super) async fn decode(from: &str, bytes: Vec<u8>) -> Result<Vec<Arc<Scrape>>, String> {
+    match task::blocking(move || handover::decode(&bytes)).await {
+        Ok(Ok(scrapes)) => Ok(scrapes.into_iter().map(Arc::new).collect()),
+        Ok(Err(error)) => {
+            error!(node = from, %error, "cannot decode a handover from another node");
+            Err(error.to_string())
+        }
+        Err(_) => Err("this node is stopping".to_owned()),
+    }
+}
+
+/// The messages that give each shard the last scrapes of its targets.
+pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(ShardIndex, ToShard)> {
     let mut of_shards = vec![Vec::new(); shard_count];
-    for scrape in handover::decode(bytes)? {
-        of_shards[shard_of(scrape.target.key, shard_count)].push(Arc::new(scrape));
+    for scrape in scrapes {
+        of_shards[shard_of(scrape.target.key, shard_count)].push(scrape.clone());
     }
     let messages = of_shards.iter().enumerate().flat_map(|(shard, scrapes)| {
         scrapes
             .chunks(TARGETS_PER_MESSAGE_MAX)
             .map(move |some| (shard, ToShard::TakeOver(some.to_vec())))
     });
-    Ok(messages.collect())
+    messages.collect()
 }
 
-/// Keys of the targets in these messages, by shard.
-pub(super) fn targets(messages: &[(ShardIndex, ToShard)], shard_count: usize) -> Vec<Arc<[u64]>> {
+/// Groups the keys of targets by their shard.
+pub(super) fn by_shard(keys: impl IntoIterator<Item = u64>, shard_count: usize) -> Vec<Arc<[u64]>> {
     let mut targets = vec![Vec::new(); shard_count];
-    for (shard, message) in messages {
-        if let ToShard::TakeOver(scrapes) = message {
-            targets[*shard].extend(scrapes.iter().map(|scrape| scrape.target.key));
-        }
+    for key in keys {
+        targets[shard_of(key, shard_count)].push(key);
     }
     targets.into_iter().map(Arc::from).collect()
 }
@@ -193,13 +195,13 @@ mod tests {
     use super::*;
     use crate::import::tests::empty_scrape;
 
-    #[test]
-    fn each_shard_gets_its_targets() {
+    #[tokio::test]
+    async fn each_shard_gets_its_targets() {
         let scrape = |n: u64| empty_scrape(n << 53, n as i64);
         let scrapes: Vec<_> = (0..2_000).map(scrape).collect();
         let bytes = handover::encode(&scrapes);
         let mut came = 0;
-        for (shard, message) in restore(&bytes, 3).unwrap() {
+        for (shard, message) in messages(&decode("a", bytes.clone()).await.unwrap(), 3) {
             let ToShard::TakeOver(scrapes) = message else {
                 panic!("{message:?}");
             };
@@ -208,6 +210,6 @@ mod tests {
             came += scrapes.len();
         }
         assert_eq!(came, 2_000);
-        assert!(restore(&bytes[1..], 3).is_err());
+        assert!(decode("a", bytes[1..].to_vec()).await.is_err());
     }
 }

@@ -34,6 +34,8 @@ pub(super) struct Leaving {
     futile_since: Option<Instant>,
     /// When to check the progress next.
     pub(super) due: Instant,
+    /// Whether `is_over` has said so, rather than a second signal ending the leave.
+    pub(super) has_ended: bool,
 }
 
 impl Leaving {
@@ -45,6 +47,7 @@ impl Leaving {
             sending_since: None,
             futile_since: None,
             due: Instant::now(),
+            has_ended: false,
         }
     }
 

@@ -10,10 +10,12 @@ use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// How many marks are remembered. A new owner fetches its mark at once, and keeps it.
+/// How many marks are remembered, and for how long. A new owner fetches its mark at once.
 const RECORDED_MAX: usize = 4_096;
+const RECORDED_FOR: Duration = Duration::from_secs(600);
 
 /// The marks of this node's handovers.
 #[derive(Debug, Clone)]
@@ -25,9 +27,17 @@ pub(in crate::control) struct Marks {
 #[derive(Debug, Default)]
 struct State {
     /// The most recent marks, oldest first.
-    recorded: VecDeque<Mark>,
+    recorded: VecDeque<Recorded>,
     /// The ids of the marks that new owners still wait for.
     open: BTreeSet<u64>,
+}
+
+/// The end of the logs at one moment, and the moves that happened then.
+#[derive(Debug)]
+struct Recorded {
+    ids: BTreeSet<u64>,
+    ends: Vec<Position>,
+    at: Instant,
 }
 
 fn mark_at(id: u64, ends: &[Position]) -> Mark {
@@ -51,14 +61,20 @@ impl Marks {
         self.lock().open.is_empty()
     }
 
-    /// Records the present end of the logs for a handover that is about to be sent.
-    pub(super) async fn record(&self, id: u64) {
-        if let Some(ends) = collect(ask_each(&self.shards, ToShard::LogEnd).await).await {
-            let recorded = &mut self.lock().recorded;
-            if recorded.len() == RECORDED_MAX {
-                recorded.pop_front();
+    /// Records the present end of the logs under these ids. The shards get the question before any
+    /// message that is sent after this returns; the returned future waits for their answers.
+    pub(super) async fn record(&self, ids: BTreeSet<u64>) -> impl Future<Output = ()> + use<> {
+        let (asked, this) = (ask_each(&self.shards, ToShard::LogEnd).await, self.clone());
+        async move {
+            if let Some(ends) = collect(asked).await {
+                let recorded = &mut this.lock().recorded;
+                recorded.retain(|one| one.at.elapsed() < RECORDED_FOR);
+                if recorded.len() == RECORDED_MAX {
+                    recorded.pop_front();
+                }
+                let at = Instant::now();
+                recorded.push_back(Recorded { ids, ends, at });
             }
-            recorded.push_back(mark_at(id, &ends));
         }
     }
 
@@ -71,8 +87,8 @@ impl Marks {
             let mut state = this.lock();
             state.open.extend(&ids);
             let mark = |id| {
-                let recorded = state.recorded.iter().find(|mark| mark.id == id);
-                recorded.cloned().unwrap_or_else(|| mark_at(id, &ends))
+                let recorded = state.recorded.iter().rfind(|one| one.ids.contains(&id));
+                mark_at(id, recorded.map_or(&ends, |one| &one.ends))
             };
             ids.into_iter().map(mark).collect()
         });

@@ -1,90 +1,63 @@
 //! Holds back the samples of targets that moved here until their previous owner has sent its own.
 //!
 //! A target's samples must reach a receiver in order, even if it was down when the target moved. So
-//! the shards hold back the samples of targets that moved here. A task per previous owner asks
-//! where its logs ended at the handover (a mark), and then polls until every endpoint has
-//! acknowledged everything before that mark. The wait survives a restart of either node.
+//! the shards hold back the samples of targets that moved here. A task for each previous owner's
+//! log asks where it ended at the move (a mark), and then polls until every endpoint has
+//! acknowledged everything before that mark. The wait survives a restart of either node, and
+//! follows the log if another node adopts it.
 //!
-//! The wait ends early if the node is dead, does not know the question, or is silent for
-//! `SILENCE_TIMEOUT`. It always ends after `WAIT_MAX`, when receivers would refuse the samples
-//! as too old.
+//! A crashed node is waited for only while this node cannot send either, since nothing is delayed
+//! then. Any wait ends if the node is forgotten, is silent for `SILENCE_TIMEOUT`, or has not
+//! finished after `WAIT_MAX`, when receivers would refuse the samples as too old.
 
+mod waits;
+
+use super::requests::{self, Request, Source};
 use crate::api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
-use crate::storage::{read_json, replace_file};
+use crate::control::outage::endpoints_down;
 use crate::task;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
-use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::{info, warn};
+use waits::{Wait, Waits};
 
 /// How long to wait for a silent node: about the time that a machine needs to restart.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The longest that samples are held back.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
+/// After a start, how long this node needs to find its peers and to try its receivers.
+const START_GRACE: Duration = Duration::from_secs(10);
+/// How long the previous owner of a replaced target gets to notice the replacement too.
+const REPLACEMENT_GRACE: Duration = Duration::from_secs(1);
 /// The initial pause between polls; it doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long one answer may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A wait longer than this is logged.
-const LOG_AFTER: Duration = Duration::from_secs(1);
-/// The file in the storage directory in which pending waits are saved.
-const FILE: &str = "handovers.json";
+const LOG_AFTER: Duration = Duration::from_secs(3);
 
-/// The handed-over targets of one shard, and where its log ended at the handover.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Part {
-    targets: Arc<[u64]>,
-    segment: u64,
-    offset: u32,
+/// How targets came to this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// Their previous owner handed them over.
+    Handover,
+    /// They replace targets with the same labels.
+    Replacement,
+    /// Their previous owner crashed.
+    Crash,
 }
 
-/// The targets of one handover from a previous owner.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Group {
-    /// The handover's id, shared with the previous owner.
-    #[serde(default)]
-    id: u64,
-    /// Where the previous owner's logs ended at the handover; `None` until it has said so.
-    mark: Option<Mark>,
-    /// The handed-over targets, indexed by shard.
-    parts: Vec<Part>,
-    /// The local sequence number that identifies the handover to the shards.
-    #[serde(skip)]
-    handover: u64,
-}
-
-/// The saved waits, by node name.
-type SavedWaits = HashMap<String, Vec<Group>>;
-
-/// State shared by the tasks of all previous owners.
-#[derive(Debug)]
-struct Shared {
-    shards: Vec<mpsc::Sender<ToShard>>,
-    peers: Arc<dyn Peers>,
-    path: PathBuf,
-    /// The content of the file. Locked during a write, so that writes do not overlap.
-    saved: Mutex<SavedWaits>,
-}
-
-/// A message for a previous owner's task.
-#[derive(Debug)]
-enum Notice {
-    HandedOver(Group),
-    Died,
-}
-
-/// The polling tasks, one for each node that has handed targets over to this one.
-#[derive(Debug)]
+/// The waits of one log for the logs that hold older samples of its targets.
+#[derive(Debug, Clone)]
 pub(super) struct Predecessors {
-    shared: Arc<Shared>,
-    nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Notice>>,
-    handovers: u64,
+    shards: Arc<[mpsc::Sender<ToShard>]>,
+    peers: Arc<dyn Peers>,
+    waits: Arc<Waits>,
 }
 
 impl Predecessors {
@@ -94,269 +67,276 @@ impl Predecessors {
         peers: Arc<dyn Peers>,
     ) -> Self {
         Self {
-            shared: Arc::new(Shared {
-                shards,
-                peers,
-                path: storage_path.join(FILE),
-                saved: Mutex::default(),
-            }),
-            nodes: HashMap::new(),
-            handovers: 0,
+            shards: shards.into(),
+            peers,
+            waits: Arc::new(Waits::new(storage_path)),
         }
     }
 
     /// Resumes the saved waits. Must be called before the shards get their endpoints.
-    pub(super) async fn resume(&mut self) {
-        let mut saved: SavedWaits = read_json(&self.shared.path);
-        saved.retain(|_, groups| {
-            // Log positions of another shard count are meaningless.
-            groups.retain(|group| group.parts.len() == self.shared.shards.len());
-            !groups.is_empty()
-        });
-        self.shared.saved.lock().await.clone_from(&saved);
-        for (node, groups) in saved {
-            let node: Arc<str> = node.into();
-            for group in groups {
-                let froms = group.parts.iter().map(position).map(Some).collect();
-                let targets = group.parts.into_iter().map(|part| part.targets).collect();
-                self.hold(&node, group.id, targets, froms, group.mark).await;
-            }
+    pub(super) async fn resume(&self) {
+        // Log positions of another shard count are meaningless.
+        let mut saved = self.waits.read();
+        saved.retain(|wait| wait.parts.len() == self.shards.len());
+        let mut held = Vec::new();
+        for mut wait in saved {
+            wait.patient_until = Instant::now() + START_GRACE;
+            let _known = self.hold(&mut wait, true).await;
+            held.push(wait);
         }
+        // All at once, or a poll would save the file without the later ones.
+        held.into_iter().for_each(|wait| self.add(wait));
     }
 
-    /// Holds back the samples of the targets that `node` has handed over, given by shard.
-    pub(super) async fn follow(&mut self, node: &Arc<str>, id: u64, targets: Vec<Arc<[u64]>>) {
-        let froms = vec![None; targets.len()];
-        self.hold(node, id, targets, froms, None).await;
+    /// Holds back the samples of targets that come from `node`, given by shard.
+    pub(super) async fn follow(&self, node: &str, id: u64, targets: Vec<Arc<[u64]>>, cause: Cause) {
+        let mut wait = Wait::new(Source::own_log_of(node), id, targets);
+        wait.is_after_crash = cause == Cause::Crash;
+        if cause == Cause::Replacement {
+            wait.ask_from += REPLACEMENT_GRACE;
+        }
+        let positions = self.hold(&mut wait, false).await;
+        // Wait for the shards' replies in a task, so that the control loop is not blocked.
+        let this = self.clone();
+        task::spawn(async move {
+            for (part, position) in wait.parts.iter_mut().zip(positions) {
+                part.set_position(position.await.unwrap_or_default());
+            }
+            this.add(wait);
+            if cause == Cause::Crash {
+                this.release_working().await;
+            }
+        });
     }
 
-    async fn hold(
-        &mut self,
-        node: &Arc<str>,
-        id: u64,
-        targets: Vec<Arc<[u64]>>,
-        froms: Vec<Option<Position>>,
-        mark: Option<Mark>,
-    ) {
-        self.handovers += 1;
-        let handover = self.handovers;
-        let mut parts = Vec::with_capacity(targets.len());
-        for ((shard, targets), from) in self.shared.shards.iter().zip(targets).zip(froms) {
-            let (at, channel) = oneshot::channel();
+    /// Tells the shards to hold the targets back: from the saved positions, or else from now on.
+    async fn hold(&self, wait: &mut Wait, is_saved: bool) -> Vec<oneshot::Receiver<Position>> {
+        wait.number = self.waits.next_number();
+        let mut positions = Vec::with_capacity(wait.parts.len());
+        for (shard, part) in self.shards.iter().zip(&wait.parts) {
+            let (at, position) = oneshot::channel();
             let message = ToShard::HoldBack {
-                handover,
-                targets: targets.clone(),
-                from,
+                handover: wait.number,
+                targets: part.targets.clone(),
+                from: is_saved.then(|| part.position()),
                 at,
             };
             // Ignore the error: a shard that has ended is reported elsewhere.
             let _ = shard.send(message).await;
-            parts.push((targets, channel));
+            positions.push(position);
         }
-        let followed = self.nodes.entry(node.clone()).or_insert_with(|| {
-            let (channel, messages) = mpsc::unbounded_channel();
-            let predecessor = Predecessor {
-                node: node.clone(),
-                shared: self.shared.clone(),
-                groups: Vec::new(),
-                answered_at: Instant::now(),
-                since: Instant::now(),
-                is_logged: false,
-            };
-            task::spawn(predecessor.run(messages));
-            channel
-        });
-        let followed = followed.clone();
-        // Wait for the shards' replies in a task, so that the control loop is not blocked.
-        task::spawn(async move {
-            let mut known = Vec::with_capacity(parts.len());
-            for (targets, channel) in parts {
-                let Position { segment, offset } = channel.await.unwrap_or_default();
-                known.push(Part {
-                    targets,
-                    segment,
-                    offset,
-                });
-            }
-            let _ = followed.send(Notice::HandedOver(Group {
-                id,
-                mark,
-                parts: known,
-                handover,
-            }));
-        });
+        positions
     }
 
-    /// Stops waiting for a dead node.
+    fn add(&self, wait: Wait) {
+        let source = wait.source.clone();
+        self.waits.add(wait);
+        self.poll(source);
+    }
+
+    /// Starts the task that polls `source`, or wakes it.
+    fn poll(&self, source: Source) {
+        if let Some(wake) = self.waits.begin_polling(&source) {
+            task::spawn(self.clone().keep_polling(source, wake));
+        }
+    }
+
+    /// Waits for a crashed node only as long as this node cannot send either.
     pub(super) fn died(&self, node: &str) {
-        if let Some(channel) = self.nodes.get(node) {
-            let _ = channel.send(Notice::Died);
+        let is_its = |wait: &Wait| wait.source.node == node;
+        if self.waits.change(is_its, |wait| wait.is_after_crash = true) {
+            let this = self.clone();
+            task::spawn(async move { this.release_working().await });
         }
     }
-}
 
-fn position(part: &Part) -> Position {
-    Position {
-        segment: part.segment,
-        offset: part.offset,
+    /// Ends all waits for a node.
+    pub(super) async fn forget(&self, node: &str) {
+        let is_its = |wait: &Wait| wait.source.node == node;
+        self.give_up(is_its, "the node is forgotten").await;
     }
-}
 
-/// The task that polls one previous owner.
-struct Predecessor {
-    node: Arc<str>,
-    shared: Arc<Shared>,
-    groups: Vec<Group>,
-    /// When the node last answered.
-    answered_at: Instant,
-    /// When the wait began.
-    since: Instant,
-    /// Whether the wait has been logged.
-    is_logged: bool,
-}
+    /// Follows a log to the node that has adopted it.
+    pub(super) async fn moved(&self, from: &Source, to: &Source) {
+        let redirect = |wait: &mut Wait| {
+            (wait.source, wait.answered_at) = (to.clone(), Instant::now());
+        };
+        if self.waits.change(|wait| wait.source == *from, redirect) {
+            self.poll(to.clone());
+        }
+        self.waits.save().await;
+    }
 
-impl Predecessor {
-    async fn run(mut self, mut messages: mpsc::UnboundedReceiver<Notice>) {
-        let mut pause = PAUSE_MIN;
+    /// Keeps the file as it is, for as long as the returned guard lives.
+    pub(super) async fn freeze_file(&self) -> impl Send {
+        self.waits.save().await;
+        self.waits.lock_file().await
+    }
+
+    /// Drops all waits, which have moved to `adopter` with the log. The next run, whose records
+    /// begin at `starts`, holds back `targets` until that log is sent.
+    pub(super) async fn start_anew(
+        &self,
+        adopter: Source,
+        targets: Vec<Arc<[u64]>>,
+        starts: &[Position],
+    ) {
+        for wait in self.waits.select(|_| true) {
+            self.waits.remove(wait.number);
+        }
+        if targets.iter().any(|keys| !keys.is_empty()) {
+            let mut wait = Wait::new(adopter, 0, targets);
+            for (part, start) in wait.parts.iter_mut().zip(starts) {
+                part.set_position(*start);
+            }
+            // The adopter may be long gone by then.
+            wait.is_after_crash = true;
+            self.waits.add(wait);
+        }
+        self.waits.save().await;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waits.select(|_| true).is_empty()
+    }
+
+    /// The nodes for which samples have been held back for at least this long.
+    pub(super) fn waited_for(&self, least: Duration) -> Vec<String> {
+        let long = self.waits.select(|wait| wait.since.elapsed() >= least);
+        let mut nodes = Vec::from_iter(long.into_iter().map(|wait| wait.source.node));
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes
+    }
+
+    async fn keep_polling(self, source: Source, wake: Arc<Notify>) {
+        let (mut pause, mut is_logged, since) = (PAUSE_MIN, false, Instant::now());
+        let is_its = |wait: &Wait| wait.source == source;
         loop {
-            let message = match self.groups.is_empty() {
-                true => match messages.recv().await {
-                    Some(message) => Some(message),
-                    None => return,
-                },
-                false => match tokio::time::timeout(pause, messages.recv()).await {
-                    Ok(None) => return,
-                    message => message.unwrap_or(None),
-                },
-            };
-            match message {
-                Some(Notice::HandedOver(group)) => {
-                    if self.groups.is_empty() {
-                        (self.answered_at, self.since) = (Instant::now(), Instant::now());
-                        self.is_logged = false;
-                    }
-                    self.groups.push(group);
-                    pause = PAUSE_MIN;
-                    if !messages.is_empty() {
-                        // Collect all queued handovers first, so that one poll covers them.
-                        continue;
-                    }
-                }
-                Some(Notice::Died) => self.give_up("the node is dead").await,
-                None => pause = (pause * 2).min(PAUSE_MAX),
-            }
             // Save before polling too, since a poll may take seconds.
-            self.save().await;
-            if self.groups.is_empty() {
-                continue;
+            self.waits.save().await;
+            match self.ask(&source).await {
+                Ok(()) => {}
+                Err(AskError::Unsupported(_)) => self.release(is_its, &[]).await,
+                Err(AskError::Unavailable(_)) => self.release_working().await,
             }
-            match self.ask().await {
-                _ if self.since.elapsed() > WAIT_MAX => {
-                    self.give_up("still not sent after an hour").await;
-                }
-                Ok(()) => self.answered_at = Instant::now(),
-                Err(AskError::Unsupported(_)) => self.release_all().await,
-                Err(AskError::Unavailable(_)) if self.answered_at.elapsed() > SILENCE_TIMEOUT => {
-                    self.give_up("the node has been silent for too long").await;
-                }
-                Err(AskError::Unavailable(_)) => {}
+            let is_old = |wait: &Wait| is_its(wait) && wait.since.elapsed() > WAIT_MAX;
+            self.give_up(is_old, "still not sent after an hour").await;
+            let is_silent = |wait: &Wait| {
+                let is_silent = wait.answered_at.elapsed() > SILENCE_TIMEOUT;
+                is_its(wait) && is_silent && !wait.is_after_crash
+            };
+            let reason = "the node has been silent for too long";
+            self.give_up(is_silent, reason).await;
+            self.waits.save().await;
+            if self.waits.end_polling_if_done(&source) {
+                return;
             }
-            self.save().await;
-            self.log_if_long();
+            if since.elapsed() > LOG_AFTER && !std::mem::replace(&mut is_logged, true) {
+                info!(
+                    node = source.node,
+                    "holding back samples of moved targets until their previous owner has sent its own"
+                );
+            }
+            pause = match tokio::time::timeout(pause, wake.notified()).await {
+                Ok(()) => PAUSE_MIN,
+                Err(_) => (pause * 2).min(PAUSE_MAX),
+            };
         }
     }
 
-    /// Gets a mark for new groups, and releases the endpoints that have all samples before a mark.
-    async fn ask(&mut self) -> Result<(), AskError> {
-        let unmarked = self.groups.iter().filter(|group| group.mark.is_none());
-        let ids: Vec<u64> = unmarked.map(|group| group.id).collect();
-        if !ids.is_empty() {
-            let Answer::Marks(marks) = self.answer(Question::Marks(ids)).await? else {
+    /// Gets a mark for new waits, and releases the endpoints that have all samples before a mark.
+    async fn ask(&self, source: &Source) -> Result<(), AskError> {
+        let is_due = |wait: &Wait| wait.source == *source && wait.ask_from <= Instant::now();
+        let unmarked = self
+            .waits
+            .select(|wait| is_due(wait) && wait.mark.is_none());
+        if !unmarked.is_empty() {
+            let ids = unmarked.iter().map(|wait| wait.id).collect();
+            let Answer::Marks(marks) = self.answer(source, Question::Marks(ids)).await? else {
                 return Err(AskError::WRONG_ANSWER);
             };
-            let unmarked = self.groups.iter_mut().filter(|group| group.mark.is_none());
-            for (group, mark) in unmarked.zip(marks) {
-                group.mark = Some(mark);
+            for (asked, mark) in unmarked.iter().zip(marks) {
+                let set_mark = |wait: &mut Wait| wait.mark = Some(mark.clone());
+                self.waits
+                    .change(|wait| wait.number == asked.number, set_mark);
             }
         }
         let mut marks: Vec<Mark> = Vec::new();
-        for mark in self.groups.iter().filter_map(|group| group.mark.as_ref()) {
-            if !marks.contains(mark) {
-                marks.push(mark.clone());
+        for mark in self
+            .waits
+            .select(is_due)
+            .into_iter()
+            .flat_map(|wait| wait.mark)
+        {
+            if !marks.contains(&mark) {
+                marks.push(mark);
             }
         }
+        if marks.is_empty() {
+            return Ok(());
+        }
         let question = Question::Lacking(marks.clone());
-        let Answer::Lacking(lacking) = self.answer(question).await? else {
+        let Answer::Lacking(lacking) = self.answer(source, question).await? else {
             return Err(AskError::WRONG_ANSWER);
         };
+        self.waits.change(is_due, |wait| {
+            (wait.answered_at, wait.is_after_crash) = (Instant::now(), false);
+        });
         for (mark, lacking) in marks.iter().zip(lacking) {
-            let lacking: Arc<[String]> = lacking.into();
-            let has_mark = |group: &Group| group.mark.as_ref() == Some(mark);
-            for group in self.groups.iter().filter(|group| has_mark(group)) {
-                self.release(group.handover, &lacking).await;
-            }
-            if lacking.is_empty() {
-                self.groups.retain(|group| !has_mark(group));
-            }
+            let has_mark = |wait: &Wait| is_due(wait) && wait.mark.as_ref() == Some(mark);
+            self.release(has_mark, &lacking).await;
         }
         Ok(())
     }
 
-    async fn answer(&self, question: Question) -> Result<Answer, AskError> {
-        peers::ask(&*self.shared.peers, &self.node, &question, ANSWER_TIMEOUT).await
-    }
-
-    async fn release(&self, handover: u64, lacking: &Arc<[String]>) {
-        for shard in &self.shared.shards {
-            let lacking = lacking.clone();
-            let _ = shard.send(ToShard::Release { handover, lacking }).await;
+    async fn answer(&self, source: &Source, question: Question) -> Result<Answer, AskError> {
+        let (peers, node) = (&*self.peers, &source.node);
+        let Some(log) = source.log.clone() else {
+            return peers::ask(peers, node, &question, ANSWER_TIMEOUT).await;
+        };
+        let request = Request::AboutLog { log, question };
+        let answer: Option<_> = requests::ask(peers, node, (&request, &[]), ANSWER_TIMEOUT).await?;
+        match answer {
+            Some(Answer::Refused(reason)) => Err(AskError::Unavailable(reason)),
+            Some(answer) => Ok(answer),
+            None => Err(AskError::Unsupported("the log has been sent")),
         }
     }
 
-    async fn give_up(&mut self, reason: &str) {
-        if !self.groups.is_empty() {
+    /// Ends the waits for crashed nodes, except for the endpoints that are down.
+    async fn release_working(&self) {
+        let is_due = |wait: &Wait| wait.is_after_crash && wait.patient_until <= Instant::now();
+        if !self.waits.select(is_due).is_empty()
+            && let Some(down) = endpoints_down(&self.shards).await
+        {
+            self.release(is_due, &down).await;
+        }
+    }
+
+    async fn give_up(&self, is_chosen: impl Fn(&Wait) -> bool, reason: &str) {
+        if let Some(wait) = self.waits.select(&is_chosen).first() {
             warn!(
-                node = %self.node, reason,
+                node = wait.source.node,
+                reason,
                 "no longer waiting for the previous owner of some targets; it may not have sent \
                  all of their samples"
             );
-        }
-        self.release_all().await;
-    }
-
-    async fn release_all(&mut self) {
-        for group in std::mem::take(&mut self.groups) {
-            self.release(group.handover, &Arc::from([])).await;
+            self.release(is_chosen, &[]).await;
         }
     }
 
-    fn log_if_long(&mut self) {
-        if !self.is_logged && !self.groups.is_empty() && self.since.elapsed() > LOG_AFTER {
-            self.is_logged = true;
-            info!(
-                node = %self.node,
-                "holding back samples of moved targets until their previous owner has sent its own"
-            );
-        }
-    }
-
-    /// Writes the file if this node's waits differ from it.
-    async fn save(&self) {
-        let mut saved = self.shared.saved.lock().await;
-        if saved.get(&*self.node).map_or(&[][..], Vec::as_slice) == self.groups {
-            return;
-        }
-        match self.groups.is_empty() {
-            true => saved.remove(&*self.node),
-            false => saved.insert(self.node.to_string(), self.groups.clone()),
-        };
-        // Serialising strings and numbers cannot fail.
-        let text = serde_json::to_vec(&*saved).unwrap_or_default();
-        if let Err(error) = replace_file(self.shared.path.clone(), text).await {
-            warn!(
-                %error,
-                "cannot save pending handovers; samples may be sent out of order after a restart"
-            );
+    /// Releases the chosen waits for all endpoints except `lacking`. They end if that is empty.
+    async fn release(&self, is_chosen: impl Fn(&Wait) -> bool, lacking: &[String]) {
+        let lacking: Arc<[String]> = lacking.into();
+        for handover in self.waits.select(is_chosen).iter().map(|wait| wait.number) {
+            for shard in &*self.shards {
+                let lacking = lacking.clone();
+                let _ = shard.send(ToShard::Release { handover, lacking }).await;
+            }
+            if lacking.is_empty() {
+                self.waits.remove(handover);
+            }
         }
     }
 }

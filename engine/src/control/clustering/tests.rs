@@ -1,8 +1,10 @@
 //! Tests the waits between previous and new owners, with real queues in simulated shards.
 
 use super::*;
+use crate::api::cluster::peers;
 use crate::import::tests::empty_scrape;
 use crate::storage::read_json;
+use crate::task;
 use ringscrape_config::Config;
 use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};
@@ -119,15 +121,26 @@ impl Node {
         });
     }
 
-    async fn hand_over(&self, target: u64, to: &mut Predecessors) {
+    async fn hand_over(&self, target: u64, to: &Predecessors) {
         let (gossip, mut sent) = mpsc::channel(1);
-        Outgoing::new(gossip, self.marks.clone())
+        let peers = gossip::GossipPeers {
+            me: "me".into(),
+            mailbox: gossip,
+            loopback: mpsc::channel(1).0.downgrade(),
+        };
+        Outgoing::new(Arc::new(peers), self.marks.clone())
             .send("other".into(), vec![empty_scrape(target, 0)]);
         let Some(ToGossip::HandOver { bytes, done, .. }) = sent.recv().await else {
             panic!("no handover");
         };
         let id = handover::id(&bytes);
-        to.follow(&"other".into(), id, vec![[target].into()]).await;
+        to.follow(
+            "other",
+            id,
+            vec![[target].into()],
+            predecessors::Cause::Handover,
+        )
+        .await;
         done.send(Ok(())).unwrap();
     }
 
@@ -149,9 +162,9 @@ impl Node {
 #[tokio::test(flavor = "local")]
 async fn nodes_that_swap_targets_do_not_wait_for_each_other_for_ever() {
     let (mut a, mut b) = (Node::new(), Node::new());
-    let (mut of_a, mut of_b) = (a.predecessors(&b), b.predecessors(&a));
-    a.hand_over(1, &mut of_b).await;
-    b.hand_over(2, &mut of_a).await;
+    let (of_a, of_b) = (a.predecessors(&b), b.predecessors(&a));
+    a.hand_over(1, &of_b).await;
+    b.hand_over(2, &of_a).await;
     // The questions arrive when both nodes already hold samples back.
     a.until_waits_for(&["other"]).await;
     b.until_waits_for(&["other"]).await;
@@ -168,9 +181,9 @@ async fn a_resumed_wait_stays_in_the_file_exactly_until_it_ends() {
     let text = format!(r#"{{"other": {wait}, "silent": {wait}}}"#);
     std::fs::write(node.dir.path().join("handovers.json"), text).unwrap();
     other.start_answering();
-    let mut predecessors = node.predecessors(&other);
+    let predecessors = node.predecessors(&other);
     predecessors.resume().await;
     node.until_waits_for(&["silent"]).await;
-    predecessors.died("silent");
+    predecessors.forget("silent").await;
     node.until_waits_for(&[]).await;
 }

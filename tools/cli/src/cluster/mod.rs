@@ -7,6 +7,7 @@ use crate::http::{AccessArguments, Failure};
 use crate::text::{self, Text};
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
+use ringscrape_engine::FitnessView;
 use ringscrape_engine::api::cluster::{ClusterView, OwnersView, TargetsView, WhatIfView};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -52,7 +53,9 @@ enum ClusterCommand {
         /// Exit with 1 if the cluster has a problem.
         ///
         /// Problems are dead or unresponsive members, an isolated node, targets that are not
-        /// scraped, and job settings that differ between nodes.
+        /// scraped, job settings that differ between nodes, and nodes that cannot send, cannot
+        /// write their log, keep crashing, hold samples back for long, or are worse off than their
+        /// peers.
         #[arg(long)]
         check: bool,
         /// Do not ask the other nodes for their sample rates.
@@ -122,7 +125,7 @@ Examples:
         /// Number of targets to skip, for paging.
         #[arg(long, default_value_t = 0)]
         offset: u64,
-        /// Also fetch the health of targets that other nodes scrape.
+        /// Also fetch the health of targets that other nodes scrape. --state implies this.
         #[arg(long)]
         all: bool,
     },
@@ -152,10 +155,19 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
     match &arguments.command {
         ClusterCommand::Status { check, no_rates } => {
             let scope = if *no_rates { "self" } else { "all" };
-            let data = client.get("/api/v1/cluster", &[("scope", scope)])?;
+            let mut data = client.get("/api/v1/cluster", &[("scope", scope)])?;
             let view: ClusterView = read(&client, &data)?;
-            print(&data, &|out| render::status(out, &view));
-            if *check && !render::faults(&view).is_empty() {
+            let fitness = match client.get("/api/v1/cluster/fitness", &[]) {
+                Ok(found) => {
+                    data["fitness"] = found["nodes"].clone();
+                    read(&client, &found)?
+                }
+                // Older releases lack the route.
+                Err(Failure::Refused(_)) => FitnessView::default(),
+                Err(failure) => return Err(failure),
+            };
+            print(&data, &|out| render::status(out, &view, &fitness));
+            if *check && !render::faults(&view, &fitness).is_empty() {
                 return Ok(ExitCode::FAILURE);
             }
         }
@@ -200,7 +212,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
                 ("search", search.as_deref()),
                 ("limit", Some(limit.as_str())),
                 ("offset", Some(offset.as_str())),
-                ("scope", all.then_some("all")),
+                ("scope", (*all || state.is_some()).then_some("all")),
             ];
             let given = wanted
                 .into_iter()

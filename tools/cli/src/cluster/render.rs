@@ -1,12 +1,13 @@
 //! Formats the cluster API's responses for a terminal.
 
 use crate::text::{Text, ago, or_dash};
+use ringscrape_engine::FitnessView;
 use ringscrape_engine::api::cluster::{
     ClusterView, MemberState, MemberView, OwnerView, OwnersView, TargetsView, WhatIfView,
 };
 
 /// Formats the output of `ringscrape cluster status`.
-pub(super) fn status(out: &mut Text, view: &ClusterView) {
+pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) {
     if view.enabled {
         let name = match view.name.as_str() {
             "" => "(unnamed)".to_owned(),
@@ -23,7 +24,7 @@ pub(super) fn status(out: &mut Text, view: &ClusterView) {
     } else {
         writeln!(out, "{} runs without a cluster", view.this_node);
     }
-    for fault in faults(view) {
+    for fault in faults(view, fitness) {
         writeln!(out, "! {fault}");
     }
     if !view.waits_for.is_empty() {
@@ -33,6 +34,7 @@ pub(super) fn status(out: &mut Text, view: &ClusterView) {
     let rows = view.members.iter().map(|member| member_row(view, member));
     let head = "NODE, STATE, >RING, >TARGETS, >SAMPLES/S, >WEIGHT, ZONE, HEARD, CLOCK, NEXT CHANGE, ADDRESS";
     out.table(head, rows);
+    fitness_table(out, fitness);
     let unowned = match unscraped(view) {
         0 => String::new(),
         count => format!(", {count} of them scraped by nobody"),
@@ -60,14 +62,44 @@ pub(super) fn status(out: &mut Text, view: &ClusterView) {
     warnings(out, &view.warnings);
 }
 
+fn fitness_table(out: &mut Text, fitness: &FitnessView) {
+    if fitness.nodes.is_empty() {
+        return;
+    }
+    writeln!(out);
+    let rows = fitness.nodes.iter().map(|node| {
+        let state = match (node.is_unfit, node.problems.is_empty()) {
+            (true, _) => "gave up targets",
+            (false, false) => "has problems",
+            (false, true) => "well",
+        };
+        vec![
+            node.name.clone(),
+            state.to_owned(),
+            format!("{:.1}s", node.lag_ms as f64 / 1e3),
+            node.backlog_samples.to_string(),
+            node.targets_down.to_string(),
+            or_dash(Some(node.adopted_logs.join(", "))),
+        ]
+    });
+    out.table("NODE, FITNESS, >LAG, >UNSENT, >DOWN, SENDS FOR", rows);
+}
+
 /// Nodes of release 0.1.0 report only the unowned targets.
 fn unscraped(view: &ClusterView) -> u64 {
     view.targets_unscraped.max(view.targets_unowned)
 }
 
 /// Describes each problem that the cluster has, one per line.
-pub(super) fn faults(view: &ClusterView) -> Vec<String> {
+pub(super) fn faults(view: &ClusterView, fitness: &FitnessView) -> Vec<String> {
     let mut faults = Vec::new();
+    for node in &fitness.nodes {
+        faults.extend(
+            node.problems
+                .iter()
+                .map(|text| format!("{} {text}", node.name)),
+        );
+    }
     if view.is_isolated {
         faults.push(format!(
             "{} is isolated: it sees fewer than half of the members and keeps its share; if the \

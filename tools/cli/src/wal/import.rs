@@ -66,7 +66,7 @@ pub(super) struct ImportArguments {
     access: AccessArguments,
 }
 
-fn duration_ms(text: &str) -> Result<u64, String> {
+pub(super) fn duration_ms(text: &str) -> Result<u64, String> {
     parse_duration_ms(text).ok_or_else(|| format!("{text:?} is not a duration such as 10m"))
 }
 

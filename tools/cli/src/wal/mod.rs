@@ -1,4 +1,4 @@
-//! `ringscrape wal`: the subcommands that inspect, trim and import logs.
+//! `ringscrape wal`: the subcommands that inspect, trim, send and import logs.
 
 mod cut;
 mod directory;
@@ -8,6 +8,7 @@ mod moment;
 mod pace;
 mod progress;
 mod report;
+mod send;
 mod stats;
 mod verify;
 
@@ -92,6 +93,18 @@ Examples:
     /// --yes, the command only reports what it would remove.
     #[command(after_help = EXIT_CODES)]
     Cut(cut::CutArguments),
+    /// Send what the disk of a dead or removed node still holds.
+    ///
+    /// No process may be using the log. Other nodes have sent newer samples of its targets by now,
+    /// so a receiver without an out-of-order window refuses these. An interrupted run continues
+    /// where it stopped.
+    #[command(after_help = "\
+Example:
+  ringscrape wal send /mnt/node-3/data --config.file=ringscrape.yml
+
+Exit codes: 0 = everything was acknowledged; 1 = samples were refused or are still unsent; 2 = \
+invalid command line; 3 = the log cannot be read or an endpoint cannot be used.")]
+    Send(send::SendArguments),
     /// Send undelivered samples from the log of a Prometheus agent or of Alloy.
     ///
     /// Stop the agent first. Unless the receiver accepts out-of-order samples, run the import
@@ -127,6 +140,7 @@ pub(crate) fn run(arguments: &WalArguments) -> ExitCode {
         WalCommand::Verify { dir } => verify::run(dir, format),
         WalCommand::Dump(arguments) => dump::run(arguments, format),
         WalCommand::Cut(arguments) => cut::run(arguments, format),
+        WalCommand::Send(arguments) => send::run(arguments, format),
         WalCommand::Import(arguments) => import::run(arguments, format),
     };
     match done {

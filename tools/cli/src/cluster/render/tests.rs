@@ -87,7 +87,7 @@ WHEN      WHAT   NODES  MOVED  FROM -> TO
 1m5s ago  crash  b          2  b -> nobody: 2
 ! b: no connection
 ";
-    let found = Text::of(|out| status(out, &two()));
+    let found = Text::of(|out| status(out, &two(), &FitnessView::default()));
     assert_eq!(found, expected, "{found}");
 }
 
@@ -97,12 +97,15 @@ fn only_what_is_wrong_is_a_fault() {
     view.members.truncate(1);
     view.drift.clear();
     view.targets_unowned = 0;
-    assert!(faults(&view).is_empty());
+    assert!(faults(&view, &FitnessView::default()).is_empty());
     view.is_isolated = true;
-    assert!(faults(&view)[0].contains("a is isolated"));
+    assert!(faults(&view, &FitnessView::default())[0].contains("a is isolated"));
     view.is_isolated = false;
     view.members[0].state = MemberState::Suspect;
-    assert_eq!(faults(&view), ["a does not answer"]);
+    assert_eq!(
+        faults(&view, &FitnessView::default()),
+        ["a does not answer"]
+    );
 }
 
 #[test]

@@ -1,0 +1,63 @@
+//! `/api/v1/cluster/fitness`: each node's problems, lag, backlog and failing targets.
+
+use super::peers::Peers;
+use super::view::MemberState;
+use crate::envelope::success;
+use crate::{Context, Query, ask};
+use axum::extract::State;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The question to which a node replies with a [`NodeFitness`] in JSON.
+pub const QUESTION: &[u8] = b"\"Fitness\"";
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How the nodes of a cluster fare. Nodes that do not answer, or run an older release, are absent.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FitnessView {
+    /// Sorted by name; empty without a cluster.
+    pub nodes: Vec<NodeFitness>,
+}
+
+/// How one node fares.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct NodeFitness {
+    /// The node's name.
+    pub name: String,
+    /// Whether it has given up targets because it is worse off than its peers.
+    pub is_unfit: bool,
+    /// What is wrong, as phrases that follow the node's name.
+    pub problems: Vec<String>,
+    /// The age of its oldest unsent sample, including those that it holds back.
+    pub lag_ms: u64,
+    /// Its unsent samples, summed over the endpoints.
+    pub backlog_samples: u64,
+    /// Its targets of clustered jobs whose last scrape failed.
+    pub targets_down: u64,
+    /// The stopped nodes whose logs it is sending.
+    pub adopted_logs: Vec<String>,
+}
+
+pub(super) async fn list(State(context): State<Context>) -> Result<Response, Response> {
+    let (view, fleet) = ask(&context, Query::Cluster).await?;
+    let Some(peers) = fleet.peers else {
+        return Ok(success(&FitnessView::default()));
+    };
+    // A node that has given up its targets looks like one that has left, so those are asked too.
+    let members = view.members.iter();
+    let members = members.filter(|member| member.state != MemberState::Dead);
+    let asked = members.map(|member| fitness_of(&*peers, &member.name));
+    let answers = futures_util::future::join_all(asked).await;
+    let nodes = answers.into_iter().flatten().collect();
+    Ok(success(&FitnessView { nodes }))
+}
+
+async fn fitness_of(peers: &dyn Peers, node: &str) -> Option<NodeFitness> {
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, peers.ask(node, QUESTION.to_vec()));
+    let fitness: NodeFitness = serde_json::from_slice(&answer.await.ok()?.ok()?).ok()?;
+    (fitness.name == node).then_some(fitness)
+}

@@ -1,0 +1,100 @@
+//! Decides how long a starting node looks for its cluster before it founds one.
+//!
+//! A node that founds a second cluster scrapes every target a second time. So it waits if there are
+//! signs that a cluster exists or cannot be looked for yet.
+
+use std::path::{Path, PathBuf};
+use tracing::warn;
+
+/// How long the first node of a new cluster retries its join addresses.
+const FIRST_NODE_MS: u64 = 2_000;
+/// How long a node looks if it had peers, or if none of its join names resolves.
+const CAREFUL_MS: u64 = 30_000;
+/// This file exists in the storage directory while the node has a live peer.
+const FILE: &str = "had-peers";
+
+/// The signs that a cluster exists.
+#[derive(Debug)]
+pub(super) struct Founding {
+    path: PathBuf,
+    /// Whether the node had a live peer when its previous run ended.
+    had_peers: bool,
+    /// Whether the file exists now.
+    is_marked: bool,
+    has_join_addresses: bool,
+    /// Whether the last look-up of the join addresses gave errors and no address.
+    is_unresolved: bool,
+}
+
+impl Founding {
+    pub(super) fn open(storage_path: &Path, has_join_addresses: bool) -> Self {
+        let path = storage_path.join(FILE);
+        let had_peers = path.exists();
+        Self {
+            path,
+            had_peers,
+            is_marked: had_peers,
+            has_join_addresses,
+            is_unresolved: false,
+        }
+    }
+
+    pub(super) fn set_unresolved(&mut self, is_unresolved: bool) {
+        self.is_unresolved = is_unresolved;
+    }
+
+    /// How long after its start the node may found a cluster if nobody answers.
+    pub(super) fn delay_ms(&self) -> u64 {
+        match (self.reason_to_wait(), self.has_join_addresses) {
+            (Some(_), _) => CAREFUL_MS,
+            (None, true) => FIRST_NODE_MS,
+            (None, false) => 0,
+        }
+    }
+
+    /// Why the node waits longer than a first node would.
+    pub(super) fn reason_to_wait(&self) -> Option<&'static str> {
+        match (self.had_peers, self.is_unresolved) {
+            (true, _) => Some("this node had peers before its restart"),
+            (_, true) => Some("no join address resolves"),
+            _ => None,
+        }
+    }
+
+    /// Remembers for the next start whether the node has a live peer.
+    pub(super) fn set_has_peers(&mut self, has_peers: bool) {
+        if std::mem::replace(&mut self.is_marked, has_peers) == has_peers {
+            return;
+        }
+        let result = match has_peers {
+            true => std::fs::write(&self.path, ""),
+            false => std::fs::remove_file(&self.path),
+        };
+        if let Err(error) = result {
+            warn!(path = %self.path.display(), %error, "cannot record whether this node has peers");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_first_node_founds_a_cluster_quickly() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |has_join_addresses| Founding::open(dir.path(), has_join_addresses);
+        assert_eq!(open(false).delay_ms(), 0);
+        let mut first = open(true);
+        assert_eq!(first.delay_ms(), FIRST_NODE_MS);
+        first.set_unresolved(true);
+        assert_eq!(first.delay_ms(), CAREFUL_MS);
+        first.set_has_peers(true);
+        assert_eq!(
+            [open(false).delay_ms(), open(true).delay_ms()],
+            [CAREFUL_MS; 2]
+        );
+        open(true).set_has_peers(false);
+        assert_eq!(open(true).delay_ms(), FIRST_NODE_MS);
+    }
+}

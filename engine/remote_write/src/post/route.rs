@@ -1,0 +1,36 @@
+//! Lets the engine choose how each request reaches the receiver, such as through another node.
+
+use super::{Call, Poster};
+use crate::queue::Request;
+use crate::retry::SendResult;
+use std::pin::Pin;
+use std::sync::Arc;
+
+/// A request in progress.
+pub type Posting = Pin<Box<dyn Future<Output = SendResult> + Send>>;
+
+/// A way to the receiver.
+pub trait Route: std::fmt::Debug + Send + Sync {
+    /// Posts one request, without retries.
+    fn post(self: Arc<Self>, request: Request) -> Posting;
+}
+
+impl Route for Call {
+    fn post(self: Arc<Self>, request: Request) -> Posting {
+        Box::pin(async move { Call::post(&self, request).await })
+    }
+}
+
+impl Poster {
+    /// The route from this process straight to the receiver.
+    #[doc(hidden)]
+    pub fn direct_route(&self) -> Arc<dyn Route> {
+        self.call.clone()
+    }
+
+    /// Makes all requests take `route`.
+    #[doc(hidden)]
+    pub fn set_route(&mut self, route: Arc<dyn Route>) {
+        self.route = Some(route);
+    }
+}

@@ -1,0 +1,428 @@
+//! Receives the logs of nodes that stop with a backlog, and sends them in their place.
+//!
+//! An adopted log is a storage directory of its own, with its cursors and its waits for earlier
+//! owners. Nodes that waited for it on its writer ask this node instead, so order is kept.
+
+use super::gossip::GossipPeers;
+use super::log_files::AdoptedDir;
+use super::marks::Marks;
+use super::predecessors::Predecessors;
+use super::relay::Links;
+use super::requests::{Manifest, Source};
+use crate::api::cluster::peers::{Answer, Question};
+use crate::config::{Endpoint, endpoint_hash};
+use crate::control::log_sender::{LogSender, lacking};
+use crate::metrics::EndpointFigures;
+use crate::options::RunError;
+use crate::task;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+use tracing::{error, info, warn};
+
+/// The most logs that a node takes. Each has as many threads as its writer had shards.
+const LOGS_MAX: usize = 8;
+/// An incomplete log is deleted if no part has come for this long.
+const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a log is kept for an endpoint that is no longer configured, as a node's own log is.
+const MISSING_KEPT_FOR: Duration = Duration::from_hours(24);
+
+/// The logs that this node has adopted.
+#[derive(Clone)]
+pub(super) struct Adopted {
+    pub(super) dir: AdoptedDir,
+    peers: Arc<GossipPeers>,
+    links: Links,
+    network: Handle,
+    endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
+    is_closed: watch::Sender<bool>,
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Default)]
+struct Table {
+    incoming: BTreeMap<String, Incoming>,
+    logs: BTreeMap<String, Log>,
+    /// The last figures of logs that are sent, so that counters do not fall.
+    finished: Vec<EndpointFigures>,
+}
+
+struct Incoming {
+    manifest: Arc<Manifest>,
+    heard_at: Instant,
+    /// The moves of other logs that were announced meanwhile, which its copied waits do not know.
+    moves: Vec<(Source, Source)>,
+}
+
+struct Log {
+    manifest: Arc<Manifest>,
+    predecessors: Predecessors,
+    marks: Marks,
+    figures: Vec<EndpointFigures>,
+    /// Gets a message if the log is stopped, or fails, before it is sent.
+    stopped: Option<oneshot::Receiver<()>>,
+}
+
+/// A stopped log that is not completely sent.
+pub(super) struct Unsent {
+    pub(super) manifest: Arc<Manifest>,
+    pub(super) predecessors: Predecessors,
+}
+
+/// Runs file operations on a blocking thread. The error is for another node's log.
+pub(super) async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    match task::blocking(work).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(STOPPING.to_owned()),
+    }
+}
+
+const STOPPING: &str = "it is stopping";
+
+impl Adopted {
+    pub(super) fn new(
+        storage_path: &Path,
+        peers: Arc<GossipPeers>,
+        links: Links,
+        network: Handle,
+    ) -> Self {
+        Self {
+            dir: AdoptedDir::new(storage_path),
+            peers,
+            links,
+            network,
+            endpoints: watch::Sender::default(),
+            is_closed: watch::Sender::default(),
+            table: Arc::default(),
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Goes on sending the logs that an earlier run adopted.
+    pub(super) async fn resume(&self) {
+        for manifest in self.dir.recover() {
+            let started = match manifest {
+                Ok(manifest) => self.start(Arc::new(manifest)).await.map(drop),
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(error) = started {
+                error!(
+                    error,
+                    "cannot send an adopted log; try `ringscrape wal send` on it"
+                );
+            }
+        }
+    }
+
+    pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
+        self.endpoints.send_replace(endpoints.to_vec());
+    }
+
+    /// The hash of the settings of each of these endpoints.
+    pub(super) fn hashes<'a>(&self, of: impl Iterator<Item = &'a str>) -> BTreeMap<String, u64> {
+        let endpoints = self.endpoints.borrow();
+        let found = of.filter_map(|name| endpoints.iter().find(|one| one.identity == name));
+        let hashed = |one: &Arc<Endpoint>| (one.identity.clone(), endpoint_hash(one));
+        found.map(hashed).collect()
+    }
+
+    /// Like `hashes`, for all endpoints.
+    pub(super) fn all_hashes(&self) -> BTreeMap<String, u64> {
+        let hashed = |one: &Arc<Endpoint>| (one.identity.clone(), endpoint_hash(one));
+        self.endpoints.borrow().iter().map(hashed).collect()
+    }
+
+    /// Prepares to receive a log.
+    ///
+    /// # Errors
+    /// Why this node does not take it.
+    pub(super) async fn offer(&self, manifest: Manifest) -> Result<(), String> {
+        if *self.is_closed.borrow() {
+            return Err(STOPPING.to_owned());
+        }
+        if self.hashes(manifest.endpoints.keys().map(String::as_str)) != manifest.endpoints {
+            return Err("its remote_write settings differ".to_owned());
+        }
+        let (manifest, log) = (Arc::new(manifest.clone()), manifest.log);
+        {
+            let mut table = self.table();
+            if table.logs.contains_key(&log) || table.incoming.contains_key(&log) {
+                return Err("it has this log already".to_owned());
+            } else if table.logs.len() + table.incoming.len() >= LOGS_MAX {
+                return Err(format!("it has adopted {LOGS_MAX} logs already"));
+            }
+            let incoming = Incoming {
+                manifest: manifest.clone(),
+                heard_at: Instant::now(),
+                moves: Vec::new(),
+            };
+            table.incoming.insert(log.clone(), incoming);
+        }
+        let dir = self.dir.clone();
+        let prepared = on_disk(move || dir.prepare(&manifest)).await;
+        match &prepared {
+            Ok(()) => drop(task::spawn(self.clone().expire(log))),
+            Err(_) => drop(self.table().incoming.remove(&log)),
+        }
+        prepared
+    }
+
+    /// Deletes an incoming log once its parts have stopped coming.
+    async fn expire(self, log: String) {
+        let heard_at = || self.table().incoming.get(&log).map(|one| one.heard_at);
+        while let Some(at) = heard_at() {
+            if at.elapsed() >= INCOMING_TIMEOUT {
+                self.table().incoming.remove(&log);
+                let (dir, log) = (self.dir.clone(), log.clone());
+                let _cancelled = task::blocking(move || dir.abandon(&log)).await;
+            }
+            tokio::time::sleep_until((at + INCOMING_TIMEOUT).into()).await;
+        }
+    }
+
+    fn incoming(&self, log: &str) -> Result<Arc<Manifest>, String> {
+        let mut table = self.table();
+        let incoming = table
+            .incoming
+            .get_mut(log)
+            .ok_or("it expects no such log")?;
+        incoming.heard_at = Instant::now();
+        Ok(incoming.manifest.clone())
+    }
+
+    /// Stores a part of an incoming log at a file index and an offset.
+    pub(super) async fn store(
+        &self,
+        log: &str,
+        at: (usize, u64),
+        part: Bytes,
+    ) -> Result<(), String> {
+        let (manifest, dir) = (self.incoming(log)?, self.dir.clone());
+        on_disk(move || dir.write_part(&manifest, at, &part)).await
+    }
+
+    /// Takes over a complete log. From now on its writer may delete it.
+    pub(super) async fn commit(&self, log: &str) -> Result<(), String> {
+        if *self.is_closed.borrow() {
+            return Err(STOPPING.to_owned());
+        }
+        let (manifest, dir) = (self.incoming(log)?, self.dir.clone());
+        let complete = manifest.clone();
+        on_disk(move || dir.commit(&complete)).await?;
+        let started = self.start(manifest.clone()).await;
+        let incoming = self.table().incoming.remove(log);
+        let predecessors = started.inspect_err(|_| drop(self.dir.delete(log)))?;
+        // `close` may have missed the log, which would then stay on a disk that is thrown away.
+        if *self.is_closed.borrow() {
+            return Err(STOPPING.to_owned());
+        }
+        for (from, to) in incoming.into_iter().flat_map(|one| one.moves) {
+            predecessors.moved(&from, &to).await;
+        }
+        info!(
+            node = manifest.origin,
+            log, "adopted the unsent log of a node that stops"
+        );
+        Ok(())
+    }
+
+    async fn start(&self, manifest: Arc<Manifest>) -> Result<Predecessors, String> {
+        let path = self.dir.path_of(&manifest.log);
+        let mut sender = LogSender::open(&path).map_err(|error| error.to_string())?;
+        let links = self.links.clone();
+        (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
+        let mailboxes = sender.shards.mailboxes();
+        let predecessors = Predecessors::new(&path, mailboxes.clone(), self.peers.clone());
+        predecessors.resume().await;
+        let (stops, stopped) = oneshot::channel();
+        let log = Log {
+            manifest: manifest.clone(),
+            predecessors: predecessors.clone(),
+            marks: Marks::new(mailboxes),
+            figures: Vec::new(),
+            stopped: Some(stopped),
+        };
+        self.table().logs.insert(manifest.log.clone(), log);
+        let (this, waits) = (self.clone(), predecessors.clone());
+        task::spawn(async move {
+            let (node, log) = (&manifest.origin, &manifest.log);
+            let is_sent = this.send(&mut sender, &manifest, &waits).await;
+            match (is_sent, sender.stop().await) {
+                (Ok(true), Ok(figures)) => this.finish(&manifest, figures).await,
+                (Ok(false), Ok(_)) => drop(stops.send(())),
+                (Err(error), _) | (_, Err(error)) => {
+                    error!(node, log, %error, "cannot send an adopted log; it stays on disk");
+                    let _ = stops.send(());
+                }
+            }
+        });
+        Ok(predecessors)
+    }
+
+    /// Returns true once the log is sent, and false if this node stops first.
+    async fn send(
+        &self,
+        sender: &mut LogSender,
+        manifest: &Manifest,
+        predecessors: &Predecessors,
+    ) -> Result<bool, RunError> {
+        let mut endpoints = self.endpoints.subscribe();
+        endpoints.mark_changed();
+        // Since when an endpoint that lacks the log has not been configured here.
+        let mut missing_since = None;
+        while !*self.is_closed.borrow() {
+            if endpoints.has_changed().unwrap_or(false) {
+                let mut wanted = endpoints.borrow_and_update().clone();
+                let names = || manifest.endpoints.keys();
+                let is = |one: &Endpoint, name: &String| {
+                    one.identity == *name || one.former_identities.contains(name)
+                };
+                wanted.retain(|one| names().any(|name| is(one, name)));
+                let has_all = names().all(|name| wanted.iter().any(|one| is(one, name)));
+                missing_since = (!has_all).then(|| missing_since.unwrap_or_else(Instant::now));
+                if !wanted.is_empty() {
+                    sender.connect(&wanted, &self.network).await?;
+                }
+            }
+            if missing_since.is_some_and(|since| since.elapsed() > MISSING_KEPT_FOR) {
+                warn!(
+                    node = manifest.origin,
+                    "deleting an adopted log with samples for an endpoint that was removed a day ago"
+                );
+                return Ok(true);
+            }
+            let Some(figures) = sender.poll().await? else {
+                continue;
+            };
+            // Later owners wait for this log, and through it for the logs that it waits for.
+            if lacking(&figures).is_empty() && predecessors.is_empty() && missing_since.is_none() {
+                return Ok(true);
+            }
+            if let Some(log) = self.table().logs.get_mut(&manifest.log) {
+                log.figures = figures;
+            }
+        }
+        Ok(false)
+    }
+
+    async fn finish(&self, manifest: &Manifest, figures: Vec<EndpointFigures>) {
+        let (node, log) = (&manifest.origin, &manifest.log);
+        let samples: u64 = figures.iter().map(|one| one.stats.samples_sent).sum();
+        {
+            let mut table = self.table();
+            table.logs.remove(log);
+            table.finished.extend(figures);
+        }
+        let (dir, name) = (self.dir.clone(), log.clone());
+        match on_disk(move || dir.delete(&name)).await {
+            Ok(()) => info!(node, log, samples, "an adopted log is sent"),
+            Err(error) => error!(
+                node,
+                log, error, "cannot delete an adopted log that is sent"
+            ),
+        }
+    }
+
+    /// Answers a later owner's question about a log; `None` if it is sent.
+    pub(super) async fn answer(&self, log: &str, question: Question) -> Option<Answer> {
+        let refused = || Answer::Refused("it cannot answer now".to_owned());
+        let is_sending = |log: &&Log| !log.figures.is_empty();
+        let marks = self
+            .table()
+            .logs
+            .get(log)
+            .filter(is_sending)
+            .map(|log| log.marks.clone());
+        let Some(marks) = marks else {
+            return self.dir.path_of(log).exists().then(refused);
+        };
+        let answer = match question {
+            Question::Marks(ids) => {
+                let (answer, answered) = oneshot::channel();
+                marks.open(ids, answer).await;
+                answered.await.map(Answer::Marks).ok()
+            }
+            Question::Lacking(ends) => {
+                let (answer, answered) = oneshot::channel();
+                marks.lacking(ends, answer).await;
+                answered.await.map(Answer::Lacking).ok()
+            }
+            _ => None,
+        };
+        Some(answer.unwrap_or_else(refused))
+    }
+
+    /// The waits of all adopted logs.
+    pub(super) fn predecessors(&self) -> Vec<Predecessors> {
+        let table = self.table();
+        Vec::from_iter(table.logs.values().map(|log| log.predecessors.clone()))
+    }
+
+    /// Remembers the move of a log for the logs that are still incoming.
+    pub(super) fn note_move(&self, from: &Source, to: &Source) {
+        for incoming in self.table().incoming.values_mut() {
+            incoming.moves.push((from.clone(), to.clone()));
+        }
+    }
+
+    /// The nodes that wrote the logs.
+    pub(super) fn origins(&self) -> Vec<String> {
+        let table = self.table();
+        Vec::from_iter(table.logs.values().map(|log| log.manifest.origin.clone()))
+    }
+
+    /// The logs' counters and backlogs, to be added to those of this node's own endpoints.
+    pub(super) fn figures(&self) -> Vec<EndpointFigures> {
+        let (table, endpoints) = (self.table(), self.endpoints.borrow());
+        let all = table.logs.values().flat_map(|log| &log.figures);
+        let is_used = |one: &&EndpointFigures| endpoints.iter().any(|e| e.identity == one.identity);
+        let addends = all
+            .chain(&table.finished)
+            .filter(is_used)
+            .map(|one| EndpointFigures {
+                identity: one.identity.clone(),
+                url: one.url.clone(),
+                stats: one.stats.clone(),
+                lag_ms: one.lag_ms,
+                left: one.left,
+                is_drained: one.is_drained,
+                samples_fewer_per_s: if one.is_drained {
+                    0.0
+                } else {
+                    one.samples_fewer_per_s
+                },
+                ..EndpointFigures::default()
+            });
+        addends.collect()
+    }
+
+    /// Refuses further logs, stops sending, and returns the logs that are not sent.
+    pub(super) async fn close(&self) -> Vec<Unsent> {
+        self.is_closed.send_replace(true);
+        let take = |log: &mut Log| {
+            Some((
+                log.stopped.take()?,
+                log.manifest.clone(),
+                log.predecessors.clone(),
+            ))
+        };
+        let logs = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
+        let mut unsent = Vec::new();
+        for (stopped, manifest, predecessors) in logs {
+            unsent.extend(stopped.await.map(|()| Unsent {
+                manifest,
+                predecessors,
+            }));
+        }
+        unsent
+    }
+}

@@ -1,0 +1,99 @@
+//! Handles the questions and handovers of other nodes on the control loop.
+
+use super::condition::Condition;
+use super::requests::{self, Request};
+use super::{Clustering, handover};
+use crate::api::Query;
+use crate::api::cluster::peers;
+use crate::control::jobs::Jobs;
+use crate::control::shards::Shards;
+use crate::task;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// Holding samples back for this long is reported as a problem.
+const LONG_WAIT: Duration = Duration::from_secs(30);
+
+impl Clustering {
+    /// Answers another node, or starts a task that does.
+    pub(super) async fn answer(
+        &mut self,
+        (bytes, answer): (Vec<u8>, oneshot::Sender<Result<Vec<u8>, String>>),
+        (shards, jobs): (&Shards, &Jobs),
+        queries: &mpsc::Sender<Query>,
+    ) {
+        let reply = move |reply| drop(answer.send(reply));
+        if bytes == ringscrape_api::cluster::fitness::QUESTION {
+            let node = (self.timeline.me().to_string(), self.problems(jobs));
+            let node = self.condition().complete(node, shards).await;
+            task::spawn(async move {
+                let text = node.await.and_then(|node| serde_json::to_vec(&node).ok());
+                reply(text.ok_or_else(|| "a shard does not answer".to_owned()));
+            });
+            return;
+        }
+        if !requests::is_tagged(&bytes) {
+            let queries = queries.clone();
+            task::spawn(async move { reply(Ok(peers::answer(&queries, &bytes).await)) });
+            return;
+        }
+        match requests::split(bytes) {
+            // Anything but a tagged reply tells the node that the releases differ.
+            None => reply(Ok(Vec::new())),
+            Some((Request::Report { digests }, _)) => {
+                let report = self.fitness.report_for(&digests, jobs);
+                reply(Ok(requests::encode(&report, &[])));
+            }
+            Some((Request::Forward { from, id }, payload)) => {
+                let scrapes = handover::decode(&from, payload.into()).await;
+                if let Ok(scrapes) = &scrapes {
+                    self.arrivals.take(&from, id, scrapes, shards).await;
+                }
+                reply(scrapes.map(|_| requests::encode(&(), &[])));
+            }
+            Some((request, payload)) => {
+                let answering = self.serving.clone().answer(request, payload);
+                task::spawn(async move { reply(answering.await) });
+            }
+        }
+    }
+
+    /// Passes the last scrapes of incoming targets to the shards. Takes milliseconds.
+    pub(super) async fn receive_handover(
+        &mut self,
+        from: &str,
+        bytes: Vec<u8>,
+        (shards, jobs): (&Shards, &Jobs),
+    ) -> Result<(), String> {
+        let id = handover::id(&bytes);
+        let scrapes = handover::decode(from, bytes).await?;
+        self.arrivals.take(from, id, &scrapes, shards).await;
+        let last_view = self.timeline.view_at(i64::MAX);
+        self.arrivals.redirect((from, id), scrapes, jobs, last_view);
+        Ok(())
+    }
+
+    pub(in crate::control) fn condition(&self) -> Condition {
+        Condition {
+            causes: self.fitness.causes(),
+            relayed: self.serving.links.relayed(),
+            recent_crashes: self.runs.recent_crashes(),
+            slots_missed_by_restart: self.slots_missed_by_restart,
+            origins: self.serving.adopted.origins(),
+            adopted: self.serving.adopted.figures(),
+        }
+    }
+
+    fn problems(&self, jobs: &Jobs) -> Vec<String> {
+        let mut problems = self.fitness.problems(jobs);
+        let held = |node| format!("holds samples back until {node} has sent older ones");
+        problems.extend(
+            self.serving
+                .predecessors
+                .waited_for(LONG_WAIT)
+                .iter()
+                .map(held),
+        );
+        problems
+    }
+}

@@ -1,0 +1,56 @@
+//! Presents how this node fares: as metrics, and as the answer to `/api/v1/cluster/fitness`.
+
+use crate::control::shards::{Shards, collect};
+use crate::metrics::{EndpointFigures, Exposition};
+use ringscrape_api::cluster::fitness::NodeFitness;
+use ringscrape_metrics::table::*;
+use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::orders::Order;
+
+/// The cluster's part of this node's condition.
+pub(in crate::control) struct Condition {
+    /// For each cause, whether the node has given up targets because of it.
+    pub(super) causes: [(&'static str, bool); 5],
+    pub(super) relayed: u64,
+    pub(super) recent_crashes: usize,
+    pub(super) slots_missed_by_restart: u64,
+    /// The nodes whose logs this node sends.
+    pub(super) origins: Vec<String>,
+    /// The figures of those logs.
+    pub(in crate::control) adopted: Vec<EndpointFigures>,
+}
+
+impl Condition {
+    pub(in crate::control) fn write(&self, out: &mut Exposition) {
+        for (cause, is_so) in self.causes {
+            out.sample(&CLUSTER_UNFIT, &[("cause", cause)], u8::from(is_so).into());
+        }
+        out.sample(&CLUSTER_RELAYED, &[], self.relayed as f64);
+        out.sample(&CLUSTER_LOGS_KEPT, &[], self.origins.len() as f64);
+        out.sample(&CLUSTER_CRASHES, &[], self.recent_crashes as f64);
+        let missed = self.slots_missed_by_restart as f64;
+        out.sample(&SLOTS_MISSED, &[("cause", "restart")], missed);
+    }
+
+    /// Asks the shards for the rest. The returned future gives `None` if one does not answer.
+    pub(super) async fn complete(
+        self,
+        (name, problems): (String, Vec<String>),
+        shards: &Shards,
+    ) -> impl Future<Output = Option<NodeFitness>> + Send + use<> {
+        let conditions = collect(shards.ask_by_order(Order::Condition));
+        let figures = collect(shards.ask(ToShard::Figures).await);
+        async move {
+            let mut node = NodeFitness::default();
+            (node.name, node.problems, node.adopted_logs) = (name, problems, self.origins);
+            node.is_unfit = self.causes.iter().any(|(_, is_so)| *is_so);
+            node.targets_down = conditions.await?.iter().map(|one| one.targets_down).sum();
+            let own = figures.await?.into_iter().flat_map(|shard| shard.endpoints);
+            for endpoint in own.chain(self.adopted) {
+                node.lag_ms = node.lag_ms.max(endpoint.lag_ms);
+                node.backlog_samples += endpoint.left.samples.max(endpoint.stats.samples_pending);
+            }
+            Some(node)
+        }
+    }
+}

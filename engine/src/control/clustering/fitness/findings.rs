@@ -1,0 +1,116 @@
+//! Decides when a fault has lasted long enough to give up targets, and when to take them back.
+
+use super::judge::{Fault, Symptom};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The wait before taking targets back doubles with each relapse, at most this often.
+const DOUBLINGS_MAX: u32 = 4;
+/// Relapses are forgotten after this long without a fault.
+const RELAPSE_MS: u64 = 3_600_000;
+
+/// The faults that this node has, or had until recently.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    open: BTreeMap<Fault, Finding>,
+    /// How often targets were taken back recently, and when last.
+    returns: u32,
+    returned_ms: u64,
+}
+
+#[derive(Debug)]
+struct Finding {
+    first_ms: u64,
+    last_ms: u64,
+    is_confirmed: bool,
+}
+
+/// How long a fault must last before targets are given up, and be gone before they are taken back.
+fn delays_s(fault: &Fault) -> (u64, u64) {
+    match fault {
+        Fault::Receiver(_) => (10, 30),
+        Fault::Log => (4, 30),
+        // Without targets the node cannot tell whether they would answer, so it has to try.
+        Fault::Targets => (10, 120),
+        // Both end for good: after some uptime, and with the first answer.
+        Fault::CrashLoop => (0, 0),
+        Fault::Discovery(_, Symptom::Silent) => (4, 0),
+        // Nodes that poll their source see a change at different times.
+        Fault::Discovery(_, Symptom::Shrunk | Symptom::Failing) => (35, 30),
+        Fault::Discovery(_, Symptom::Differs) => (90, 30),
+    }
+}
+
+impl Findings {
+    /// Takes the result of a comparison with the peers. `now_ms` is monotonic.
+    pub(super) fn observe(&mut self, faults: &BTreeSet<Fault>, now_ms: u64) {
+        debug_assert!(self.open.values().all(|one| one.last_ms <= now_ms));
+        if self.open.is_empty() && now_ms - self.returned_ms > RELAPSE_MS {
+            self.returns = 0;
+        }
+        for fault in faults {
+            let finding = self.open.entry(fault.clone()).or_insert(Finding {
+                first_ms: now_ms,
+                last_ms: now_ms,
+                is_confirmed: false,
+            });
+            finding.last_ms = now_ms;
+            finding.is_confirmed |= now_ms - finding.first_ms >= delays_s(fault).0 * 1_000;
+        }
+        let mut has_returned = false;
+        self.open.retain(|fault, finding| {
+            let wait_ms = (delays_s(fault).1 * 1_000) << self.returns;
+            let is_recent = finding.is_confirmed && now_ms - finding.last_ms < wait_ms;
+            let stays = faults.contains(fault) || is_recent;
+            has_returned |= !stays && finding.is_confirmed && wait_ms > 0;
+            stays
+        });
+        if has_returned {
+            self.returns = (self.returns + 1).min(DOUBLINGS_MAX);
+            self.returned_ms = now_ms;
+        }
+    }
+
+    /// Forgets these faults at once, however recent they are.
+    pub(super) fn dismiss(&mut self, is_dismissed: impl Fn(&Fault) -> bool) {
+        self.open.retain(|fault, _| !is_dismissed(fault));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// The faults for which this node gives up targets.
+    pub(super) fn confirmed(&self) -> impl Iterator<Item = &Fault> {
+        let confirmed = self.open.iter().filter(|(_, one)| one.is_confirmed);
+        confirmed.map(|(fault, _)| fault)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds at which the node gives up its targets or takes them back.
+    fn switches(seconds: u64, is_sick: impl Fn(u64, bool) -> bool) -> Vec<u64> {
+        let (mut findings, mut is_out) = (Findings::default(), false);
+        let has_switched = |second: &u64| {
+            let faults = BTreeSet::from_iter(is_sick(*second, is_out).then_some(Fault::Log));
+            findings.observe(&faults, second * 1_000);
+            let now = findings.confirmed().next().is_some();
+            std::mem::replace(&mut is_out, now) != now
+        };
+        (0..seconds).filter(has_switched).collect()
+    }
+
+    #[test]
+    fn short_faults_move_nothing_and_a_long_one_moves_targets_once() {
+        assert_eq!(switches(100, |second, _| second % 5 < 3), [0; 0]);
+        assert_eq!(switches(100, |second, _| second <= 20), [4, 50]);
+    }
+
+    #[test]
+    fn a_fault_that_shows_only_under_load_is_tried_less_and_less_often() {
+        let expected = [4, 34, 39, 99, 104, 224, 229, 469, 474, 954, 959];
+        assert_eq!(switches(1_000, |_, is_out| !is_out), expected);
+    }
+}

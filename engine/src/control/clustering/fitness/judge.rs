@@ -1,0 +1,281 @@
+//! Compares a node's report with those of its peers, and finds where it is clearly worse off.
+//!
+//! A fault counts only if at least half of the nodes do not have it and are scraping. So nothing
+//! moves when all are equally badly off, and at most half of the nodes give up their targets.
+
+use super::report::{JobReport, ReceiverReport, Report};
+use std::collections::BTreeSet;
+
+/// A receiver that has failed for this long may be reached through a peer.
+const FAILING_MS: u64 = 4_000;
+/// Fewer failing targets than this may be chance.
+const TARGETS_DOWN_MIN: u64 = 10;
+
+/// A way in which a node is worse off than its peers.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fault {
+    /// It cannot send to the endpoint with this identity.
+    Receiver(String),
+    /// It cannot write its log.
+    Log,
+    /// Most of its targets do not answer.
+    Targets,
+    /// It keeps crashing.
+    CrashLoop,
+    /// Its discovery is wrong for the job with this id.
+    Discovery(u64, Symptom),
+}
+
+/// How a node's discovery differs from that of its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Symptom {
+    /// It has never answered.
+    Silent,
+    /// It finds less than half as much.
+    Shrunk,
+    /// It reports an error, and the targets differ.
+    Failing,
+    /// The targets differ from those that the peers agree on.
+    Differs,
+}
+
+impl Fault {
+    /// The values of the `cause` label.
+    pub(super) const CAUSES: [&str; 5] = ["receiver", "log", "targets", "crash_loop", "discovery"];
+
+    pub(super) fn cause(&self) -> &'static str {
+        match self {
+            Self::Receiver(_) => "receiver",
+            Self::Log => "log",
+            Self::Targets => "targets",
+            Self::CrashLoop => "crash_loop",
+            Self::Discovery(..) => "discovery",
+        }
+    }
+}
+
+/// Whether the node has a symptom that makes it worth asking all peers.
+pub(super) fn is_suspicious(own: &Report) -> bool {
+    let is_failing = |one: &ReceiverReport| one.failing_ms.is_some();
+    own.receivers.values().any(is_failing)
+        || own.is_log_failing
+        || own.is_crash_looping
+        || are_most_targets_down(own)
+        || own
+            .jobs
+            .values()
+            .any(|job| !job.has_answered || job.is_failing)
+}
+
+/// The faults of the node that made `own`. A peer that did not report is `None`.
+pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault> {
+    // Nodes that are starting, drained or leaving say nothing about what is normal.
+    let counts = |peer: &&Option<&Report>| peer.is_none_or(|one| one.is_scraping || one.is_unfit);
+    let nodes = peers.iter().filter(counts).count() + 1;
+    let scraping = || peers.iter().flatten().filter(|peer| peer.is_scraping);
+    let are_half = |is_well: &dyn Fn(&Report) -> bool| {
+        2 * scraping().filter(|peer| is_well(peer)).count() >= nodes
+    };
+    let mut faults = BTreeSet::new();
+    for identity in own.receivers.keys() {
+        if are_half(&|peer| can_relay(own, peer, identity)) {
+            faults.insert(Fault::Receiver(identity.clone()));
+        }
+    }
+    if own.is_log_failing && are_half(&|peer| !peer.is_log_failing) {
+        faults.insert(Fault::Log);
+    }
+    let are_most_up = |peer: &Report| peer.targets_up > peer.targets_down.saturating_mul(4);
+    if are_most_targets_down(own) && are_half(&are_most_up) {
+        faults.insert(Fault::Targets);
+    }
+    if own.is_crash_looping && are_half(&|peer| !peer.is_crash_looping) {
+        faults.insert(Fault::CrashLoop);
+    }
+    for (id, job) in &own.jobs {
+        let of_peer = |peer: &Report| {
+            let theirs = *peer.jobs.get(id)?;
+            let is_well = theirs.has_answered && !theirs.is_failing && !theirs.is_given_up;
+            (is_well && theirs.hash == job.hash).then_some(theirs)
+        };
+        let well = Vec::from_iter(scraping().filter_map(|peer| of_peer(peer)));
+        faults.extend(symptom(job, &well, nodes).map(|one| Fault::Discovery(*id, one)));
+    }
+    faults
+}
+
+/// What the peers would scrape if this node gave it up. A sick node is better than none.
+pub(super) struct Cover {
+    /// This node's jobs that some scraping peer has.
+    jobs: BTreeSet<u64>,
+    /// Whether those are all of its jobs.
+    is_complete: bool,
+}
+
+impl Cover {
+    pub(super) fn of(own: &Report, peers: &[Option<&Report>]) -> Self {
+        let scraping = || peers.iter().flatten().filter(|peer| peer.is_scraping);
+        let has = |peer: &Report, id| peer.jobs.get(id).is_some_and(|job| !job.is_given_up);
+        let covered = own
+            .jobs
+            .keys()
+            .filter(|id| scraping().any(|peer| has(peer, *id)));
+        let jobs = BTreeSet::from_iter(covered.copied());
+        let is_complete = jobs.len() == own.jobs.len() && scraping().next().is_some();
+        Self { jobs, is_complete }
+    }
+
+    /// Whether giving up targets because of this fault leaves them with an owner.
+    pub(super) fn allows(&self, fault: &Fault) -> bool {
+        match fault {
+            Fault::Discovery(id, _) => self.jobs.contains(id),
+            _ => self.is_complete,
+        }
+    }
+}
+
+/// Whether the receiver has answered `peer` after it stopped answering this node.
+pub(super) fn can_relay(own: &Report, peer: &Report, identity: &str) -> bool {
+    let (Some(own), Some(peer)) = (own.receivers.get(identity), peer.receivers.get(identity))
+    else {
+        return false;
+    };
+    let (Some(failing_ms), Some(worked_ms_ago)) = (own.failing_ms, peer.worked_ms_ago) else {
+        return false;
+    };
+    let has_worked_since = worked_ms_ago.saturating_add(FAILING_MS / 2) < failing_ms;
+    let is_working = peer.hash == own.hash && peer.failing_ms.is_none();
+    failing_ms >= FAILING_MS && is_working && has_worked_since
+}
+
+fn are_most_targets_down(own: &Report) -> bool {
+    own.targets_down >= TARGETS_DOWN_MIN && own.targets_down >= 4 * own.targets_up
+}
+
+fn symptom(own: &JobReport, well: &[JobReport], nodes: usize) -> Option<Symptom> {
+    let are_half = |holds: &dyn Fn(&JobReport) -> bool| {
+        2 * well.iter().filter(|peer| holds(peer)).count() >= nodes
+    };
+    // Of two nodes that differ, neither can tell which is right: that takes a majority.
+    let is_agreed = |digest| 2 * well.iter().filter(|peer| peer.digest == digest).count() > nodes;
+    if !own.has_answered {
+        are_half(&|_| true).then_some(Symptom::Silent)
+    } else if are_half(&|peer| peer.discovered > 2 * own.discovered) {
+        Some(Symptom::Shrunk)
+    } else if own.is_failing && are_half(&|peer| peer.digest != own.digest) {
+        Some(Symptom::Failing)
+    } else {
+        let mut others = well.iter().filter(|peer| peer.digest != own.digest);
+        (others.any(|peer| is_agreed(peer.digest))).then_some(Symptom::Differs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Harm = fn(&mut Report);
+
+    fn report(harm: Harm) -> Report {
+        let receiver = ReceiverReport {
+            worked_ms_ago: Some(500),
+            ..ReceiverReport::default()
+        };
+        let job = JobReport {
+            has_answered: true,
+            discovered: 60,
+            ..JobReport::default()
+        };
+        let mut report = Report {
+            is_scraping: true,
+            receivers: [("main".to_owned(), receiver)].into(),
+            targets_up: 20,
+            jobs: [(7, job)].into(),
+            ..Report::default()
+        };
+        harm(&mut report);
+        report
+    }
+
+    fn job(report: &mut Report) -> &mut JobReport {
+        report.jobs.get_mut(&7).unwrap()
+    }
+
+    fn harms() -> [(Harm, Fault); 8] {
+        let discovery = |symptom| Fault::Discovery(7, symptom);
+        [
+            (
+                |one| one.receivers.get_mut("main").unwrap().failing_ms = Some(6_000),
+                Fault::Receiver("main".into()),
+            ),
+            (|one| one.is_log_failing = true, Fault::Log),
+            (
+                |one| (one.targets_up, one.targets_down) = (1, 19),
+                Fault::Targets,
+            ),
+            (|one| one.is_crash_looping = true, Fault::CrashLoop),
+            (
+                |one| job(one).has_answered = false,
+                discovery(Symptom::Silent),
+            ),
+            (|one| job(one).discovered = 0, discovery(Symptom::Shrunk)),
+            (
+                |one| (job(one).is_failing, job(one).digest) = (true, 1),
+                discovery(Symptom::Failing),
+            ),
+            (|one| job(one).digest = 1, discovery(Symptom::Differs)),
+        ]
+    }
+
+    #[test]
+    fn a_fault_counts_only_while_most_nodes_do_not_have_it() {
+        for (harm, fault) in harms() {
+            let (sick, well) = (report(harm), report(|_| ()));
+            for others_sick in 0..=4 {
+                let peer = |n| Some(if n < others_sick { &sick } else { &well });
+                let peers = Vec::from_iter((0..4).map(peer));
+                let expected = BTreeSet::from_iter((others_sick < 2).then(|| fault.clone()));
+                assert_eq!(faults(&sick, &peers), expected, "{others_sick} more");
+            }
+            assert_eq!(faults(&well, &[Some(&sick), Some(&well)]), [].into());
+        }
+    }
+
+    #[test]
+    fn nothing_moves_to_peers_that_are_silent_or_do_not_scrape() {
+        let drained = report(|one| one.is_scraping = false);
+        let unfit = report(|one| (one.is_scraping, one.is_unfit) = (false, true));
+        let well = report(|_| ());
+        for (harm, _) in harms() {
+            let sick = report(harm);
+            for peers in [
+                &[][..],
+                &[Some(&drained)],
+                &[None, None, Some(&well)],
+                &[Some(&unfit), Some(&well)],
+            ] {
+                assert_eq!(faults(&sick, peers), [].into(), "{sick:?} {peers:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_is_given_up_that_no_peer_would_scrape() {
+        let (well, lacking) = (report(|_| ()), report(|one| job(one).is_given_up = true));
+        let leaving = report(|one| one.is_scraping = false);
+        for (_, fault) in harms() {
+            let allows = |peers: &[Option<&Report>]| Cover::of(&well, peers).allows(&fault);
+            assert!(allows(&[Some(&lacking), Some(&well)]));
+            assert!(!allows(&[Some(&lacking), Some(&leaving), None]));
+        }
+    }
+
+    #[test]
+    fn a_peer_that_has_not_noticed_an_outage_yet_is_no_relay() {
+        let sick = report(harms()[0].0);
+        let late = report(|one| one.receivers.get_mut("main").unwrap().worked_ms_ago = Some(5_900));
+        assert!(!can_relay(&sick, &late, "main"));
+        let other = report(|one| one.receivers.get_mut("main").unwrap().hash = 1);
+        assert!(!can_relay(&sick, &other, "main"));
+    }
+}

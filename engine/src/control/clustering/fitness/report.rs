@@ -1,0 +1,120 @@
+//! What a node tells its peers about how it fares.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// How a node fares.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::control::clustering) struct Report {
+    /// Whether it takes a share of the targets.
+    pub(super) is_scraping: bool,
+    /// Whether it takes none because it is worse off than its peers.
+    pub(super) is_unfit: bool,
+    /// By endpoint identity.
+    pub(super) receivers: BTreeMap<String, ReceiverReport>,
+    pub(super) is_log_failing: bool,
+    pub(super) targets_up: u64,
+    pub(super) targets_down: u64,
+    pub(super) is_crash_looping: bool,
+    /// The clustered jobs by id.
+    pub(super) jobs: BTreeMap<u64, JobReport>,
+    /// For each group of jobs, whether it is left out because the node that asks has the same.
+    pub(super) omitted: Vec<bool>,
+}
+
+/// Jobs are compared in groups of about this size, so that a change in one sends few others along.
+const JOBS_PER_GROUP: usize = 16;
+const GROUPS_MAX: usize = 256;
+
+/// The results of a node's direct requests to one receiver.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct ReceiverReport {
+    /// The hash of the endpoint's settings.
+    pub(super) hash: u64,
+    /// For how long every request has failed.
+    pub(super) failing_ms: Option<u64>,
+    pub(super) worked_ms_ago: Option<u64>,
+}
+
+/// What a node's discovery has found for one job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct JobReport {
+    /// The hash of the job's settings.
+    pub(super) hash: u64,
+    pub(super) has_answered: bool,
+    /// Whether a source of the job reports an error.
+    pub(super) is_failing: bool,
+    /// Whether the node has given up its share of the job.
+    pub(super) is_given_up: bool,
+    /// The number of targets before relabelling.
+    pub(super) discovered: u64,
+    /// A digest of the targets after relabelling.
+    pub(super) digest: u64,
+}
+
+impl Report {
+    /// A digest of each group of jobs, which is the same on all nodes for which the group is equal.
+    pub(super) fn digests(&self) -> Vec<u64> {
+        self.digests_of((self.jobs.len() / JOBS_PER_GROUP).clamp(1, GROUPS_MAX))
+    }
+
+    fn digests_of(&self, groups: usize) -> Vec<u64> {
+        let mut digests = vec![0; groups];
+        for (id, job) in &self.jobs {
+            let flags = [job.has_answered, job.is_failing, job.is_given_up].map(u8::from);
+            let numbers = [*id, job.hash, job.discovered, job.digest].map(u64::to_le_bytes);
+            let seed = xxh3_64_with_seed(&flags, 0);
+            digests[group_of(*id, groups)] ^= xxh3_64_with_seed(numbers.as_flattened(), seed);
+        }
+        digests
+    }
+
+    /// Leaves out the groups of jobs that have these digests.
+    pub(super) fn without_jobs_like(mut self, digests: &[u64]) -> Self {
+        if !digests.is_empty() {
+            let own = self.digests_of(digests.len());
+            self.omitted = own.iter().zip(digests).map(|(a, b)| a == b).collect();
+            self.jobs
+                .retain(|id, _| !self.omitted[group_of(*id, digests.len())]);
+        }
+        self
+    }
+
+    /// Fills in the jobs that were left out because they equal those of `own`.
+    pub(super) fn with_jobs_of(mut self, own: &Self) -> Self {
+        let omitted = std::mem::take(&mut self.omitted);
+        if !omitted.is_empty() {
+            let same = own
+                .jobs
+                .iter()
+                .filter(|(id, _)| omitted[group_of(**id, omitted.len())]);
+            self.jobs.extend(same);
+        }
+        self
+    }
+}
+
+fn group_of(id: u64, groups: usize) -> usize {
+    (id % groups as u64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_groups_of_jobs_that_differ_are_sent() {
+        let own = Report {
+            jobs: (0..1_600).map(|id| (id, JobReport::default())).collect(),
+            ..Report::default()
+        };
+        let mut peer = own.clone();
+        peer.jobs.remove(&1);
+        peer.jobs.entry(2).or_default().is_failing = true;
+        let sent = peer.clone().without_jobs_like(&own.digests());
+        assert_eq!(sent.jobs.len(), 2 * JOBS_PER_GROUP - 1);
+        assert_eq!(sent.with_jobs_of(&own), peer);
+    }
+}

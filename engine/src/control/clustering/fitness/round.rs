@@ -1,0 +1,41 @@
+//! Collects what one check of fitness needs from the shards and the peers.
+
+use super::report::Report;
+use crate::control::clustering::gossip::GossipPeers;
+use crate::control::clustering::requests::{self, Request};
+use futures_util::future::join_all;
+use ringscrape_shard::orders::Condition;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of one check.
+pub(in crate::control) struct Round {
+    /// Each shard's condition; `None` if one did not answer.
+    pub(super) conditions: Option<Vec<Condition>>,
+    /// Whether enough peers were asked to judge by them.
+    pub(super) is_full: bool,
+    pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
+}
+
+/// Asks up to `count` peers, chosen at random, for their reports.
+pub(super) async fn ask_peers(
+    peers: &GossipPeers,
+    count: usize,
+    own: &Report,
+) -> Vec<(Arc<str>, Option<Report>)> {
+    if count == 0 {
+        return Vec::new();
+    }
+    let digests = own.digests();
+    let request = &Request::Report { digests };
+    let ask = |(name, is_active): (Arc<str>, bool)| async move {
+        let asked = requests::ask::<Report>(peers, &name, (request, &[]), ANSWER_TIMEOUT);
+        let report = asked.await.ok().map(|report| report.with_jobs_of(own));
+        // An inactive node that does not answer has probably stopped.
+        (is_active || report.is_some()).then_some((name, report))
+    };
+    let asked = peers.running().await.into_iter().take(count).map(ask);
+    join_all(asked).await.into_iter().flatten().collect()
+}

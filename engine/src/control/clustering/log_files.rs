@@ -1,0 +1,209 @@
+//! Lists, reads and writes the files of a log that moves between nodes. All of it blocks on the
+//! disk.
+
+use super::requests::Manifest;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Component, Path, PathBuf};
+
+/// The files beside `wal/` that belong to a log.
+const STATE_FILES: [&str; 2] = ["endpoints.json", "handovers.json"];
+const MANIFEST: &str = "manifest.json";
+/// The extension of a directory that is incomplete, or is being deleted.
+const PARTIAL: &str = "part";
+
+/// The relative path and length of each file of the log in a storage directory.
+pub(super) fn list(storage_path: &Path) -> io::Result<Vec<(String, u64)>> {
+    let mut files = Vec::new();
+    let mut open = Vec::from_iter(STATE_FILES.into_iter().chain(["wal"]).map(str::to_owned));
+    while let Some(name) = open.pop() {
+        let path = storage_path.join(&name);
+        match fs::metadata(&path) {
+            Ok(found) if found.is_file() => files.push((name, found.len())),
+            Ok(_) => {
+                for entry in fs::read_dir(&path)? {
+                    let inner = entry?.file_name().into_string().ok();
+                    let inner = inner.filter(|inner| inner != "quarantine");
+                    open.extend(inner.map(|inner| format!("{name}/{inner}")));
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(files)
+}
+
+pub(super) fn read_part(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len];
+    File::open(path)?.read_exact_at(&mut bytes, offset)?;
+    Ok(bytes)
+}
+
+/// The directory `adopted/`, which has a storage directory for each log of another node.
+#[derive(Debug, Clone)]
+pub(super) struct AdoptedDir(PathBuf);
+
+impl AdoptedDir {
+    pub(super) fn new(storage_path: &Path) -> Self {
+        Self(storage_path.join("adopted"))
+    }
+
+    pub(super) fn path_of(&self, log: &str) -> PathBuf {
+        self.0.join(log)
+    }
+
+    fn partial(&self, log: &str) -> PathBuf {
+        self.path_of(log).with_extension(PARTIAL)
+    }
+
+    /// Deletes incomplete logs, and returns the manifests of the others.
+    pub(super) fn recover(&self) -> Vec<io::Result<Manifest>> {
+        let mut manifests = Vec::new();
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let path = entry.path();
+            if path.extension().is_some_and(|end| end == PARTIAL) {
+                // What is left is tried again at the next start.
+                let _ = fs::remove_dir_all(path);
+                continue;
+            }
+            let read = || Ok(serde_json::from_slice(&fs::read(path.join(MANIFEST))?)?);
+            let named = |error: io::Error| io::Error::other(format!("{}: {error}", path.display()));
+            manifests.push(read().map_err(named));
+        }
+        manifests
+    }
+
+    /// Creates the empty files of a log. At least as much space as it takes must stay free.
+    pub(super) fn prepare(&self, manifest: &Manifest) -> io::Result<()> {
+        let is_id = manifest.log.len() == 16 && manifest.log.bytes().all(|b| b.is_ascii_hexdigit());
+        if !is_id || !manifest.files.iter().all(|(name, _)| is_of_log(name)) {
+            return Err(io::Error::other("the list of files is malformed"));
+        }
+        fs::create_dir_all(&self.0)?;
+        let space = nix::sys::statvfs::statvfs(&self.0)?;
+        let free = u128::from(space.blocks_available()) * u128::from(space.fragment_size());
+        let size: u128 = manifest.files.iter().map(|(_, len)| u128::from(*len)).sum();
+        if free < 2 * size {
+            let text = format!("the log has {size} bytes, and only {free} are free");
+            return Err(io::Error::new(ErrorKind::StorageFull, text));
+        }
+        self.abandon(&manifest.log);
+        let dir = self.partial(&manifest.log);
+        fs::create_dir(&dir)?;
+        for (name, _) in &manifest.files {
+            let path = dir.join(name);
+            fs::create_dir_all(path.parent().unwrap_or(&dir))?;
+            File::create(path)?;
+        }
+        fs::write(dir.join(MANIFEST), serde_json::to_vec(manifest)?)
+    }
+
+    /// Appends to a file. Each part is synced, so that `commit` does not take long.
+    pub(super) fn write_part(
+        &self,
+        manifest: &Manifest,
+        (index, offset): (usize, u64),
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        let misplaced = || io::Error::other("a part does not continue its file");
+        let (name, len) = manifest.files.get(index).ok_or_else(misplaced)?;
+        let path = self.partial(&manifest.log).join(name);
+        let file = OpenOptions::new().write(true).open(path)?;
+        if offset != file.metadata()?.len() || offset + bytes.len() as u64 > *len {
+            return Err(misplaced());
+        }
+        file.write_all_at(bytes, offset)?;
+        file.sync_data()
+    }
+
+    /// Makes a complete log durable under its final name.
+    pub(super) fn commit(&self, manifest: &Manifest) -> io::Result<()> {
+        let dir = self.partial(&manifest.log);
+        let mut to_sync = std::collections::BTreeSet::from([dir.join(MANIFEST), dir.clone()]);
+        for (name, len) in &manifest.files {
+            let path = dir.join(name);
+            if fs::metadata(&path)?.len() != *len {
+                return Err(io::Error::other(format!("{name} is incomplete")));
+            }
+            let parents = path.ancestors().skip(1).take_while(|one| **one != dir);
+            to_sync.extend(parents.map(Path::to_owned));
+        }
+        let sync = |path: &Path| File::open(path)?.sync_all();
+        to_sync.iter().try_for_each(|path| sync(path))?;
+        fs::rename(dir, self.path_of(&manifest.log))?;
+        self.0.ancestors().take(2).try_for_each(sync)
+    }
+
+    /// Deletes an incomplete log, if there is one.
+    pub(super) fn abandon(&self, log: &str) {
+        // What is left is tried again at the next start.
+        let _ = fs::remove_dir_all(self.partial(log));
+    }
+
+    /// Deletes a log. A crash meanwhile leaves nothing that would be sent.
+    pub(super) fn delete(&self, log: &str) -> io::Result<()> {
+        fs::rename(self.path_of(log), self.partial(log))?;
+        fs::remove_dir_all(self.partial(log))
+    }
+}
+
+/// Whether a path from another node stays inside a log's directory.
+fn is_of_log(name: &str) -> bool {
+    let mut parts = Path::new(name).components();
+    let is_plain = parts.all(|part| matches!(part, Component::Normal(_)));
+    is_plain && (name.starts_with("wal/") || STATE_FILES.contains(&name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn manifest(log: &str, name: &str, len: u64) -> Manifest {
+        Manifest {
+            log: log.to_owned(),
+            origin: "a".to_owned(),
+            endpoints: [].into(),
+            files: vec![(name.to_owned(), len)],
+        }
+    }
+
+    const ID: &str = "0123456789abcdef";
+
+    #[test]
+    fn only_a_complete_log_survives_a_restart() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, log) = (AdoptedDir::new(root.path()), manifest(ID, "wal/s/1", 4));
+        dir.prepare(&log).unwrap();
+        dir.write_part(&log, (0, 0), b"ab").unwrap();
+        assert!(dir.commit(&log).is_err());
+        for (place, bytes) in [((0, 3), "d"), ((0, 2), "cde"), ((1, 0), "a")] {
+            assert!(dir.write_part(&log, place, bytes.as_bytes()).is_err());
+        }
+        assert!(dir.recover().is_empty());
+        dir.prepare(&log).unwrap();
+        dir.write_part(&log, (0, 0), b"abcd").unwrap();
+        dir.commit(&log).unwrap();
+        assert_eq!(dir.recover().remove(0).unwrap(), log);
+        assert_eq!(list(&dir.path_of(ID)).unwrap(), log.files);
+        dir.delete(ID).unwrap();
+        assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn paths_that_leave_the_directory_and_logs_that_do_not_fit_are_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = AdoptedDir::new(root.path());
+        for log in [
+            manifest("../../0123456789", "wal/1", 1),
+            manifest(ID, "wal/../../../lock", 1),
+            manifest(ID, "/wal/1", 1),
+            manifest(ID, MANIFEST, 1),
+            manifest(ID, "wal/1", u64::MAX),
+        ] {
+            assert!(dir.prepare(&log).is_err(), "{log:?}");
+        }
+        assert!(dir.recover().is_empty());
+    }
+}

@@ -1,0 +1,324 @@
+//! Tracks whether each receiver answers this node, and sends through a peer while it does not.
+//!
+//! Only the request takes another way. Queue and cursor stay here, so order and counting are as
+//! usual, and the backlog of a node that is cut off from the receiver drains as if it were not.
+
+use super::requests::{self, Relayed, Request};
+use crate::api::cluster::peers::Peers;
+use crate::config::{Endpoint, endpoint_hash};
+use crate::remote_write::post::Poster;
+use crate::remote_write::request::Form;
+use crate::remote_write::retry::{Action, Written, decide};
+use crate::remote_write::{self, Compression, Message, RequestId, SendResult};
+use bytes::Bytes;
+use ringscrape_remote_write::post::route::{Posting, Route};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tracing::{info, warn};
+
+/// How long a relayed request may take at the peer; less than a stream waits for its reply.
+const POST_TIMEOUT: Duration = Duration::from_secs(9);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Relayed requests in flight. They share a node's 64 streams with the cluster's protocol.
+const RELAYED_MAX: usize = 8;
+/// A write request without series, compressed with snappy.
+const EMPTY_REQUEST: &[u8] = &[0];
+
+/// This node's links to its receivers, by endpoint identity.
+#[derive(Debug, Clone)]
+pub(in crate::control) struct Links {
+    by_identity: Arc<Mutex<BTreeMap<String, Arc<Link>>>>,
+    relay: Arc<Relay>,
+}
+
+/// What all links need to reach a peer.
+#[derive(Debug)]
+struct Relay {
+    peers: Arc<dyn Peers>,
+    permits: Semaphore,
+    relayed: AtomicU64,
+}
+
+/// The way to one receiver.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) identity: String,
+    /// The hash of the endpoint's settings.
+    pub(super) hash: u64,
+    direct: Arc<dyn Route>,
+    /// The network thread, on which the endpoint's connections live.
+    network: Handle,
+    relay: Arc<Relay>,
+    state: Mutex<LinkState>,
+}
+
+/// The results of direct requests, and the peer that is used instead.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LinkState {
+    /// Since when every direct request has failed.
+    pub(super) failing_since: Option<Instant>,
+    pub(super) worked_at: Option<Instant>,
+    pub(super) through: Option<Arc<str>>,
+    /// The protocol version of the last request. A receiver may take no other.
+    message: Option<Message>,
+}
+
+/// A [`SendResult`] on its way back from the peer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Outcome {
+    Status {
+        code: u16,
+        retry_after_ms: Option<u64>,
+        reason: String,
+        written: Option<[u64; 3]>,
+    },
+    TimedOut,
+    Failed(String),
+    Unreached(String),
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Links {
+    pub(super) fn new(peers: Arc<dyn Peers>) -> Self {
+        Self {
+            by_identity: Arc::default(),
+            relay: Arc::new(Relay {
+                peers,
+                permits: Semaphore::new(RELAYED_MAX),
+                relayed: AtomicU64::new(0),
+            }),
+        }
+    }
+
+    /// Routes a new poster through its endpoint's link. Call it with the network thread entered.
+    pub(in crate::control) fn attach(&self, endpoint: &Endpoint, poster: &mut Poster) {
+        let link = Arc::new(Link {
+            identity: endpoint.identity.clone(),
+            hash: endpoint_hash(endpoint),
+            direct: poster.direct_route(),
+            network: Handle::current(),
+            relay: self.relay.clone(),
+            state: Mutex::default(),
+        });
+        poster.set_route(link.clone());
+        lock(&self.by_identity).insert(link.identity.clone(), link);
+    }
+
+    /// Routes the poster of an adopted log through the link that this node's own poster has.
+    pub(in crate::control) fn share(&self, endpoint: &Endpoint, poster: &mut Poster) {
+        if let Some(link) = self.find(&endpoint.identity, endpoint_hash(endpoint)) {
+            poster.set_route(link);
+        }
+    }
+
+    /// Drops the links of endpoints that are no longer in use.
+    pub(in crate::control) fn keep_only(&self, endpoints: &[Arc<Endpoint>]) {
+        let mut links = lock(&self.by_identity);
+        let kept = endpoints
+            .iter()
+            .map(|one| links.remove_entry(&one.identity));
+        *links = kept.flatten().collect();
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Link>> {
+        lock(&self.by_identity).values().cloned().collect()
+    }
+
+    /// The link of an endpoint, if it has these settings here.
+    pub(super) fn find(&self, identity: &str, hash: u64) -> Option<Arc<Link>> {
+        let link = lock(&self.by_identity).get(identity).cloned();
+        link.filter(|link| link.hash == hash)
+    }
+
+    /// The endpoints that this node reaches neither directly nor through a peer.
+    pub(super) fn down(&self) -> Vec<String> {
+        let down = self.all().into_iter().filter(|link| {
+            let state = link.state();
+            state.failing_since.is_some() && state.through.is_none()
+        });
+        down.map(|link| link.identity.clone()).collect()
+    }
+
+    /// The requests that this node has sent through peers.
+    pub(super) fn relayed(&self) -> u64 {
+        self.relay.relayed.load(Relaxed)
+    }
+
+    /// Posts a peer's request. It is never relayed again.
+    pub(super) async fn post_for_peer(self, head: Relayed, body: Bytes) -> Outcome {
+        let Some(link) = self.find(&head.endpoint, head.hash) else {
+            return Outcome::Unreached("the peer has other settings for this endpoint".to_owned());
+        };
+        let form = Form {
+            message: [Message::V1, Message::V2][usize::from(head.is_version_2)],
+            compression: [Compression::Snappy, Compression::Zstd][usize::from(head.is_zstd)],
+        };
+        let request = request(body, form, head.attempt);
+        link.post_on_network(request, POST_TIMEOUT).await.into()
+    }
+}
+
+fn request(body: Bytes, form: Form, attempt: u32) -> remote_write::Request {
+    remote_write::Request {
+        id: RequestId::default(),
+        body,
+        form,
+        attempt,
+        samples: 0,
+        is_form_known: false,
+    }
+}
+
+/// Whether a result says that the receiver cannot be used, rather than judging the samples.
+fn is_outage(result: &SendResult) -> bool {
+    let is_rate_limit = matches!(result, SendResult::Status { code: 429, .. });
+    let is_retried = matches!(
+        decide(result, true),
+        Action::Retry { .. } | Action::ConfigFault
+    );
+    is_retried && !is_rate_limit
+}
+
+impl Link {
+    pub(super) fn state(&self) -> LinkState {
+        lock(&self.state).clone()
+    }
+
+    /// Sends an empty request directly, to learn whether the receiver still fails.
+    pub(super) async fn probe(self: Arc<Self>) {
+        let form = Form {
+            message: self.state().message.unwrap_or(Message::V1),
+            compression: Compression::Snappy,
+        };
+        let request = request(Bytes::from_static(EMPTY_REQUEST), form, 0);
+        self.post_on_network(request, PROBE_TIMEOUT).await;
+    }
+
+    /// Sends through `peer` from now on, or directly again with `None`.
+    pub(super) fn send_through(&self, peer: Option<Arc<str>>) {
+        let mut state = lock(&self.state);
+        let peer = peer.filter(|_| state.failing_since.is_some());
+        if let (None, Some(node)) = (&state.through, &peer) {
+            warn!(
+                endpoint = self.identity, %node,
+                "the receiver answers other nodes but not this one; sending through another node"
+            );
+        }
+        state.through = peer;
+    }
+
+    async fn post_on_network(
+        self: Arc<Self>,
+        request: remote_write::Request,
+        timeout: Duration,
+    ) -> SendResult {
+        let posting = self.clone().post_directly(request);
+        let posting = async move { tokio::time::timeout(timeout, posting).await };
+        match self.network.spawn(posting).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) | Err(_) => SendResult::TimedOut,
+        }
+    }
+
+    async fn post_directly(self: Arc<Self>, request: remote_write::Request) -> SendResult {
+        let began = Instant::now();
+        let result = self.direct.clone().post(request).await;
+        let mut state = lock(&self.state);
+        if !is_outage(&result) {
+            (state.failing_since, state.worked_at) = (None, Some(Instant::now()));
+            if state.through.take().is_some() {
+                info!(
+                    endpoint = self.identity,
+                    "the receiver answers this node again"
+                );
+            }
+        } else if state.worked_at.is_none_or(|worked_at| worked_at < began) {
+            state.failing_since.get_or_insert(began);
+        }
+        result
+    }
+
+    async fn post_through(&self, peer: &str, request: remote_write::Request) -> SendResult {
+        let head = Request::Post(Relayed {
+            endpoint: self.identity.clone(),
+            hash: self.hash,
+            is_version_2: request.form.message == Message::V2,
+            is_zstd: request.form.compression == Compression::Zstd,
+            attempt: request.attempt,
+        });
+        let _permit = self.relay.permits.acquire().await;
+        self.relay.relayed.fetch_add(1, Relaxed);
+        let message = (&head, &request.body[..]);
+        match requests::ask::<Outcome>(&*self.relay.peers, peer, message, RELAY_TIMEOUT).await {
+            Ok(outcome) => outcome.into(),
+            Err(error) => SendResult::Failed(format!("cannot send through {peer}: {error}")),
+        }
+    }
+}
+
+impl Route for Link {
+    fn post(self: Arc<Self>, request: remote_write::Request) -> Posting {
+        Box::pin(async move {
+            lock(&self.state).message = Some(request.form.message);
+            match self.state().through {
+                Some(peer) => self.post_through(&peer, request).await,
+                None => self.post_directly(request).await,
+            }
+        })
+    }
+}
+
+impl From<SendResult> for Outcome {
+    fn from(result: SendResult) -> Self {
+        match result {
+            SendResult::Status {
+                code,
+                retry_after_ms,
+                reason,
+                written,
+            } => Self::Status {
+                code,
+                retry_after_ms,
+                reason,
+                written: written.map(|one| [one.samples, one.histograms, one.exemplars]),
+            },
+            SendResult::TimedOut => Self::TimedOut,
+            SendResult::Failed(text) => Self::Failed(text),
+            SendResult::Unreached(text) => Self::Unreached(text),
+        }
+    }
+}
+
+impl From<Outcome> for SendResult {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Status {
+                code,
+                retry_after_ms,
+                reason,
+                written,
+            } => Self::Status {
+                code,
+                retry_after_ms,
+                reason,
+                written: written.map(|[samples, histograms, exemplars]| Written {
+                    samples,
+                    histograms,
+                    exemplars,
+                }),
+            },
+            Outcome::TimedOut => Self::TimedOut,
+            Outcome::Failed(text) => Self::Failed(text),
+            Outcome::Unreached(text) => Self::Unreached(text),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Encodes the requests between nodes that concern fitness, relaying and moved logs.
+//!
+//! A message is [`TAG`], the length of a JSON head (4 bytes, big-endian), the head, and a payload.
+//! Nodes of a release without these requests reply with plain JSON, which is `Unsupported`.
+
+use crate::api::cluster::peers::{AskError, Peers, Question};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The first byte. It starts no JSON text, and differs from the tag of the configuration store.
+const TAG: u8 = 0xc6;
+
+/// A request to another node. Each variant names the type of its reply.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// `Report`: how the node fares. Groups of jobs that have these digests are left out.
+    Report { digests: Vec<u64> },
+    /// `Outcome`: post the payload to a receiver.
+    Post(Relayed),
+    /// `Result<(), String>`: prepare to take over a log.
+    OfferLog(Manifest),
+    /// `Result<(), String>`: the payload is a part of the file with this index in the manifest.
+    LogPart {
+        log: String,
+        file: usize,
+        offset: u64,
+    },
+    /// `Result<(), String>`: the log is complete; start sending it.
+    CommitLog { log: String },
+    /// `()`: ask elsewhere about a log from now on.
+    LogMoved { from: Source, to: Source },
+    /// `Option<Answer>`: a question about an adopted log; `None` if all of it is sent.
+    AboutLog { log: String, question: Question },
+    /// `()`: stop waiting for this node.
+    Forget { node: String },
+    /// `()`: the payload continues the handover `id` of the node `from`, under the targets' new
+    /// keys.
+    Forward { from: String, id: u64 },
+}
+
+/// Where a log is: on the node that wrote it, or adopted by another.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub(super) struct Source {
+    pub(super) node: String,
+    /// The id of an adopted log; `None` for the node's own.
+    pub(super) log: Option<String>,
+}
+
+impl Source {
+    pub(super) fn own_log_of(node: &str) -> Self {
+        let node = node.to_owned();
+        Self { node, log: None }
+    }
+}
+
+/// Describes a log that moves to another node. The adopter also keeps it on disk.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    /// The log's id: 16 hexadecimal digits.
+    pub(super) log: String,
+    /// The node that wrote it.
+    pub(super) origin: String,
+    /// The endpoints that lack some of it, each with the hash of its settings.
+    pub(super) endpoints: BTreeMap<String, u64>,
+    /// The relative path and the length of each file.
+    pub(super) files: Vec<(String, u64)>,
+}
+
+/// The head of a remote write request that another node is to post.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Relayed {
+    pub(super) endpoint: String,
+    /// The hash of the endpoint's settings, which must be the same on both nodes.
+    pub(super) hash: u64,
+    pub(super) is_version_2: bool,
+    pub(super) is_zstd: bool,
+    pub(super) attempt: u32,
+}
+
+pub(super) fn encode(head: &impl Serialize, payload: &[u8]) -> Vec<u8> {
+    let head = serde_json::to_vec(head).expect("BUG: messages are plain data");
+    [
+        &[TAG][..],
+        &(head.len() as u32).to_be_bytes(),
+        &head,
+        payload,
+    ]
+    .concat()
+}
+
+/// Whether the bytes are meant as such a message.
+pub(super) fn is_tagged(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&TAG)
+}
+
+/// Like [`decode`], for a request whose payload is kept.
+pub(super) fn split(bytes: Vec<u8>) -> Option<(Request, bytes::Bytes)> {
+    let (request, payload) = decode(&bytes)?;
+    let start = bytes.len() - payload.len();
+    Some((request, bytes::Bytes::from(bytes).slice(start..)))
+}
+
+/// The head and the payload; `None` if the bytes are no such message, or of another release.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
+    let (len, rest) = bytes.strip_prefix(&[TAG])?.split_first_chunk()?;
+    let (head, payload) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+    Some((serde_json::from_slice(head).ok()?, payload))
+}
+
+/// Sends a request, and returns the reply.
+///
+/// # Errors
+/// The node does not answer within `timeout`, refuses, or does not know the request.
+pub(super) async fn ask<T: DeserializeOwned>(
+    peers: &dyn Peers,
+    node: &str,
+    (request, payload): (&Request, &[u8]),
+    timeout: Duration,
+) -> Result<T, AskError> {
+    let reply = tokio::time::timeout(timeout, peers.ask(node, encode(request, payload))).await;
+    let reply = reply.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+    let reply = reply.map_err(AskError::Unavailable)?;
+    let unsupported = AskError::Unsupported("it runs a release that lacks this request");
+    decode(&reply).map(|(head, _)| head).ok_or(unsupported)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_is_read_back_and_other_bytes_are_not() {
+        let request = Request::Forget { node: "a".into() };
+        let bytes = encode(&request, b"payload");
+        assert_eq!(decode(&bytes), Some((request, &b"payload"[..])));
+        for len in 0..bytes.len() - b"payload".len() {
+            assert_eq!(decode::<Request>(&bytes[..len]), None);
+        }
+        assert_eq!(decode::<()>(br#"{"Refused": "unknown"}"#), None);
+        assert_ne!(TAG, ringscrape_cluster::store::TAG);
+    }
+}

@@ -1,0 +1,165 @@
+//! Keeps `runs.json`, from which the next run learns whether this one crashed, and in what state.
+
+use super::relay::Links;
+use crate::storage::{read_json, replace_file};
+use crate::task;
+use ringscrape_runtime::clock;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+use tracing::debug;
+
+/// The file's name in the storage directory.
+const FILE: &str = "runs.json";
+const WRITE_PAUSE_MS: i64 = 1_000;
+/// A node that has crashed this often within `CRASHES_KEPT_MS` is in a crash loop, until it has run
+/// for `STABLE_AFTER`.
+const LOOP_CRASHES: usize = 3;
+const CRASHES_KEPT_MS: i64 = 300_000;
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// The content of the file. A clean stop leaves the default.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Saved {
+    is_running: bool,
+    /// When the process was started again after each recent crash.
+    crashes_ms: Vec<i64>,
+    /// The latest time at which the node is known to have scraped; 0 if it had no share.
+    scraping_until_ms: i64,
+    /// The endpoints that could not be reached.
+    endpoints_down: Vec<String>,
+}
+
+/// What is known about the previous runs, and the record of this one.
+#[derive(Debug, Clone)]
+pub(super) struct Runs(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    path: PathBuf,
+    started: Instant,
+    before: Saved,
+    /// Until this run scrapes, the previous run's time.
+    scraping_until_ms: AtomicI64,
+    is_scraping: AtomicBool,
+    /// Whether the run has ended. Locked during a write.
+    has_ended: Mutex<bool>,
+}
+
+impl Runs {
+    /// Reads the file. Blocks on the disk.
+    pub(super) fn open(storage_path: &Path) -> Self {
+        let (path, now_ms) = (storage_path.join(FILE), clock::now_ms());
+        let mut before: Saved = read_json(&path);
+        before
+            .crashes_ms
+            .extend(before.is_running.then_some(now_ms));
+        (before.crashes_ms).retain(|at_ms| (now_ms - CRASHES_KEPT_MS..=now_ms).contains(at_ms));
+        Self(Arc::new(Shared {
+            path,
+            started: Instant::now(),
+            scraping_until_ms: before.scraping_until_ms.into(),
+            before,
+            is_scraping: false.into(),
+            has_ended: Mutex::new(false),
+        }))
+    }
+
+    /// Writes the file once a second until `end`.
+    pub(super) fn record(&self, links: Links) {
+        let shared = self.0.clone();
+        task::spawn(async move {
+            loop {
+                if shared.is_scraping.load(Relaxed) {
+                    shared.scraping_until_ms.store(clock::now_ms(), Relaxed);
+                }
+                let saved = Saved {
+                    is_running: true,
+                    crashes_ms: shared.before.crashes_ms.clone(),
+                    scraping_until_ms: shared.scraping_until_ms.load(Relaxed),
+                    endpoints_down: links.down(),
+                };
+                if !shared.write(&saved).await {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(WRITE_PAUSE_MS as u64)).await;
+            }
+        });
+    }
+
+    /// Records a clean stop.
+    pub(super) async fn end(&self) {
+        self.0.write(&Saved::default()).await;
+    }
+
+    /// Records whether the node has a share of the targets.
+    pub(super) fn set_scraping(&self, is_scraping: bool) {
+        if self.0.is_scraping.swap(is_scraping, Relaxed) && !is_scraping {
+            self.0.scraping_until_ms.store(0, Relaxed);
+        }
+    }
+
+    /// When the previous run crashed while it had a share, to within half a second.
+    pub(super) fn crashed_ms(&self) -> Option<i64> {
+        let until_ms = self.0.before.scraping_until_ms;
+        (until_ms > 0).then(|| until_ms.saturating_add(WRITE_PAUSE_MS / 2))
+    }
+
+    /// The endpoints that could not be reached when the previous run crashed.
+    pub(super) fn endpoints_were_down(&self) -> Arc<[String]> {
+        self.0.before.endpoints_down.as_slice().into()
+    }
+
+    pub(super) fn recent_crashes(&self) -> usize {
+        let oldest_ms = clock::now_ms() - CRASHES_KEPT_MS;
+        let crashes = self.0.before.crashes_ms.iter();
+        crashes.filter(|at_ms| **at_ms >= oldest_ms).count()
+    }
+
+    pub(super) fn is_crash_looping(&self) -> bool {
+        self.0.before.crashes_ms.len() >= LOOP_CRASHES && self.0.started.elapsed() < STABLE_AFTER
+    }
+}
+
+impl Shared {
+    /// Returns false if the run has ended.
+    async fn write(&self, saved: &Saved) -> bool {
+        let mut has_ended = self.has_ended.lock().await;
+        if *has_ended {
+            return false;
+        }
+        *has_ended = !saved.is_running;
+        let text = serde_json::to_vec(saved).expect("BUG: the record is plain data");
+        if let Err(error) = replace_file(self.path.clone(), text).await {
+            // The log's writer reports a failing disk.
+            debug!(%error, "cannot write {FILE}");
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn three_crashes_are_a_loop_and_a_clean_stop_ends_it() {
+        let dir = tempfile::tempdir().unwrap();
+        for crashes in 0..5 {
+            let runs = Runs::open(dir.path());
+            assert_eq!(runs.recent_crashes(), crashes);
+            assert_eq!(runs.is_crash_looping(), crashes >= 3);
+            let mut saved = runs.0.before.clone();
+            saved.is_running = true;
+            runs.0.write(&saved).await;
+        }
+        Runs::open(dir.path()).end().await;
+        assert_eq!(Runs::open(dir.path()).recent_crashes(), 0);
+        std::fs::write(dir.path().join(FILE), "{\"is_run").unwrap();
+        assert_eq!(Runs::open(dir.path()).crashed_ms(), None);
+    }
+}

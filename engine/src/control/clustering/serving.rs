@@ -1,0 +1,60 @@
+//! Answers the requests of other nodes that need no state of the control loop.
+
+use super::adopted::Adopted;
+use super::predecessors::Predecessors;
+use super::relay::Links;
+use super::requests::{Request, encode};
+use bytes::Bytes;
+
+/// The parts of a node that other nodes can address.
+#[derive(Clone)]
+pub(super) struct Serving {
+    pub(super) links: Links,
+    pub(super) adopted: Adopted,
+    /// The waits of this node's own log.
+    pub(super) predecessors: Predecessors,
+}
+
+impl Serving {
+    /// The waits of all logs on this node.
+    pub(super) fn all_predecessors(&self) -> Vec<Predecessors> {
+        let mut all = self.adopted.predecessors();
+        all.push(self.predecessors.clone());
+        all
+    }
+
+    /// The encoded reply to a request.
+    ///
+    /// # Errors
+    /// The request is one for the control loop, which has ended.
+    pub(super) async fn answer(self, request: Request, payload: Bytes) -> Result<Vec<u8>, String> {
+        let adopted = &self.adopted;
+        Ok(match request {
+            Request::Post(head) => encode(&self.links.post_for_peer(head, payload).await, &[]),
+            Request::OfferLog(manifest) => encode(&adopted.offer(manifest).await, &[]),
+            Request::LogPart { log, file, offset } => {
+                encode(&adopted.store(&log, (file, offset), payload).await, &[])
+            }
+            Request::CommitLog { log } => encode(&adopted.commit(&log).await, &[]),
+            Request::AboutLog { log, question } => {
+                encode(&adopted.answer(&log, question).await, &[])
+            }
+            Request::LogMoved { from, to } => {
+                adopted.note_move(&from, &to);
+                for predecessors in self.all_predecessors() {
+                    predecessors.moved(&from, &to).await;
+                }
+                encode(&(), &[])
+            }
+            Request::Forget { node } => {
+                for predecessors in self.all_predecessors() {
+                    predecessors.forget(&node).await;
+                }
+                encode(&(), &[])
+            }
+            Request::Report { .. } | Request::Forward { .. } => {
+                return Err("it is stopping".to_owned());
+            }
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Stops the shards of a cluster node, and after a planned leave gives its backlog to its peers.
+
+use super::gossip::Gossip;
+use super::log_move::LogMover;
+use super::requests;
+use super::serving::Serving;
+use crate::control::log_sender::stop_with_figures;
+use crate::control::shards::Shards;
+use crate::gossip::{FromGossip, ToGossip};
+use crate::options::RunError;
+use crate::task;
+use futures_util::future::join;
+use std::time::Duration;
+use tracing::warn;
+
+/// The least time that moving the backlog may take; a longer flush deadline extends it.
+const MOVE_MS_MIN: u64 = 20_000;
+
+/// How to stop the shards.
+pub(in crate::control) struct Flush {
+    /// The flush deadline.
+    pub(in crate::control) deadline_ms: u64,
+    /// Whether to stop early instead of waiting for receivers that are down.
+    pub(in crate::control) stops_early: bool,
+}
+
+/// Stops without the peers: what is unsent stays on disk.
+pub(super) async fn stop_at_once(
+    (gossip, serving): (Gossip, Serving),
+    shards: Shards,
+    flush: Flush,
+) -> Result<(), RunError> {
+    gossip.send(ToGossip::Stop).await;
+    let stopping = shards.stop(flush.deadline_ms, flush.stops_early);
+    let (result, unsent) = join(stopping, serving.adopted.close()).await;
+    if !unsent.is_empty() {
+        warn!(
+            logs = unsent.len(),
+            "logs adopted from other nodes are unsent; keep this disk"
+        );
+    }
+    result
+}
+
+/// Flushes for `left_ms` and moves what is then unsent, unless `signal` completes first.
+pub(super) async fn stop_after_leave(
+    (mut gossip, serving): (Gossip, Serving),
+    (shards, mover): (Shards, LogMover),
+    (flush, left_ms): (Flush, u64),
+    signal: impl Future<Output = ()>,
+) -> Result<(), RunError> {
+    let stopping = async {
+        let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
+        let (figures, adopted) = join(stopping, serving.adopted.close()).await;
+        let figures = figures?;
+        let moving = async {
+            // The own log goes last, so that the moves before it are noted in its waits.
+            for unsent in adopted {
+                mover.move_adopted(unsent).await;
+            }
+            mover.move_own(&figures).await;
+        };
+        let limit = Duration::from_millis(flush.deadline_ms.max(MOVE_MS_MIN));
+        let reason = tokio::select! {
+            () = moving => return Ok(()),
+            () = tokio::time::sleep(limit) => "copying it takes too long",
+            () = signal => "stopping at once",
+        };
+        warn!(
+            reason,
+            "the unsent log stays on this disk: start the node again or run `ringscrape wal send` \
+             on it"
+        );
+        Ok(())
+    };
+    let result = tokio::select! {
+        result = stopping => result,
+        never = serve(&mut gossip, &serving) => match never {},
+    };
+    gossip.send(ToGossip::Stop).await;
+    result
+}
+
+/// Keeps the gossip thread's channel from filling up, and follows the moves of other logs.
+async fn serve(gossip: &mut Gossip, serving: &Serving) -> std::convert::Infallible {
+    while let Some(message) = gossip.messages.recv().await {
+        if let FromGossip::Question { bytes, answer, .. } = message
+            && let Some((request, payload)) = requests::split(bytes)
+        {
+            let answering = serving.clone().answer(request, payload);
+            task::spawn(async move { drop(answer.send(answering.await)) });
+        }
+    }
+    std::future::pending().await
+}

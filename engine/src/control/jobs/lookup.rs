@@ -1,0 +1,113 @@
+//! Answers the cluster's questions about jobs and targets: who continues a series, and what
+//! discovery has found.
+
+use super::Jobs;
+use crate::control::job::Job;
+use crate::discovery::JobUpdate;
+use crate::labels::Labels;
+use crate::target::{Target, TargetGroup};
+use ringscrape_cluster::member::JobId;
+use ringscrape_wal::definition::Route;
+use std::sync::Arc;
+
+/// What discovery has found for a clustered job.
+pub(in crate::control) struct Found {
+    pub(in crate::control) id: JobId,
+    /// The hash of the job's settings.
+    pub(in crate::control) hash: u64,
+    pub(in crate::control) has_answered: bool,
+    /// The number of targets before relabelling.
+    pub(in crate::control) discovered: usize,
+    /// A digest of the targets after relabelling.
+    pub(in crate::control) digest: u64,
+}
+
+/// The number of targets before relabelling.
+pub(in crate::control) fn discovered(groups: &[Arc<TargetGroup>]) -> usize {
+    groups.iter().map(|group| group.target_count()).sum()
+}
+
+fn found(job: &Job) -> Option<Found> {
+    let newest = job.shared_version().and(job.versions.last())?;
+    Some(Found {
+        id: job.id,
+        hash: newest.hash,
+        has_answered: job.has_answered,
+        discovered: discovered(&job.groups),
+        digest: newest.digest,
+    })
+}
+
+impl Jobs {
+    /// The clustered jobs, in no order.
+    pub(in crate::control) fn found(&self) -> impl Iterator<Item = Found> {
+        self.jobs.iter().filter_map(found)
+    }
+
+    /// The clustered job that an update is for.
+    pub(in crate::control) fn found_for(&self, update: &JobUpdate) -> Option<Found> {
+        found(self.by_name(&update.job_name)?)
+    }
+
+    pub(in crate::control) fn name_of(&self, id: JobId) -> Option<&str> {
+        Some(&self.jobs.iter().find(|job| job.id == id)?.name)
+    }
+
+    pub(in crate::control) fn count(&self) -> usize {
+        self.jobs.len()
+    }
+
+    fn by_name(&self, name: &str) -> Option<&Job> {
+        self.jobs.get(*self.index.get(name)?)
+    }
+
+    /// Whether the configured settings of any job yield this target. `likely` is tried first.
+    pub(in crate::control) fn has_target(&self, key: u64, likely: &str) -> bool {
+        let jobs = self.by_name(likely).into_iter().chain(&self.jobs);
+        let mut newest = jobs.filter(|job| !job.is_removed);
+        newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains_key(&key)))
+    }
+
+    /// Whether any version of any job yields this target, including those about to end.
+    pub(in crate::control) fn is_in_use(&self, key: u64) -> bool {
+        let mut versions = self.jobs.iter().flat_map(|job| &job.versions);
+        versions.any(|version| version.found.contains_key(&key))
+    }
+
+    /// A configured target of a clustered job with these labels.
+    pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
+        // Indexing a job by labels is slow, so the `job` label narrows the search if it can.
+        let named = self.by_name(labels.get("job"));
+        let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
+        let mut shared = jobs.filter(|job| job.shared_version().is_some());
+        shared.find_map(|job| job.versions.last()?.with_labels(labels))
+    }
+
+    /// The route of all jobs, if they have the same.
+    pub(in crate::control) fn only_route(&self) -> Option<Arc<Route>> {
+        let route = &self.jobs.first()?.route;
+        let is_only = self.jobs.iter().all(|job| Arc::ptr_eq(&job.route, route));
+        is_only.then(|| route.clone())
+    }
+
+    /// The keys of the targets that this node scrapes, or is going to.
+    pub(in crate::control) fn assigned_keys(&self) -> impl Iterator<Item = u64> {
+        self.jobs.iter().flat_map(|job| job.sent.keys().copied())
+    }
+
+    /// The number of slots that this node's targets had from `from_ms` until before `to_ms`.
+    pub(in crate::control) fn slots_between(&self, from_ms: i64, to_ms: i64) -> u64 {
+        let assigned = self.jobs.iter().flat_map(|job| job.sent.values());
+        // A target that is only about to move here had none.
+        let slots = assigned
+            .filter(|one| one.from_ms <= to_ms)
+            .map(|one| one.target.slots());
+        let counts = slots.map(|slots| slots.number_at(to_ms) - slots.number_at(from_ms));
+        counts.sum::<i64>().max(0).unsigned_abs()
+    }
+
+    /// The targets that discovery has replaced since the last call, each with its successor.
+    pub(in crate::control) fn take_replaced(&mut self) -> Vec<(Arc<Target>, Arc<Target>)> {
+        std::mem::take(&mut self.replaced)
+    }
+}

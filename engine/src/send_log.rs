@@ -1,0 +1,58 @@
+//! Sends what the storage directory of a stopped node still holds.
+
+use crate::config::Endpoint;
+use crate::control::{LogSender, lacking};
+use crate::metrics::EndpointFigures;
+use crate::options::RunError;
+use crate::task;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long the recovery of the log may take. It retries files that cannot be read.
+const OPEN_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Sends the unsent samples of the log in `storage_path` to `endpoints`, and moves its cursors.
+/// Gives up after `timeout` without progress. Returns the figures of each shard and endpoint.
+///
+/// # Errors
+/// The directory holds no log or is in use, or an endpoint cannot be used.
+pub fn send_log(
+    storage_path: &Path,
+    endpoints: &[Arc<Endpoint>],
+    timeout: Duration,
+) -> Result<Vec<EndpointFigures>, RunError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| RunError::start("the control thread", &error))?;
+    let result = task::block_on(&runtime, async {
+        let mut sender = LogSender::open(storage_path)?;
+        sender.connect(endpoints, runtime.handle()).await?;
+        let (mut finished, mut progress_at) = (0, Instant::now());
+        let opened_by = Instant::now() + OPEN_TIMEOUT;
+        loop {
+            // Recovering a large log takes time, which is no reason to give up.
+            let Some(figures) = sender.poll().await? else {
+                progress_at = Instant::now();
+                if finished == 0 && progress_at > opened_by {
+                    let reason = "it cannot be read; `ringscrape wal verify` names the files";
+                    return Err(RunError::start("sending the log", &reason));
+                }
+                continue;
+            };
+            let of_part = |one: &EndpointFigures| {
+                one.stats.samples_sent + one.stats.samples_dropped.iter().sum::<u64>()
+            };
+            let now: u64 = figures.iter().map(of_part).sum();
+            if std::mem::replace(&mut finished, now) != now {
+                progress_at = Instant::now();
+            }
+            if lacking(&figures).is_empty() || progress_at.elapsed() > timeout {
+                return sender.stop().await;
+            }
+        }
+    });
+    runtime.shutdown_background();
+    result
+}

@@ -1,0 +1,267 @@
+//! A sick node, or two faults at once, must lose no sample and leave no series unmarked.
+
+mod bed;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use ringscrape_tests::command::{assert_contains, cli, run};
+use ringscrape_tests::files::write_file;
+use ringscrape_tests::server::{Server, answer};
+use ringscrape_tests::{node, wait};
+use serde_json::json;
+
+use bed::{Bed, LIMIT, NAMES, TARGETS};
+
+fn wait_taken_over(bed: &Bed) {
+    node::wait_shared(&bed.nodes[..2], TARGETS);
+    wait::until_true("c has no targets", LIMIT, || bed.nodes[2].targets() == 0);
+}
+
+#[test]
+fn a_node_that_cannot_send_sends_through_a_peer_and_steps_back_until_it_can() {
+    let Some(bed) = Bed::running() else { return };
+    bed.cut(&["c"]);
+    wait_taken_over(&bed);
+    bed.wait_problem("c cannot send to the endpoint main");
+    assert_eq!(
+        bed.nodes[2].metric("ringscrape_cluster_unfit", &["receiver"]),
+        1.0
+    );
+    bed.wait_all_arrived();
+    bed.cut(&[]);
+    node::wait_shared(&bed.nodes, TARGETS);
+    bed.wait_rounds(1);
+    bed.wait_all_arrived();
+    bed.nodes[0].command(&["status", "--check"]).expect(0);
+    let instance = bed.nodes[2].instances().remove(0).replace('t', "/old/");
+    let address = format!("--address={}", bed.nodes[0].web);
+    let explained = run(&mut cli(&["explain", &instance, "--limit=20", &address]));
+    assert_contains(&explained.expect(0).text(), "health on c: up");
+}
+
+#[test]
+fn a_node_whose_discovery_turns_empty_marks_nothing_stale_and_gives_up_the_job() {
+    let Some(bed) = Bed::running() else { return };
+    bed.discover(&["c"], 0..0, "old");
+    bed.wait_problem("c discovers far fewer targets of job fleet");
+    wait_taken_over(&bed);
+    bed.wait_all_arrived();
+    assert_eq!(
+        bed.nodes[2].metric("ringscrape_stale_markers_total", &[]),
+        0.0
+    );
+    bed.discover(&NAMES, 0..5, "old");
+    bed.wait_series("x", 5);
+}
+
+#[test]
+fn a_node_whose_discovery_never_answers_takes_no_share_of_the_job() {
+    let Some(mut bed) = Bed::new() else { return };
+    let groups = bed.groups(0..TARGETS, "old");
+    let source = Server::start(&[Ipv4Addr::LOCALHOST.into()], 0, move |request, stream| {
+        let status = if request.header("authorization") == Some("Bearer c") {
+            503
+        } else {
+            200
+        };
+        answer(
+            stream,
+            status,
+            &[("Content-Type", "application/json")],
+            groups.as_bytes(),
+        )
+    });
+    let url = format!("http://{}/", source.address());
+    let source = json!({"url": url, "authorization": {"credentials_file": "token"}});
+    for (index, name) in NAMES.into_iter().enumerate() {
+        write_file(
+            bed.file(name, "config.yml"),
+            bed.config(json!({"http_sd_configs": [source]})),
+        );
+        bed.spawn(index);
+    }
+    bed.wait_problem("c has no answer from the discovery of job fleet");
+    let is_member = || bed.nodes[2].send("GET", "/-/ready", &[], "").status == 200;
+    wait::until_true("c has joined", LIMIT, is_member);
+    bed.wait_rounds(1);
+    assert_eq!(
+        bed.nodes[0].targets() + bed.nodes[1].targets(),
+        TARGETS as u64
+    );
+}
+
+#[test]
+fn the_disks_of_nodes_that_leave_during_an_outage_can_be_thrown_away() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.cut(&NAMES);
+    for index in [2, 1] {
+        bed.wait_rounds(3);
+        bed.nodes[index].stop();
+        std::fs::remove_dir_all(bed.file(NAMES[index], "data")).unwrap();
+    }
+    let adopted = |bed: &Bed| bed.nodes[0].metric("ringscrape_cluster_adopted_logs", &[]);
+    assert_eq!(adopted(&bed), 2.0);
+    // Alone, the node keeps the logs over a restart.
+    bed.nodes[0].stop();
+    bed.start(0);
+    bed.wait_rounds(1);
+    bed.wait_problem("a cannot send");
+    bed.cut(&[]);
+    bed.wait_all_arrived();
+    wait::until_true("the logs are deleted", LIMIT, || {
+        std::fs::read_dir(bed.file("a", "data/adopted"))
+            .unwrap()
+            .count()
+            == 0
+    });
+}
+
+#[test]
+fn a_rollout_during_an_outage_loses_nothing_and_ends_the_series_with_the_old_labels() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    let rule = json!({"target_label": "team", "replacement": "new"});
+    bed.cut(&NAMES);
+    for (index, name) in NAMES.into_iter().enumerate() {
+        bed.nodes[index].stop();
+        write_file(
+            bed.file(name, "config.yml"),
+            bed.config(json!({"relabel_configs": [rule]})),
+        );
+        bed.start(index);
+        bed.wait_rounds(1);
+    }
+    bed.cut(&[]);
+    bed.wait_all_arrived();
+    bed.wait_series("x{team='new'}", TARGETS);
+    bed.wait_series("x{team=''}", 0);
+}
+
+#[test]
+fn a_node_that_is_killed_during_an_outage_and_returns_before_the_receiver_loses_nothing() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.cut(&NAMES);
+    bed.wait_rounds(3);
+    // Later scrapes may not be on disk at the kill.
+    let written = bed.scrapes();
+    bed.wait_rounds(2);
+    bed.nodes[2].kill();
+    node::wait_shared(&bed.nodes[..2], TARGETS);
+    let killed = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.start(2);
+    bed.wait_rounds(1);
+    bed.cut(&["c"]);
+    bed.wait_rounds(2);
+    bed.cut(&[]);
+    bed.wait_arrived(0..written);
+    bed.wait_arrived(killed..bed.scrapes());
+}
+
+#[test]
+fn targets_that_get_new_urls_during_an_outage_stay_in_order() {
+    let Some(bed) = Bed::running() else { return };
+    bed.cut(&NAMES);
+    bed.wait_rounds(3);
+    bed.discover(&NAMES, 0..TARGETS, "new");
+    bed.wait_rounds(4);
+    bed.cut(&["c"]);
+    bed.wait_rounds(2);
+    bed.cut(&[]);
+    bed.wait_all_arrived();
+    bed.wait_series("x", TARGETS);
+}
+
+#[test]
+fn a_node_in_a_crash_loop_counts_what_it_missed_and_gives_up_its_targets() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    for crashes in 1..=3 {
+        bed.nodes[2].kill();
+        if crashes == 1 {
+            // Long enough to miss slots, and too short to be declared dead.
+            let scrapes = bed.scrapes();
+            wait::until_true("the others scrape", LIMIT, || bed.scrapes() > scrapes + 10);
+        }
+        bed.spawn(2);
+        let has_recorded = || {
+            let saved = std::fs::read(bed.file("c", "data/runs.json")).unwrap();
+            let saved: serde_json::Value = serde_json::from_slice(&saved).unwrap();
+            saved["crashes_ms"].as_array().unwrap().len() == crashes
+        };
+        wait::until_true("the crash is recorded", LIMIT, has_recorded);
+        if crashes == 1 {
+            // If the others have taken over meanwhile, they count the gap.
+            let counted = |node: &node::Node| {
+                node.metric("ringscrape_slots_missed_total", &["restart"])
+                    + node.metric("ringscrape_takeover_missed_slots_total", &[])
+            };
+            wait::until_true("the gap is counted", LIMIT, || {
+                bed.nodes.iter().any(|one| counted(one) > 0.0)
+            });
+        }
+    }
+    wait_taken_over(&bed);
+    bed.wait_problem("c keeps crashing");
+    node::wait_shared(&bed.nodes, TARGETS);
+}
+
+#[test]
+fn targets_that_go_just_before_their_node_get_their_markers() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.discover(&NAMES, 0..40, "old");
+    bed.nodes[2].stop();
+    bed.wait_series("x", 40);
+}
+
+#[test]
+fn a_former_member_that_finds_no_peer_waits_before_it_founds_a_cluster() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.nodes[2].stop();
+    bed.nodes[..2].iter_mut().for_each(node::Node::kill);
+    let began = std::time::Instant::now();
+    bed.start(2);
+    assert!(
+        began.elapsed() > Duration::from_secs(25),
+        "{:?}",
+        began.elapsed()
+    );
+}
+
+#[test]
+fn wal_send_delivers_what_the_disk_of_a_stopped_node_holds() {
+    let Some(mut bed) = Bed::new() else { return };
+    bed.cut(&["a"]);
+    bed.start(0);
+    bed.wait_rounds(2);
+    let send = |bed: &Bed, dir: &str| {
+        let words = [
+            "wal",
+            "send",
+            dir,
+            "--config.file=config.yml",
+            "--timeout=2s",
+        ];
+        run(cli(&words).current_dir(bed.file("a", "")))
+    };
+    send(&bed, "data").expect_message(3, "in use");
+    send(&bed, "other").expect_message(3, "cannot find a log");
+    let scraped = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.nodes[0].stop();
+    assert_contains(&send(&bed, "data").expect(1).text(), "unsent");
+    bed.cut(&[]);
+    send(&bed, "data").expect(0);
+    bed.wait_arrived(0..scraped);
+}

@@ -1,0 +1,111 @@
+//! `ringscrape wal send`: sends the unsent samples in the storage directory of a stopped node.
+
+use super::import::duration_ms;
+use super::{EXIT_DAMAGE, Failure, OutputFormat, print};
+use crate::text::Text;
+use clap::Args;
+use ringscrape_engine::config::Config;
+use ringscrape_wal::storage::FsStorage;
+use ringscrape_wal::tools::cursors;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Debug, Args)]
+pub(super) struct SendArguments {
+    /// Storage directory, as given to --storage.path.
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+    /// The node's configuration file. Samples go to its remote_write endpoints.
+    #[arg(long = "config.file", value_name = "FILE")]
+    config_file: PathBuf,
+    /// Give up if no receiver answers for this long.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration_ms)]
+    timeout: u64,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct SendView {
+    endpoints: BTreeMap<String, EndpointView>,
+    /// The endpoints that the log was written for and the file lacks.
+    not_configured: BTreeSet<String>,
+    /// The logs of other nodes that the directory also holds.
+    adopted: BTreeSet<String>,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct EndpointView {
+    acknowledged: u64,
+    refused: u64,
+    has_unsent: bool,
+}
+
+pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8, Failure> {
+    let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
+    let config = Config::load(&arguments.config_file).map_err(|error| other(&error))?;
+    if config.remote_write.is_empty() {
+        return Err(other(&"the configuration file has no remote_write"));
+    }
+    let timeout = Duration::from_millis(arguments.timeout);
+    let figures = ringscrape_engine::send_log(&arguments.dir, &config.remote_write, timeout);
+    let mut view = SendView::default();
+    for part in figures.map_err(|error| other(&error))? {
+        let endpoint = view.endpoints.entry(part.identity).or_default();
+        endpoint.acknowledged += part.stats.samples_sent;
+        endpoint.refused += part.stats.samples_failed();
+        endpoint.has_unsent |= !part.is_drained;
+    }
+    // Every shard has a cursor for every endpoint.
+    let cursors = cursors(&FsStorage, &arguments.dir.join("wal/shard-000"))?.cursors;
+    let names = cursors.iter().map(|cursor| cursor.endpoint.to_string());
+    view.not_configured = names
+        .filter(|name| !view.endpoints.contains_key(name))
+        .collect();
+    let adopted = std::fs::read_dir(arguments.dir.join("adopted"))
+        .into_iter()
+        .flatten();
+    let complete = adopted
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_none());
+    view.adopted = complete.map(|path| path.display().to_string()).collect();
+    print(format, &view, render);
+    let is_complete = |one: &EndpointView| one.refused == 0 && !one.has_unsent;
+    match view.endpoints.values().all(is_complete)
+        && view.not_configured.is_empty()
+        && view.adopted.is_empty()
+    {
+        true => Ok(0),
+        false => Ok(EXIT_DAMAGE),
+    }
+}
+
+fn render(out: &mut Text, view: &SendView) {
+    let rows = view.endpoints.iter().map(|(name, one)| {
+        let rest = if one.has_unsent {
+            "unsent: run this again"
+        } else {
+            "none"
+        };
+        vec![
+            name.clone(),
+            one.acknowledged.to_string(),
+            one.refused.to_string(),
+            rest.to_owned(),
+        ]
+    });
+    out.table("ENDPOINT, >ACKNOWLEDGED, >REFUSED, REST", rows);
+    for path in &view.adopted {
+        writeln!(
+            out,
+            "! {path} holds the log of another node; send it too, and then delete it"
+        );
+    }
+    for name in &view.not_configured {
+        writeln!(
+            out,
+            "! the file has no endpoint {name}; `ringscrape wal stats` shows what is unsent to it"
+        );
+    }
+}
