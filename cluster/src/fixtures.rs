@@ -1,4 +1,5 @@
-//! Default table entries for unit tests. Each test overrides the fields that it is about.
+//! Default membership table entries for unit tests. Each test overrides the fields that it is
+//! about.
 
 use crate::member::{Active, Founder, HeavyTarget, JobId, JobVersion, Member, Stage};
 use crate::placement_key::PlacementKey;
@@ -18,7 +19,8 @@ pub(crate) fn job(job: JobId) -> JobVersion {
     }
 }
 
-/// A stage without jobs that begins `after_ms` after the start.
+/// A member's placement state (`Stage`) without jobs, which applies from `after_ms` after the
+/// start.
 pub(crate) fn stage(after_ms: i64, is_active: bool) -> Stage {
     Stage {
         from_ms: START_MS + after_ms,

@@ -1,7 +1,7 @@
 //! Feeds a fuzzer's bytes to a node, and panics if the node breaks an invariant.
 //!
 //! The bytes are read as a list of pieces, `[form][length 2, big-endian][bytes]`, so that one input
-//! can be a whole conversation.
+//! can be a whole conversation. The `form` byte selects how a piece is delivered.
 
 use crate::exchange::{Body, Frame, Purpose, Stream, Then};
 use crate::member::{JobId, JobVersion};
@@ -14,8 +14,8 @@ use core::net::SocketAddr;
 
 const INCARNATION: u64 = 1_700_000_000_000;
 
-/// Delivers each piece as a datagram: raw, as the plaintext of an authentic datagram, or as the
-/// SWIM payload of one.
+/// Splits `data` into pieces and delivers each to a node as a datagram: unchanged, encrypted with
+/// the cluster's key, or as the SWIM message inside a valid datagram.
 ///
 /// # Panics
 /// If an unauthenticated piece changes the node or gets a reply, or if a reply is too large.
@@ -43,8 +43,9 @@ pub fn gossip_packet(data: &[u8]) {
     }
 }
 
-/// Delivers each piece as a frame of an outgoing or incoming stream. Pieces that decode are given
-/// the stream's random numbers, so that they pass the replay check.
+/// Splits `data` into pieces and delivers each to a node as a frame of an outgoing or incoming
+/// stream. Pieces that decode are given the stream's random numbers, so that they pass the replay
+/// check.
 ///
 /// # Panics
 /// If a decoded frame does not survive being encoded and decoded again.
@@ -153,7 +154,8 @@ impl Fuzzed {
         datagram.seal(&self.keys, &[2; 24]).unwrap_or_default()
     }
 
-    /// Advances the clock, and checks the sizes of outgoing datagrams and of the current view.
+    /// Advances the clock, and checks the sizes of outgoing datagrams and of the current list of
+    /// active members.
     fn pass(&mut self, ms: u64, out: &mut Outbox) {
         self.now.monotonic_ms += ms;
         self.now.unix_ms += ms as i64;

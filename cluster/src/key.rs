@@ -1,3 +1,4 @@
-//! Re-exports the target key, the stable hash that identifies a target here and in the engine.
+//! Re-exports the target key, the stable hash that identifies a target both in this crate and in
+//! the scrape engine.
 
 pub use ringscrape_base::key::TargetKey;

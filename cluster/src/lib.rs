@@ -2,7 +2,7 @@
 //! messages.
 //!
 //! The crate uses no socket, file or clock; callers pass times as milliseconds since the Unix
-//! epoch. Equal tables give equal owners on every node and after every restart.
+//! epoch. Equal membership tables give equal owners on every node and after every restart.
 //!
 //! `README.md` explains the protocol and lists the modules in reading order.
 

@@ -30,9 +30,10 @@ pub struct Member {
     pub zone: Arc<str>,
     /// The version of ringscrape that the node runs; for display only.
     pub software: Arc<str>,
-    /// The node's current placement properties.
+    /// The node's current placement state: whether it scrapes, its weight, its jobs and its
+    /// reported costs.
     pub now: Stage,
-    /// The next stage, proposed or agreed.
+    /// The next change of the node's placement state, proposed or already agreed.
     pub next: Option<Planned>,
 }
 
@@ -49,7 +50,7 @@ pub struct Founder {
 /// The properties of a node that decide target placement, valid from a given time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stage {
-    /// The first slot time to which the stage applies, in ms since the Unix epoch.
+    /// This state applies to scrapes scheduled at or after this time, in ms since the Unix epoch.
     pub from_ms: i64,
     /// Whether the node scrapes.
     pub is_active: bool,
@@ -57,7 +58,8 @@ pub struct Stage {
     pub weight: u32,
     /// The jobs that the node can scrape, sorted by job.
     pub jobs: Arc<[JobVersion]>,
-    /// The node's heavy targets, its budget and its estimates of the remaining load, sorted.
+    /// The node's load reports, sorted: the costs of its expensive targets, its load limit, and its
+    /// estimates of the load from all other targets.
     pub heavy: Arc<[HeavyTarget]>,
 }
 
@@ -72,19 +74,19 @@ pub struct Active {
     pub stage: Stage,
 }
 
-/// A planned change.
+/// A change of a node's placement state that is scheduled for a given time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
-    /// The stage that applies from `stage.from_ms` on, if the change is agreed.
+    /// The placement state that applies from `stage.from_ms` on, if the change is agreed.
     pub stage: Stage,
     /// Whether all active members confirmed the proposal in time.
     pub is_agreed: bool,
-    /// When it was proposed, by the proposer's clock. Receivers derive from it the deadline for
-    /// confirming.
+    /// When the change was proposed, by the proposer's clock. The other members derive their
+    /// deadline for confirming from this time.
     pub proposed_ms: i64,
 }
 
-/// The fields of an entry that affect the timeline.
+/// The fields of a `Member` that affect which node owns a target, now or later.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Effect<'a> {
     incarnation: u64,
@@ -94,7 +96,7 @@ pub(crate) struct Effect<'a> {
 }
 
 impl Effect<'_> {
-    /// Whether the node is active in any stage.
+    /// Whether the node scrapes, either in its current state or after an agreed change.
     pub(crate) fn is_ever_active(&self) -> bool {
         self.now.is_active || self.agreed.is_some_and(|stage| stage.is_active)
     }
@@ -122,13 +124,15 @@ impl JobId {
     }
 }
 
-/// An expensive target, which is placed by its cost. If `job` is `REST` or `BUDGET`, this describes
-/// a load estimate or a budget instead of a target.
+/// An expensive ("heavy") target, whose cost is reported individually and affects which node gets
+/// it. If `job` is the reserved value `REST`, this is instead an estimate of the load from all
+/// other targets. If it is `BUDGET`, this is a node's load limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HeavyTarget {
     /// The target's position on the ring, which differs for each replica.
     pub key: u64,
-    /// The target's job, or `REST` or `BUDGET`.
+    /// The target's job, or a reserved value that marks a load estimate (`REST`) or a load limit
+    /// (`BUDGET`).
     pub job: JobId,
     /// The zone that the target prefers.
     pub zone: ZoneId,
@@ -139,13 +143,16 @@ pub struct HeavyTarget {
 }
 
 impl HeavyTarget {
-    /// Marks an estimate of the total cost of a zone's targets that are not heavy.
+    /// The reserved job ID that marks an estimate of the total cost of a zone's targets that are
+    /// not reported individually.
     pub const REST: JobId = JobId(0);
-    /// Marks the node's budget.
+    /// The reserved job ID that marks the node's budget: the most samples per second that it
+    /// accepts.
     pub const BUDGET: JobId = JobId(u64::MAX);
 
-    /// An estimate of the total cost of a zone's targets that are not heavy, for one replica index.
-    /// Those targets are balanced by cost only once some node reports such an estimate.
+    /// An estimate of the total cost of a zone's targets that are not reported individually, for
+    /// one replica index. Those targets are balanced by cost only once some node reports such an
+    /// estimate.
     pub fn rest(zone: ZoneId, index: u8, samples_per_s: u32) -> Self {
         Self {
             key: 0,
@@ -177,15 +184,15 @@ impl HeavyTarget {
         }
     }
 
-    /// Whether it describes a target rather than a load figure.
+    /// Whether this describes a real target rather than a load estimate or a load limit.
     pub fn is_target(&self) -> bool {
         self.job != Self::REST && self.job != Self::BUDGET
     }
 }
 
 impl Member {
-    /// The node's latest stage, whether proposed, agreed or in force. Only a new proposal changes
-    /// it. `None` if the node has never scraped nor proposed to.
+    /// The node's latest settings for target placement, whether proposed, agreed or in force. Only
+    /// a new proposal changes them. `None` if the node has never scraped nor proposed to.
     pub(crate) fn aim(&self) -> Option<&Stage> {
         let next = self.next.as_ref().map(|next| &next.stage);
         let is_idle = !self.now.is_active && self.now.weight == 0;
@@ -202,7 +209,7 @@ impl Member {
         }
     }
 
-    /// The stage that applies at a slot time.
+    /// The member's state for a scrape scheduled at `slot_ms`.
     pub fn stage_at(&self, slot_ms: i64) -> &Stage {
         match &self.next {
             Some(next) if next.is_agreed && next.stage.from_ms <= slot_ms => &next.stage,
@@ -212,7 +219,7 @@ impl Member {
 }
 
 impl Stage {
-    /// The node's version of a job.
+    /// Which version of the job's settings the node has; `None` if it does not have the job.
     pub fn job(&self, job: JobId) -> Option<&JobVersion> {
         let index = self.jobs.binary_search_by_key(&job, |version| version.job);
         index.ok().map(|index| &self.jobs[index])

@@ -3,7 +3,7 @@
 /// A reading of a node's wall clock and monotonic clock at the same moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// The wall clock, which may jump. Used for slots and in messages.
+    /// The wall clock, which may jump. Used for scrape times and in messages.
     pub unix_ms: i64,
     /// The monotonic clock. Used for timeouts and retries.
     pub monotonic_ms: u64,

@@ -8,7 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use ringscrape_base::key::REPLICAS_MAX;
 
-/// The distance between replicas on the ring. The golden ratio keeps any few of them far apart.
+/// The distance between a target's consecutive replicas on the ring. It is 2^64 divided by the
+/// golden ratio, which keeps any small number of replicas far apart.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Which zone a node or a target is in.
@@ -68,7 +69,8 @@ impl Default for Replica {
 }
 
 impl PlacementKey {
-    /// `place` is the target's base position on the ring, which all its replicas share.
+    /// Builds the key of one replica. `place` is the target's base position on the ring, which all
+    /// its replicas share.
     pub fn new(place: TargetKey, zone: ZoneId, replica: Replica) -> Self {
         Self {
             key: place_of(place, replica.index),
@@ -82,7 +84,8 @@ impl PlacementKey {
         Self::new(place, ZoneId::NONE, Replica::ONLY)
     }
 
-    /// The ring position that all replicas are derived from.
+    /// The target's base position on the ring, from which the positions of all its replicas are
+    /// derived.
     pub fn place(&self) -> TargetKey {
         let back = STEP.wrapping_mul(self.replica.index.into());
         TargetKey(self.key.0.wrapping_sub(back))

@@ -12,12 +12,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use ringscrape_base::key::TOKENS_PER_WEIGHT;
 
-/// The `owners` lookup table is indexed by this many more bits than `first`. About one lookup in
-/// ten then has to search the tokens.
+/// The table that maps a position straight to its owner (`owners`) is indexed by this many more
+/// leading bits than the table that locates tokens (`first`). With ranges that narrow, only about
+/// one lookup in ten has to search the tokens.
 const OWNER_BITS: u32 = 3;
-/// Limits `owners` to 512 KiB, because a node keeps many rings.
+/// Limits the lookup table from ring position to owner to 512 KiB, because a node keeps many rings.
 const OWNER_BITS_MAX: u32 = 17;
-/// Marks an entry of `owners` whose range of positions may have several owners.
+/// In the lookup table from ring position to owner, marks a range of positions that may have
+/// several owners.
 const MIXED: u32 = u32::MAX;
 
 /// An immutable hash ring. The same members give the same ring on every node, in any order.
@@ -27,12 +29,14 @@ pub struct Ring {
     names: Vec<String>,
     /// Sorted by position, equal positions by member. `member` is an index into `names`.
     tokens: Vec<Token>,
-    /// `first[b]` is the index of the first token whose position's leading bits are at least `b`. A
-    /// bucket holds about one token; a final entry marks the end of the last bucket.
+    /// An index into the tokens: `first[b]` is the first token whose position's leading bits are at
+    /// least `b`. Each value of `b` (a bucket) covers about one token. A final entry marks the end
+    /// of the last bucket.
     first: Vec<u32>,
-    /// How many low bits of a position are cut off to get its bucket.
+    /// How many low bits of a position are cut off to get its index in the table `first`.
     shift: u32,
-    /// A lookup table from the leading bits of a position to its owner, or `MIXED`.
+    /// A lookup table from the leading bits of a position to its owner. It holds `MIXED` where
+    /// positions with those bits may have different owners.
     owners: Vec<u32>,
     /// How many low bits of a position are cut off to get its index in `owners`.
     owner_shift: u32,

@@ -1,25 +1,30 @@
 //! Computes a target's scrape times ("slots") from its key and interval.
 //!
-//! Slot k of a target is at `phase + k * interval` milliseconds since the Unix epoch. The phase
-//! lies on a grid that depends on the interval alone, so that targets come due in groups and a
-//! group costs one wake-up; the key spreads targets over the grid.
+//! Slot k of a target is at `phase + k * interval` milliseconds since the Unix epoch. The phase is
+//! one of a set of evenly spaced offsets (the "grid") that depends only on the interval. Targets
+//! thus come due in groups, and each group costs one wake-up. The target's key selects its grid
+//! point.
 
 use crate::key::TargetKey;
 use crate::placement_key::Replica;
 
-/// The minimum distance between two points of the scrape time grid, in ms.
+/// The minimum distance in ms between two of the evenly spaced offsets at which scrapes can be
+/// scheduled.
 pub const GRID_MS_MIN: u64 = 10;
-/// The exclusive upper bound of the distance between two grid points, in ms.
+/// The exclusive upper bound of the distance in ms between two neighbouring offsets at which
+/// scrapes can be scheduled.
 pub const GRID_MS_MAX: u64 = 250;
-/// The base number of grid points in an interval. Fewer points save wake-ups and compress better;
-/// more points give smaller bursts of requests.
+/// The base number of evenly spaced offsets within an interval at which scrapes can be scheduled.
+/// Fewer offsets save wake-ups and let samples compress better. More offsets give smaller bursts of
+/// requests.
 const GRID_PLACES: u64 = 64;
 
-/// The number of grid points in an interval: 64, doubled while they are 250 ms or more apart, and
-/// reduced if they would be less than 10 ms apart.
+/// The number of grid points, the evenly spaced offsets within an interval at which scrapes can be
+/// scheduled. It is 64, doubled while the points are 250 ms or more apart, and reduced if they
+/// would be less than 10 ms apart.
 ///
-/// Except for the shortest intervals the number is even, so that the same bit of a key splits the
-/// grid points into two halves for every interval.
+/// Except for the shortest intervals the number is even. So whatever the interval, the lowest bit
+/// of a target's key decides whether it gets an even or an odd grid point.
 pub const fn grid_places(interval_ms: u64) -> u64 {
     if interval_ms < GRID_PLACES * GRID_MS_MIN {
         let places = interval_ms / GRID_MS_MIN;
@@ -32,7 +37,7 @@ pub const fn grid_places(interval_ms: u64) -> u64 {
     places
 }
 
-/// The slot times of one target.
+/// The scheduled scrape times ("slots") of one target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slots {
     interval_ms: i64,
@@ -40,14 +45,16 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// The slots of a target without replication. An `interval_ms` of 0 is treated as 1. The phase
-    /// is `(key mod places) * interval / places`, rounded down.
+    /// The scrape times of a target without replication. An `interval_ms` of 0 is treated as 1. The
+    /// offset within the interval is `(key mod places) * interval / places`, rounded down, where
+    /// `places` is the number of possible offsets.
     pub fn new(key: TargetKey, interval_ms: u64) -> Self {
         Self::of_replica(key, interval_ms, Replica::ONLY)
     }
 
-    /// The slots of one replica; `key` is common to all replicas. Replica `i` of `n` is shifted by
-    /// `i * places / n` grid points, which spreads the replicas evenly over the interval.
+    /// The scrape times of one replica; `key` is common to all replicas. Of the `places` possible
+    /// offsets within the interval, replica `i` of `n` is shifted by `i * places / n`, which
+    /// spreads the replicas evenly over the interval.
     pub fn of_replica(key: TargetKey, interval_ms: u64, replica: Replica) -> Self {
         let interval_ms = interval_ms.clamp(1, i64::MAX as u64);
         let places = u128::from(grid_places(interval_ms));
@@ -59,31 +66,32 @@ impl Slots {
         }
     }
 
-    /// Milliseconds between two slots.
+    /// The time between two scheduled scrapes, in ms.
     pub fn interval_ms(&self) -> u64 {
         self.interval_ms as u64
     }
 
-    /// Time of slot 0, in ms. It lies on the grid and is less than the interval.
+    /// The offset of the target's scrapes within the interval, in ms. This is also the time of
+    /// scheduled scrape number 0.
     pub fn phase_ms(&self) -> i64 {
         self.phase_ms
     }
 
-    /// Time of slot `number`, in ms since the Unix epoch.
+    /// The time of the scheduled scrape with this `number`, in ms since the Unix epoch.
     pub fn time_ms(&self, number: i64) -> i64 {
         number
             .saturating_mul(self.interval_ms)
             .saturating_add(self.phase_ms)
     }
 
-    /// Number of the last slot at or before `time_ms`.
+    /// The number of the last scrape that is scheduled at or before `time_ms`.
     pub fn number_at(&self, time_ms: i64) -> i64 {
         time_ms
             .saturating_sub(self.phase_ms)
             .div_euclid(self.interval_ms)
     }
 
-    /// Number of the first slot at or after `time_ms`.
+    /// The number of the first scrape that is scheduled at or after `time_ms`.
     pub fn number_from(&self, time_ms: i64) -> i64 {
         let number = self.number_at(time_ms);
         if self.time_ms(number) < time_ms {
@@ -93,7 +101,7 @@ impl Slots {
         }
     }
 
-    /// Time of the first slot at or after `time_ms`.
+    /// The time of the first scrape that is scheduled at or after `time_ms`.
     pub fn next_ms(&self, time_ms: i64) -> i64 {
         self.time_ms(self.number_from(time_ms))
     }
@@ -123,7 +131,8 @@ mod tests {
     #[test]
     fn slots_never_change() {
         let slots = Slots::new(TargetKey(1_234_567_890_123_456_789), 15_000);
-        // 64 grid points, 234.375 ms apart; 1234567890123456789 mod 64 = 21.
+        // A 15 s interval has 64 possible offsets, 234.375 ms apart. This key gets number 21, since
+        // 1234567890123456789 mod 64 = 21.
         assert_eq!(slots.phase_ms(), 4_921);
         assert_eq!(slots.time_ms(118_000_000), 1_770_000_004_921);
         assert_eq!(slots.next_ms(1_770_000_000_000), 1_770_000_004_921);
@@ -171,7 +180,8 @@ mod tests {
             prop_assert_eq!(slots.next_ms(slots.time_ms(from)), slots.time_ms(from));
         }
 
-        /// Each replica is on the grid, and within one grid step of its ideal, evenly spaced phase.
+        /// Each replica's offset within the interval is one of the allowed offsets, and at most one
+        /// step from where perfectly even spacing would put it.
         #[test]
         fn replicas_are_spread_over_the_interval(
             key in any::<u64>(),

@@ -1,4 +1,5 @@
-//! The timeline of views, which gives the window of time in which this node owns a target.
+//! The timeline: a sequence of views (assignments of targets to members), which gives the window of
+//! time in which this node owns a target.
 
 use crate::key::TargetKey;
 use crate::member::JobId;
@@ -11,11 +12,13 @@ use std::sync::Arc;
 pub struct Timeline {
     /// The name of this node.
     me: Arc<str>,
-    /// The views, sorted by start time. The first also covers all earlier times.
+    /// The views (assignments of targets to members), sorted by start time. The first also covers
+    /// all earlier times.
     views: Vec<(i64, Arc<View>)>,
 }
 
-/// The slots of a target that a node owns: those at or after `from_ms` and before `until_ms`.
+/// The period in which a node owns a target: it performs the scrapes scheduled at or after
+/// `from_ms` and before `until_ms`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
     /// The start of the window; `i64::MIN` if it began before the timeline does.
@@ -27,9 +30,13 @@ pub struct Window {
 }
 
 impl Timeline {
-    /// `views` must not be empty, and must be sorted by strictly increasing start time.
+    /// Creates a timeline from assignments of targets (`views`) and their start times. `views` must
+    /// not be empty, and the start times must be strictly increasing.
     pub fn new(me: Arc<str>, views: Vec<(i64, Arc<View>)>) -> Self {
-        debug_assert!(!views.is_empty(), "BUG: a timeline without a view");
+        debug_assert!(
+            !views.is_empty(),
+            "BUG: the timeline of target owners is empty"
+        );
         debug_assert!(
             views.is_sorted_by(|a, b| a.0 < b.0),
             "BUG: views not sorted"
@@ -42,7 +49,7 @@ impl Timeline {
         &self.me
     }
 
-    /// The views, each with the slot time from which it applies.
+    /// The views (assignments of targets to members), each with the time from which it applies.
     pub fn views(&self) -> &[(i64, Arc<View>)] {
         &self.views
     }
@@ -54,7 +61,7 @@ impl Timeline {
             && pairs.all(|(a, b)| a.0 == b.0 && Arc::ptr_eq(&a.1, &b.1))
     }
 
-    /// The view in force at a slot time.
+    /// The assignment of targets to members for a scrape scheduled at `slot_ms`.
     pub fn view_at(&self, slot_ms: i64) -> &Arc<View> {
         let after = self
             .views
@@ -82,7 +89,8 @@ impl Timeline {
         self.of_job(job).window(config_hash, key, now_ms)
     }
 
-    /// Looks up one job in every view, to compute the windows of many targets.
+    /// Looks up one job in each of the timeline's target assignments, so that the ownership periods
+    /// of many of its targets can be computed cheaply.
     pub fn of_job(&self, job: JobId) -> JobTimeline<'_> {
         let mut steps = Vec::with_capacity(self.views.len());
         for (from_ms, view) in &self.views {
@@ -109,7 +117,7 @@ struct JobStep<'a> {
     from_ms: i64,
     view: &'a View,
     ring: Option<&'a JobRing>,
-    /// This node's index in the view.
+    /// This node's index among the members of `view`.
     me: Option<u32>,
 }
 
@@ -129,8 +137,8 @@ impl JobStep<'_> {
 }
 
 impl JobTimeline<'_> {
-    /// Since when a target has been owned only by nodes that are gone; `None` if its owner at
-    /// `now_ms` is present, or it has none.
+    /// The time since which a target has been owned only by nodes for which `is_gone` is true.
+    /// `None` if its owner at `now_ms` is not one of them, or it has no owner.
     pub fn gone_since(
         &self,
         placement: &PlacementKey,
@@ -150,7 +158,8 @@ impl JobTimeline<'_> {
         since_ms
     }
 
-    /// As [`Timeline::window`]; allocates nothing.
+    /// The current or next period in which this node owns a target without zone or replicas, like
+    /// [`Timeline::window`]. Allocates nothing.
     pub fn window(&self, config_hash: u64, key: TargetKey, now_ms: i64) -> Option<Window> {
         self.window_of(config_hash, &PlacementKey::plain(key), now_ms)
     }

@@ -19,23 +19,27 @@ use std::sync::{Arc, OnceLock};
 pub struct View {
     /// The active members, sorted by name.
     members: Vec<Active>,
-    /// Set between a crash and the rebalancing that follows it.
+    /// Set for the few seconds between a crash and the rebalancing of targets, during which
+    /// survivors keep their targets.
     interim: Option<CrashInterim>,
-    /// Computed lazily, since many views are replaced before they are used.
+    /// The owners of each job's targets. Computed lazily, since many views are replaced before they
+    /// are used.
     jobs: OnceLock<HashMap<JobId, JobRing>>,
 }
 
 /// The members that scrape a job.
 #[derive(Debug, Clone)]
 pub struct JobRing {
-    /// The hash of the job settings that these members agree on.
+    /// The hash of the job settings that the members scraping the job agree on.
     pub config_hash: u64,
     /// The number of members that have other settings, and so own none of the job's targets.
     pub others: u32,
     group: Arc<Group>,
-    /// The owners of the heavy targets, by key; `NOBODY` if no member has room.
+    /// For each target so expensive that its owner is chosen by load rather than by the hash ring:
+    /// the owner, by target key. `NOBODY` if no member has room.
     heavy: Arc<HashMap<u64, u32>>,
-    /// Set during the interim after a crash, when survivors keep their targets.
+    /// The targets' owners before a crash. Set until targets are rebalanced, since survivors keep
+    /// their targets until then.
     pub(crate) former: Option<Arc<OwnersBeforeCrash>>,
 }
 
@@ -53,13 +57,16 @@ pub struct Place {
 /// The rule that decides a target's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacedBy {
-    /// The ring alone: no node has reported costs.
+    /// The hash ring alone decides, because no node has reported the costs of its targets.
     Ring,
-    /// The ring, balanced by the total cost of targets.
+    /// The hash ring decides, adjusted so that the total cost of targets is balanced between
+    /// members.
     Level,
-    /// The target's own cost, because it is heavy.
+    /// The target is so expensive to scrape that its owner is chosen by load rather than by the
+    /// hash ring.
     Cost,
-    /// The members' budgets, which leave no room for it.
+    /// The target has no owner, because no member's budget (its limit in samples per second) has
+    /// room for it.
     Budget,
     /// The replica has no owner, because the job has fewer members than replicas.
     Spare,
@@ -67,7 +74,7 @@ pub enum PlacedBy {
 
 impl JobRing {
     /// The owner of a target that has no zone, as an index into [`View::members`]. `None` if no
-    /// member with the job has a weight, or room for the target.
+    /// member with the job has both a non-zero weight and room for the target.
     pub fn owner_index(&self, key: TargetKey) -> Option<u32> {
         self.owner_of(&PlacementKey::plain(key))
     }
@@ -77,7 +84,7 @@ impl JobRing {
         self.find(placement).filter(|owner| *owner != NOBODY)
     }
 
-    /// Like `owner_of`, but returns [`NOBODY`] if no candidate has room.
+    /// The index of a target's owner, or [`NOBODY`] if no candidate has room for the target.
     #[inline(always)]
     fn find(&self, placement: &PlacementKey) -> Option<u32> {
         match self.former_of(placement) {
@@ -86,7 +93,8 @@ impl JobRing {
         }
     }
 
-    /// Like `find`, during the interim after a crash.
+    /// The index of a target's owner in the time between a crash and the rebalancing of targets.
+    /// Survivors keep the targets that they have in `former`.
     fn find_after(&self, former: &OwnersBeforeCrash, placement: &PlacementKey) -> Option<u32> {
         let owner = former
             .owner(placement)
@@ -104,7 +112,8 @@ impl JobRing {
         former.filter(|_| last == 0 || self.group.has_member_for(last))
     }
 
-    /// The next free member on the job's ring.
+    /// The first member after the target's position on the job's hash ring for which `is_free` is
+    /// true.
     pub(crate) fn next(
         &self,
         placement: &PlacementKey,
@@ -117,7 +126,9 @@ impl JobRing {
     fn find_beside(&self, placement: &PlacementKey, taken: &[u32]) -> Option<u32> {
         match self.find_anew(placement) {
             Some(owner) if taken.contains(&owner) => {
-                // A sibling replica stayed put, so the member planned for it has room.
+                // The normal owner is taken by another replica, which stayed there after a crash.
+                // The member that normal placement would give to that other replica therefore has
+                // room.
                 let mut rooms = placement.siblings().filter_map(|one| self.find_anew(&one));
                 let is_free = |owner: &u32| *owner != NOBODY && !taken.contains(owner);
                 let free = rooms.find(is_free);
@@ -139,7 +150,8 @@ impl JobRing {
         self.find_replica(placement)
     }
 
-    /// Like `find_anew`, for a replica that is not heavy.
+    /// The owner by normal placement of one replica of a target, if that replica is not among the
+    /// expensive targets that are placed by cost.
     fn find_replica(&self, placement: &PlacementKey) -> Option<u32> {
         if self.is_spare(placement) {
             return None;
@@ -149,7 +161,7 @@ impl JobRing {
         in_turn(placement, of_cost, next)
     }
 
-    /// A target's owner, and the reason for it.
+    /// A target's owner, with the rule that chose it and whether it is in the target's zone.
     pub fn place(&self, placement: &PlacementKey) -> Place {
         let former = self.former_of(placement);
         if let Some(place) = former.and_then(|former| former.place(placement)) {
@@ -172,7 +184,7 @@ impl JobRing {
         Place { owner, by, zone }
     }
 
-    /// Whether no member that has the job has room for a target.
+    /// Whether a target has no owner because none of the job's members has room for it.
     pub fn is_refused(&self, placement: &PlacementKey) -> bool {
         !self.is_spare(placement) && self.find(placement) == Some(NOBODY)
     }
@@ -182,20 +194,22 @@ impl JobRing {
         placement.replica.index > 0 && !self.group.has_member_for(placement.replica.index)
     }
 
-    /// Whether a target is placed by its cost.
+    /// Whether a target is so expensive that its owner is chosen by load rather than by the hash
+    /// ring.
     pub fn is_heavy(&self, key: TargetKey) -> bool {
         self.heavy.contains_key(&key.0)
     }
 }
 
-/// The owner of a replica for which `placed` has none. Such replicas are assigned in index order,
-/// with `next` picking a member that has no other replica yet.
+/// Chooses the owner of a target's replica for which the callback `placed` returns no owner. All
+/// replicas without an owner are assigned in index order, with the callback `next` picking a member
+/// that has no other replica yet.
 pub(crate) fn in_turn(
     placement: &PlacementKey,
     placed: impl Fn(&PlacementKey) -> Option<u32>,
     next: impl Fn(&PlacementKey, &[u32]) -> Option<u32>,
 ) -> Option<u32> {
-    // A refused replica takes no member.
+    // A replica for which no member has room occupies no member.
     let somebody = |owner: &u32| *owner != NOBODY;
     let of_siblings = placement.siblings().filter_map(|sibling| placed(&sibling));
     let mut taken: Vec<u32> = of_siblings.filter(somebody).collect();
@@ -232,13 +246,14 @@ impl View {
         }
     }
 
-    /// The view before the crash, if this is an interim view.
+    /// The view from before a crash, if this view covers the time between that crash and the
+    /// rebalancing of targets.
     pub fn former(&self) -> Option<&Arc<Self>> {
         let interim = self.interim.as_ref();
         interim.map(|interim| &interim.former)
     }
 
-    /// A copy without the lazily computed rings.
+    /// A copy of the view without the lazily computed hash rings of its jobs.
     pub fn fresh(&self) -> Self {
         match &self.interim {
             None => Self::new(self.members.clone()),
@@ -253,7 +268,7 @@ impl View {
         })
     }
 
-    /// Whether any member has a budget.
+    /// Whether any member has a budget: a limit on the samples per second that it accepts.
     pub fn has_budgets(&self) -> bool {
         let mut heavy = self.members.iter().flat_map(|one| one.stage.heavy.iter());
         heavy.any(|target| target.job == HeavyTarget::BUDGET)
@@ -269,13 +284,13 @@ impl View {
         self.jobs().get(&job)
     }
 
-    /// The owner of a target without zone or replicas. `None` if no active member has the job, or
-    /// room for the target.
+    /// The owner of a target without zone or replicas. `None` if no active member has both the job
+    /// and room for the target.
     pub fn owner(&self, job: JobId, key: TargetKey) -> Option<&str> {
         self.owner_of(job, &PlacementKey::plain(key))
     }
 
-    /// The owner of a target. `None` if no active member has the job, or room for the target.
+    /// The owner of a target. `None` if no active member has both the job and room for the target.
     pub fn owner_of(&self, job: JobId, placement: &PlacementKey) -> Option<&str> {
         let index = self.jobs().get(&job)?.owner_of(placement)?;
         Some(&self.members[index as usize].name)
@@ -290,13 +305,15 @@ impl View {
     }
 }
 
-/// For each job, elects the settings that most members have, and places its targets among those
-/// members. Settings returned by `kept` stay elected as long as any member has them.
+/// For each job, elects the settings that most members have, and places the job's targets among
+/// those members. If the callback `kept` returns a settings hash for the job, those settings stay
+/// elected as long as any member has them.
 pub(crate) fn jobs_of(
     members: &[Active],
     kept: impl Fn(JobId) -> Option<u64>,
 ) -> HashMap<JobId, JobRing> {
-    // The lists are sorted by job, so merge them.
+    // Each member's job list is sorted by job, so all lists can be walked together as in a merge
+    // sort.
     let mut lists: Vec<&[JobVersion]> = members.iter().map(|one| &*one.stage.jobs).collect();
     // Most jobs are scraped by the same members, and share one ring.
     let mut groups = HashMap::<Vec<u32>, usize>::new();
@@ -359,8 +376,8 @@ pub(crate) fn jobs_of(
     agreed.into_iter().map(job_ring).collect()
 }
 
-/// The settings that most members have, and the range of their votes after a stable sort. `kept`
-/// wins as long as any member has it.
+/// Sorts `votes` stably by settings hash, and returns the hash that most members have and its range
+/// in `votes`. The hash `kept` wins as long as any member has it.
 fn elected(votes: &mut [(JobVersion, u32)], kept: Option<u64>) -> Option<(u64, Range<usize>)> {
     votes.sort_by_key(|(version, _)| version.config_hash);
     let mut end = 0;

@@ -1,7 +1,9 @@
-//! Re-exports that keep this crate's released paths working, whichever crate defines each item.
+//! Re-exports that keep the public paths of this crate's earlier releases working, whichever crate
+//! defines each item.
 //!
 //! Names are listed explicitly, so making an item `pub` in another crate does not export it here.
-//! When a released item is renamed, add its deprecated alias to the module of its released path.
+//! When a released item is renamed, add its deprecated alias to the module in which it was
+//! released.
 
 mod samples;
 mod serving;

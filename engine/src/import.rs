@@ -22,7 +22,7 @@ const REQUESTS_WAITING_MAX: usize = 16;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// Rate limit for the requests that split a rejected batch to find the bad series.
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
-/// How many scrapes share one segment number in the simulated log positions.
+/// Imported scrapes get made-up log positions. This many scrapes share one segment number.
 const SCRAPES_PER_SEGMENT: u64 = 1 << 20;
 
 /// Why an import did not finish.
@@ -85,7 +85,8 @@ async fn send_all(
     let options = QueueOptions {
         endpoint: endpoint.clone(),
         low_water: Position::default(),
-        // Any scrape may have reached the receiver before.
+        // Mark all scrapes as possibly sent before, so that the receiver's rejections of duplicates
+        // do not count as losses.
         highest_sent: everything,
         run_start: everything,
         isolation_requests_per_s: ISOLATION_REQUESTS_PER_S,

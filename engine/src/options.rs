@@ -33,7 +33,7 @@ pub struct RunOptions {
     pub web_config_file: Option<PathBuf>,
     /// Whether `/-/reload` is served.
     pub lifecycle: bool,
-    /// Whether the texts of stored configurations can be read through the API.
+    /// Whether the content of stored configurations can be read through the API.
     pub reads_configs: bool,
     /// The tokens file that controls access to the configuration API.
     pub config_tokens_file: Option<PathBuf>,
@@ -54,7 +54,8 @@ pub struct MoreOptions {
     pub more_listen_addresses: Vec<SocketAddr>,
     /// The path under which API and pages are served.
     pub mount: Mount,
-    /// Whether to refuse keys that only a Prometheus server acts on.
+    /// Whether to reject configuration keys that only a full Prometheus server uses, instead of
+    /// ignoring them.
     pub strict: bool,
     /// The features turned on by `--enable-feature`.
     pub features: Features,

@@ -90,7 +90,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         let former: Arc<[OldShardLog]> = storage.former_logs(shard_count)?.into();
         let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);
         let connections_max = connections_max(shard_count);
-        // Other nodes can declare this node dead after half the detection time at the earliest.
+        // Pause scraping after a stall of half the failure detection time, the earliest at which
+        // other nodes can declare this node dead.
         let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
         let standstill_ms = detection_ms / 2;
         let mut shards = Vec::with_capacity(shard_count);
@@ -99,8 +100,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
                 shard,
                 shard_count,
                 io,
-                // Pin only if there is a shard for every core. Otherwise several processes might
-                // all pin their shards to the same few cores.
+                // Pin shards to cores only if there is a shard for every core. Otherwise several
+                // processes might all pin their shards to the same few cores.
                 core: (shard_count >= cores.len()).then(|| cores[shard % cores.len()]),
                 former: former.clone(),
                 storage_path: storage.path().to_owned(),

@@ -9,11 +9,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long the recovery of the log may take. It retries files that cannot be read.
+/// How long the recovery of the log may take. A limit is needed because recovery keeps retrying
+/// files that cannot be read.
 const OPEN_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Sends the unsent samples of the log in `storage_path` to `endpoints`, and moves its cursors.
-/// Gives up after `timeout` without progress. Returns the figures of each shard and endpoint.
+/// Gives up after `timeout` without progress. Returns the counters and backlog of each shard and
+/// endpoint.
 ///
 /// # Errors
 /// The directory holds no log or is in use, or an endpoint cannot be used.
@@ -36,7 +38,7 @@ pub fn send_log(
             let Some(figures) = sender.poll().await? else {
                 progress_at = Instant::now();
                 if finished == 0 && progress_at > opened_by {
-                    let reason = "it cannot be read; `ringscrape wal verify` names the files";
+                    let reason = "the log cannot be read; `ringscrape wal verify` names the files";
                     return Err(RunError::start("sending the log", &reason));
                 }
                 continue;

@@ -9,7 +9,8 @@ use tracing::{info, warn};
 
 /// Sanity limit on the saved shard count: more than any machine has cores.
 const SHARDS_MAX: usize = 4096;
-/// The version of `shard_of`. Raise it when that changes, so that older logs are sent first.
+/// The version of the mapping of targets to shards (`shard_of`). Raise it when the mapping changes,
+/// so that logs written with the old one are sent first.
 const SHARING: u32 = 2;
 /// The name prefix of directories that hold the logs of a run with a different shard count.
 const GENERATION_PREFIX: &str = "former-";
@@ -42,7 +43,7 @@ pub enum StorageError {
     Locked {
         /// The storage path.
         path: PathBuf,
-        /// ` (process N)`, if known.
+        /// The text ` (process N)` that names the lock's holder; empty if the holder is unknown.
         holder: String,
     },
     /// The directory belongs to a Prometheus agent.
@@ -108,7 +109,8 @@ impl Storage {
                 holder,
             });
         }
-        // The pid only improves an error message, so a full disk may lose it.
+        // The pid only improves an error message, so it does not matter if a full disk prevents
+        // writing it.
         let _ = lock.set_len(0).and_then(|()| lock.rewind());
         let _ = writeln!(lock, "{}", std::process::id());
         Ok(Self {
@@ -151,7 +153,8 @@ impl Storage {
                      logs are sent first and then deleted"
                 );
             }
-            // Written last and atomically: after a crash the next start finishes the move.
+            // Write the shard count last, and atomically. After a crash before this point, the next
+            // start still sees the old count and finishes moving the directories.
             let new = wal.join("shards.new");
             let write = || {
                 let mut open = File::create(&new)?;

@@ -1,8 +1,8 @@
-//! Refuses to start an unclustered node whose settings ask for a cluster, if another such node
-//! already uses the store.
+//! Refuses to start a node without clustering whose settings ask for a cluster, if another node
+//! without clustering already uses the same configuration store.
 //!
-//! In Grafana Agent, `lifecycler.ring` enables clustering. A single node can run such a file
-//! without `--cluster.enabled`, but several would each scrape every target.
+//! In Grafana Agent, the setting `lifecycler.ring` enables clustering. A single node can run a file
+//! with that setting without `--cluster.enabled`, but several nodes would each scrape every target.
 
 use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_runtime::task;
@@ -23,7 +23,8 @@ pub(crate) async fn check(settings: &ServiceSettings) -> Result<(), String> {
         if tokio::time::timeout(WAIT, &mut earlier_node).await.is_ok() {
             return Err(DUPLICATE.to_owned());
         }
-        // The store may be down. Keep checking, but only log: this node is scraping by then.
+        // The store may be down, so keep looking for another node. If one is found, only log an
+        // error, because this node is already scraping by then.
         task::spawn(async {
             earlier_node.await;
             error!("{DUPLICATE}");

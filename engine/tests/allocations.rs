@@ -41,12 +41,12 @@ unsafe impl GlobalAlloc for Counting {
     }
     unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
         LIVE_BYTES.set(LIVE_BYTES.get() - layout.size() as isize);
-        // SAFETY: as above.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.dealloc(place, layout) }
     }
     unsafe fn realloc(&self, place: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size as isize - layout.size() as isize);
-        // SAFETY: as above.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.realloc(place, layout, size) }
     }
 }
@@ -60,10 +60,11 @@ const TARGETS: usize = 4;
 const BODIES: usize = 7;
 /// How many bytes of a body are fed to the parser at a time.
 const WINDOW_BYTES: usize = 16 << 10;
-/// The number of scrapes between two calls of `Shard::visit`.
+/// The number of scrapes between two simulated rounds of writing the log to disk and sending its
+/// records.
 const VISIT_EVERY: usize = 40;
 
-/// A body as node_exporter writes them: families with comments, integers, decimals, `%g` numbers.
+/// Builds a body like node_exporter's, with comment lines, integers, decimals and `%g` numbers.
 fn body(scrape: usize) -> String {
     let mut body = String::new();
     for family in 0..SERIES / 20 {
@@ -82,7 +83,8 @@ fn body(scrape: usize) -> String {
     body
 }
 
-/// The parts of a shard that lie on the path from response bodies to endpoints.
+/// The components of a shard that a scraped body passes through on its way to the remote-write
+/// endpoints.
 struct Shard {
     tables: Tables,
     targets: Vec<(Arc<Target>, TargetState)>,
@@ -155,8 +157,8 @@ impl Shard {
         outcome.stats.matched
     }
 
-    /// Simulates the log driver writing files, and an endpoint reading and acknowledging the
-    /// records.
+    /// Simulates writing the write-ahead log to its files, and a remote-write endpoint reading and
+    /// acknowledging the records.
     fn visit(&mut self) {
         self.log.take_writes_into(self.now_ms, &mut self.writes);
         for write in self.writes.drain(..) {
@@ -229,8 +231,8 @@ fn a_scrape_like_the_one_before_allocates_nothing() {
     assert_eq!(allocations, 0);
 }
 
-/// 100 series, of which five are replaced in each round. Some of them stay for hours, and would
-/// keep the blocks of their neighbours alive.
+/// Builds a body of 100 series, of which five are replaced in each round. Some series stay for
+/// hours, and could keep alive the memory blocks that they share with replaced series.
 fn churning_body(round: usize) -> String {
     let line = |n: usize| {
         let life = if n.is_multiple_of(11) { 500 } else { 20 };

@@ -19,7 +19,8 @@ const SMALL: Size = Size {
     series: 10,
     interval_s: 5,
 };
-/// One target with 400 times the series of a `SMALL` one, counting `ADDED_SERIES`.
+/// One target with 400 times as many series as a `SMALL` one, including the automatic series (`up`
+/// and `scrape_*`).
 const GIANT: Size = Size {
     targets: 1,
     series: 5_995,
@@ -141,7 +142,8 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
     testbed.assert_received("at the end");
 }
 
-/// Enough targets that the refused share is within a few percent of a third, however they hash.
+/// A fleet with so many targets that, however they hash, close to a third of them is refused for
+/// exceeding the nodes' sample budgets.
 const BUDGETED: Size = Size {
     targets: 2_400,
     series: 10,
@@ -159,7 +161,8 @@ fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
     for node in &mut nodes {
         node.start(&peers);
     }
-    // As long as costs are not known, everything is scraped.
+    // Until the targets' sample rates are measured, all of them are scraped regardless of the
+    // budget.
     testbed.fleet.wait_all_scraped();
     let refused = |node: &Node| {
         let labels = ["cause=\"budget\""];
@@ -181,7 +184,8 @@ fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
     for (node, load) in &measured {
         assert!((0.8..1.1).contains(&(load / BUDGET)), "{node}: {load}");
     }
-    // A change may take effect between the two listings.
+    // Retry the comparison, because a target may change owner between the requests to the two
+    // nodes.
     let owners = |node: &Node| -> Vec<_> {
         let owner = |mut target: Value| (target["key"].take(), target["owner"].take());
         node.fleet().into_iter().map(owner).collect()

@@ -73,8 +73,8 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
         seen["slots_missed"], seen["slots_doubled"]
     );
     let missed = seen["slots_missed"].as_u64().unwrap_or(u64::MAX);
-    // The interval exceeds the detection time, so scrapes due meanwhile ran late and were not
-    // missed.
+    // The interval exceeds the failure detection time, so scrapes that were due before the takeover
+    // ran late and were not missed.
     assert!(missed <= orphans.len() as u64, "{missed} slots missed");
     let survivors = seen["off_grid"].as_array().cloned().unwrap_or_default();
     for off in survivors {

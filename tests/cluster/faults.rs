@@ -22,7 +22,8 @@ const SIZE: Size = Size {
     series: 10,
     interval_s: 5,
 };
-/// The interval is longer than the detection time, so a dead node's slots can be caught up.
+/// The scrape interval is longer than the failure detection time, so other nodes can still make up
+/// for a dead node's scrapes.
 const SIZE_OF_CRASHES: Size = Size {
     interval_s: 10,
     ..SIZE
@@ -153,7 +154,7 @@ fn a_cut_off_node_that_took_over_yields_to_the_majority() {
                 .log()
                 .contains("a silent node is forgotten")
         };
-        // The log line may arrive a moment after the targets.
+        // The log line may appear a moment after the node has taken over the targets.
         let grace = Duration::from_secs(if own.len() < SIZE.targets / 2 { 0 } else { 2 });
         if wait::within(grace, || has_forgotten().then_some(())).is_some() {
             return Some(());

@@ -21,7 +21,8 @@ const UNSCRAPED: &str = "ringscrape_cluster_unscraped_targets";
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// Stops the nodes within microseconds of each other, so neither helps to declare the other dead.
+/// Kills all nodes but the first within microseconds of each other, so that none of them helps to
+/// declare another dead.
 fn kill_all_but_the_first(nodes: &mut [Node]) {
     node::wait_settled(&nodes[0]);
     for node in &mut nodes[1..] {
@@ -73,7 +74,7 @@ fn the_survivor_counts_unscraped_targets_and_takes_them_by_command() {
         .expect(302);
     assert_takes_over(&testbed, survivor, asked_at);
 
-    // A forgotten node may come back.
+    // A node that was removed from the cluster may join again.
     let peers = survivor.gossip.to_string();
     nodes[1].start(&peers);
     node::wait_shared(&nodes, SIZE.targets);

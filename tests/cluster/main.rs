@@ -25,7 +25,8 @@ use ringscrape_tests::place::Place;
 use ringscrape_tests::wait;
 use serde_json::Value;
 
-/// Most tests mainly wait, and share this lock. A test that needs all cores takes it exclusively.
+/// A lock on the machine's CPUs. Most tests mainly wait, and take it shared. A test that needs all
+/// cores takes it exclusively.
 static CPU_LOCK: RwLock<()> = RwLock::new(());
 
 /// A test's shared or exclusive use of the machine.
@@ -40,7 +41,8 @@ impl CpuLock {
         Self::Shared(CPU_LOCK.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits until no other test runs. Polls, because a waiting writer would block later readers.
+    /// Waits until no other test runs. It polls the lock, because blocking on the write lock would
+    /// keep other tests from taking the read lock meanwhile.
     fn exclusive() -> Self {
         let free = || match CPU_LOCK.try_write() {
             Ok(lock) => Some(lock),
@@ -57,7 +59,8 @@ struct Testbed {
     dir: tempfile::TempDir,
     fleet: Fleet,
     sink: Sink,
-    /// Released last, after the processes have ended.
+    /// The test's claim on the CPUs. It is the last field, so that it is released after the
+    /// processes have ended.
     _lock: CpuLock,
 }
 
@@ -67,7 +70,7 @@ impl Testbed {
         Self::of(CpuLock::shared(), size, place)
     }
 
-    /// Like `new`, but waits until no other test runs.
+    /// Waits until no other test runs, then starts the fleet and the receiver.
     fn exclusive(size: Size, place: &Place) -> Self {
         Self::of(CpuLock::exclusive(), size, place)
     }
@@ -95,7 +98,7 @@ impl Testbed {
         self.config_with(&discovery, settings)
     }
 
-    /// Like `config`, with these lines for the job's discovery.
+    /// A node's configuration, with the lines `discovery` and `settings` in its one job.
     fn config_with(&self, discovery: &str, settings: &str) -> String {
         format!(
             "global:\n  scrape_interval: {0}s\n  scrape_timeout: {0}s\n\
@@ -131,21 +134,22 @@ impl Testbed {
         self.fleet.wait_rounds(rounds);
     }
 
-    /// Asserts that every slot so far was scraped exactly once.
+    /// Asserts that every scheduled scrape so far happened exactly once.
     fn assert_exactly_once(&self, when: &str) {
         self.assert_all_scraped(when);
         let (doubled, first) = self.assert_none_missed(when);
         assert_eq!(doubled, 0, "{when}: slots doubled; {first}");
     }
 
-    /// Asserts that no slot was missed. Returns the number of doubled slots, and example targets.
+    /// Asserts that no scheduled scrape was missed. Returns the number of doubled scrapes, and
+    /// example targets.
     fn assert_none_missed(&self, when: &str) -> (u64, String) {
         let (missed, doubled, first) = self.slots(when);
         assert_eq!(missed, 0, "{when}: slots missed; {first}");
         (doubled, first)
     }
 
-    /// Prints and returns the numbers of missed and doubled slots, with up to five affected
+    /// Prints and returns the numbers of missed and doubled scrapes, with up to five affected
     /// targets.
     fn slots(&self, when: &str) -> (u64, u64, String) {
         let seen = self.fleet.report();

@@ -117,7 +117,8 @@ fn nodes_find_each_other_by_names() {
     second.start("dnssrv+_gossip._udp.peers.test");
     wait_members(&[first, second], 2);
 
-    // DNS is down, then returns an unused address, then the nodes': the name must be re-resolved.
+    // DNS is first down, then returns an unused address, and then the nodes' addresses. The joining
+    // node must resolve the name again each time.
     server.stop();
     third.start("dns+all.test");
     std::thread::sleep(ROUNDS);

@@ -64,7 +64,7 @@ fn pages_at_10_000_targets_do_not_stall_scraping() {
         browser.expect(&["1–1 of 1 ", "node-001234"]);
     }
     assert!(browser.complaints.is_empty(), "{:?}", browser.complaints);
-    // This comes last because the API answers 404, which the browser logs as an error.
+    // Open this page last, because its API request gets 404, which the browser logs as an error.
     browser.click("Stored configs");
     browser.expect(&["The scraping service is off"]);
     drop(browser);

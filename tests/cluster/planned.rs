@@ -1,7 +1,7 @@
-//! Tests that joins, leaves, restarts and reloads miss and double no slot.
+//! Tests that joins, leaves, restarts and reloads cause no missed or doubled scrape.
 //!
-//! After each change, all targets are scraped once before the next change. The missed and doubled
-//! counts are cumulative, and reflect a change within two scrape intervals.
+//! After each change, all targets are scraped once before the next change. The counts of missed and
+//! doubled scrapes are cumulative, and reflect a change within two scrape intervals.
 
 use ringscrape_tests::load::Size;
 use ringscrape_tests::node::{self, Node};

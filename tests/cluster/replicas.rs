@@ -14,7 +14,8 @@ use crate::CpuLock;
 
 const TARGETS: usize = 12;
 const INTERVAL_MS: i64 = 4_000;
-/// How far the offset between replicas may deviate from half an interval: two phase grid steps.
+/// How far the offset between replicas may deviate from half an interval. Scrape times are rounded
+/// to fixed steps, and this allows two such steps.
 const GRID_MS: i64 = 2 * 15;
 
 /// Scrape timestamps, keyed by `instance` and replica number.
@@ -46,7 +47,7 @@ fn phase_ms(times: &[i64]) -> i64 {
     most.expect("there are scrapes").0
 }
 
-/// Counts missed and doubled slots. A late scrape has a timestamp after the start of its slot.
+/// Counts missed and doubled scrapes. A late scrape has a timestamp after its scheduled time.
 fn slots(times: &[i64]) -> (i64, i64) {
     let phase_ms = phase_ms(times);
     let slot = |at: &i64| (at - phase_ms).div_euclid(INTERVAL_MS);

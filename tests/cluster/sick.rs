@@ -1,4 +1,5 @@
-//! A sick node, or two faults at once, must lose no sample and leave no series unmarked.
+//! Tests that a malfunctioning node, or two faults at once, lose no sample and leave no ended
+//! series without a staleness marker.
 
 mod bed;
 
@@ -104,7 +105,8 @@ fn the_disks_of_nodes_that_leave_during_an_outage_can_be_thrown_away() {
     }
     let adopted = |bed: &Bed| bed.nodes[0].metric("ringscrape_cluster_adopted_logs", &[]);
     assert_eq!(adopted(&bed), 2.0);
-    // Alone, the node keeps the logs over a restart.
+    // The last node keeps the write-ahead logs that it took over from the others, even across a
+    // restart.
     bed.nodes[0].stop();
     bed.start(0);
     bed.wait_rounds(1);
@@ -148,7 +150,8 @@ fn a_node_that_is_killed_during_an_outage_and_returns_before_the_receiver_loses_
     };
     bed.cut(&NAMES);
     bed.wait_rounds(3);
-    // Later scrapes may not be on disk at the kill.
+    // Only the scrapes up to here must survive; later ones may not be on disk when the node is
+    // killed.
     let written = bed.scrapes();
     bed.wait_rounds(2);
     bed.nodes[2].kill();
@@ -186,7 +189,7 @@ fn a_node_in_a_crash_loop_counts_what_it_missed_and_gives_up_its_targets() {
     for crashes in 1..=3 {
         bed.nodes[2].kill();
         if crashes == 1 {
-            // Long enough to miss slots, and too short to be declared dead.
+            // Stay down long enough to miss scrapes, but not long enough to be declared dead.
             let scrapes = bed.scrapes();
             wait::until_true("the others scrape", LIMIT, || bed.scrapes() > scrapes + 10);
         }
@@ -198,7 +201,8 @@ fn a_node_in_a_crash_loop_counts_what_it_missed_and_gives_up_its_targets() {
         };
         wait::until_true("the crash is recorded", LIMIT, has_recorded);
         if crashes == 1 {
-            // If the others have taken over meanwhile, they count the gap.
+            // If the other nodes have taken over meanwhile, it is their metric that counts the
+            // missed scrapes.
             let counted = |node: &node::Node| {
                 node.metric("ringscrape_slots_missed_total", &["restart"])
                     + node.metric("ringscrape_takeover_missed_slots_total", &[])

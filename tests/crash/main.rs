@@ -30,14 +30,15 @@ const TARGETS: u64 = 100;
 const SERIES: usize = 50;
 /// Samples scraped at least this long before a kill must arrive: the sync interval of 1 s, plus
 /// half a second for the scrape and the sync. Samples sent at least this long before a kill must
-/// not be resent, since cursors are saved at the same interval.
+/// not be resent, since each endpoint's send position is saved at the same interval.
 const SYNCED_AFTER: Duration = Duration::from_millis(1500);
-/// A scrape that began this shortly before a stop may be unfinished. It is `scrape_timeout`.
+/// A scrape that began less than this long before the process was interrupted may be unfinished.
+/// The value is the job's `scrape_timeout`.
 const SCRAPE_MAX: Duration = Duration::from_millis(900);
 /// A round lasts `ROUND_MIN` plus a random time of up to `ROUND_MORE_MS`.
 const ROUND_MIN: Duration = Duration::from_millis(300);
 const ROUND_MORE_MS: u64 = 2400;
-/// The longest pause after SIGSTOP.
+/// The longest time for which the process stays paused by SIGSTOP.
 const STOPPED_MS: u64 = 700;
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -60,14 +61,14 @@ struct Interruption {
     to: Instant,
     /// Work that was done at least this long before the interruption must be on disk.
     before: Duration,
-    /// When the receiver began rejecting batches. The cursor stays at the oldest rejected batch, so
-    /// later batches are resent even if they were accepted.
+    /// When the receiver began rejecting batches. The saved send position in the log stays at the
+    /// oldest rejected batch, so later batches are resent even if they were accepted.
     held_since: Option<Instant>,
 }
 
 impl Interruption {
-    /// Extends `before` by the recent pauses in `interruptions`, because a paused process saves
-    /// nothing.
+    /// Records an interruption. The period before it in which work may be lost is extended by the
+    /// recent pauses in `interruptions`, because a paused process saves nothing.
     fn new(signal: Signal, from: Instant, interruptions: &[Self]) -> Self {
         let before = match signal {
             Signal::Kill | Signal::StopKill => SYNCED_AFTER,
@@ -94,7 +95,7 @@ impl Interruption {
         scrape <= self.to && scrape + self.before > self.from
     }
 
-    /// Whether this interruption explains why a sample was sent at both times.
+    /// Whether this interruption explains why a sample sent at `first` was resent at `again`.
     fn repeats(&self, first: Instant, again: Instant) -> bool {
         matches!(self.signal, Signal::Kill | Signal::StopKill)
             && (first..=again).contains(&self.to)
@@ -194,8 +195,8 @@ fn interrupt(
     Interruption::new(signal, from, interruptions)
 }
 
-/// Returns the resent samples that no kill explains and, among the explained resends, the longest
-/// time from the first send to the kill.
+/// Returns the resent samples that no kill explains. Also returns, for the samples that a kill does
+/// explain, the longest time from their first send to that kill.
 fn repeated_without_cause(
     order: &Order,
     arrivals: &[(Instant, usize)],
@@ -303,7 +304,7 @@ impl Setup {
             format!("lost, as target and number: {lost:?}; {failed} scrapes reported up=0")
         };
         wait::until("all required scrapes arrive", LIMIT, state, || {
-            // The check reads all samples, so it runs rarely.
+            // Poll only once a second, because each check reads all samples.
             std::thread::sleep(Duration::from_secs(1));
             lost().is_empty().then_some(())
         });

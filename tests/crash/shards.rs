@@ -27,7 +27,8 @@ fn another_number_of_shards_loses_nothing_and_keeps_order() {
     let (exporter, recorder) = (&setup.exporter, &setup.recorder);
     let begin = |shards| setup.start(&[shards, "--remote.flush-deadline=1"]);
 
-    // Let some samples through before the outage, so that there are cursors to resume from.
+    // Let some samples through before the outage, so that the endpoints have saved send positions
+    // to resume from.
     let mut running = begin("--shards=3");
     recorder.wait_for("w", 1, |sample| sample.name() == "load");
     recorder.set_unavailable(true);

@@ -148,7 +148,7 @@ impl Case {
         pick(Some(host)).or_else(|| pick(None))
     }
 
-    /// Whether the job's own text (for any engine) sets `key`.
+    /// Whether the case's `job` sections, for either engine, set `key`.
     pub(crate) fn sets(&self, key: &str) -> bool {
         self.job
             .iter()

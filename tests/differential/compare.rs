@@ -17,7 +17,7 @@ use crate::script;
 /// Formats a case's samples as lines, sorted by series and then by arrival.
 ///
 /// # Panics
-/// If a time token in the case's bodies has a malformed offset.
+/// If a timestamp placeholder such as `<T0+N>` in the case's bodies has a malformed offset.
 pub(crate) fn lines(case: &Case, samples: &[Sample], start_ms: i64, port: u16) -> Vec<String> {
     let explicit: BTreeSet<i64> = script::explicit_times(case).into_iter().collect();
     let clock = Clock::new(samples, start_ms, &explicit);

@@ -31,10 +31,12 @@ fn corpus() -> Vec<Case> {
 /// The targets' port. The lock is held for a whole run.
 static PORT: Mutex<u16> = Mutex::new(0);
 
-/// The maximum number of attempts at a run. About one run in a hundred is inconclusive.
+/// The maximum number of attempts at a run. About one run in a hundred is inconclusive, because a
+/// scrape time coincides with an explicit timestamp in a body.
 const RUNS_MAX: usize = 5;
 
-/// Runs the corpus until the outcome is unambiguous. Returns it with the targets' port.
+/// Runs all test cases, and repeats the run if a scrape time coincided with an explicit timestamp
+/// in a body. Returns the outcome and the targets' port.
 fn run(engine: Engine) -> (Outcome, u16) {
     let mut port = PORT
         .lock()

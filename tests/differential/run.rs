@@ -221,7 +221,8 @@ struct Discovery {
 struct Step {
     file: std::path::PathBuf,
     version: usize,
-    /// The number of `up` samples received when this version was written.
+    /// The number of `up` samples that had been received when the current version of the file_sd
+    /// file was written.
     ups_before: usize,
     done: bool,
 }

@@ -59,7 +59,7 @@ pub(crate) fn explicit_times(case: &Case) -> Vec<i64> {
 fn from_request(name: &str, request: &Request) -> Option<String> {
     match name {
         "PATH" => Some(request.path().to_owned()),
-        // So that a page can list its own server as a target.
+        // The `<PORT>` placeholder lets a response list its own server as a target.
         "PORT" => Some(request.local.port().to_string()),
         "QUERY" => Some(request.query().to_owned()),
         _ => {

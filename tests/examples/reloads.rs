@@ -94,7 +94,8 @@ fn measure(running: &Running, targets: u32) -> String {
             found == f64::from(targets)
         });
         let seconds = began.elapsed().as_secs_f64();
-        // Include deferred clean-up in this step; both engines also pause between updates.
+        // Wait so that deferred clean-up counts towards this measurement. Both engines also need a
+        // pause between target updates.
         std::thread::sleep(Duration::from_secs(5));
         is_over.store(true, Relaxed);
         let [healthy, ready] = waits.map(|wait| wait.join().expect("no panic"));

@@ -14,7 +14,8 @@ use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::{debian, exposition, http, net, wait};
 use serde_json::Value;
 
-/// Warm-up scrapes before the fast-path hit rate is measured over `SCRAPES_MEASURED` scrapes.
+/// The number of warm-up scrapes. The parser's fast-path hit rate is then measured over
+/// `SCRAPES_MEASURED` scrapes.
 const SCRAPES_FIRST: usize = 4;
 const SCRAPES_MEASURED: usize = 10;
 const LIMIT: Duration = Duration::from_secs(60);

@@ -46,8 +46,8 @@ remote_write: [{{url: '{url}'}}]
     )
 }
 
-/// Once all nodes run the same revision of configuration `name`, with `job` and all its targets,
-/// returns the number of nodes that own targets.
+/// Returns the number of nodes that own targets, or `None` until all nodes run the same revision of
+/// configuration `name` with all the targets of `job`.
 fn is_effective(nodes: &[Running], name: &str, job: &str) -> Option<usize> {
     let view = status(nodes[0].address, name)?;
     let applied = view["applied"].as_object()?;
@@ -72,7 +72,8 @@ fn each_change_is_effective_on_all_nodes_within_two_seconds() {
     for node in &mut nodes {
         node.wait_ready();
     }
-    // If nodes waited for the store while the store waited for members, all would time out.
+    // No node may time out at startup, which would happen if the nodes waited for the store while
+    // the store waited for cluster members.
     let has_timed_out = |node: &Running| {
         node.process
             .log()

@@ -81,8 +81,8 @@ fn configurations_come_change_and_go_beside_those_of_the_file() {
     wait::until_true("it is gone", SOON, || status(address, "x").is_none());
     delete(&node, "x").expect(404);
 
-    // If a reloaded file has the same job name, the file wins and the stored configuration says
-    // why.
+    // If the reloaded configuration file has the same job name as a stored configuration, the file
+    // wins, and the stored configuration's status gives the reason.
     node.reload(&file.replace("of-file", "jy")).expect(200);
     let view = status(address, "y").unwrap();
     assert_eq!(view["is_running"], false);
@@ -130,8 +130,8 @@ fn a_bad_configuration_harms_only_itself() {
     ] {
         assert_contains(&node.put_config("bad", &yaml).expect(400).text(), reason);
     }
-    // Too many targets, an unreachable remote-write endpoint, and a target outside
-    // `allow_networks`.
+    // Store three bad configurations: one with too many targets, one with an unreachable
+    // remote-write endpoint, and one with a target outside `allow_networks`.
     let many = "scrape_configs:
 - job_name: many
   scrape_interval: 1s

@@ -55,7 +55,7 @@ impl Engine {
         match self {
             Self::Ringscrape => {
                 let mut command = Command::new(ringscrape());
-                // Lets whole suites run on io_uring or on epoll.
+                // `RINGSCRAPE_TEST_IO` lets whole test suites run on io_uring or on epoll.
                 let io = std::env::var("RINGSCRAPE_TEST_IO");
                 command.arg("run").args(io.map(|io| format!("--io={io}")));
                 command
@@ -74,7 +74,7 @@ impl Engine {
 pub struct Running {
     /// The child process, with its output.
     pub process: Process,
-    /// Where its API listens.
+    /// The address on which the engine's API listens.
     pub address: SocketAddr,
     /// The path of the configuration file. The storage is in the same directory.
     pub config: PathBuf,
@@ -115,7 +115,7 @@ impl Running {
         Self::spawn(engine, command, dir, config, address)
     }
 
-    /// Like [`Self::start`], in a temporary directory of its own.
+    /// Starts the engine on `config` in a temporary directory of its own.
     pub fn start_temp(engine: Engine, config: &str, extra: &[&str]) -> Self {
         let mut command = engine.command();
         command.arg("--web.enable-lifecycle").args(extra);
@@ -164,7 +164,7 @@ impl Running {
         self.process.wait_serving(ready);
     }
 
-    /// Like [`Self::wait_ready`], for chaining.
+    /// Waits until the engine is ready, and returns it for chaining.
     #[track_caller]
     pub fn ready(mut self) -> Self {
         self.wait_ready();
@@ -177,7 +177,7 @@ impl Running {
         self.wait_ready();
     }
 
-    /// The directory of its configuration file.
+    /// The directory of the engine's configuration file.
     pub fn dir(&self) -> &Path {
         self.config.parent().expect("a file is in a directory")
     }
@@ -212,8 +212,8 @@ impl Running {
         sum_of_metric(&self.metrics(), name, labels)
     }
 
-    /// Waits until [`Self::metric`] is at least `least`, and returns the value. Metrics lag
-    /// slightly behind the events that they count.
+    /// Waits until the sum of the engine's metric `name` over the series with all `labels` is at
+    /// least `least`, and returns it. Metrics lag slightly behind the events that they count.
     #[track_caller]
     pub fn wait_for_metric(&self, name: &str, labels: &[&str], least: f64) -> f64 {
         let what = format!("{name}{labels:?} reaches {least}");
@@ -222,7 +222,8 @@ impl Running {
         })
     }
 
-    /// Waits until [`metrics_above_zero`] finds a metric.
+    /// Waits until a metric is above zero whose name contains a word from each of `groups`. A group
+    /// is a list of words separated by `|`.
     #[track_caller]
     pub fn wait_for_metric_like(&self, groups: &[&str]) {
         let what = format!("a metric like {groups:?} is above zero");
@@ -231,7 +232,7 @@ impl Running {
         });
     }
 
-    /// The text of `/metrics`; empty if it does not answer.
+    /// The text of `/metrics`; empty if the engine does not answer.
     pub fn metrics(&self) -> String {
         let page = self.get("/metrics");
         page.map(|page| page.text()).unwrap_or_default()

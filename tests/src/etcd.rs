@@ -49,7 +49,7 @@ impl Etcd {
         self.process = Some(process);
     }
 
-    /// Kills it with SIGKILL.
+    /// Kills etcd with SIGKILL.
     pub fn kill(&mut self) {
         self.process.take().expect("etcd runs").kill();
     }

@@ -33,11 +33,11 @@ pub struct Page {
     pub content_type: String,
     /// The body before any compression.
     pub body: Vec<u8>,
-    /// How it is delivered.
+    /// How the response is delivered.
     pub fault: Fault,
 }
 
-/// How a page is delivered.
+/// How a response is delivered, correctly or with a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// No fault: the full body with Content-Length.
@@ -58,7 +58,7 @@ pub enum Fault {
     CloseBefore,
     /// Announces the full Content-Length, but closes after this many body bytes.
     CloseAfter(usize),
-    /// The body over and over, up to [`ENDLESS_BYTES_MAX`].
+    /// The body is repeated until [`ENDLESS_BYTES_MAX`] bytes are sent.
     Endless,
     /// A gzip bomb: the body is repeated until it decompresses to this many bytes.
     Bomb(u64),
@@ -75,7 +75,7 @@ impl Page {
         }
     }
 
-    /// An empty page with this status.
+    /// A response with this status and an empty body.
     pub fn error(status: u16) -> Self {
         Self {
             status,
@@ -83,14 +83,14 @@ impl Page {
         }
     }
 
-    /// The same page with another Content-Type.
+    /// Returns this response with another Content-Type.
     #[must_use]
     pub fn typed(mut self, content_type: &str) -> Self {
         content_type.clone_into(&mut self.content_type);
         self
     }
 
-    /// The same page, delivered with `fault`.
+    /// Returns this response, to be delivered with `fault`.
     #[must_use]
     pub fn with(mut self, fault: Fault) -> Self {
         self.fault = fault;
@@ -101,7 +101,7 @@ impl Page {
 /// One answered scrape.
 #[derive(Debug, Clone)]
 pub struct Served {
-    /// Local host and path.
+    /// The local IP address and the path that were scraped.
     pub target: (IpAddr, String),
     /// The scrape's sequence number for its target, starting at 1.
     pub number: u64,
@@ -189,7 +189,7 @@ impl Exporter {
         self.count(self.address().ip(), "/metrics")
     }
 
-    /// Waits until [`Self::scrapes`] has reached `count`.
+    /// Waits until `/metrics` has been scraped `count` times at the first address.
     #[track_caller]
     pub fn wait_for_scrapes(&self, count: u64) {
         let what = format!("the target is scraped {count} times");
@@ -216,12 +216,13 @@ impl Exporter {
             .clone()
     }
 
-    /// Bytes sent by endless bodies and bombs (compressed) so far.
+    /// The number of bytes sent so far in endless bodies and gzip bombs, counting the bombs as
+    /// compressed.
     pub fn flood_bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// See [`Server::wait_idle`].
+    /// Waits until all connections are served and closed. Call this after the clients have exited.
     pub fn wait_idle(&self) {
         self.server.wait_idle();
     }
@@ -288,7 +289,8 @@ fn deliver(
             Ok(After::Close)
         }
         Fault::Hang => {
-            // Ends when the client closes, or when the exporter stops and closes the connection.
+            // The read returns when the client closes the connection, or when the exporter stops
+            // and closes it.
             let mut byte = [0];
             let _ = stream.read(&mut byte);
             Ok(After::Close)
@@ -318,7 +320,8 @@ fn deliver(
             headers.push(("Connection", "close"));
             head(stream, page.status, &headers)?;
             let piece = page.body.repeat(1 + (256 << 10) / page.body.len().max(1));
-            // The piece is compressed once and repeated, so a busy machine still sends it fast.
+            // Compress one piece of the body once and send it repeatedly, so that even a busy
+            // machine sends the gzip bomb fast.
             let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
             gzip.write_all(&piece)?;
             gzip.flush()?;

@@ -52,10 +52,10 @@ pub fn get(address: SocketAddr, path: &str) -> io::Result<Response> {
     request(address, "GET", path, &[])
 }
 
-/// `POST path` with an empty body.
+/// Sends `POST path` with an empty body.
 ///
 /// # Errors
-/// As [`get`].
+/// If the connection fails, the response is incomplete, or the server is silent for 10 s.
 pub fn post(address: SocketAddr, path: &str) -> io::Result<Response> {
     request(address, "POST", path, &[])
 }
@@ -63,7 +63,7 @@ pub fn post(address: SocketAddr, path: &str) -> io::Result<Response> {
 /// Sends a request without a body.
 ///
 /// # Errors
-/// As [`get`].
+/// If the connection fails, the response is incomplete, or the server is silent for 10 s.
 pub fn request(
     address: SocketAddr,
     method: &str,
@@ -76,7 +76,7 @@ pub fn request(
 /// Sends a request with a body.
 ///
 /// # Errors
-/// As [`get`].
+/// If the connection fails, the response is incomplete, or the server is silent for 10 s.
 pub fn send(
     address: SocketAddr,
     method: &str,

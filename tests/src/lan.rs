@@ -77,7 +77,7 @@ impl Lan {
         for host in 0..hosts {
             let name = format!("ringscrape-{id}-{number}-{host}");
             ip(&["netns", "add", &name])?;
-            // From here on it is removed when `lan` is dropped.
+            // Once its name is recorded, the namespace is removed when `lan` is dropped.
             lan.names.push(name.clone());
             devices.push(lan.within(host, || open_device(&name, host))??);
         }
@@ -89,7 +89,8 @@ impl Lan {
         Ok(lan)
     }
 
-    /// Like [`Self::new`], but prints why the test is skipped if that fails.
+    /// Creates `hosts` connected namespaces. If that fails, prints why the test is skipped and
+    /// returns `None`.
     pub fn or_skip(hosts: usize) -> Option<Arc<Self>> {
         let skip = |error| eprintln!("skipped: no network namespaces here: {error}");
         Self::new(hosts).map(Arc::new).map_err(skip).ok()
@@ -133,10 +134,10 @@ impl Lan {
         self.set_resolvers(host, &[server])
     }
 
-    /// As [`Self::set_resolver`], with several name servers.
+    /// Sets several DNS servers for programs later started on `host`.
     ///
     /// # Errors
-    /// If the file cannot be written.
+    /// If the namespace's `resolv.conf` cannot be written.
     pub fn set_resolvers(&self, host: usize, servers: &[IpAddr]) -> io::Result<()> {
         let dir = self.etc(host);
         std::fs::create_dir_all(&dir)?;

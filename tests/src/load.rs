@@ -73,7 +73,8 @@ impl Fleet {
         Self::start_with(dir, size, place, &[])
     }
 
-    /// Like [`Self::start`], with additional flags.
+    /// Starts serving the targets, with the fleet's files in `dir` and the additional flags
+    /// `extra`.
     pub fn start_with(dir: &Path, size: Size, place: &Place, extra: &[&str]) -> Self {
         let targets_file = dir.join("targets.json");
         let mut flags = vec![
@@ -99,7 +100,7 @@ impl Fleet {
         self.report()[name].as_u64().expect("the report has it")
     }
 
-    /// How many slots were missed, and how many doubled, since the start.
+    /// How many scheduled scrapes were missed, and how many doubled, since the start.
     pub fn missed_and_doubled(&self) -> (u64, u64) {
         (self.count("slots_missed"), self.count("slots_doubled"))
     }

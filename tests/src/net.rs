@@ -10,8 +10,9 @@ use std::sync::{Mutex, PoisonError};
 const FIRST: u16 = 10_000;
 const COUNT: u16 = 20_000;
 
-/// Reserves ports against other test processes, even while nothing listens on them. Each claim is
-/// an abstract Unix socket named after the port, which the kernel releases when this process exits.
+/// The ports reserved against other test processes, even while nothing listens on them. Each
+/// reservation is an abstract Unix socket named after the port, which the kernel releases when this
+/// process exits.
 static CLAIMS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// A loopback address whose port is free for both TCP and UDP. No other test gets the same port, in
@@ -37,7 +38,7 @@ pub fn free_address() -> SocketAddr {
     panic!("cannot find a free loopback port");
 }
 
-/// `None` if the port is already claimed.
+/// Reserves `port` against other test processes; `None` if it is already reserved.
 fn claim(port: u16) -> Option<UnixDatagram> {
     let name = UnixAddress::from_abstract_name(format!("ringscrape-tests-port-{port}"));
     UnixDatagram::bind_addr(&name.ok()?).ok()
@@ -54,7 +55,7 @@ mod tests {
         distinct.sort_unstable();
         distinct.dedup();
         assert_eq!(distinct.len(), ports.len());
-        // A second claim, as another process would make, must fail.
+        // Reserving a port a second time, as another process might try, must fail.
         assert!(ports.iter().all(|port| claim(*port).is_none()));
     }
 }

@@ -26,7 +26,7 @@ pub struct Node {
     place: Place,
     /// The address on which the node listens for other nodes.
     pub gossip: SocketAddr,
-    /// The address of its API and pages.
+    /// The address of the node's API and web pages.
     pub web: SocketAddr,
     flags: Vec<String>,
     variables: Vec<(String, String)>,
@@ -104,7 +104,7 @@ impl Node {
         self.running.as_mut().expect("the node runs").signal(signal);
     }
 
-    /// Replaces its configuration file and reloads it.
+    /// Replaces the node's configuration file and reloads it.
     pub fn reload(&self, config: &str) {
         write_file(self.dir.join("config.yml"), config);
         self.send("POST", "/-/reload", &[], "").expect(200);

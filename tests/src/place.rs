@@ -20,7 +20,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// A command that runs the `ringscrape` binary in this place.
+    /// A command that runs the `ringscrape` binary on this host.
     pub fn command(&self) -> Command {
         match self {
             Self::Loopback => Command::new(ringscrape()),
@@ -28,7 +28,7 @@ impl Place {
         }
     }
 
-    /// The IP address of this place.
+    /// The IP address of this host.
     pub fn ip(&self) -> Ipv4Addr {
         match self {
             Self::Loopback => Ipv4Addr::LOCALHOST,
@@ -45,7 +45,7 @@ impl Place {
         }
     }
 
-    /// Runs `request` in this place's network namespace.
+    /// Runs `request` in this host's network namespace.
     pub fn request(
         &self,
         request: impl FnOnce() -> io::Result<Response> + Send,
@@ -56,7 +56,7 @@ impl Place {
         }
     }
 
-    /// Sends `GET path` from this place's network namespace.
+    /// Sends `GET path` from this host's network namespace.
     pub fn get(&self, address: SocketAddr, path: &str) -> io::Result<Response> {
         self.request(|| http::get(address, path))
     }

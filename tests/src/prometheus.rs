@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// A Prometheus server with a temporary storage.
 #[derive(Debug)]
 pub struct Prometheus {
-    /// Where its API listens.
+    /// The address on which Prometheus' API listens.
     pub address: SocketAddr,
     /// The latest child process, with its output.
     pub process: Process,
@@ -36,7 +36,8 @@ impl Prometheus {
         Self::with_config(Path::new("/dev/null"), flags)
     }
 
-    /// Like [`Self::start`], with a configuration file.
+    /// Starts Prometheus with the configuration file `config`, and waits until it is ready. Returns
+    /// `None` if it is not installed.
     pub fn with_config(config: &Path, flags: &[&str]) -> Option<Self> {
         let mut command = Command::new(debian::program("prometheus", "prometheus")?);
         let dir = temp_dir();

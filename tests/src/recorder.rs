@@ -75,7 +75,7 @@ impl Answer {
         }
     }
 
-    /// The same answer with a body.
+    /// Returns this response with `body` as its body.
     #[must_use]
     pub fn with_body(mut self, body: &str) -> Self {
         body.clone_into(&mut self.body);
@@ -119,7 +119,8 @@ impl Recorder {
         Self::start_on(0, move |_, request| script(request))
     }
 
-    /// The same as [`Self::scripted`] at a given port.
+    /// Starts a receiver on `port` that calls `script` with the request number (from 1) to choose
+    /// each response.
     pub fn scripted_on(port: u16, script: impl Fn(u64) -> Answer + Send + Sync + 'static) -> Self {
         Self::start_on(port, move |number, _| script(number))
     }
@@ -236,7 +237,7 @@ impl Recorder {
         (state.requests, state.refused)
     }
 
-    /// Forgets all samples and violations.
+    /// Forgets all recorded samples and violations of the remote-write specification.
     pub fn clear(&self) {
         let mut state = self.lock();
         state.by_path.clear();
@@ -249,7 +250,7 @@ impl Recorder {
         self.lock().violations.clone()
     }
 
-    /// See [`Server::wait_idle`].
+    /// Waits until all connections are served and closed. Call this after the clients have exited.
     pub fn wait_idle(&self) {
         self.server.wait_idle();
     }

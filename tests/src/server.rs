@@ -135,7 +135,8 @@ impl Server {
 
     /// Waits until all connections are served and closed. Call this after the clients have exited.
     pub fn wait_idle(&self) {
-        // Connections are accepted in order, so once this one is closed none is left in the queue.
+        // Open a connection and wait until the server closes it. Connections are accepted in order,
+        // so all earlier ones have then been accepted.
         let mut last = TcpStream::connect(self.address()).expect("the server listens");
         let _ = last.shutdown(Shutdown::Write);
         let _ = last.read(&mut [0]);
@@ -152,7 +153,8 @@ impl Server {
             // socket down wakes the thread that waits in accept.
             unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) };
         }
-        // Join first, so that a connection accepted just now is closed too.
+        // Wait for the accepting threads first, so that a connection accepted just now is closed
+        // too.
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }

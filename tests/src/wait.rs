@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 /// The shortest and the longest pause between two polls.
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(200);
-/// The pause is the time waited so far divided by this, so that long waits cost little.
+/// The pause between polls is the time waited so far divided by this, so that long waits cost
+/// little.
 const POLL_PART: u32 = 20;
 
 /// Polls `condition` until it returns `Some`, and returns that value.
@@ -25,13 +26,14 @@ pub fn until<T>(
     }
 }
 
-/// Like [`until`], without a description of the state. Child processes print their logs anyway.
+/// Polls `condition` until it returns `Some`, and panics if `limit` expires first. Unlike
+/// [`until`], it takes no description of the state for the panic message.
 #[track_caller]
 pub fn until_some<T>(what: &str, limit: Duration, condition: impl FnMut() -> Option<T>) -> T {
     until(what, limit, String::new, condition)
 }
 
-/// Like [`until_some`], for a boolean condition.
+/// Polls `condition` until it returns true, and panics if `limit` expires first.
 #[track_caller]
 pub fn until_true(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
     until_some(what, limit, || condition().then_some(()));

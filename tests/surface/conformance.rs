@@ -45,7 +45,8 @@ fn every_series(look: impl Fn(&[(String, String)], &Series)) {
 
 #[test]
 fn the_body_is_a_protobuf_message_in_binary_form_compressed_with_snappy_blocks() {
-    // Decoding has checked the rest; snappy's framed format would begin with ff 06 00 00 "sNaPpY".
+    // The body was already decoded, so only rule out snappy's framed format, which would begin with
+    // ff 06 00 00 "sNaPpY".
     every_request(|seen, _| assert!(!seen.request.body.starts_with(&[0xff, 6, 0, 0])));
 }
 
@@ -131,7 +132,8 @@ fn the_user_agent_names_the_sender_and_its_version() {
 #[test]
 fn the_body_of_a_success_is_ignored() {
     let Some(run) = &*V2_RUN else { return };
-    // Every 200 response had a body that looks like an error.
+    // The receiver put error-like text in the body of every 200 response, which the engine must
+    // ignore.
     let mut taken = BTreeSet::new();
     for seen in run.seen.iter().filter(|seen| seen.status == 200) {
         assert!(
@@ -300,7 +302,8 @@ fn samples_of_a_series_are_sent_in_timestamp_order() {
 #[test]
 fn a_series_that_ends_gets_a_stale_marker() {
     let Some(run) = &*V2_RUN else { return };
-    // `gone` disappears from its target; the target of `short` starts failing.
+    // The series `gone` disappears from its target, and the target of the series `short` starts
+    // failing.
     for name in ["gone", "short"] {
         let samples = run.samples(name);
         let (last, before) = samples.split_last().expect("samples");

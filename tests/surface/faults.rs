@@ -22,7 +22,7 @@ const TARGETS: u64 = 20;
 const SERIES: u64 = 30;
 /// The number of scrapes per target that must arrive.
 const SCRAPES: u64 = 12;
-/// The `remote_timeout`. `TOO_LATE` is a response delay that exceeds it.
+/// The engine's `remote_timeout` setting. `TOO_LATE` is a response delay that exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const TOO_LATE: Duration = Duration::from_millis(1300);
 /// The series that the receiver rejects.
@@ -39,7 +39,8 @@ enum Fate {
     Late(bool),
     /// The connection is closed without a response; `true` if the samples are stored anyway.
     Closed(bool),
-    /// Accepted, or answered with 400 if it has the rejected series.
+    /// Accepted, or answered with 400 if the request contains the series that the receiver always
+    /// rejects.
     Answered,
 }
 
@@ -203,7 +204,8 @@ fn all_but_the_poison_arrives_once_through_every_fault() {
         let stored = look();
         (complete(&stored) == expected && stored.refused > 0).then_some(())
     });
-    // Both counters keep rising, so read them from the same `/metrics` response.
+    // The counters of refused and of failed samples keep rising, so read both from the same
+    // `/metrics` response.
     let refused = wait::until_some("only refused samples have failed", limit, || {
         let page = running.metrics();
         let name = "ringscrape_remote_storage_samples_refused_total";

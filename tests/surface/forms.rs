@@ -11,7 +11,8 @@ use ringscrape_tests::{net, wait};
 
 use crate::LIMIT;
 
-/// YAML spellings of a label value, separated by ` ¦ `. Continuation lines are indented on use.
+/// Different ways to write a label value in YAML, separated by ` ¦ `. Continuation lines are
+/// indented when the value is inserted into a file.
 const YAML_VALUES: &str = "a ¦ a b ¦ a  b ¦ a#b ¦ a #b ¦ a:b ¦ a,b ¦ a[0] ¦ a{b} ¦ -a ¦ a- ¦ a'b ¦ \
     a\"b ¦ a\\b ¦ a*b ¦ a&b ¦ a!b ¦ a%b ¦ a@b ¦ a|b ¦ a>b ¦ a? ¦ $a ¦ ${A} ¦ (a) ¦ /a/b ¦ C:\\a ¦ \
     http://a/b?c=d#e ¦ = ¦ ä ¦ 東京 ¦ 🚀 ¦ a\tb ¦ 0 ¦ -0 ¦ 7 ¦ +7 ¦ -7 ¦ 007 ¦ 089 ¦ 0x1F ¦ 0o17 ¦ \

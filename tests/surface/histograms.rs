@@ -15,7 +15,8 @@ use ringscrape_tests::wait;
 
 use crate::{LIMIT, ringscrape};
 
-/// The number of scrapes that expose all families; later ones omit `gone` and `gauge_h`.
+/// The number of scrapes that expose all metric families; later ones omit the families `gone` and
+/// `gauge_h`.
 const SCRAPES: u64 = 3;
 /// The `Accept` header expected from a job with native histograms.
 const ACCEPT: &str = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;\
@@ -46,7 +47,7 @@ fn native() -> Message {
         .inner(12, &span(-3, 2))
         .inner(12, &span(0, 2))
         .inner(12, &span(4, 3));
-    // Counts 20, 0, 30, 10, 0, 15, 5.
+    // These deltas encode the bucket counts 20, 0, 30, 10, 0, 15, 5.
     [20, -20, 30, -20, -10, 15, -10]
         .into_iter()
         .fold(message, |message, delta| message.signed(13, delta))
@@ -94,8 +95,8 @@ fn body(with_all: bool) -> Vec<u8> {
         family("g", "A gauge.", GAUGE, &[new().inner(2, &value(-1.5))]),
         family("u", "", UNTYPED, &[new().inner(5, &value(f64::INFINITY))]),
         family("s", "A summary.", SUMMARY, &[new().inner(4, &summary)]),
-        // Separate families: the Prometheus agent infers a family's histogram kind from its first
-        // metric.
+        // Put each kind of histogram in its own family, because the Prometheus agent infers a
+        // family's kind from its first metric.
         histogram("h_classic", &classic),
         histogram("h_native", &native()),
         histogram("h_both", &classic_buckets(native())),
@@ -219,7 +220,8 @@ fn promql_finds_quantiles_of_native_histograms() {
     });
     let sum = query("histogram_sum(h_native)");
     assert_eq!(sum, Some(100.5));
-    // Of 100: 10 below zero, 10 at zero, 20 up to 2^(-3/8), then 30 from 2^(-2/8) to 2^(-1/8).
+    // Of the 100 observations, 10 are below zero, 10 at zero, 20 up to 2^(-3/8), and the next 30
+    // between 2^(-2/8) and 2^(-1/8).
     let median = query("histogram_quantile(0.5, h_native)");
     let (low, high) = (2_f64.powf(-0.25), 2_f64.powf(-0.125));
     assert!(

@@ -14,7 +14,7 @@ use ringscrape_tests::kubernetes::{ApiServer, Prometheus};
 use ringscrape_tests::wait;
 use serde_json::Value;
 
-/// Longer than both the maximum backoff and the time to detect a dead watch.
+/// The timeout for waits. It exceeds both the maximum backoff and the time to detect a dead watch.
 const LIMIT: Duration = Duration::from_secs(90);
 const META: &str = "__meta_kubernetes_";
 
@@ -30,7 +30,8 @@ fn job(name: &str, entry: &str, proxy: &ApiServer) -> String {
     )
 }
 
-/// Like `job`, with `api` as both the API server and the scrape proxy.
+/// A job with one `kubernetes_sd_configs` entry, which uses `api` as both the API server and the
+/// scrape proxy.
 fn job_at(api: &ApiServer, name: &str, keys: &str) -> String {
     job(name, &format!("api_server: '{}', {keys}", api.url()), api)
 }

@@ -88,7 +88,8 @@ fn reload_by_signal_and_by_post() {
     setup.running.send("POST", "/-/reload", "").expect(200);
     setup.wait_for("three", 1);
     assert!(setup.is_last_reload_good());
-    // A staleness marker follows the last sample of the removed job, which may be on another shard.
+    // Wait for the removed job's staleness marker, which follows its last sample. That job may be
+    // on another shard than the new one, so its samples may arrive later.
     setup
         .recorder
         .wait_for("w", 1, |s| s.label("job") == Some("two") && s.is_stale());

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/deploy/monitoring");
-/// Replaces the rules' range windows of several minutes, to keep the test short.
+/// The range that replaces the alert rules' ranges of several minutes, to keep the test short.
 const WINDOW: &str = "[30s]";
 
 /// The Prometheus mixin's alerts that apply to an agent and fire when one counter increases.

@@ -157,7 +157,7 @@ fn a_receiver_that_is_down_is_logged_once_and_not_waited_for_at_a_stop() {
         config += &format!("- {{job_name: j{job}, static_configs: [{{targets: ['{target}']}}]}}\n");
     }
     let mut running = Running::start_temp(engine, &config, &["--shards=3"]);
-    // Three rounds of 13 jobs.
+    // Wait for 39 scrapes: three for each of the 13 jobs.
     running.wait_for_metric("ringscrape_scrapes_total", &[], 39.0);
     running.process.wait_for_log("takes no requests");
     assert!(running.process.terminate(LIMIT).success());

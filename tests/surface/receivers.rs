@@ -69,7 +69,8 @@ fn answer_429_is_retried_after_what_it_asks_for() {
     });
     let mut running = start_between(engine, &exporter, &recorder);
     wait_for_all_from_the_first(&mut running, &recorder, 4);
-    // Only a lower bound, so a busy machine cannot fail this. Plain backoff would wait 30 ms.
+    // Check only a lower bound, so that a busy machine cannot fail the test. Without Retry-After,
+    // the backoff would be 30 ms.
     for pair in arrivals.lock().unwrap()[..3].windows(2) {
         let pause = pair[1] - pair[0];
         assert!(pause >= Duration::from_millis(1_900), "{pause:?}");
@@ -141,7 +142,7 @@ fn a_receiver_that_does_not_take_2_0_gets_all_as_1_0() {
     assert!(config.contains(second));
     let mut running = Running::start_temp(engine, &config, &[]);
     wait_for_all_from_the_first(&mut running, &recorder, 4);
-    // The recorder accepts only remote write 1.0.
+    // The mock receiver would record any request that is not valid remote write 1.0 as a violation.
     assert_eq!(recorder.violations(), [""; 0]);
     assert_eq!(recorder.requests().1, 1);
     running

@@ -16,7 +16,8 @@ fn released_routes_are_served() {
             assert!(running.process.wait(LIMIT).success());
             running.restart();
         }
-        // The router's own 404 and 405 have no body; those of a handler explain themselves.
+        // A 404 or 405 from the router has no body, whereas one from a handler has an error
+        // message.
         !(matches!(answer.status, 404 | 405) && answer.body.is_empty())
     };
     assert!(!is_served("GET /api/v1/nothing") && !is_served("DELETE /metrics"));

@@ -18,7 +18,8 @@ fn the_tutorial_leads_to_three_nodes_that_send_to_prometheus() {
         .split("```")
         .filter_map(|block| block.strip_prefix("sh\n"))
         .collect();
-    // The ports are fixed, so the test takes a loopback address of its own.
+    // The tutorial's ports are fixed, so the test uses a loopback address of its own to avoid
+    // conflicts.
     let [high, low] = net::free_address().port().to_be_bytes();
     let blocks = blocks.replace("127.0.0.1", &format!("127.{high}.{low}.1"));
     let script = format!("trap 'kill $(jobs -p) || true; wait' EXIT\n{blocks}");

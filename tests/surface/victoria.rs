@@ -71,7 +71,8 @@ fn all_is_stored(configured: &str) {
     };
     running.wait_for_metric("ringscrape_remote_storage_compression", &[used], 1.0);
     if offers_zstd && !takes_zstd {
-        // The probe above accounts for one error; any further error is a rejected zstd request.
+        // The test's own probe for zstd support accounts for one error; any further error is a
+        // rejected zstd request from the engine.
         wait::until_true("the receiver has refused zstd", LIMIT, || {
             let page = http::get(address, "/metrics").expect("an answer").text();
             sum_of_metric(&page, "vm_http_request_errors_total", &[]) > 1.0

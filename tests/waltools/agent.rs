@@ -18,7 +18,7 @@ use crate::wal_with as wal;
 
 /// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(60);
-/// The minimum number of scrapes in the agent's log.
+/// The minimum number of scrapes in the Prometheus agent's write-ahead log.
 const SCRAPES: u64 = 8;
 const SERIES: u64 = 40;
 
@@ -30,7 +30,8 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// Runs the agent without a receiver. Returns `None` if Debian's Prometheus is not installed.
+    /// Runs the Prometheus agent without a receiver, so that it builds up a backlog. Returns `None`
+    /// if Debian's Prometheus is not installed.
     fn make() -> Option<Self> {
         if !Engine::Agent.is_there() {
             return None;
@@ -53,11 +54,11 @@ impl Backlog {
             net::free_address(),
             exporter.address()
         );
-        // By default the agent would wait a minute for its receiver at shutdown.
+        // By default the Prometheus agent would wait a minute for its receiver at shutdown.
         let flags = ["--storage.remote.flush-deadline=1s"];
         let mut agent = Running::start(Engine::Agent, dir.path(), &config, &flags).ready();
         exporter.wait_for_scrapes(SCRAPES);
-        // A dry run can read the log while the agent is still running.
+        // A dry run can read the write-ahead log while the Prometheus agent is still running.
         let to = format!("--remote-write.url=http://{}/", net::free_address());
         let dry_run = ["import", "--since=0", "--dry-run", "--output=json"];
         let output = wal(&dry_run, &dir.path().join("data"), &[&to]);
@@ -127,7 +128,8 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
     assert_eq!(found.len() as u64, SERIES);
     let wanted: Vec<u64> = (1..=backlog.scrapes).collect();
     for (series, values) in &found {
-        // The last scrape may have been served but not yet logged when the agent stopped.
+        // The last scrape may have been served but not yet written to the log when the Prometheus
+        // agent stopped.
         let logged = &wanted[..values.len().max(wanted.len() - 1)];
         assert_eq!(values, logged, "series {series}");
     }

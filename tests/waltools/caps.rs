@@ -1,5 +1,5 @@
-//! Fills a capped log while a receiver is down, and checks that a warning comes before any loss and
-//! that the loss is counted.
+//! Fills a size-limited write-ahead log while a receiver is down, and checks that a warning comes
+//! before any loss and that the loss is counted.
 
 use std::time::Duration;
 
@@ -95,7 +95,8 @@ fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does(
         said("near the cap") && said("a cap deleted samples"),
         "{log}"
     );
-    // Closed segments stay within the cap, and at most one more is open.
+    // The closed segment files stay within the log's size limit, and at most one more segment is
+    // open.
     let bytes = running.metric("ringscrape_wal_disk_bytes", &[]);
     assert!(bytes < f64::from(3 << 20), "{bytes}");
 

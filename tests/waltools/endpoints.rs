@@ -1,4 +1,5 @@
-//! Adds, removes and changes endpoints with a backlog, and checks that each resumes at its cursor.
+//! Adds, removes and changes remote-write endpoints with a backlog, and checks that each resumes at
+//! its saved position in the write-ahead log.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -54,7 +55,8 @@ impl Setup {
     fn log_more(&self, running: &Running, count: f64) {
         let records = "ringscrape_wal_records_total";
         running.wait_for_metric(records, &[], running.metric(records, &[]) + count);
-        // Records are flushed within a quarter of a second, cursors within a second.
+        // Records are flushed within a quarter of a second, and the endpoints' positions in the log
+        // within a second.
         std::thread::sleep(Duration::from_millis(1_500));
     }
 

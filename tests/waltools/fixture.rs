@@ -89,7 +89,8 @@ impl Fixture {
         self.path().join(format!("wal/shard-000/{number:020}.wal"))
     }
 
-    /// Saves cursors, each given as (endpoint, acknowledged position, highest sent position).
+    /// Saves the endpoints' positions in the log (cursors), each given as (endpoint, acknowledged
+    /// position, highest sent position).
     pub(crate) fn save_cursors(&self, cursors: &[(&str, Position, Position)]) {
         let mut set = CursorSet::default();
         for (endpoint, low_water, highest_sent) in cursors {
@@ -130,7 +131,8 @@ fn route(endpoints: &[&str]) -> Arc<Route> {
     })
 }
 
-/// A layout with the series `up` and `load`, each carrying both target labels.
+/// The list of a target's series as the log stores it: `up` and `load`, each carrying both target
+/// labels.
 fn layout() -> Arc<Layout> {
     let mut bytes = Vec::new();
     let mut entries = Vec::new();

@@ -8,7 +8,8 @@ use ringscrape_tests::files::{temp_dir, write_file};
 use crate::fixture::{BEGIN_MS, Fixture};
 use crate::{json, printed, wal};
 
-/// 30 scrapes in 3 segments. Endpoint `first` has acknowledged 15 of them; `second` has no cursor.
+/// 30 scrapes in 3 segments. Endpoint `first` has acknowledged 15 of the scrapes; endpoint `second`
+/// has no saved position.
 fn fixture() -> Fixture {
     let log = Fixture::new(30);
     log.save_cursors(&[("first", log.positions[15], log.positions[18])]);
@@ -18,7 +19,8 @@ fn fixture() -> Fixture {
 #[test]
 fn stats_as_a_table() {
     let text = printed(&["stats"], fixture().path(), 0);
-    // Sizes depend on the encoding of values, which these tests are not about.
+    // Leave sizes out of the comparison: they depend on the encoding of values, which these tests
+    // are not about.
     let text: String = text
         .lines()
         .map(|line| {
@@ -104,7 +106,7 @@ fn verify_locates_and_explains_damage() {
     let text = printed(&["verify"], log.path(), 1);
     assert_contains(&text, "checksum: the data here is lost");
     assert_contains(&text, "29 scrapes");
-    // `verify` is read-only: it quarantines nothing.
+    // `wal verify` is read-only: it moves no damaged file to the quarantine directory.
     assert!(!log.path().join("wal/shard-000/quarantine").exists());
 }
 

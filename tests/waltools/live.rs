@@ -56,7 +56,8 @@ fn a_running_log_is_read_and_not_disturbed() {
     assert_eq!(endpoint["endpoint"], "main");
     assert!(endpoint["unsent"]["samples"].as_u64() >= Some(seen * 300));
     assert_eq!(stats["targets"][0]["job"], "live");
-    // The lag exceeds the usual batching delay, so the command checks whether it shrinks.
+    // Once the endpoint lags by more than the usual batching delay, `wal stats` checks whether the
+    // lag shrinks. It does not, so no time to catch up is reported.
     wait::until_some("it is behind", LIMIT, || {
         let stats = json(&["stats"], &data, 0);
         let endpoint = &stats["endpoints"][0];

@@ -30,7 +30,7 @@ fn printed(arguments: &[&str], dir: &Path, code: i32) -> String {
     text.replace(&*dir.to_string_lossy(), "DIR")
 }
 
-/// Like `printed`, but adds `--output=json` and parses the result.
+/// Runs `ringscrape wal` with `--output=json`, checks the exit code, and parses the output.
 #[track_caller]
 fn json(arguments: &[&str], dir: &Path, code: i32) -> serde_json::Value {
     let mut arguments = arguments.to_vec();

@@ -76,7 +76,7 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
     wait::until("the segments are smaller", LIMIT, state, || {
         let sizes = closed(&shard);
         let bytes: u64 = sizes.iter().sum();
-        // This run shrinks the segment of the previous run.
+        // This run rewrites the previous run's segment without the records already sent.
         let thinned = running.metric("ringscrape_wal_thinned_segments_total", &[]);
         (sizes.len() >= 3 && bytes < logged_many / 5 && thinned >= 1.0).then_some(())
     });
@@ -89,7 +89,7 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
     let least = (logged_many / 5 + 1) as f64;
     running.wait_for_metric("ringscrape_wal_thinned_bytes_total", &[], least);
 
-    // One more run reads the shrunken segments.
+    // One more run reads the rewritten segments.
     assert!(running.process.terminate(LIMIT).success());
     stops.push(few.scrapes());
     printed(&["verify"], &dir.path().join("data"), 0);

@@ -1,5 +1,5 @@
-//! Opens the log directory of an earlier shard count and keeps it until all of its records are
-//! sent.
+//! Opens a log directory left from a run with a different number of shards, and keeps it until all
+//! of its records are sent.
 
 use crate::cursor::CursorSet;
 use crate::error::{Damage, ReadError};
@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A log directory that gets no new records and is removed once it is drained.
+/// A log directory that gets no new records and is removed once all its records are sent.
 #[derive(Debug)]
 pub struct Backlog {
     storage: Arc<dyn Storage>,
@@ -23,9 +23,9 @@ pub struct Backlog {
     cursors: CursorSet,
     damage: Vec<Damage>,
     deletions: Vec<Deletion>,
-    /// Released segments whose files are not yet deleted.
+    /// Segments that are no longer needed, but whose files are not yet deleted.
     to_delete: Vec<u64>,
-    /// Segments to quarantine instead of deleting.
+    /// Segments whose files are moved to the quarantine directory instead of being deleted.
     set_aside: BTreeSet<u64>,
     unreadable: Vec<ReadError>,
     end: Position,
@@ -77,13 +77,14 @@ impl Backlog {
         &self.unreadable
     }
 
-    /// Whether a segment was skipped and so stays unsent.
+    /// Whether a segment file could not be read and was skipped, so that its records stay unsent.
     pub fn lacks_segments(&self) -> bool {
         let mut paths = self.unreadable.iter().map(|error| &error.path);
         paths.any(|path| !path.ends_with(CURSOR_FILE))
     }
 
-    /// Marks a partly unreadable segment to be quarantined when it is released.
+    /// Marks a partly unreadable segment, so that `release` moves it to the quarantine directory
+    /// instead of deleting it.
     pub fn set_aside(&mut self, segment: u64) {
         self.set_aside.insert(segment);
     }
@@ -93,13 +94,13 @@ impl Backlog {
         &self.segments
     }
 
-    /// The endpoints' cursors. Configure them with `begin()` as the start, so that an endpoint
-    /// without one gets all of its records.
+    /// The endpoints' cursors (positions in the log). Pass `begin()` as the start position to
+    /// `CursorSet::configure`, so that an endpoint without a cursor gets all of its records.
     pub fn cursors(&self) -> &CursorSet {
         &self.cursors
     }
 
-    /// The cursors, for updating.
+    /// Mutable access to the endpoints' cursors (positions in the log).
     pub fn cursors_mut(&mut self) -> &mut CursorSet {
         &mut self.cursors
     }
@@ -115,8 +116,8 @@ impl Backlog {
     }
 
     /// Deletes acknowledged segments and saves the cursors. Returns true when nothing is left to
-    /// send. The directory is then removed, unless skipped segments remain with their cursors.
-    /// Blocking.
+    /// send. The directory is then removed, unless it holds segments that were skipped as
+    /// unreadable, which are kept with the cursors. Blocking.
     ///
     /// # Errors
     /// A file cannot be deleted or written; call again later.
@@ -145,14 +146,16 @@ impl Backlog {
         Ok(true)
     }
 
-    /// Marks the segments beyond the byte and age caps for deletion by the next `release`. Returns
-    /// the unacknowledged samples lost, by cause. Blocking.
+    /// Marks the segments that exceed the size or age limit for deletion by the next `release`.
+    /// Returns how many unacknowledged samples are lost, and which limit caused each loss.
+    /// Blocking.
     pub fn retain(
         &mut self,
         bytes_max: Option<u64>,
         oldest_ms: Option<i64>,
     ) -> Vec<(DeletionCause, u64)> {
-        // Losses cannot be counted before the endpoints are known.
+        // Until the endpoints are configured, it is unknown which samples are unacknowledged, so
+        // losses cannot be counted.
         let Some(low_water) = self.cursors.low_water(self.end) else {
             return Vec::new();
         };
@@ -173,12 +176,12 @@ impl Backlog {
         lost
     }
 
-    /// Takes the deletions that `release` has made since the last call.
+    /// Returns and clears the list of segments that `release` has deleted since the last call.
     pub fn take_deletions(&mut self) -> Vec<Deletion> {
         std::mem::take(&mut self.deletions)
     }
 
-    /// Takes the damage that `open` found.
+    /// Returns and clears the list of damaged byte ranges that `open` found.
     pub fn take_damage(&mut self) -> Vec<Damage> {
         std::mem::take(&mut self.damage)
     }

@@ -3,52 +3,53 @@
 
 use std::collections::BTreeSet;
 
-/// A warning is raised at this share of a cap.
+/// A warning is raised when a backlog reaches this fraction of a size or age limit.
 pub const WARN_RATIO: f64 = 0.8;
-/// The warning ends below this share.
+/// The warning ends when the backlog falls below this fraction of the limit.
 const CLEAR_RATIO: f64 = 0.7;
 
 /// A limit on an endpoint's unacknowledged backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cap {
-    /// The size of the whole log.
+    /// The limit on the size of the whole log.
     Bytes,
-    /// The age of any record.
+    /// The limit on the age of any record in the log.
     Age,
-    /// The size of this endpoint's backlog.
+    /// The limit on the size of one endpoint's backlog.
     EndpointBytes,
-    /// The age of this endpoint's backlog.
+    /// The limit on the age of one endpoint's backlog.
     EndpointAge,
 }
 
-/// How much of a cap an endpoint's backlog uses.
+/// How close an endpoint's backlog is to one of its size or age limits.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CapUse {
     /// The endpoint's identity.
     pub endpoint: Box<str>,
-    /// The cap that `ratio` refers to.
+    /// Which size or age limit `ratio` is measured against.
     pub cap: Cap,
-    /// The used share of the cap. Above 1 the oldest samples are deleted.
+    /// The backlog as a fraction of the limit. Above 1 the oldest samples are deleted.
     pub ratio: f64,
 }
 
-/// The start or end of a warning that an endpoint is close to a cap.
+/// The start or end of a warning that an endpoint's backlog is close to a size or age limit.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CapAlarm {
-    /// The endpoint and its use of the cap.
+    /// The endpoint, the limit, and how close the endpoint's backlog is to it.
     pub used: CapUse,
     /// True if the warning starts, false if it ends.
     pub raised: bool,
 }
 
-/// The active warnings.
+/// The active warnings about backlogs that are close to a size or age limit.
 #[derive(Debug, Default)]
 pub struct CapAlarms {
     raised: BTreeSet<(Box<str>, Cap)>,
 }
 
 impl CapAlarms {
-    /// Returns the warnings that start or end. An endpoint missing from `uses` has no warning.
+    /// Returns the warnings that start or end, given how close each backlog now is to its limits
+    /// (`uses`). An endpoint missing from `uses` has no warning.
     pub fn update(&mut self, uses: &[CapUse]) -> Vec<CapAlarm> {
         let mut alarms = Vec::new();
         let mut gone = std::mem::take(&mut self.raised);
@@ -96,7 +97,7 @@ mod tests {
         let mut said = Vec::new();
         for ratio in [0.1, 0.79, 0.8, 0.95, 0.75, 0.7, 0.69, 0.79, 1.2] {
             let bytes = used("a", Cap::Bytes, ratio);
-            // Other caps and endpoints do not affect it.
+            // Other limits and other endpoints do not affect the active warning.
             let age = used("a", Cap::Age, 0.5);
             let other = used("b", Cap::Bytes, 0.0);
             for alarm in alarms.update(&[bytes, age, other]) {

@@ -1,4 +1,5 @@
-//! Keeps changed items available under their released names and fields, for compatibility.
+//! Keeps items that have changed since the last release available under their old names and with
+//! their old fields.
 
 use crate::block_labels::BlockLabels;
 use crate::definition::Block;
@@ -6,8 +7,8 @@ use crate::definition::Block;
 #[deprecated = "renamed to `OptionalColumns`"]
 pub use crate::scrape::OptionalColumns as Sides;
 
-/// Provides the fields `bytes`, `entries` and `holes` of the released API. Using them keeps the
-/// labels decompressed for the life of the block, so prefer `block.labels.get()`.
+/// Provides the fields `bytes`, `entries` and `holes`, which `Block` had in the last release. Using
+/// them keeps the labels decompressed for the life of the block, so prefer `block.labels.get()`.
 impl std::ops::Deref for Block {
     type Target = BlockLabels;
 

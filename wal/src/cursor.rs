@@ -12,34 +12,38 @@ pub use slots::{CursorFile, SlotWrite, decode};
 /// One endpoint's progress in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    /// Endpoint identity, as in `Route::endpoints`.
+    /// The name that identifies the endpoint, the same that records are addressed to in
+    /// `Route::endpoints`.
     pub endpoint: Box<str>,
-    /// Every record before this position is acknowledged, or not routed to this endpoint.
+    /// Every record before this position is acknowledged, or is not addressed to this endpoint.
     pub low_water: Position,
     /// The end of the latest record ever put in a request. After a restart, records between
     /// `low_water` and this position may already have been delivered.
     pub highest_sent: Position,
-    /// When the endpoint left the configuration (milliseconds since the Unix epoch).
+    /// When the endpoint was removed from the configuration (milliseconds since the Unix epoch).
     pub removed_at_ms: Option<i64>,
 }
 
-/// All cursors of a shard, sorted by endpoint.
+/// The cursors (positions in the log) of all endpoints of a shard, sorted by endpoint.
 #[derive(Debug, Clone, Default)]
 pub struct CursorSet {
     cursors: Vec<Cursor>,
-    /// Counts changes since the start.
+    /// How many times the cursors have changed since the process started.
     changes: u64,
     saved_changes: u64,
-    /// The generation of the last saved slot.
+    /// The sequence number of the last successful save to the cursor file.
     generation: u64,
-    /// How often the slot size had been doubled at the last save.
+    /// The cursor file's slot size at the last save, as the number of times it has been doubled. A
+    /// slot holds one copy of all cursors.
     saved_doublings: u32,
     doublings: u32,
     failed_saves: u64,
     configured: bool,
-    /// Removed endpoints that no longer retain segments. This is not saved.
+    /// Endpoints removed from the configuration whose cursors no longer keep segments from being
+    /// deleted. This set is not saved to disk.
     let_go: std::collections::BTreeSet<Box<str>>,
-    /// Translates old positions that senders may still use.
+    /// Maps the old positions of records that were rewritten after a disk failure to their new
+    /// ones, because senders may still use the old positions.
     moved: Rewrites,
 }
 
@@ -95,7 +99,8 @@ impl CursorSet {
         }
     }
 
-    /// Advances an endpoint's low-water mark and highest sent position. Neither ever moves back.
+    /// Advances the position before which an endpoint has acknowledged everything (`low_water`),
+    /// and its highest sent position. Neither ever moves back.
     pub fn advance(&mut self, endpoint: &str, low_water: Position, highest_sent: Position) {
         let low_water = self.moved.apply(low_water);
         let highest_sent = self.moved.apply(highest_sent);
@@ -109,7 +114,7 @@ impl CursorSet {
         }
     }
 
-    /// Moves the cursors along with records that were rewritten.
+    /// Updates the cursors after records were rewritten at new positions following a disk failure.
     pub(crate) fn follow(&mut self, moved: Rewrite) {
         self.moved.push(moved);
         for cursor in &mut self.cursors {
@@ -122,12 +127,13 @@ impl CursorSet {
         }
     }
 
-    /// The current position of a record that may have been rewritten.
+    /// The current position of a record, which differs from `position` if the record was rewritten
+    /// after a disk failure.
     pub(crate) fn place_of(&self, position: Position) -> Position {
         self.moved.apply(position)
     }
 
-    /// Drops the translations of positions before `low_water`.
+    /// Forgets the old-to-new position mappings of rewritten records before `low_water`.
     pub(crate) fn forget_moves(&mut self, low_water: Position) {
         self.moved.forget_before(low_water);
     }
@@ -162,9 +168,9 @@ impl CursorSet {
         gone
     }
 
-    /// Sets the configured endpoints. New ones begin at `start`, which should be the log's
-    /// `begin()`. Known ones continue, and all others count as removed at `now_ms`. Nothing is
-    /// deleted before the first call.
+    /// Sets the configured endpoints. New ones begin at `start`, which should be the oldest
+    /// position in the log. Known ones keep their cursors, and all other cursors are marked as
+    /// removed at `now_ms`. No segment is deleted before the first call.
     pub fn configure<'a>(
         &mut self,
         endpoints: impl IntoIterator<Item = &'a str>,
@@ -188,14 +194,15 @@ impl CursorSet {
         self.configured = true;
     }
 
-    /// Stops retaining segments for a removed endpoint that had acknowledged everything. After a
-    /// restart its cursor retains segments again until `expire`.
+    /// Stops a cursor from keeping segments on disk. It is for an endpoint that was removed from
+    /// the configuration after acknowledging everything. After a restart, the cursor keeps segments
+    /// again until `expire` drops it.
     pub fn let_go(&mut self, endpoint: &str) {
         self.let_go.insert(endpoint.into());
     }
 
-    /// The lowest low-water mark, before which everything may be deleted. It is `end` without
-    /// cursors, and `None` before `configure`.
+    /// The position before which all endpoints have acknowledged everything, so that it may be
+    /// deleted. It is `end` if there are no cursors, and `None` until `configure` has been called.
     pub fn low_water(&self, end: Position) -> Option<Position> {
         let slowest = self.holding().map(|cursor| cursor.low_water).min();
         self.configured.then(|| slowest.unwrap_or(end))
@@ -212,7 +219,7 @@ impl CursorSet {
         self.failed_saves
     }
 
-    /// The number of failed saves since the start.
+    /// How many saves of the cursors have failed since the process started.
     pub fn failed_saves(&self) -> u64 {
         self.failed_saves
     }
@@ -281,7 +288,8 @@ mod tests {
         assert_eq!(set.low_water(at(9, 9)), Some(at(1, 0)));
         set.let_go("a");
         assert_eq!(set.low_water(at(9, 9)), Some(at(9, 0)));
-        // Endpoint `a` is added again, then removed with records still unacknowledged.
+        // Rename the endpoint again while it is being backfilled with older records. All of its
+        // previous names are remembered.
         set.configure(["a", "b"], at(1, 0), 6);
         assert_eq!(set.low_water(at(9, 9)), Some(at(1, 0)));
         set.configure(["b"], at(1, 0), 7);
@@ -310,7 +318,8 @@ mod tests {
         assert_eq!(set.iter().count(), 1);
         set.add("b", at(9, 0));
         assert!(!set.rename("a", "b"), "it has a cursor of its own");
-        // Rename again during a backfill. All previous names are remembered.
+        // The cursor file holds two saves: the fourth is now in its first slot, and the third in
+        // its second slot.
         set.begin_backfill("a", at(8, 0));
         assert!(set.rename("a", "c"));
         assert_eq!(set.former("c"), ["a".into(), "z".into()]);
@@ -365,7 +374,8 @@ mod tests {
     fn damage_to_one_slot_leaves_the_other() {
         let (bytes, mut last, before) = file();
         let used = last.encode().unwrap().bytes.len();
-        // Generation 4 is in the first slot, 3 in the second.
+        // The cursor file holds two saves: the fourth is in its first slot, and the third in its
+        // second slot.
         for at in 0..used {
             let mut newest = bytes.clone();
             newest[at] ^= 0x10;

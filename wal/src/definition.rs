@@ -1,15 +1,15 @@
 //! The definitions that log records refer to rather than repeat: targets, blocks of series, layouts
-//! and routes.
+//! (a scrape's list of series) and routes (sets of endpoints).
 //!
-//! All are immutable and shared by `Arc`: the engine builds them, the log writes each once per
-//! segment at first use, the sender reads them back from memory or from disk.
+//! All are immutable and shared by `Arc`. The engine builds them, the log writes each once per
+//! segment at first use, and the sender reads them back from memory or from disk.
 
 pub use crate::block_labels::{BlockEntry, BlockLabels, Hole, LabelTable, Prefer, StoredLabels};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-/// Identifies a definition within this process. It is never reused and not written to disk. A copy
-/// with other labels may keep the id of its original.
+/// Identifies a `Target`, `Block`, `Layout` or `Route` within this process. An id is never reused
+/// and not written to disk, but a copy with other labels may keep the id of its original.
 ///
 /// Only `next_id` creates ids. Caches are keyed by them, so a collision would give samples the
 /// labels of other series.
@@ -23,15 +23,16 @@ impl Id {
     }
 }
 
-/// A scraped target as the log knows it: its final labels and its stable key.
+/// A scraped target as the log stores it: its labels after relabelling, and a stable hash that
+/// identifies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     /// Identifies the target in caches.
     pub id: Id,
     /// Stable hash of the target, the same on every node and after every restart.
     pub key: u64,
-    /// Final target labels, sorted by name, names unique, no empty values. A hole in a series names
-    /// a label by its index here.
+    /// Final target labels, sorted by name, names unique, no empty values. A series refers to one
+    /// of them by its index here (`Hole::target_label`).
     pub labels: Box<[(Box<str>, Box<str>)]>,
 }
 
@@ -43,19 +44,21 @@ impl Target {
     }
 }
 
-/// Up to about 1,000 series of one exposition, after relabelling, as templates.
+/// Up to about 1,000 series of one scrape response, after relabelling, stored without the target's
+/// labels.
 ///
-/// A template is the series' sorted labels in the wire form of remote write 1.0 (`0x0a len { 0x0a
-/// len name 0x12 len value }` per label, see FORMAT.md), with holes where the target's labels are
-/// inserted. Replicas of one program can therefore share their blocks, and a sender only has to
-/// copy bytes.
+/// Each series is stored as its sorted labels in the wire form of remote write 1.0 (`0x0a len {
+/// 0x0a len name 0x12 len value }` per label, see FORMAT.md), with `Hole`s that mark where the
+/// target's labels are inserted. Replicas of one program can therefore share their blocks, and a
+/// sender only has to copy bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
     /// Identifies the block in caches.
     pub id: Id,
     /// The labels of the block's series.
     pub labels: StoredLabels,
-    /// Metadata of the metric families that the block's text declared.
+    /// Metadata of the metric families declared in the part of the scrape response that this block
+    /// was parsed from.
     pub families: Box<[Family]>,
 }
 
@@ -73,7 +76,7 @@ impl Block {
 /// HELP, TYPE and UNIT of one metric family, as exposed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Family {
-    /// Metric family name as in the comment, before relabelling.
+    /// The metric family name as in the `# HELP`, `# TYPE` or `# UNIT` line, before relabelling.
     pub name: Box<str>,
     /// HELP text, unescaped; empty if none was given.
     pub help: Box<str>,
@@ -85,25 +88,27 @@ pub struct Family {
 
 pub use ringscrape_base::series::FamilyKind;
 
-/// Consecutive entries of one block.
+/// A range of consecutive series in one `Block`.
 #[derive(Debug, Clone)]
 pub struct Run {
-    /// The block that holds the entries.
+    /// The block that holds the series.
     pub block: Arc<Block>,
-    /// First entry (inclusive).
+    /// The index of the first series in the block (inclusive).
     pub from: u32,
-    /// Last entry (exclusive); `from < to <= block.labels.count()`.
+    /// The index after the last series; `from < to <= block.labels.count()`.
     pub to: u32,
 }
 
-/// The series of one scrape, in the order of its values: a list of runs.
+/// The series of one scrape, in the order of its values, given as ranges of series in blocks.
 #[derive(Debug, Clone)]
 pub struct Layout {
     /// Identifies the layout in caches.
     pub id: Id,
-    /// In the order of the values. A block may occur in several runs; no entry occurs twice.
+    /// The ranges of series, in the order of the scrape's values. A block may occur in several
+    /// ranges, but no series occurs twice.
     pub runs: Box<[Run]>,
-    /// Sum of the runs' lengths: the number of values of a scrape with this layout.
+    /// The total number of series in the ranges, which is the number of values of a scrape with
+    /// this layout.
     pub len: u32,
 }
 
@@ -123,7 +128,7 @@ impl Layout {
 pub struct Route {
     /// Identifies the route in caches.
     pub id: Id,
-    /// Endpoint identities (see the engine's configuration), sorted, unique.
+    /// The names that identify the remote write endpoints, sorted and unique.
     pub endpoints: Box<[Box<str>]>,
 }
 

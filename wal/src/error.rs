@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// Why the driver gave up on a segment.
+/// Why the task that writes the log's files stopped writing a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WriteFailure {
     /// The disk is full or a quota is exceeded.
@@ -68,13 +68,14 @@ impl Damage {
 pub enum DamageKind {
     /// The segment's header is damaged, so none of the segment can be read.
     SegmentHeader,
-    /// A frame in the middle whose length or checksum is wrong.
+    /// A frame in the middle of the segment has a wrong length or checksum.
     Frame,
     /// The end of a file that was being written when the process or the machine stopped.
     TornTail,
     /// A valid frame whose content breaks the format's rules.
     Content,
-    /// A valid record whose definition or keyframe cannot be read.
+    /// An intact record that refers to an unreadable frame: a definition (such as its labels) or
+    /// the earlier record that its values are encoded against.
     Reference,
     /// A frame of a newer version than this program knows.
     Version,
@@ -83,7 +84,7 @@ pub enum DamageKind {
 }
 
 impl DamageKind {
-    /// Every kind, in the order of `LogStats::damage`.
+    /// Every kind of damage, in the order of the counters in `LogStats::damage`.
     pub const ALL: [Self; 7] = [
         Self::SegmentHeader,
         Self::Frame,

@@ -2,7 +2,8 @@
 
 /// The version of the segment format, and of every frame kind except records.
 pub const VERSION: u8 = 1;
-/// The format version of a thinned segment.
+/// The format version of a segment that was rewritten without the records that no endpoint needs
+/// any more.
 pub const THINNED_VERSION: u8 = 2;
 /// First bytes of a segment file.
 pub const SEGMENT_MAGIC: [u8; 8] = *b"RSCRWAL1";
@@ -18,7 +19,8 @@ pub const FRAMES_START: u32 = 128;
 pub const FRAME_ALIGN: usize = 16;
 /// Size of the trailer frame with its header (bytes).
 pub const TRAILER_FRAME_BYTES: u32 = 32;
-/// Largest payload of a definition or index once decompressed (bytes). A larger one is not written.
+/// The largest decompressed payload of a `Target`, `Block`, `Layout`, `Route` or `Index` frame
+/// (bytes). A larger one is not written.
 pub const DEFINITION_BYTES_MAX: usize = 256 << 20;
 /// Largest payload of any frame (bytes). A larger one is not written.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 30;
@@ -26,19 +28,23 @@ pub const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 pub const SEGMENT_BYTES_LIMIT: u32 = 0xf000_0000;
 /// The largest file size that readers consider.
 pub const FILE_BYTES_LIMIT: u32 = 0xffff_0000;
-/// Flag of a frame: the payload is a zstd frame that holds its decompressed size.
+/// The frame header flag that marks the payload as zstd data that includes its decompressed size.
 pub const FLAG_ZSTD: u8 = 1;
-/// The initial size of a cursor slot, which is also the offset of the second slot.
+/// The initial size of each of the cursor file's two slots. Each slot holds a copy of all
+/// endpoints' positions, and they are written alternately. This is also the offset of the second
+/// slot.
 pub const CURSOR_SLOT_BYTES: usize = 1 << 20;
-/// How often the slot size may double to fit many endpoints.
+/// How many times the size of the cursor file's slots may double to fit many endpoints.
 pub const CURSOR_SLOT_DOUBLINGS_MAX: u32 = 6;
-/// Name of the cursor file in a shard's directory.
+/// The name of the file in a shard's directory that stores the endpoints' positions in the log
+/// (cursors).
 pub const CURSOR_FILE: &str = "cursors";
-/// The name of the file that probes a disk after a failure.
+/// The name of the temporary file that is written to test whether the disk works again after a
+/// failure.
 pub const TRIAL_FILE: &str = "trial";
 /// The name of the subdirectory that keeps damaged bytes for inspection.
 pub const QUARANTINE_DIR: &str = "quarantine";
-/// First bytes of a cursor slot.
+/// The first bytes of each of the cursor file's two slots.
 pub const CURSOR_MAGIC: [u8; 8] = *b"RSCRCUR1";
 
 const _: () = assert!(2 * SEGMENT_HEADER_BYTES == FRAMES_START as usize);
@@ -48,11 +54,11 @@ const _: () = assert!(SEGMENT_HEADER_BYTES.is_multiple_of(FRAME_ALIGN));
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
-    /// A target's labels and key.
+    /// A target's labels and the stable hash that identifies it.
     Target = 1,
-    /// A block of series and metadata.
+    /// The labels and metric metadata of a group of series.
     Block = 2,
-    /// A list of runs of blocks.
+    /// The series of a scrape, as ranges of series in blocks.
     Layout = 3,
     /// A set of endpoints.
     Route = 4,
@@ -62,8 +68,8 @@ pub enum Kind {
     Index = 6,
     /// The last frame of a file, which points to the index.
     Trailer = 7,
-    /// Lists the byte ranges of a thinned segment that its file still holds. It is not part of the
-    /// segment's frame sequence.
+    /// In a segment that was rewritten without the records already sent, lists the original byte
+    /// ranges that the file still holds. It is not part of the segment's frame sequence.
     Map = 8,
 }
 
@@ -71,10 +77,10 @@ pub enum Kind {
 pub const KINDS: usize = 9;
 
 impl Kind {
-    /// The newest version of this kind. Older ones can still be read.
+    /// The newest format version of this kind of frame. Older versions can still be read.
     pub fn version(self) -> u8 {
         match self {
-            // Version 2 added differences in thousandths.
+            // Version 2 can encode a value's difference from its base value in units of 0.001.
             Self::Record => 2,
             _ => VERSION,
         }

@@ -76,8 +76,9 @@ pub(crate) fn padded(bytes: u32) -> u32 {
     bytes.next_multiple_of(FRAME_ALIGN as u32)
 }
 
-/// The checksum seed of a segment, from its number and its run's salt. It keeps frames of other
-/// segments, and text from targets, from passing as frames of this one.
+/// The checksum seed of a segment, from its number and the random salt of the process that wrote
+/// it. The seed keeps frames of other segments, and scraped text that looks like a frame, from
+/// being mistaken for frames of this segment.
 pub(crate) fn segment_seed(segment: u64, salt: u64) -> u32 {
     let crc = crc32c::crc32c(&salt.to_le_bytes());
     crc32c::crc32c_append(crc, &segment.to_le_bytes())

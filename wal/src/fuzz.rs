@@ -15,8 +15,8 @@ use crate::tools::{self, for_each_record, verify};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Reads `bytes` as a segment and as a cursor file, and then as frames with unchecked checksums
-/// after a valid header.
+/// Reads `bytes` as a segment file and as a cursor file. Then puts a valid segment header before
+/// them and reads them as frames, with checksum verification off.
 pub fn reader(bytes: &[u8]) {
     let _ = cursor::decode(bytes);
     let dir = Path::new("/fuzz");
@@ -103,7 +103,8 @@ pub fn agent(bytes: &[u8]) {
         offset += page.len() as u64;
     }
     pages.end(offset, &mut |_| {});
-    // Bypass the checksums by splitting the input into records at an arbitrary byte.
+    // Also parse the input as bare records, so that the fuzzer need not get the page checksums
+    // right. The arbitrarily chosen byte 0xee separates the records.
     for record in bytes.split(|byte| *byte == 0xee) {
         scrapes.record(record);
     }

@@ -1,8 +1,9 @@
-//! Encodes the series of targets for the node that scrapes them next, and decodes them there.
+//! Encodes the series of targets for the node that scrapes them next, and decodes them on that
+//! node.
 //!
-//! The bytes are a closed segment with one record per target. Its checksums and index detect damage
-//! and truncation. Values are omitted, because the next owner only needs the series and their last
-//! scrape time.
+//! The encoding is that of a closed log segment with one record per target. Its checksums and index
+//! detect damage and truncation. Values are omitted, because the next owner only needs the series
+//! and their last scrape time.
 
 use crate::codec::record::access_record;
 use crate::error::DamageKind;
@@ -16,20 +17,21 @@ use crate::storage::MemoryStorage;
 use std::path::Path;
 use std::sync::Arc;
 
-/// An arbitrary segment number.
+/// The segment number in the encoded data, which has the format of a log segment. Its value does
+/// not matter.
 const SEGMENT: u64 = 1;
 /// The read-ahead size.
 const AHEAD_BYTES: usize = 64 << 10;
-/// The size of the definition cache while decoding.
+/// The size limit of the cache of decoded targets and series labels, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// A handover that is damaged or incomplete.
+/// The series data received from a target's previous owner is damaged or incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("damaged or incomplete handover ({0:?})")]
 pub struct HandoverError(pub DamageKind);
 
-/// Encodes scrapes without their values, which may be empty. A scrape too large for the format is
-/// skipped.
+/// Encodes scrapes without their values, so `Scrape::values` may be empty. A scrape too large for
+/// the format is skipped.
 pub fn encode(scrapes: &[Arc<Scrape>]) -> Vec<u8> {
     let header = SegmentHeader::plain(SEGMENT);
     let mut encoder = Encoder::new();
@@ -45,14 +47,16 @@ pub fn encode(scrapes: &[Arc<Scrape>]) -> Vec<u8> {
     writer.take(Vec::new()).1
 }
 
-/// Decodes the output of [`encode`]. Definitions get new ids.
+/// Decodes the output of [`encode`]. The decoded `Target`s, `Block`s, `Layout`s and `Route`s get
+/// new ids.
 ///
 /// # Errors
 /// The bytes are damaged or incomplete.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Scrape>, HandoverError> {
     read(bytes).map_err(|fault| match fault {
         FrameError::Damage(kind) => HandoverError(kind),
-        // Reading from memory only fails beyond the end.
+        // The data is in memory, so an I/O error can only mean a read past its end, that is,
+        // truncated data.
         FrameError::Io(_) => HandoverError(DamageKind::TornTail),
     })
 }
@@ -115,7 +119,8 @@ mod tests {
         assert!(frames > 5);
     }
 
-    /// A block of `count` entries of three bytes, each with a hole for the target's first label.
+    /// A block of `count` series, each with three label bytes and an insertion point for the
+    /// target's first label.
     fn block(count: u32) -> Arc<Block> {
         let entry = |n| BlockEntry {
             bytes_end: n * 3,

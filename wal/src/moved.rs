@@ -3,22 +3,23 @@
 
 use crate::scrape::Position;
 
-/// All rewrites whose old positions may still be in use.
+/// The position changes of records that were written again after disk failures. They are kept while
+/// a sender may still use the old positions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rewrites {
     /// Oldest first, because a later rewrite may move the same records again.
     moves: Vec<Rewrite>,
 }
 
-/// One rewrite of a range of records.
+/// The old and new positions of a range of records that was written again after a disk failure.
 #[derive(Debug, Clone)]
 pub(crate) struct Rewrite {
-    /// The old range is `from..=to`.
+    /// The start of the old range of positions, which is `from..=to`.
     pub(crate) from: Position,
     pub(crate) to: Position,
     /// Old and new position of each record, ascending.
     pub(crate) records: Vec<(Position, Position)>,
-    /// The new position of `to`.
+    /// The new position that corresponds to `to`, the end of the old range.
     pub(crate) end: Position,
 }
 
@@ -43,8 +44,8 @@ impl Rewrites {
         self.moves.push(moved);
     }
 
-    /// Drops the rewrites that end before `low_water`. A sender exactly there may still use the old
-    /// position.
+    /// Forgets the rewrites that end before `low_water`. One that ends exactly at `low_water` is
+    /// kept, because a sender there may still use the old position.
     pub(crate) fn forget_before(&mut self, low_water: Position) {
         self.moves.retain(|moved| moved.end >= low_water);
     }

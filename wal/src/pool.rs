@@ -1,7 +1,7 @@
 //! Recycles the memory of released records for new ones.
 //!
-//! The pool keeps value vectors and `Arc<Scrape>` allocations ("heads"), so that steady scraping
-//! allocates nothing.
+//! The pool keeps value vectors and `Arc<Scrape>` allocations (called heads here), so that steady
+//! scraping allocates nothing.
 
 use crate::definition::{Layout, Route, Target, next_id};
 use crate::scrape::Scrape;
@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 /// The most memory that the pool keeps.
 const POOL_BYTES_MAX: usize = 8 << 20;
-/// `shrink` keeps at least this much.
+/// Shrinking the pool leaves at least this many bytes in it.
 const POOL_BYTES_MIN: usize = 256 << 10;
-/// The estimated size of a head (an `Arc<Scrape>` allocation).
+/// The estimated size of an `Arc<Scrape>` allocation, in bytes.
 const HEAD_BYTES: usize = 192;
 
 /// One shard's recycled record memory. The log fills it and the scraper takes from it.
@@ -28,7 +28,8 @@ pub struct ScrapePool {
 struct Kept {
     /// Value vectors by capacity.
     values: AHashMap<usize, Spare<Vec<f64>>>,
-    /// Unshared allocations that hold `nothing`.
+    /// Spare `Arc<Scrape>` allocations. Each has no other reference and holds the empty placeholder
+    /// record.
     heads: Spare<Arc<Scrape>>,
     bytes: usize,
 }
@@ -37,7 +38,8 @@ struct Kept {
 #[derive(Debug)]
 struct Spare<T> {
     all: Vec<T>,
-    /// The minimum length since the last `shrink`, which is how many items were not needed.
+    /// The smallest number of items in the pool since it was last shrunk. That many items were
+    /// never needed in that time.
     unused: usize,
 }
 
@@ -163,7 +165,8 @@ impl<T> Spare<T> {
         Some(taken)
     }
 
-    /// Frees a fraction of the unused items and returns their number.
+    /// Frees the fraction `part / whole` of the items unused since the last call, and returns how
+    /// many it freed.
     fn shrink(&mut self, (part, whole): (usize, usize)) -> usize {
         let count = (self.unused * part).div_ceil(whole).min(self.unused);
         self.all.truncate(self.all.len() - count);
@@ -255,7 +258,7 @@ mod tests {
         assert_eq!(pool.bytes(), 0);
     }
 
-    /// Simulates a burst that leaves nine times as many records as stay in use.
+    /// Simulates a burst after which the pool holds nine times as many records as are still in use.
     fn a_burst(len: usize, count: usize) {
         let pool = ScrapePool::new();
         let used = |count: usize| {

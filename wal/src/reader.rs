@@ -16,11 +16,13 @@ use std::sync::Arc;
 
 /// The read-ahead size.
 const AHEAD_BYTES: usize = 256 << 10;
-/// The default size of the cache of definitions and keyframes.
+/// The default size of the cache of data that records refer to: definitions (such as labels) and
+/// keyframes (the values that later records are delta-encoded against).
 const CACHE_BYTES: usize = 64 << 20;
 
-/// Reads one directory's records in order, segment after segment, with small blocking reads.
-/// Keeps one file open and a bounded cache of definitions and keyframes.
+/// Reads one directory's records in order, segment after segment, with small blocking reads. Keeps
+/// one file open, and a bounded cache of the labels and earlier values that are needed to decode
+/// records.
 #[derive(Debug)]
 pub struct LogReader {
     storage: Arc<dyn Storage>,
@@ -35,9 +37,10 @@ pub struct LogReader {
 #[derive(Debug)]
 struct OpenSegment {
     segment: u64,
-    /// `None` if its header is damaged, which has been reported.
+    /// The segment's file, or `None` if its header is damaged. That damage has already been
+    /// reported.
     file: Option<SegmentFile>,
-    /// Set for a closed segment.
+    /// The segment's index, which only a closed segment has.
     index: Option<Index>,
 }
 
@@ -54,8 +57,8 @@ impl LogReader {
         Self::with_cache(storage, dir, CACHE_BYTES)
     }
 
-    /// Like [`LogReader::new`], with an approximate limit on the cache of definitions and
-    /// keyframes.
+    /// Like [`LogReader::new`], with an approximate size limit on the cache of labels and earlier
+    /// values that records refer to.
     pub fn with_cache(storage: Arc<dyn Storage>, dir: PathBuf, cache_bytes: usize) -> Self {
         Self {
             storage,
@@ -73,8 +76,9 @@ impl LogReader {
         self.skips_checksums = true;
     }
 
-    /// The first record of `readable` at or after `from` whose route is `wanted`. After `None`,
-    /// continue at `readable.next`. Damage is skipped and reported by `take_damage`.
+    /// Returns the first record at or after `from`, in the part of a segment given by `readable`,
+    /// whose set of endpoints (`Route`) is accepted by `wanted`. If it returns `None`, continue at
+    /// `readable.next`. Damage is skipped and reported by `take_damage`.
     ///
     /// # Errors
     /// The file cannot be opened or read. The reader is unchanged, so the caller can retry or read
@@ -126,7 +130,8 @@ impl LogReader {
         match SegmentFile::open(&*self.storage, &self.dir, segment) {
             Ok(mut file) => {
                 file.skips_checksums = self.skips_checksums;
-                // A growing segment has no index, and is scanned even if it is closed later.
+                // A segment that is still being written has no index. It is read frame by frame,
+                // even if it is closed in the meantime.
                 if readable.next.segment != segment {
                     open.index = file.index(&mut self.window)?.map(|(index, _)| index);
                 }
@@ -176,7 +181,8 @@ impl LogReader {
         Ok(None)
     }
 
-    /// Uses the index to find the offset of the next record with a wanted route.
+    /// Uses the index to find the offset of the next record whose set of endpoints is accepted by
+    /// `wanted`.
     fn next_indexed(
         &mut self,
         file: &SegmentFile,
@@ -196,7 +202,8 @@ impl LogReader {
             let wants = match self.loader.route(file, route.route, limit) {
                 Ok(route) => wanted(&route),
                 Err(FrameError::Io(error)) => return Err(error),
-                // The damage is reported when the records are read.
+                // The set of endpoints is unreadable. Treat its records as wanted, so that reading
+                // them reports the damage.
                 Err(FrameError::Damage(_)) => true,
             };
             if wants {

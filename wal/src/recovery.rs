@@ -25,7 +25,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The size of the definition and keyframe cache of `last_scrapes`.
+/// The size limit (bytes) of the cache of labels and earlier values used to decode each target's
+/// last scrape.
 const CACHE_BYTES: usize = 64 << 20;
 
 /// The result of recovering a log directory.
@@ -33,9 +34,9 @@ const CACHE_BYTES: usize = 64 << 20;
 pub struct Recovered {
     /// Segments of previous runs.
     pub segments: Segments,
-    /// The saved cursors.
+    /// The endpoints' saved positions in the log (cursors).
     pub cursors: CursorSet,
-    /// Slots of the cursor file that were unreadable (0 to 2).
+    /// How many of the cursor file's two copies of the cursors were unreadable (0 to 2).
     pub cursor_slots_damaged: u32,
     /// The damaged ranges that were truncated or skipped.
     pub damage: Vec<Damage>,
@@ -45,7 +46,7 @@ pub struct Recovered {
     /// Repairs that failed, for example in a read-only directory. The log is read as if they had
     /// succeeded, and the next start retries them.
     pub unrepaired: Vec<ReadError>,
-    /// The errors of the files that `recover_readable` skipped.
+    /// The errors of the files that were skipped because they could not be read.
     pub unreadable: Vec<ReadError>,
 }
 
@@ -61,14 +62,16 @@ pub fn next_segment(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError>
     Ok(last.max(cursors).unwrap_or(0).saturating_add(1))
 }
 
-/// Moves the cursors of these endpoints past all records of a directory that has no writer, because
-/// another node sends them. Blocking.
+/// Moves the cursors of `endpoints` past all records of a directory that has no writer, because
+/// another node sends those records. Blocking.
 ///
 /// # Errors
 /// The directory cannot be read, or the cursor file cannot be written.
 #[doc(hidden)]
 pub fn mark_sent(storage: &dyn Storage, dir: &Path, endpoints: &[&str]) -> Result<(), ReadError> {
-    // Not the start of the next segment: the next run would then skip that number.
+    // Put the cursors at the end of the last segment rather than at the start of the next one. A
+    // new run numbers its first segment above any that a cursor refers to, so it would leave a gap
+    // in the numbers.
     let end = Position::new(next_segment(storage, dir)? - 1, u32::MAX);
     let mut cursors = read_cursors(storage, dir)?.cursors;
     for endpoint in endpoints {
@@ -79,8 +82,9 @@ pub fn mark_sent(storage: &dyn Storage, dir: &Path, endpoints: &[&str]) -> Resul
 }
 
 /// Recovers the segments numbered below `before`. Trusts a valid index, and otherwise scans the
-/// frames. Truncates torn tails and records that were rewritten to a later segment, and copies
-/// damaged bytes to `quarantine/`. Blocking; may run while the live log is being written.
+/// frames. Truncates incomplete final writes and records that were rewritten to a later segment,
+/// and copies damaged bytes to `quarantine/`. Blocking; may run while the live log is being
+/// written.
 ///
 /// # Errors
 /// The directory or a file cannot be read.
@@ -103,7 +107,8 @@ pub fn recover_readable(storage: &dyn Storage, dir: &Path) -> Result<Recovered, 
     Ok(recovered)
 }
 
-/// `on_unreadable` decides whether an unreadable file is skipped or is an error.
+/// Recovers a log directory. `on_unreadable` decides whether an unreadable file is skipped or is an
+/// error.
 fn recover_or(
     storage: &dyn Storage,
     dir: &Path,
@@ -152,8 +157,8 @@ fn recover_or(
     Ok(recovered)
 }
 
-/// For each segment whose last records were rewritten to a later one, the offset at which its valid
-/// records end. Removes unreadable files from `files`.
+/// For each segment whose last records were written again to a later segment after a disk failure,
+/// returns the offset at which its valid records end. Removes unreadable files from `files`.
 fn replaced(
     storage: &dyn Storage,
     dir: &Path,
@@ -176,7 +181,8 @@ fn replaced(
     *files = readable;
     let mut ends = BTreeMap::new();
     for (segment, place) in places {
-        // A segment cannot replace itself, whatever its header claims.
+        // A header can only mark records of earlier segments as rewritten, so ignore any claim
+        // about its own segment or later ones.
         let until = place.until_segment.min(segment);
         let former = files.iter().map(|(segment, _)| *segment);
         for former in former.filter(|former| (place.from.segment..until).contains(former)) {
@@ -238,22 +244,24 @@ pub fn last_scrapes(
     }
 }
 
-/// The iterator returned by `last_scrapes`.
+/// An iterator over the last logged scrape of each target.
 #[derive(Debug)]
 pub struct LastScrapes {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// The number and data end of each segment left to read, newest last.
+    /// For each segment left to read, its number and the offset at which its records end. The
+    /// newest is last.
     segments: Vec<(u64, u32)>,
     oldest_ms: i64,
-    /// Keys of the targets already returned.
+    /// The stable hashes (`Target::key`) of the targets already returned.
     seen: AHashSet<u64>,
     open: Option<LastRecords>,
     loader: Loader,
     window: Window,
 }
 
-/// An open segment, the end offset of its data, and the (target, last record) offsets left to read.
+/// An open segment, the end offset of its data, and, for each target left to read, the offsets of
+/// its definition and its last record.
 type LastRecords = (SegmentFile, u32, Vec<(u32, u32)>);
 
 impl Iterator for LastScrapes {

@@ -56,8 +56,8 @@ pub struct OptionalColumns {
     pub start_timestamps: Vec<SideTimestamp>,
     /// Exemplars; several may have the same index.
     pub exemplars: Vec<Exemplar>,
-    /// Native histograms, encoded as `Histogram` of remote write 1.0 without its timestamp; the
-    /// value at this index is unused.
+    /// Native histograms, each encoded as the `Histogram` message of remote write 1.0 without its
+    /// timestamp. A histogram's entry in `Scrape::values` is unused.
     pub histograms: Vec<SideBytes>,
     /// Ascending indexes of the values that must not be sent, for example because their explicit
     /// timestamp is not newer than the previous one.
@@ -86,7 +86,7 @@ pub struct Exemplar {
     pub labels: Box<[(Box<str>, Box<str>)]>,
 }
 
-/// Opaque bytes for one sample.
+/// The encoded data of one sample, such as a native histogram. The log does not interpret it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SideBytes {
     /// Position in `Scrape::values`.

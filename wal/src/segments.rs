@@ -11,20 +11,20 @@ pub struct Readable {
     pub segment: u64,
     /// End of what can be read, in bytes: no record begins at or after it.
     pub end_offset: u32,
-    /// Where to continue after `end_offset`: the next segment, or that offset if this one still
-    /// grows.
+    /// Where to continue after `end_offset`: the start of the next segment, or `end_offset` itself
+    /// if this segment is still being written.
     pub next: Position,
 }
 
-/// The result of [`Segments::readable_from`].
+/// What a reader finds on disk at or after a position, as returned by [`Segments::readable_from`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskRead {
     /// Read this segment: from the requested offset if it is the requested segment, otherwise from
     /// its start.
     Segment(Readable),
-    /// No later record is on disk. Continue in the tail.
+    /// No later record is on disk. Continue with the records in memory.
     Nothing,
-    /// Recovery has not finished. Ask again later.
+    /// Startup recovery has not yet loaded the segments of previous runs. Ask again later.
     NotYet,
 }
 
@@ -46,8 +46,8 @@ pub struct Deletion {
     pub segment: u64,
     /// Why the segment is deleted.
     pub cause: DeletionCause,
-    /// The segment's total number of samples (values and staleness markers), including those marked
-    /// as skipped.
+    /// The segment's total number of samples (values and staleness markers), including values that
+    /// are marked as not to be sent.
     pub samples: u64,
     /// The range of offsets that is lost, being neither acknowledged nor in memory. Count it with
     /// `recovery::samples_between` before deleting the file.
@@ -58,9 +58,9 @@ pub struct Deletion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnDisk {
     Yes,
-    /// It is being written.
+    /// The record is still being written.
     NotYet,
-    /// It will never be written.
+    /// The record will never be written.
     No,
 }
 
@@ -69,8 +69,8 @@ pub(crate) enum OnDisk {
 pub struct SegmentInfo {
     /// The segment's sequence number.
     pub segment: u64,
-    /// The file's size, including pending writes. A thinned file is smaller than its offsets
-    /// suggest.
+    /// The file's size, including pending writes. If the segment was rewritten without the records
+    /// already sent, its record offsets may exceed this.
     pub bytes: u32,
     /// The offset at which the segment's records end.
     pub data_end: u32,
@@ -78,7 +78,7 @@ pub struct SegmentInfo {
     pub written: u32,
     /// True while records may still be added.
     pub open: bool,
-    /// Whether no more writes are pending.
+    /// Whether the segment is closed and has no writes pending, so that it may be deleted.
     pub settled: bool,
     /// The number of records.
     pub records: u64,
@@ -190,7 +190,8 @@ impl Segments {
         self.unknown_below = 0;
     }
 
-    /// Marks all segments as final after their pending writes were dropped.
+    /// Marks all segments as closed and ending at their last written byte, after a disk failure
+    /// made the log drop its pending writes.
     pub(crate) fn settle_all(&mut self) {
         for info in self.by_number.values_mut().filter(|info| !info.settled) {
             info.open = false;
@@ -201,7 +202,8 @@ impl Segments {
         }
     }
 
-    /// Hides the records from `from` on, because they are being rewritten.
+    /// Makes the records at and after `from` invisible to readers, because they are being written
+    /// again to a new segment after a disk failure.
     pub(crate) fn cut(&mut self, from: Position) {
         for (segment, info) in self.by_number.range_mut(from.segment..) {
             let end = if *segment == from.segment {
@@ -235,8 +237,8 @@ impl Segments {
         }
     }
 
-    /// The bytes retained for a cursor at `low_water`, and the newest timestamp of the oldest such
-    /// segment.
+    /// The total size of the segments that a cursor at `low_water` keeps from being deleted, and
+    /// the newest timestamp in the oldest of them.
     pub(crate) fn held(&self, low_water: Position) -> (u64, Option<i64>) {
         let mut bytes = 0;
         let mut oldest_ms = None;
@@ -245,7 +247,8 @@ impl Segments {
             if is_first && info.data_end <= low_water.offset {
                 continue;
             }
-            // The acknowledged part of an open segment only counts once it is closed.
+            // If the cursor is in the open segment, leave out the part that it has acknowledged. A
+            // closed segment counts in full.
             let acknowledged = match is_first && info.open {
                 true => u64::from(low_water.offset),
                 false => 0,
@@ -256,7 +259,7 @@ impl Segments {
         (bytes, oldest_ms)
     }
 
-    /// Removes the settled segments that end at or before `low_water`.
+    /// Removes the closed, fully written segments that end at or before `low_water`.
     pub(crate) fn release(&mut self, low_water: Position) -> Vec<Deletion> {
         let done: Vec<u64> = self
             .by_number
@@ -280,8 +283,9 @@ impl Segments {
             .collect()
     }
 
-    /// Removes the oldest settled segments until the log is within its size and age limits. Removed
-    /// records between `low_water` and `tail_start` are reported as lost.
+    /// Removes the oldest closed, fully written segments until the log is within its size and age
+    /// limits. Removed records between `low_water` and `tail_start`, the first record in memory,
+    /// are reported as lost.
     pub(crate) fn retain(
         &mut self,
         bytes_max: Option<u64>,

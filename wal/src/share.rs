@@ -9,17 +9,19 @@ use crate::storage::Storage;
 use std::cmp::Ordering;
 use std::path::Path;
 
-/// Selects the records that belong to one endpoint.
+/// A filter that selects the log records for one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
     /// The endpoint's current and previous identities.
     pub names: Vec<Box<str>>,
-    /// The end of the endpoint's backfill. Earlier records count regardless of their route.
+    /// Records before this position count for the endpoint even if they were addressed to others,
+    /// because it is being backfilled with them.
     pub all_until: Position,
 }
 
-/// Counts, for each of `owners`, the samples and staleness markers from offset `from` on. Blocks to
-/// read the index and routes. A damaged route counts for every owner.
+/// For each endpoint in `owners`, counts its samples and staleness markers in a segment from offset
+/// `from` on. This does blocking reads of the index and the routes (each record's set of
+/// endpoints). Records whose route is damaged count for every endpoint.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -38,7 +40,7 @@ pub fn samples_for(
     };
     let index = index_of(&file)?;
     let limit = file.len()?;
-    // Each route is read once, so nothing needs to be cached.
+    // Each set of endpoints (`Route`) is read only once, so the loader needs no cache.
     let mut loader = Loader::new(0);
     for route in &index.routes {
         let endpoints = match loader.route(&file, route.route, limit) {

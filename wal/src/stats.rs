@@ -5,13 +5,15 @@
 pub struct LogStats {
     /// Records appended.
     pub records: u64,
-    /// Records that are keyframes.
+    /// Records that are keyframes, whose values are stored in full rather than as differences from
+    /// an earlier record.
     pub keyframes: u64,
     /// Values and staleness markers appended.
     pub samples: u64,
     /// Bytes of record frames.
     pub record_bytes: u64,
-    /// Bytes of definition frames.
+    /// Bytes of the frames that define what records refer to: targets, series labels, lists of
+    /// series and sets of endpoints.
     pub definition_bytes: u64,
     /// Bytes of headers, indexes and trailers.
     pub overhead_bytes: u64,
@@ -19,27 +21,27 @@ pub struct LogStats {
     pub segments_created: u64,
     /// Segments deleted because every endpoint acknowledged them.
     pub segments_released: u64,
-    /// Segments that were thinned.
+    /// Segments that were rewritten without the records already sent.
     pub segments_thinned: u64,
-    /// Bytes freed by thinning.
+    /// Bytes freed by rewriting segments without the records already sent.
     pub thinned_bytes: u64,
     /// Segments deleted by the size limit.
     pub segments_dropped_bytes: u64,
     /// Segments deleted by the age limit.
     pub segments_dropped_age: u64,
-    /// Unacknowledged samples deleted by the byte cap.
+    /// Unacknowledged samples deleted by the size limit.
     pub samples_dropped_bytes: u64,
-    /// Unacknowledged samples deleted by the age cap.
+    /// Unacknowledged samples deleted by the age limit.
     pub samples_dropped_age: u64,
     /// Unsent samples dropped from memory while the disk was failing.
     pub samples_dropped_not_durable: u64,
-    /// Damaged ranges that were cut or skipped, including torn tails.
+    /// Damaged byte ranges that were truncated or skipped, including incomplete final writes.
     pub damaged_places: u64,
     /// The total size of the damaged ranges.
     pub damaged_bytes: u64,
     /// Damaged ranges by kind, in the order of `DamageKind::ALL`.
     pub damage: [u64; 7],
-    /// Slots of the cursor file that were unreadable at startup.
+    /// How many of the cursor file's two copies of the cursors were unreadable at startup.
     pub cursor_slots_damaged: u64,
     /// Segments missing from the sequence at startup.
     pub segments_missing: u64,
@@ -50,13 +52,13 @@ pub struct LogStats {
     pub records_not_durable: u64,
     /// Records written again after a failure.
     pub records_rewritten: u64,
-    /// Write failures: no space.
+    /// Writes that failed because the disk was full or a quota was exceeded.
     pub failures_no_space: u64,
-    /// Write failures: fsync.
+    /// Failed fsync calls.
     pub failures_sync: u64,
-    /// Write failures: other.
+    /// File operations that failed with an I/O error other than a full disk or a failed fsync.
     pub failures_io: u64,
-    /// Write failures: the disk did not keep up.
+    /// How often writing was suspended because the disk did not keep up.
     pub failures_slow: u64,
     /// The number of fsync calls.
     pub syncs: u64,

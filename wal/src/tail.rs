@@ -12,13 +12,14 @@ use std::sync::Arc;
 pub struct Entry {
     /// Where the record begins.
     pub position: Position,
-    /// Where the record ends. Reading continues here, and a low-water mark here acknowledges it.
+    /// Where the record ends. Reading continues here, and an endpoint whose acknowledged position
+    /// is here has acknowledged the record.
     pub end: Position,
     /// The record's content.
     pub scrape: Arc<Scrape>,
 }
 
-/// The result of looking up a position in the tail.
+/// The result of looking up a position among the records in memory.
 #[derive(Debug)]
 pub enum TailRead<'a> {
     /// The first record at or after the position.
@@ -34,14 +35,15 @@ pub enum TailRead<'a> {
 pub(crate) struct Tail {
     entries: VecDeque<(Entry, u64)>,
     bytes: u64,
-    /// All records at or after this point are in `entries`.
+    /// The position from which all of the log's records are still in memory.
     start: Position,
-    /// Each target's latest layout, so that its memory can be accounted for when it is replaced.
+    /// Each target's latest `Layout` (list of series). When a new one replaces it, the old one's
+    /// memory is counted in `bytes`.
     layouts: AHashMap<Id, Arc<Layout>>,
 }
 
 impl Tail {
-    /// Creates an empty tail whose records will be at or after `start`.
+    /// Creates an empty queue of in-memory records, whose records will be at or after `start`.
     pub(crate) fn new(start: Position) -> Self {
         Self {
             entries: VecDeque::new(),
@@ -80,7 +82,8 @@ impl Tail {
         self.entries.push_back((entry, bytes));
     }
 
-    /// The first record at or after `from`, or at or after the tail's start.
+    /// The first in-memory record at or after `from`. If `from` is no longer in memory, that is the
+    /// oldest record.
     pub(crate) fn first_from(&self, from: Position) -> Option<&Entry> {
         let index = self
             .entries
@@ -138,19 +141,20 @@ impl Tail {
         }
     }
 
-    /// Forgets the latest layouts of all targets, so that the layouts of vanished targets are
-    /// freed.
+    /// Forgets every target's latest `Layout` (list of series), so that those of vanished targets
+    /// are freed.
     pub(crate) fn forget_layouts(&mut self) {
         self.layouts.clear();
     }
 
-    /// Forgets a target's latest layout.
+    /// Forgets a target's latest `Layout` (list of series).
     pub(crate) fn forget_target(&mut self, target_id: Id) {
         self.layouts.remove(&target_id);
     }
 }
 
-/// An estimate of a record's own memory.
+/// An estimate of a record's memory, without the target and series labels that it shares with other
+/// records.
 fn record_bytes(scrape: &Scrape) -> u64 {
     let mut bytes = 192 + 8 * scrape.values.capacity() + 24 * scrape.stale.len();
     if let Some(sides) = &scrape.sides {
@@ -172,8 +176,9 @@ fn record_bytes(scrape: &Scrape) -> u64 {
     bytes as u64
 }
 
-/// An estimate of the memory that only unread records retain after a layout change: the old layout
-/// and its dropped blocks. Other targets may still share them.
+/// Estimates the memory that only unread records keep alive after a target's list of series changes
+/// from `before` to `after`: the old list, and the blocks of series labels that only it uses. Other
+/// targets may still share those blocks.
 fn left_behind_bytes(before: &Layout, after: &Layout) -> u64 {
     let mut kept: Vec<Id> = after.runs.iter().map(|run| run.block.id).collect();
     kept.sort_unstable();

@@ -1,10 +1,12 @@
-//! Copies the records that lagging endpoints still need from a closed segment into a smaller file.
+//! Rewrites a closed segment without the records already sent ("thinning"): copies the records that
+//! lagging endpoints still need into a smaller file.
 //!
-//! Those records, their keyframes and their definitions keep their bytes and offsets, so cursors
-//! and references stay valid. The copy is synced, verified and then renamed over the segment. A
-//! power cut leaves one of the two files intact.
+//! Those records and the frames that they refer to keep their bytes and their offsets in the
+//! original segment, so cursors and references stay valid. The copy is synced, verified and then
+//! renamed over the segment. A power cut leaves one of the two files intact.
 //!
-//! The work blocks, in steps of about a megabyte. `ShardLog::thinnable` picks the segment.
+//! The work is blocking I/O, done in steps of about a megabyte. `ShardLog::thinnable` picks the
+//! segment.
 
 use crate::codec::definition::{DefinitionEncoder, plain_payload, read_layout, read_route};
 use crate::codec::record::{RecordSummary, access_record};
@@ -21,12 +23,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How much one step reads, or writes (bytes).
+/// How many bytes one step of rewriting a segment reads or writes.
 const STEP_BYTES: u64 = 1 << 20;
 /// The read-ahead size for scattered frames.
 const AHEAD_BYTES: usize = 16 << 10;
 
-/// A segment that may be worth thinning.
+/// A segment that may be worth rewriting without the records already sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thinnable {
     /// Sequence number of the segment.
@@ -35,17 +37,17 @@ pub struct Thinnable {
     pub data_end: u32,
     /// The size of the segment's file (bytes).
     pub bytes: u32,
-    /// The endpoints that have acknowledged the segment. Records routed to any other endpoint are
-    /// kept.
+    /// The endpoints that have acknowledged the segment. Records addressed to any other endpoint
+    /// are kept.
     pub done: BTreeSet<Box<str>>,
 }
 
-/// The statistics of a thinned segment.
+/// The statistics of a segment after it was rewritten without the records already sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Thinned {
     /// Sequence number of the segment.
     pub segment: u64,
-    /// The size of the thinned file (bytes).
+    /// The size of the new, smaller file (bytes).
     pub bytes: u32,
     /// The number of records kept.
     pub records: u64,
@@ -55,18 +57,19 @@ pub struct Thinned {
     pub timestamp_ms_max: i64,
 }
 
-/// The result of [`Thinning::step`].
+/// The result of one step of rewriting a segment without the records already sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// There is more to do.
     More,
-    /// The segment stays unchanged, because it is damaged or thinning would save too little.
+    /// The segment stays unchanged, because it is damaged or rewriting it would free too little
+    /// space.
     Leave,
-    /// The thinned copy is complete and synced; call `install`.
+    /// The smaller copy of the segment is complete and synced; call `install`.
     Ready(Thinned),
 }
 
-/// The thinning of one segment.
+/// The job of rewriting one segment without the records already sent.
 #[derive(Debug)]
 pub struct Thinning {
     dir: PathBuf,
@@ -83,7 +86,7 @@ enum Stage {
     End,
 }
 
-/// The selection of the frames to keep.
+/// The state of choosing which frames of the segment go into its smaller copy.
 #[derive(Debug)]
 struct Selection {
     file: SegmentFile,
@@ -95,16 +98,16 @@ struct Selection {
     definitions_window: Window,
 }
 
-/// A frame that is kept.
+/// A frame that goes into the smaller copy of the segment.
 #[derive(Debug)]
 struct KeptFrame {
     end: u32,
     kind: Kind,
-    /// Set for a record frame.
+    /// The record's summary for the new index, or `None` if the frame is not a record.
     summary: Option<RecordSummary>,
 }
 
-/// A partly written copy.
+/// The state of writing the smaller copy of the segment.
 #[derive(Debug)]
 struct Copy {
     file: SegmentFile,
@@ -113,14 +116,14 @@ struct Copy {
     /// Bytes waiting to be written at offset `at`.
     buffer: Vec<u8>,
     at: u64,
-    /// Index and trailer.
+    /// The encoded index and trailer frames, which end the new file.
     end: Vec<u8>,
     index: Index,
     thinned: Thinned,
 }
 
 impl Thinning {
-    /// Prepares to thin a segment in `dir`.
+    /// Prepares to rewrite a segment in `dir` without the records already sent.
     pub fn new(dir: &Path, wanted: Thinnable) -> Self {
         Self {
             dir: dir.to_path_buf(),
@@ -129,12 +132,13 @@ impl Thinning {
         }
     }
 
-    /// The number of the segment being thinned.
+    /// The number of the segment being rewritten.
     pub fn segment(&self) -> u64 {
         self.wanted.segment
     }
 
-    /// Does the next step. Call `discard` after an error.
+    /// Does the next step of rewriting the segment. After an error, call `discard` to delete the
+    /// partial copy.
     ///
     /// # Errors
     /// A file cannot be read or written, or the copy fails verification.
@@ -149,12 +153,14 @@ impl Thinning {
         match done {
             Ok(step) => Ok(step),
             Err(FrameError::Io(error)) => Err(error),
-            // Readers will report the damage.
+            // Leave a damaged segment unchanged. The damage is reported when its records are read
+            // for sending.
             Err(FrameError::Damage(_)) => Ok(Step::Leave),
         }
     }
 
-    /// Renames the copy over the segment, which must not be deleted meanwhile.
+    /// Renames the smaller copy over the segment's file. The caller must keep the segment from
+    /// being deleted meanwhile.
     ///
     /// # Errors
     /// The copy cannot be renamed. The segment is then unchanged.
@@ -163,12 +169,13 @@ impl Thinning {
         storage
             .rename(&path, &self.dir.join(file_name(self.wanted.segment)))
             .map_err(|source| ReadError::new("rename", &path, source))?;
-        // An error is harmless, because either file is valid after a power cut.
+        // A failed directory sync is harmless: after a power cut the segment is either the original
+        // or the smaller copy, and both are valid.
         let _ = storage.sync_dir(&self.dir);
         Ok(())
     }
 
-    /// Deletes the copy, if there is one.
+    /// Deletes the temporary smaller copy of the segment, if there is one.
     ///
     /// # Errors
     /// The copy cannot be deleted. Recovery deletes it at the next start.
@@ -224,7 +231,8 @@ impl Thinning {
         Ok(Step::More)
     }
 
-    /// Selects the next records and the frames that they refer to.
+    /// Selects the next batch of needed records, and the frames that they refer to, for the smaller
+    /// copy of the segment.
     fn choose(
         &mut self,
         storage: &dyn Storage,
@@ -322,7 +330,7 @@ impl Thinning {
         Ok(Step::More)
     }
 
-    /// Copies and syncs the next ranges.
+    /// Copies the next batch of kept byte ranges into the new file, and syncs it.
     fn copy(&mut self, storage: &dyn Storage, mut copy: Box<Copy>) -> Result<Step, ReadError> {
         while (copy.buffer.len() as u64) < STEP_BYTES
             && let Some((from, to)) = copy.parts.pop()
@@ -351,7 +359,8 @@ impl Thinning {
         Ok(Step::More)
     }
 
-    /// Verifies the copy by scanning it, as recovery would without an index.
+    /// Verifies the smaller copy of the segment by scanning its frames, as recovery does for a
+    /// segment without an index.
     fn check(
         &mut self,
         storage: &dyn Storage,
@@ -376,7 +385,9 @@ impl Thinning {
 }
 
 impl Selection {
-    /// Keeps a record and the frames that it refers to. Returns its size.
+    /// Selects a record, and the frames that it refers to, for the smaller copy of the segment.
+    /// Returns the size of the newly selected records, which may include the earlier one that its
+    /// values are encoded against.
     fn record(&mut self, offset: u32, limit: u32, is_keyframe: bool) -> Result<u32, FrameError> {
         if self.kept.contains_key(&offset) {
             return Ok(0);

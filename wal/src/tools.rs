@@ -41,8 +41,8 @@ pub struct SegmentReport {
     pub frames: [FrameCount; KINDS],
     /// The number of values and staleness markers.
     pub samples: u64,
-    /// The number of values by encoding: unchanged from the base, 16-bit difference, 32-bit
-    /// difference, raw 64-bit.
+    /// The number of values by encoding: equal to the base value that they are delta-encoded
+    /// against, 16-bit difference, 32-bit difference, raw 64-bit.
     pub codes: [u64; 4],
     /// Whether the segment ends with an index, and whether that index is correct.
     pub index: IndexState,
@@ -177,7 +177,7 @@ pub fn verify(
         Some((index, _)) if index == rebuilt => IndexState::Good,
         Some(_) => IndexState::Wrong,
     };
-    // Broken references only show when records are decoded.
+    // Also decode every record, because only that finds references to missing or damaged frames.
     let mut reader = LogReader::new(storage.clone(), dir.to_path_buf());
     for_each_record(&mut reader, segment, report.data_end, |_| {})?;
     for damage in reader.take_damage() {
@@ -272,7 +272,8 @@ fn count_frames(
                 let place = report.damage.iter().find(|place| place.from == offset);
                 match place {
                     Some(place) if place.to > offset => offset = file.stored_from(place.to),
-                    // Damage after the records means a torn index or trailer.
+                    // Damage after the last record means that the index or the trailer was only
+                    // partly written.
                     _ => {
                         let kind = if len - offset <= TRAILER_FRAME_BYTES {
                             DamageKind::TornTail

@@ -1,9 +1,10 @@
 //! Renders metric families as a response body, plain or gzipped.
 //!
-//! A body has a short front with the response counter, and a shared part that equal targets have in
-//! common and that is compressed only once. In gzip the front is a stored block. That ends on a
-//! byte boundary, so the compressed part can follow unchanged (RFC 1951 3.2.4). The two checksums
-//! are combined (RFC 1952 8).
+//! A body starts with a short prefix (`front`) with the series that counts the target's responses.
+//! The rest, called the shared part, is the same for all targets that expose the same series, so it
+//! is compressed only once. In gzip the prefix is a stored block. A stored block ends on a byte
+//! boundary, so the compressed part can follow unchanged (RFC 1951 3.2.4). The checksums of the two
+//! parts are combined (RFC 1952 8).
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::gofloat::{write_go_g, write_openmetrics};
 use crate::profile::{Family, Kind, scatter};
 use crate::scheme::{CYCLE, RESPONSES, Shape, identity, label_hash, law, responses_value, shape};
 
-/// Exposition formats that the fleet can serve.
+/// Exposition formats that the simulated targets can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Format {
     /// Prometheus text 0.0.4.
@@ -23,12 +24,12 @@ pub(crate) enum Format {
     OpenMetrics,
 }
 
-/// How series are replaced during the cycle.
+/// How often series are replaced by new ones from one response to the next.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Churn {
     /// The lifetime of a series in responses, at least 1.
     pub(crate) life: u32,
-    /// Every `nth` series is replaced at the end of its life; 1 is all.
+    /// Only every `nth` series is replaced when its lifetime ends. With 1, all series are.
     pub(crate) nth: u32,
 }
 
@@ -61,7 +62,8 @@ enum Piece {
     },
 }
 
-/// The text that all targets of a fleet share, from which bodies are rendered.
+/// The exposition text without values, which all simulated targets share and from which bodies are
+/// rendered.
 pub(crate) struct Skeleton {
     text: Vec<u8>,
     pieces: Vec<Piece>,
@@ -69,7 +71,8 @@ pub(crate) struct Skeleton {
     churn: Option<Churn>,
 }
 
-/// The shared part of a body in one encoding.
+/// The bytes of a body that follow the response counter, plain or compressed. Targets that expose
+/// the same series share them.
 #[derive(Clone)]
 pub(crate) struct SharedPart {
     /// Plain text, or a deflate stream when compressed.
@@ -121,18 +124,19 @@ impl Skeleton {
         (start, self.text.len() as u32)
     }
 
-    /// Cycle length in responses.
+    /// The number of responses after which the bodies repeat.
     pub(crate) fn cycle(&self) -> u32 {
         self.cycle
     }
 
-    /// Changes the cycle length, which invalidates bodies rendered earlier.
+    /// Changes the number of responses after which the bodies repeat. This invalidates bodies
+    /// rendered earlier.
     pub(crate) fn set_cycle(&mut self, cycle: u32) {
         self.cycle = cycle;
     }
 
-    /// Appends the shared part of the body at `place` in the cycle. With `--unlike`, every series
-    /// gets the label `host`.
+    /// Appends the part of a body that follows the response counter, for position `place` in the
+    /// repeating cycle of bodies. With `--unlike`, every series gets the label `host`.
     pub(crate) fn render(&self, place: u32, format: Format, host: Option<&str>, out: &mut Vec<u8>) {
         let host_hash = host.map_or(0, |host| label_hash(b"host", host.as_bytes()));
         let at = |(from, to): (u32, u32)| &self.text[from as usize..to as usize];
@@ -172,7 +176,7 @@ impl Skeleton {
         write_comments(
             out,
             CYCLE,
-            "Responses after which the bodies repeat.",
+            "Number of responses after which the bodies repeat.",
             "gauge",
         );
         write_own_series(out, CYCLE, host);
@@ -189,13 +193,14 @@ pub(crate) fn front(target: u32, n: u64, format: Format, host: Option<&str>, out
         Format::Text => RESPONSES,
         Format::OpenMetrics => RESPONSES.trim_end_matches("_total"),
     };
-    let help = "Responses completed, this one included, plus a million times the target.";
+    let help = "Completed responses, including this one, plus the target number times 1e6.";
     write_comments(out, family, help, "counter");
     write_own_series(out, RESPONSES, host);
     write_value(responses_value(target, n), format, out);
 }
 
-/// Writes the name and labels of the fleet's response counter or cycle length series.
+/// Writes the name and labels of one of the two series used for verification: the count of
+/// responses, or the number of responses after which the bodies repeat.
 fn write_own_series(out: &mut Vec<u8>, name: &str, host: Option<&str>) {
     let _ = match host {
         Some(host) => write!(out, "{name}{{host=\"{host}\"}} "),
@@ -242,7 +247,7 @@ fn write_comments(out: &mut Vec<u8>, name: &str, help: &str, kind: &str) {
     let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
 }
 
-/// The name and the type that a family has in the comments of `format`.
+/// The name and the type that a family has in the `# HELP` and `# TYPE` lines of `format`.
 fn name_and_type(family: &Family, format: Format) -> (&str, &str) {
     match (family.kind, format) {
         (Kind::Counter, Format::Text) => (family.name, "counter"),
@@ -255,21 +260,22 @@ fn name_and_type(family: &Family, format: Format) -> (&str, &str) {
     }
 }
 
-/// Compresses the shared parts of bodies.
+/// Compresses the part of a response body that several targets have in common.
 pub(crate) struct Encoder {
     compressor: Compressor,
 }
 
 impl Encoder {
-    /// Uses level 1, to keep the fleet's CPU use low.
+    /// Uses compression level 1, so that the simulated targets need little CPU time.
     pub(crate) fn new() -> Encoder {
-        let level = CompressionLvl::new(1).expect("BUG: level 1 exists");
+        let level = CompressionLvl::new(1).expect("BUG: compression level 1 was rejected");
         Encoder {
             compressor: Compressor::new(level),
         }
     }
 
-    /// Stores a rendered shared part, compressed if `gzip` is set.
+    /// Stores `plain`, the part of a body that several targets have in common, compressed if `gzip`
+    /// is set.
     pub(crate) fn encode(&mut self, plain: &[u8], gzip: bool) -> SharedPart {
         let plain_len = plain.len() as u64;
         if !gzip {
@@ -283,7 +289,7 @@ impl Encoder {
         let length = self
             .compressor
             .deflate_compress(plain, &mut out)
-            .expect("BUG: the bound is enough by its contract");
+            .expect("BUG: the compressed body does not fit its worst-case buffer");
         SharedPart {
             bytes: out[..length].into(),
             plain_len,
@@ -298,7 +304,7 @@ impl Encoder {
 /// `front` must be at most 65,535 bytes. The layout is: gzip header (10 bytes), stored block header
 /// (5), `front`, `rest`, CRC-32 (4), length (4).
 pub(crate) fn gzip_around(front: &[u8], rest: &SharedPart) -> (Vec<u8>, [u8; 8]) {
-    let length = u16::try_from(front.len()).expect("BUG: a front is one line and its comments");
+    let length = u16::try_from(front.len()).expect("BUG: the body prefix exceeds 65,535 bytes");
     let mut before = Vec::with_capacity(15 + front.len());
     before.extend_from_slice(&[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255]);
     before.push(0);

@@ -1,11 +1,12 @@
-//! Defines the load tool's errors, each of which names its object and cause.
+//! Defines the load tool's errors. Each says what was tried and why it failed.
 
 use std::io;
 
 /// Any failure of the load tool. Each message names what was tried, on what, and why it failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A system call, a socket or a file failed; `action` is what follows "cannot".
+    /// An operation on a socket or file, or another system call, failed. The message reads "cannot"
+    /// followed by `action`.
     #[error("cannot {action}: {source}")]
     Io {
         /// Verb and object, e.g. `listen on 127.0.0.1:9100`.
@@ -13,7 +14,7 @@ pub enum Error {
         /// The underlying error.
         source: io::Error,
     },
-    /// The arguments contradict each other or ask for more than this process may have.
+    /// The arguments contradict each other or exceed a resource limit of this process.
     #[error("{0}")]
     Invalid(String),
     /// A child process or server thread failed or timed out, or the run was interrupted.
@@ -24,7 +25,7 @@ pub enum Error {
     Http {
         /// The requested URL.
         url: String,
-        /// Why it failed.
+        /// Why the request failed.
         reason: String,
     },
 }

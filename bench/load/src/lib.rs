@@ -1,4 +1,5 @@
-//! Benchmarks and verifies scrape agents, with fake exporters and a checking remote write receiver.
+//! Benchmarks and verifies scrape agents, with simulated exporters (the "fleet") and a remote write
+//! receiver that checks their samples (the "sink").
 //!
 //! It depends on no other crate of the workspace and only speaks HTTP. So it works with any agent
 //! that reads a Prometheus configuration. [`scheme`] explains how every sample is verified.
@@ -8,19 +9,19 @@
 pub mod error;
 pub mod units;
 
-// The values that targets expose and the receiver expects.
+// Modules for the values that targets expose and the receiver expects.
 mod body;
 pub mod gofloat;
 mod profile;
 pub mod scheme;
 
-// Sockets, processes and files.
+// Modules for sockets, processes and files.
 mod http;
 mod output;
 mod process;
 mod sys;
 
-// The exporters and the receiver.
+// Modules for the simulated exporters and the receiver.
 pub mod fleet;
 pub mod sink;
 

@@ -1,4 +1,5 @@
-//! Writes reports, tables and progress notes, and fetches reports from a running fleet or sink.
+//! Writes reports, tables and progress notes, and fetches reports from the running simulated
+//! targets or receiver.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -31,8 +32,8 @@ pub(crate) fn print(text: &str) -> Result<(), Error> {
 /// # Errors
 /// `Io` if the report cannot be written.
 pub(crate) fn report(report: &impl Serialize, path: Option<&Path>) -> Result<(), Error> {
-    let mut json = serde_json::to_string_pretty(report)
-        .expect("BUG: a report has string keys and finite numbers");
+    let mut json =
+        serde_json::to_string_pretty(report).expect("BUG: a report cannot be serialised as JSON");
     json.push('\n');
     match path {
         Some(path) => std::fs::write(path, json)
@@ -41,7 +42,7 @@ pub(crate) fn report(report: &impl Serialize, path: Option<&Path>) -> Result<(),
     }
 }
 
-/// Fetches a report of a fleet or a sink.
+/// Fetches a JSON report from the simulated targets or the receiver.
 ///
 /// # Errors
 /// `Http` if the request fails or the response cannot be parsed.

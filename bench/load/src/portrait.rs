@@ -1,5 +1,5 @@
-//! Renders sample bodies of each profile and prints statistics that show how repetitive the load
-//! is.
+//! Renders example responses for each kind of simulated exporter, and prints statistics that show
+//! how repetitive the load is.
 
 use std::collections::HashMap;
 use std::process::ExitCode;
@@ -86,7 +86,8 @@ pub fn run(args: ProfileArgs) -> Result<ExitCode, Error> {
 
 fn markdown(args: &ProfileArgs) -> String {
     use Profile::{Busy, Churn, Ksm, Node};
-    // `--unlike` only adds a label, so one example is enough. `busy` is always run with it.
+    // `--unlike` only adds a label, so one example of it is enough. The `busy` profile is always
+    // benchmarked with `--unlike`.
     let loads = [
         (Node, false),
         (Node, true),

@@ -88,7 +88,8 @@ impl Process {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Sends a signal, unless the process has ended and its ID may belong to another one.
+    /// Sends a signal, unless the process has ended, since its ID may then belong to another
+    /// process.
     pub(crate) fn signal(&mut self, signal: Signal) {
         if self.status().is_none() {
             sys::signal(&self.child, signal);
@@ -171,7 +172,8 @@ fn usage(stat: &str, status: &str, io: &str) -> Usage {
             .unwrap_or(0)
     };
     Usage {
-        // utime and stime are fields 14 and 15 of the line; state, the first here, is field 3.
+        // utime and stime are fields 14 and 15 of the line. `fields` starts at field 3, so their
+        // indices are 11 and 12.
         user_seconds: seconds(11),
         system_seconds: seconds(12),
         resident_bytes: named(status, "VmRSS:") * 1024,

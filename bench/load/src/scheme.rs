@@ -26,13 +26,15 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Longest cycle of bodies, in responses.
+/// The largest number of responses after which a target's bodies repeat.
 pub const CYCLE_MAX: u32 = 256;
-/// Name of the series whose value is `target * 1_000_000 + n`.
+/// The name of the response counter. Its value in response `n` of a target is `target * 1_000_000 +
+/// n`.
 pub const RESPONSES: &str = "fleet_responses_total";
-/// Name of the series whose value is the cycle length in responses.
+/// The name of the series that reports after how many responses a target's bodies repeat.
 pub const CYCLE: &str = "fleet_cycle_responses";
-/// Targets start this many responses apart in the cycle; odd, so it never divides a power of 2.
+/// Consecutive targets start this many responses apart in the repeating cycle of bodies. It is odd,
+/// so that in a cycle whose length is a power of 2 the targets start at all positions.
 pub const PHASE_STEP: u64 = 37;
 /// Bits of a staleness marker. Source: prometheus `model/value/value.go` `StaleNaN`.
 pub const STALE_NAN: u64 = 0x7ff0_0000_0000_0002;
@@ -47,7 +49,8 @@ pub fn label_hash(name: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(name))
 }
 
-/// Spreads a sum of label hashes; the result is the series' identity.
+/// Mixes a sum of label hashes into the series' identity, the hash from which its values are
+/// derived.
 ///
 /// Source: the finaliser of splitmix64 (Steele, Lea, Flood 2014).
 pub fn identity(label_hash_sum: u64) -> u64 {
@@ -57,12 +60,13 @@ pub fn identity(label_hash_sum: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Value of [`RESPONSES`] for response `n` of `target`; exact for every target below 2^33.
+/// The value of the response counter [`RESPONSES`] in response `n` of `target`. It is exact for
+/// every target number below 2^33.
 pub fn responses_value(target: u32, n: u64) -> f64 {
     (u64::from(target) * RESPONSES_PER_TARGET + n) as f64
 }
 
-/// A decoded value of [`RESPONSES`].
+/// A decoded value of the response counter [`RESPONSES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
     /// Number of the target.
@@ -73,7 +77,8 @@ pub struct Response {
     pub exact: bool,
 }
 
-/// The inverse of [`responses_value`]. Returns `None` for a value that no fleet exposes.
+/// Decodes a value of the response counter, as the inverse of [`responses_value`]. Returns `None`
+/// for a value that no simulated target exposes.
 pub fn read_responses_value(value: f64) -> Option<Response> {
     if !(0.5..9e15).contains(&value) {
         return None;
@@ -95,9 +100,10 @@ pub fn place(target: u32, n: u64, cycle: u32) -> u32 {
     ((n + u64::from(target) * PHASE_STEP) % u64::from(cycle)) as u32
 }
 
-/// Parameters of changing series for each power of ten: the upper bound of `base`, the granularity
-/// of `step`, and the smallest `step`. The smallest step keeps an inexact value closer to its true
-/// value than to the next one in the cycle.
+/// Parameters for series whose value changes as `base + position * step`, one entry per power of
+/// ten: the upper bound of `base`, the granularity of `step`, and the smallest `step`. That minimum
+/// is large enough that a value with a rounding error cannot be mistaken for the series' next
+/// value.
 const MAGNITUDES: [(u64, u64, u64); 16] = {
     let mut table = [(1, 1, 1); 16];
     let (mut power, mut limit) = (0, 1u64);
@@ -123,7 +129,7 @@ pub enum Shape {
     Busy,
 }
 
-/// The shape that a metric name has.
+/// The kind of values that series with this metric name have.
 pub fn shape(name: &[u8]) -> Shape {
     if name.starts_with(b"kube_") {
         Shape::Object
@@ -139,16 +145,17 @@ pub fn shape(name: &[u8]) -> Shape {
 /// The formula that gives a series' value at each position in the cycle of bodies.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Law {
-    /// The same value at every position; may be NaN or infinite.
+    /// The same value in every response; may be NaN or infinite.
     Constant(f64),
-    /// `(base + place * step) / divisor`. The numerator is computed as an integer, then divided as
-    /// f64.
+    /// The value is `(base + place * step) / divisor`, where `place` is the response's position in
+    /// the repeating cycle of bodies. The numerator is computed as an integer, then divided as f64.
     Changing {
-        /// Numerator at place 0.
+        /// The numerator of the value in the first response of the repeating cycle.
         base: u64,
-        /// The increase of the numerator per position, at least 1.
+        /// The increase of the numerator from one response to the next, at least 1.
         step: u64,
-        /// A power of ten, or for `Busy` a number that gives non-terminating decimals.
+        /// A power of ten, or for full-precision series (`Shape::Busy`) a number that gives
+        /// non-terminating decimals.
         divisor: f64,
     },
 }
@@ -156,7 +163,8 @@ pub enum Law {
 /// The result of checking a received value against its series' formula.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// The value is exact. For a changing series, holds its position in the cycle.
+    /// The value is exact. If the series' value changes between responses, this holds the
+    /// response's position in the repeating cycle of bodies.
     Right(Option<u32>),
     /// The value differs only in its last bits, as with a float parser that rounds incorrectly.
     Inexact(Option<u32>),
@@ -164,7 +172,8 @@ pub enum Check {
     Wrong,
 }
 
-/// Derives a series' value formula from its shape and identity hash.
+/// Derives a series' value formula from its kind of values (`shape`) and the hash of its labels
+/// (`identity`).
 pub fn law(shape: Shape, identity: u64) -> Law {
     // Separate bits of the hash decide whether the value changes, its class, its size and its step.
     let lot = identity & 0xffff;
@@ -210,7 +219,7 @@ pub fn law(shape: Shape, identity: u64) -> Law {
 }
 
 impl Law {
-    /// The value at position `place` in the cycle.
+    /// The value in the response at position `place` in the repeating cycle of bodies.
     pub fn at(self, place: u32) -> f64 {
         match self {
             Law::Constant(value) => value,
@@ -238,8 +247,8 @@ impl Law {
                     return Check::Wrong;
                 }
                 let above = numerator as u64 - base;
-                // Round to the nearest step, because a large numerator may be recovered slightly
-                // off.
+                // Round to the nearest multiple of `step`, because a large numerator computed back
+                // from the float may be slightly off.
                 let place = (above + step / 2) / step;
                 if place >= u64::from(CYCLE_MAX) {
                     return Check::Wrong;

@@ -49,8 +49,8 @@ impl Epoll {
         Ok(self.0.modify(fd, &mut Event::new(interest, token))?)
     }
 
-    /// Call this before closing `fd`. Between fork and exec a child holds a copy of the descriptor,
-    /// so epoll would keep reporting its events.
+    /// Deregisters `fd`. Call this before closing it: between fork and exec a child holds a copy of
+    /// the descriptor, so epoll would keep reporting its events.
     pub(crate) fn remove(&self, fd: &impl AsFd) -> io::Result<()> {
         Ok(self.0.delete(fd)?)
     }
@@ -143,7 +143,9 @@ pub(crate) fn spawn(command: &mut Command, core: Option<usize>) -> io::Result<Ch
     // The child inherits the affinity of the thread that starts it.
     std::thread::scope(|scope| {
         let starter = scope.spawn(|| pin_thread(core).and_then(|()| command.spawn()));
-        starter.join().expect("BUG: spawning does not panic")
+        starter
+            .join()
+            .expect("BUG: the thread that starts the child panicked")
     })
 }
 

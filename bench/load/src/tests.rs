@@ -1,4 +1,5 @@
-//! Tests fleet and sink together through a minimal scraper, with and without injected faults.
+//! Tests the simulated targets and the verifying receiver together through a minimal scraper, with
+//! and without injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -40,7 +41,7 @@ fn get(address: SocketAddr, path: &str, headers: &str) -> (u16, String, Vec<u8>)
     http(address, request.as_bytes())
 }
 
-/// One target from the fleet's service discovery list.
+/// One target from the simulated targets' service discovery list.
 struct Target {
     address: SocketAddr,
     path: String,
@@ -104,7 +105,7 @@ fn scrape(target: &Target, headers: &str) -> Option<Vec<(Labels, f64)>> {
     Some(samples.collect())
 }
 
-/// The series of one scrape, for the encoder.
+/// Converts the samples of one scrape at time `ms` into input for the remote write encoder.
 fn series(samples: &[(Labels, f64)], ms: i64) -> Vec<OwnedSeries> {
     let one =
         |(labels, value): (Labels, f64)| (Vec::from_iter(labels), vec![(value.to_bits(), ms)]);
@@ -135,8 +136,8 @@ fn post_as(address: SocketAddr, headers: &str, body: &[u8]) -> (u16, String) {
     (status, headers)
 }
 
-/// A minimal agent. It remembers each target's last series to send staleness markers, as Prometheus
-/// does.
+/// A minimal scraper with remote write. It remembers each target's last series to send staleness
+/// markers, as Prometheus does.
 fn agent(fleet: &Fleet, sink: &Sink, slots: i64, headers: &str) {
     let targets = targets(fleet);
     let mut last: Vec<BTreeSet<Labels>> = targets.iter().map(|_| BTreeSet::new()).collect();
@@ -211,7 +212,8 @@ fn every_profile_and_encoding_is_verified() {
 
 #[test]
 fn churned_series_come_back_after_a_cycle() {
-    // The smallest cache gives the shortest cycle, so that it goes round more than once.
+    // The smallest cache makes the responses repeat soonest, so the test covers more than one
+    // cycle.
     let args = FleetArgs {
         targets: 1,
         series: 4000,
@@ -230,7 +232,8 @@ fn churned_series_come_back_after_a_cycle() {
     agent(&fleet, &sink, 90, GZIP);
     let got = sink.stop().unwrap();
     assert!(got.verified, "{} {:?}", got.reason, got.defects);
-    // Fewer series than there were replacements: some have come back.
+    // The responses repeat in a cycle, so replaced series come back, and the number of distinct
+    // series stays bounded.
     assert!(got.series < 90 * 2000, "{}", got.series);
 }
 
@@ -408,7 +411,8 @@ fn too_many_targets_for_the_limit_of_open_files() {
         series: 3,
         ..fleet_args()
     };
-    // If the limit allows a million open files, the fleet starts and there is no error to check.
+    // If the limit allows a million open files, the simulated targets start and there is no error
+    // to check.
     if let Err(error) = Fleet::start(&args) {
         let text = error.to_string();
         assert!(

@@ -56,7 +56,7 @@ pub(crate) fn prometheus_duration(duration: Duration) -> String {
 /// Builds a command's arguments with every flag at its default.
 pub(crate) fn default_args<A: clap::Args>() -> A {
     let matches = A::augment_args(clap::Command::new("load")).get_matches_from(["load"]);
-    A::from_arg_matches(&matches).expect("BUG: every flag has a default")
+    A::from_arg_matches(&matches).expect("BUG: a flag has no default value")
 }
 
 #[cfg(test)]

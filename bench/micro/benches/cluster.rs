@@ -35,7 +35,7 @@ fn members(nodes: usize) -> Vec<Active> {
     (0..nodes).map(active).collect()
 }
 
-/// How many targets `node-3` owns, or will.
+/// How many of the targets `node-3` owns, now or after a scheduled change.
 fn owned(timeline: &Timeline, targets: &[Vec<TargetKey>]) -> usize {
     let of_job = |(job, keys): (u64, &Vec<TargetKey>)| {
         let timeline = timeline.of_job(JobId(job));

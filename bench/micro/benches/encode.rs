@@ -1,6 +1,6 @@
 //! Measures encoding scrapes as compressed remote write requests, with a memory copy as baseline.
 //!
-//! The sizes are printed once, in bytes a sample.
+//! The request sizes are printed once, in bytes per sample.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Batch {
         let runs = first.layout.runs.iter();
         let references = runs.map(|run| {
             let family = |name: &str| metadata.family(&run.block.families, name);
-            let references = References::new(&run.block, family).expect("BUG: an odd block");
+            let references = References::new(&run.block, family).expect("BUG: malformed labels");
             (run.block.id, Arc::new(references))
         });
         Self {
@@ -171,7 +171,7 @@ fn encode_benches(criterion: &mut Criterion) {
         let len = compressor.compress(&plain, Compression::Snappy).len();
         size("search snappy", len);
         for level in [-1, 1] {
-            let mut context = zstd::bulk::Compressor::new(level).expect("BUG: a level of zstd");
+            let mut context = zstd::bulk::Compressor::new(level).expect("BUG: invalid zstd level");
             let label = format!("search zstd {level}");
             group.bench_function(format!("{name}/{label}"), |bench| {
                 bench.iter(|| context.compress(black_box(&plain)));

@@ -1,4 +1,5 @@
-//! Measures receiving and inflating gzip responses, whole and in pieces, from a driver in memory.
+//! Measures receiving and inflating gzip responses, whole and in pieces, from an in-memory fake of
+//! the network.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -24,7 +25,7 @@ const NOW: Now = Now {
 const HEADROOM: usize = 8 * 1024;
 const ROOM: usize = 64 * 1024;
 
-/// Answers every request with one response, at once.
+/// A fake network driver that immediately answers every request with the same response.
 struct Replay {
     response: Arc<[u8]>,
     buffer: Vec<u8>,
@@ -123,7 +124,7 @@ fn request() -> Arc<FetchRequest> {
         ..ScrapeRules::default()
     };
     let settings = Arc::new(RequestSettings::new(&rules, 10_000));
-    Arc::new(FetchRequest::new("h:1", "/metrics", settings).expect("a plain request"))
+    Arc::new(FetchRequest::new("h:1", "/metrics", settings).expect("the request is valid"))
 }
 
 /// Builds a gzip response as exporters send it, optionally chunked like Go's HTTP server.
@@ -132,7 +133,7 @@ fn response(body: &str, is_chunked: bool) -> Arc<[u8]> {
     let mut content = vec![0; compressor.gzip_compress_bound(body.len())];
     let len = compressor
         .gzip_compress(body.as_bytes(), &mut content)
-        .expect("there is room");
+        .expect("the buffer fits the compressed body");
     content.truncate(len);
     let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Encoding: gzip\r\n";
     let mut response = head.as_bytes().to_vec();
@@ -177,7 +178,9 @@ fn fetch(c: &mut Criterion) {
                         let (request, addresses) = (Arc::clone(&request), Arc::clone(&addresses));
                         fetcher.start(0, request, addresses, NOW, &mut sink);
                         while sink.done == done {
-                            fetcher.poll(NOW, &mut sink).expect("it has no faults");
+                            fetcher
+                                .poll(NOW, &mut sink)
+                                .expect("the fake driver never fails");
                         }
                     });
                 });

@@ -15,10 +15,12 @@ use ringscrape_micro::{Scraper, churned, kube_like, node_like, unknown_target};
 const SAMPLES: usize = 1_000;
 const LIKE_TARGETS: usize = 1_000;
 const UNLIKE_TARGETS: usize = 200;
-/// The number of scrapes after which unshared text has left the cache.
+/// The number of warm-up scrapes of each target, after which text that no other target shares has
+/// been evicted from the shared text cache.
 const WARM_ROUNDS: usize = 12;
 
-/// Returns the text before each value of a body, concatenated, and the end offset of each part.
+/// Returns the text between the sample values of `body`, concatenated, and the offset at which each
+/// piece of that text ends.
 fn prefixes(body: &[u8]) -> (Vec<u8>, Vec<usize>) {
     let (mut text, mut ends) = (Vec::new(), Vec::new());
     let mut rest = body;
@@ -30,8 +32,8 @@ fn prefixes(body: &[u8]) -> (Vec<u8>, Vec<usize>) {
     (text, ends)
 }
 
-/// Compares `body` with the cached prefixes and parses its values. Returns their sum, or `None` on
-/// a mismatch.
+/// Compares `body` with `text`, the cached text between its sample values, and parses the values.
+/// Returns their sum, or `None` on a mismatch.
 fn walk(text: &[u8], ends: &[usize], body: &[u8]) -> Option<f64> {
     let (mut start, mut at, mut sum) = (0, 0, 0.0);
     for &end in ends {

@@ -23,7 +23,7 @@ fn pieces(dialect: Dialect, body: &[u8], mut each: impl FnMut(&Piece<'_>)) -> us
                 count += 1;
             }
             Ok(Next::End { .. }) => return count,
-            other => panic!("BUG: a generated body is {other:?}"),
+            other => panic!("BUG: parsing a generated body gave {other:?}"),
         }
     }
 }
@@ -66,7 +66,7 @@ fn body_benches(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, text: &str
             pieces(Dialect::Text, black_box(body), |piece| {
                 kind = kind_in_force(Dialect::Text, piece.prefix, kind);
                 series_labels(Dialect::Text, piece.series, kind, &mut labels)
-                    .expect("BUG: generated labels are fine");
+                    .expect("BUG: the generated labels do not parse");
                 black_box(labels.len());
             })
         });

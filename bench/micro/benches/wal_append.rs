@@ -1,6 +1,8 @@
-//! Measures appending scrapes to a log without file I/O, with a copy of the values as baseline.
+//! Measures appending scrapes to the write-ahead log without file I/O, with a copy of the values as
+//! baseline.
 //!
-//! In `steady`, values move like counters and gauges. In `random`, they are unrelated.
+//! In the `steady` case, values change like counters and gauges. In the `random` case, successive
+//! values are unrelated.
 
 use std::hint::black_box;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Runs a named workload a given number of times and prints the samples per run.
 //!
-//! `cargo xtask instructions` counts its instructions. The input is fixed and nothing depends on
-//! time, so the setup cancels out between two counts.
+//! `cargo xtask instructions` counts the CPU instructions for two different numbers of runs. The
+//! input is fixed and nothing depends on time, so the setup cost cancels out in the difference.
 
 #![allow(clippy::print_stdout)]
 
@@ -21,7 +21,7 @@ use ringscrape_wal::scrape::Scrape;
 
 const SAMPLES: usize = 1_000;
 
-/// Takes the number of runs and returns the samples per run.
+/// A workload: takes the number of runs and returns the number of samples per run.
 type Workload = fn(u32) -> u32;
 
 const WORKLOADS: &[(&str, Workload)] = &[
@@ -127,8 +127,8 @@ fn inflate(runs: u32) -> u32 {
     let mut writer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(6));
     writer
         .write_all(body.as_bytes())
-        .expect("BUG: memory takes all");
-    let gzip = writer.finish().expect("BUG: memory takes all");
+        .expect("BUG: writing to memory failed");
+    let gzip = writer.finish().expect("BUG: writing to memory failed");
     let mut plain = vec![0; body.len() + 1];
     let mut gunzip = Gunzip::default();
     for _ in 0..runs {
@@ -137,7 +137,7 @@ fn inflate(runs: u32) -> u32 {
         assert_eq!(
             progress.map(|it| it.written),
             Ok(body.len()),
-            "BUG: other content"
+            "BUG: the inflated body has the wrong length"
         );
     }
     lines(&body)

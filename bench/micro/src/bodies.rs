@@ -207,7 +207,7 @@ mod tests {
         }
     }
 
-    /// The text around the values, line by line.
+    /// Each line of `body` without its sample value.
     fn around(body: &str) -> Vec<&str> {
         body.lines()
             .map(|line| match line.rsplit_once(' ') {

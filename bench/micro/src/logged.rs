@@ -1,4 +1,5 @@
-//! Turns an exposition body into the target, blocks and values that the log stores.
+//! Turns an exposition body into what the write-ahead log stores: the target, blocks of encoded
+//! label sets, and values.
 
 use ringscrape_base::varint::{put_varint, varint_len};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use ringscrape_wal::scrape::Scrape;
 const ENTRIES_PER_BLOCK: usize = 1_000;
 const TARGET_LABELS: [(&str, &str); 2] = [("instance", "node-0042.example:9100"), ("job", "node")];
 
-/// A target and the layout of its bodies.
+/// A target, and the ordered list of series (`Layout`) in its bodies.
 #[derive(Debug, Clone)]
 pub struct Logged {
     target: Arc<Target>,
@@ -24,7 +25,7 @@ pub struct Logged {
 }
 
 impl Logged {
-    /// The layout of a text body, without relabelling.
+    /// Builds the target and its list of series from a text body, without relabelling.
     ///
     /// # Panics
     /// `BUG:` if `body` does not parse.
@@ -39,13 +40,13 @@ impl Logged {
             }
             kind = kind_in_force(Dialect::Text, piece.prefix, kind);
             series_labels(Dialect::Text, piece.series, kind, &mut labels)
-                .expect("BUG: the body's labels are fine");
+                .expect("BUG: the body's labels do not parse");
             for ((name, _), index) in TARGET_LABELS.iter().zip(0..) {
                 labels.set(name, Value::Target(index));
             }
             series.push(labels.clone());
         });
-        // All family metadata goes into the first block.
+        // The series are split into blocks, and the first block gets the metadata of all families.
         let runs = series.chunks(ENTRIES_PER_BLOCK).map(|entries| Run {
             block: Arc::new(block(entries, std::mem::take(&mut families))),
             from: 0,
@@ -69,14 +70,18 @@ impl Logged {
         }
     }
 
-    /// Builds a scrape record from the values of `body`, which must match this layout.
+    /// Builds a scrape record from the values of `body`, which must have the series given to `new`.
     ///
     /// # Panics
-    /// `BUG:` if `body` and the layout differ in their number of samples.
+    /// `BUG:` if `body` has a different number of samples.
     pub fn scrape(&self, body: &str, timestamp_ms: i64) -> Arc<Scrape> {
         let mut values = Vec::new();
         each_piece(body, |piece| values.push(piece.value));
-        assert_eq!(values.len(), self.layout.len as usize, "BUG: another body");
+        assert_eq!(
+            values.len(),
+            self.layout.len as usize,
+            "BUG: wrong number of samples"
+        );
         Arc::new(Scrape {
             target: self.target.clone(),
             route: self.route.clone(),
@@ -130,7 +135,7 @@ pub(crate) fn target_labels() -> Box<[(Box<str>, Box<str>)]> {
 fn each_piece(body: &str, mut each: impl FnMut(&ringscrape_engine::parse::Piece<'_>)) {
     let mut rest = body.as_bytes();
     while let Next::Sample(piece) =
-        next_piece(Dialect::Text, rest, true).expect("BUG: the body is fine")
+        next_piece(Dialect::Text, rest, true).expect("BUG: the body does not parse")
     {
         each(&piece);
         rest = &rest[piece.len..];
@@ -156,7 +161,8 @@ fn add(families: &mut Vec<Family>, comment: &Comment<'_>) {
     }
 }
 
-/// Builds a block by encoding the label sets as protobuf, with holes for the target's labels.
+/// Builds a `Block` by encoding the label sets as protobuf. The target's labels are left out, and
+/// the offsets at which to insert them are recorded.
 fn block(entries: &[LabelsBuilder], families: Vec<Family>) -> Block {
     let (mut bytes, mut ends, mut holes) = (Vec::new(), Vec::new(), Vec::new());
     for labels in entries {

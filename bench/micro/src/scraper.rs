@@ -1,4 +1,5 @@
-//! Runs successive bodies of one target through the matcher.
+//! Runs successive bodies of one target through the matcher, which compares each line with cached
+//! text to avoid parsing it again.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -18,9 +19,10 @@ const INTERVAL_MS: i64 = 15_000;
 /// A target, scraped again and again.
 #[derive(Debug)]
 pub struct Scraper {
-    /// The text that is shared between targets.
+    /// The cached line text that targets with the same series share.
     pub tables: Tables,
-    /// The target's cached layout. A benchmark may swap in that of another target.
+    /// What the matcher remembers about the target's series. A benchmark may swap in the state of
+    /// another target.
     pub state: TargetState,
     timestamp_ms: i64,
 }
@@ -36,7 +38,7 @@ impl Default for Scraper {
 }
 
 impl Scraper {
-    /// Processes one scrape of `body` and returns how many lines took the fast path.
+    /// Processes one scrape of `body` and returns how many lines matched the cached text.
     ///
     /// # Panics
     /// `BUG:` if `body` does not parse.
@@ -52,14 +54,14 @@ impl Scraper {
         let mut reader = BodyReader::begin(&mut self.tables, &self.state, Dialect::Text);
         reader
             .feed(body.as_bytes(), true)
-            .expect("BUG: the body is fine");
+            .expect("BUG: the body does not parse");
         let outcome = reader.finish(&mut self.tables, &mut self.state, &report);
         black_box(&outcome.values);
         outcome.stats.matched
     }
 }
 
-/// A target that was never scraped.
+/// The line matcher's state for a target that has never been scraped.
 pub fn unknown_target() -> TargetState {
     let target = Target {
         id: next_id(),

@@ -1,4 +1,5 @@
-//! Precomputes the compression edits that a sender caches for the blocks of a scrape.
+//! Precomputes what a remote write sender caches to compress a scrape quickly: the edits that turn
+//! each series' labels into those of the next.
 
 use std::sync::Arc;
 
@@ -7,26 +8,28 @@ use ringscrape_engine::remote_write::edits::{Edits, EditsBuilder};
 use ringscrape_wal::definition::{Block, Id};
 use ringscrape_wal::scrape::Scrape;
 
-/// Precomputed compression edits for the blocks that targets share.
+/// The `Edits` (differences between the labels of consecutive series) of each block of series that
+/// targets share.
 #[derive(Debug)]
 pub struct KeptEdits(Vec<(Id, Arc<Edits>)>);
 
 impl KeptEdits {
-    /// The edits of all blocks of `scrape`.
+    /// Computes the label differences for every block of series in `scrape`.
     ///
     /// # Panics
-    /// `BUG:` if the edits of a block cannot be computed.
+    /// `BUG:` if they cannot be computed for a block.
     pub fn new(scrape: &Scrape) -> Self {
         let mut builder = EditsBuilder::default();
         let runs = scrape.layout.runs.iter();
         let edits = runs.map(|run| {
-            let edits = Edits::new(&run.block, &mut builder).expect("BUG: an odd block");
+            let edits = Edits::new(&run.block, &mut builder).expect("BUG: cannot diff the labels");
             (run.block.id, Arc::new(edits))
         });
         Self(edits.collect())
     }
 
-    /// The encoding template for `block`, with its precomputed edits if there are any.
+    /// The cached encodings (`Template`) of `block`, with its precomputed label differences if
+    /// there are any.
     pub fn template(&self, block: &Block) -> Template {
         let found = self.0.iter().find(|(id, _)| *id == block.id);
         Template {

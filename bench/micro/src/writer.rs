@@ -1,11 +1,11 @@
-//! Completes a log's pending writes without touching any file.
+//! Marks the write-ahead log's pending writes as complete without touching any file.
 
 use std::hint::black_box;
 
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use ringscrape_wal::scrape::Position;
 
-/// Pending bytes are reported as written once they exceed this.
+/// The log's unwritten bytes are reported to it as written once there are more than this many.
 const PENDING_BYTES_MAX: u64 = 1 << 20;
 
 /// A log that keeps only a few MiB in memory, as it does when its readers keep up.
@@ -17,7 +17,7 @@ pub fn log_without_files() -> ShardLog {
     ShardLog::new(options, 1)
 }
 
-/// Reports the pending bytes as written once there are enough of them.
+/// Tells the log that its pending bytes have been written, once enough of them have accumulated.
 pub fn write_pending(log: &mut ShardLog, now_ms: i64) {
     if log.pending_bytes() <= PENDING_BYTES_MAX {
         return;

@@ -1,6 +1,6 @@
 //! Encodes the messages of a stream as frames, and decodes and validates received frames.
 //!
-//! A frame is `[length 4, big-endian][sealed bytes]`.
+//! A frame is a 4-byte big-endian length followed by that many encrypted bytes.
 
 use crate::limits::{
     CRASHES_MAX, FRAME_BYTES_MAX, HANDOVER_FRAME_BYTES_MAX, HEAVY_MAX, JOBS_MAX, MEMBERS_MAX,
@@ -16,52 +16,59 @@ use std::sync::Arc;
 
 /// Bytes of the length in front of a frame.
 pub const LENGTH_BYTES: usize = 4;
-/// The largest payload of a handover.
+/// The largest payload of a handover, which passes the state of targets to their new owner.
 pub const HANDOVER_BYTES_MAX: usize = HANDOVER_FRAME_BYTES_MAX - OVERHEAD_BYTES - 64;
-/// The largest payload of a question or its answer.
+/// The largest payload of a request to another node, or of its reply.
 pub const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX - OVERHEAD_BYTES - 64;
 
-/// The largest sketch that is accepted.
+/// The largest `Sketch` (the hashes of the parts of a membership table) that is accepted.
 const SKETCH_BYTES_MAX: usize = 4_096;
 
-/// A message, with the two random numbers that tie it to one stream.
+/// A message, with the random numbers that the two nodes chose for the stream so that it cannot be
+/// replayed on another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
-    /// Chosen at random by the side that opened the stream.
+    /// The random number chosen by the node that opened the stream.
     pub asker: u64,
-    /// Chosen at random by the other side; 0 in the first frame.
+    /// The random number chosen by the node that accepted the stream; 0 in the first frame.
     pub answerer: u64,
     /// The message that the frame carries.
     pub body: Body,
 }
 
-/// A message on a stream. The number on each variant is its position among the stream's four
-/// frames.
+/// A message on a stream. A stream has four steps of one frame each. The asker is the node that
+/// opened it, and the answerer is the other node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// 1: the asker's summary, and hashes of its table.
+    /// Step 1 of a membership table sync: the opening node describes itself and sends hashes of its
+    /// table.
     Compare(Summary, Sketch),
-    /// 2: the answerer's summary, its whole table if the asker's is empty, and the versions of its
-    /// entries where the hashes differ.
+    /// Step 2 of a membership table sync: the accepting node describes itself. It sends its whole
+    /// table if the opening node's is empty, and the versions of its entries where the hashes
+    /// differ.
     Answer(Summary, Delta, Part),
-    /// 3: the asker's summary, the entries that the answerer lacks, and a request for the entries
-    /// that the asker lacks.
+    /// Step 3 of a membership table sync: the opening node describes itself, sends the entries that
+    /// the accepting node lacks, and asks for those that it lacks itself.
     Counter(Summary, Delta, Wants),
-    /// 4: the answerer's summary and the requested entries.
+    /// Step 4 of a membership table sync: the accepting node describes itself and sends the
+    /// requested entries.
     Done(Summary, Delta),
-    /// 1: opens a stream for a handover or a question.
+    /// Step 1 of a target handover or a request: the opening node identifies itself.
     Hello(Speaker),
-    /// 2: the answerer names itself and is ready for the request.
+    /// Step 2 of a target handover or a request: the accepting node identifies itself and is ready
+    /// to receive the data.
     Welcome(Speaker),
-    /// 3: the encoded state of targets that move to the answerer.
+    /// Step 3 of a target handover: the encoded state of the targets that move to the accepting
+    /// node.
     Handover(Vec<u8>),
-    /// 3: a question.
+    /// Step 3 of a request to another node: the encoded request.
     Question(Vec<u8>),
-    /// 4: the handover is accepted.
+    /// Step 4 of a target handover: the new owner has accepted the targets.
     Taken,
-    /// 4: the answer to the question.
+    /// Step 4 of a request: the encoded reply.
     Reply(Vec<u8>),
-    /// 4: the handover or question is refused.
+    /// Step 4 of a target handover or a request: the receiving node refuses it, for the given
+    /// reason.
     Refused(String),
 }
 
@@ -77,7 +84,8 @@ pub struct Speaker {
 impl Frame {
     /// Encodes the frame, without encrypting it.
     pub(crate) fn write(&self) -> Vec<u8> {
-        // Writing to memory does not fail, and all these types can be written.
+        // The error can be ignored: writing to memory does not fail, and every field of a frame is
+        // serialisable.
         postcard::to_stdvec(self).unwrap_or_default()
     }
 

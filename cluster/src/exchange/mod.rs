@@ -34,11 +34,13 @@ use crate::state::{Delta, State, Summary};
 use core::net::SocketAddr;
 use std::sync::Arc;
 
-/// One side of one stream.
+/// The state of one end of a stream between two nodes. The asker is the node that opened the
+/// stream, and the answerer is the other.
 #[derive(Debug)]
 pub struct Stream {
     step: Step,
-    /// The random numbers that the two sides chose for this stream; 0 if not known yet.
+    /// The random numbers that the opening node (`asker`) and the accepting node (`answerer`) chose
+    /// to prevent replays; 0 if not known yet.
     asker: u64,
     answerer: u64,
     /// When the last frame was sent, in monotonic ms.
@@ -52,28 +54,30 @@ pub enum Purpose {
     Exchange,
     /// Hand targets over to the node of this name.
     Handover(Arc<str>, Vec<u8>),
-    /// Send a question to the node of this name.
+    /// Send an encoded request to the node of this name, and wait for its reply.
     Question(Arc<str>, Vec<u8>),
 }
 
 /// The frame or event that this side of a stream is waiting for.
 #[derive(Debug)]
 enum Step {
-    /// Answerer: the first frame.
+    /// The accepting node waits for the first frame.
     First,
-    /// Asker: the answer to its summary.
+    /// The opening node has sent the hashes of its membership table and waits for the peer's
+    /// `Answer` frame.
     Answer,
-    /// Answerer: the `Counter` frame, with the entries that this node lacks.
+    /// The accepting node waits for the `Counter` frame, with the table entries that it lacks.
     Counter,
-    /// Asker: the final `Done` frame.
+    /// The opening node waits for the final `Done` frame.
     Done,
-    /// Asker: the `Welcome` of the named node.
+    /// The opening node waits for the named node to identify itself (`Welcome` frame), and will
+    /// then send the handover or request held here.
     Welcome(Arc<str>, Box<Body>),
-    /// Answerer: the handover or question.
+    /// The accepting node waits for the target handover or the request.
     Request(Speaker),
-    /// Answerer: the local engine's reply.
+    /// The accepting node waits for its own scrape engine to reply to the handover or request.
     Verdict,
-    /// Asker: the peer's reply.
+    /// The opening node waits for the peer's reply to the handover or request.
     Reply,
     /// The stream has ended.
     Over,
@@ -84,30 +88,32 @@ enum Step {
 pub struct Taken {
     /// A frame to send now.
     pub send: Option<Vec<u8>>,
-    /// What the driver does next.
+    /// What the caller, which performs the I/O, must do next.
     pub then: Then,
 }
 
-/// What the driver does after it has sent the reply to a frame.
+/// What the caller must do after it has sent the reply to a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Then {
     /// Wait for the peer's next frame.
     Wait,
-    /// Pass a handover to the engine, and its reply to [`Conversation::verdict`].
+    /// Pass the targets that a peer hands over to the scrape engine, and the engine's reply to
+    /// [`Conversation::verdict`].
     Handover {
         /// The name of the previous owner.
         from: Arc<str>,
         /// The encoded state of the targets.
         bytes: Vec<u8>,
     },
-    /// Pass a question to the engine, and its reply to [`Conversation::verdict`].
+    /// Pass a peer's request to the scrape engine, and the engine's reply to
+    /// [`Conversation::verdict`].
     Question {
         /// The name of the asking node.
         from: Arc<str>,
-        /// The encoded question.
+        /// The encoded request.
         bytes: Vec<u8>,
     },
-    /// Close the stream. Holds the answer if a question was asked.
+    /// Close the stream. Holds the peer's reply if this node sent a request.
     Over(Option<Vec<u8>>),
     /// Close the stream, which has failed.
     Failed(Failure),
@@ -116,8 +122,8 @@ pub enum Then {
 /// Why a stream failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The peer cannot read our frames. Its refusal is not authenticated, so the cause is only a
-    /// hint.
+    /// The peer cannot read this node's frames. Its refusal is not authenticated, so the cause that
+    /// it gives is only a hint.
     #[error("refused by the peer: {0}")]
     RefusedByPeer(Cause),
     /// The peer's frame cannot be decrypted or decoded.
@@ -126,13 +132,13 @@ pub enum Failure {
     /// The frame is out of order, or belongs to another stream.
     #[error("the peer broke the protocol")]
     OutOfTurn,
-    /// The peer refused the handover or question, for the given reason.
+    /// The peer refused the target handover or the request, for the given reason.
     #[error("refused: {0}")]
     Refused(String),
-    /// A different node listens at the address.
+    /// The node at the address is not the intended one. Holds its name.
     #[error("a different node, {0}, is listening at that address")]
     Another(Arc<str>),
-    /// The other side is this node itself.
+    /// The other end of the stream is this node itself.
     #[error("the address is this node's own")]
     Own,
 }
@@ -144,7 +150,8 @@ pub struct Peer {
     pub name: Arc<str>,
     /// The peer's current incarnation.
     pub incarnation: u64,
-    /// Its gossip address, if it sent a summary.
+    /// The peer's gossip address, if it sent one. It does so only when membership tables are
+    /// synchronised.
     pub gossip_address: Option<SocketAddr>,
 }
 
@@ -156,11 +163,11 @@ pub(crate) struct Conversation<'a> {
     /// A random number that is not 0.
     pub(crate) random: u64,
     pub(crate) now: Now,
-    /// The peer, if this step proved that it is alive.
+    /// The peer, if the frame being processed proved that it is alive.
     pub(crate) heard: Option<Peer>,
-    /// The members whose entries were received in this step.
+    /// The members whose membership table entries arrived in this frame.
     pub(crate) members: Vec<Peer>,
-    /// Whether this step transferred any entries.
+    /// Whether processing this frame transferred any membership table entries.
     pub(crate) is_news: bool,
 }
 
@@ -175,12 +182,14 @@ impl Stream {
         }
     }
 
-    /// The random numbers of the asker and the answerer; 0 if not known yet.
+    /// The random numbers that the opening and the accepting node chose to prevent replays; 0 if
+    /// not known yet.
     pub(crate) fn numbers(&self) -> (u64, u64) {
         (self.asker, self.answerer)
     }
 
-    /// Whether the next frame has to wait for the peer's engine.
+    /// Whether the peer sends its next frame only after its scrape engine has handled the handover
+    /// or request.
     pub fn awaits_program(&self) -> bool {
         matches!(self.step, Step::Reply)
     }
@@ -196,7 +205,7 @@ impl Stream {
 }
 
 impl Conversation<'_> {
-    /// Opens a stream. Returns the asker's side and the first frame to send.
+    /// Opens a stream. Returns this node's state for the stream and the first frame to send.
     pub(crate) fn ask(&mut self, purpose: Purpose) -> (Stream, Vec<u8>) {
         let mut stream = Stream::answering();
         stream.asker = self.random;
@@ -227,7 +236,8 @@ impl Conversation<'_> {
         let frame = match read {
             Ok(frame) => frame,
             Err(cause) => {
-                // Traffic of other protocols gets no reply.
+                // Tell the peer why it is refused only if it is a ringscrape node. Traffic of other
+                // protocols gets no reply.
                 let is_ringscrape =
                     matches!(cause, Cause::Version | Cause::ClusterName | Cause::Key);
                 let answer = is_ringscrape.then(|| refusal(cause));
@@ -299,7 +309,8 @@ impl Conversation<'_> {
                     return failed(stream, None, Failure::Own);
                 }
                 let welcome = Body::Welcome(self.me());
-                // The asker's name is trusted only once it has echoed our random number.
+                // The opening node's name is trusted only once its next frame has echoed this
+                // node's random number.
                 self.send(stream, welcome, Step::Request(speaker))
             }
             (Step::Welcome(to, request), Body::Welcome(speaker)) => {
@@ -328,7 +339,8 @@ impl Conversation<'_> {
         }
     }
 
-    /// Turns the engine's reply into the last frame. `Ok(None)` accepts a handover.
+    /// Encodes the scrape engine's reply to a target handover or a request as the stream's last
+    /// frame. `Ok(None)` accepts a handover.
     pub(crate) fn verdict(
         &mut self,
         stream: &mut Stream,

@@ -48,7 +48,8 @@ fn question(to: &str, bytes: &[u8]) -> Purpose {
     Purpose::Question(to.into(), bytes.to_vec())
 }
 
-/// Runs a stream to its end. Returns its frames, and the outcomes for the asker and the answerer.
+/// Runs a stream to its end. Returns its frames, and the outcomes for the node that opened it
+/// (`asker`) and the node that accepted it (`answerer`).
 fn talk(asker: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>>, Then, Then) {
     let (mut asking, first) = asker.ask(purpose, NOW);
     let mut answering = Stream::answering();
@@ -112,7 +113,8 @@ fn four_frames_each() {
     assert_eq!(asker, Then::Over(Some(b"who!".to_vec())));
 }
 
-/// An address may have passed to another node, which must not receive requests meant for the first.
+/// An address may have passed to another node, which must not receive requests meant for the
+/// previous one.
 #[test]
 fn no_request_is_sent_to_a_node_with_another_name() {
     for purpose in [
@@ -167,7 +169,8 @@ fn replayed_frames_are_refused() {
         let (frames, ..) = talk(&mut a, &mut b, purpose.clone());
         let mut out = Outbox::default();
 
-        // Replay to an answerer: it has chosen a different random number.
+        // Replay the frames to the accepting node, which has chosen a different random number this
+        // time.
         let mut stream = Stream::answering();
         let mut fresh = node("c");
         assert_eq!(
@@ -182,7 +185,8 @@ fn replayed_frames_are_refused() {
             "nothing was taken from the first frame"
         );
 
-        // Replay to the asker: its new stream also has a different random number.
+        // Replay the frames to the opening node, whose new stream also has a different random
+        // number.
         let (mut stream, _) = a.ask(purpose, NOW);
         let taken = a.take(&mut stream, &frames[1], NOW, &mut out);
         assert_eq!(taken.then, Then::Failed(Failure::OutOfTurn));

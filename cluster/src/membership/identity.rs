@@ -8,15 +8,16 @@ use std::sync::Arc;
 /// A node's identity. If two identities share an address, the higher incarnation wins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The node's name. Empty if only the address is known, which suffices to announce to it.
+    /// The node's name. Empty if only the address is known, which is enough to send the node a SWIM
+    /// announcement.
     #[serde(deserialize_with = "name_or_nothing")]
     pub name: Arc<str>,
     /// The node's gossip address.
     pub address: SocketAddr,
-    /// The incarnation of its table entry.
+    /// The incarnation in the node's membership table entry.
     pub incarnation: u64,
-    /// Increases when SWIM declared the node down but the table recorded no crash. SWIM never
-    /// revives an identity that is down, so the node needs a new one.
+    /// Increases when SWIM declared the node down but the membership table does not record it as
+    /// dead. SWIM never revives an identity that is down, so the node needs a new one.
     pub renewal: u32,
 }
 

@@ -1,7 +1,7 @@
 //! The SWIM failure detector, which reports members as up or down.
 //!
 //! The foca crate implements the protocol. This wrapper adds timers but no clock or socket: it
-//! collects outgoing messages and findings for the caller to take.
+//! collects outgoing messages and up/down reports for the caller to take.
 //!
 //! A node that did not run for a while (a paused process, a starved core) would suspect all other
 //! members. Timers are therefore postponed by the length of a pause: see [`Membership::tick`].
@@ -57,7 +57,7 @@ pub enum Finding {
 pub struct Message {
     /// The member to send it to.
     pub to: Identity,
-    /// At most [`PAYLOAD_BYTES_MAX`] bytes.
+    /// The encoded SWIM message, at most [`PAYLOAD_BYTES_MAX`] bytes.
     pub payload: Vec<u8>,
 }
 
@@ -150,8 +150,9 @@ impl Membership {
             self.run(now_ms, |foca, collected| {
                 foca.handle_timer(timer, collected)
             });
-            // This timer only tells the suspect that it is down. foca 2.0.0 does so even if the
-            // suspect has refuted in time.
+            // foca 2.0.0 tells a suspected member that it is down when the suspicion timer fires,
+            // even if the member has refuted the suspicion in time. Drop that message if the member
+            // is alive.
             if suspect.is_some_and(|suspect| self.alive().any(|alive| *alive == suspect)) {
                 self.messages.truncate(messages);
             }
@@ -215,7 +216,8 @@ impl Membership {
         if action(&mut self.foca, &mut collected).is_err() {
             self.errors += 1;
         }
-        // foca reports no `Up` when a new incarnation replaces a live one.
+        // foca does not report a member as up when its new incarnation replaces a live one, so add
+        // that report here.
         for identity in renamed {
             if self.alive().any(|alive| *alive == identity) {
                 self.findings.push(Finding::Up(identity));

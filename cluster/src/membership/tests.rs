@@ -101,7 +101,8 @@ impl Network {
         }
     }
 
-    /// The time at which each member first reported `finding`, with that member's index.
+    /// The time at which each member first reported the up or down event `finding`, with that
+    /// member's index.
     fn seen(&self, finding: &Finding) -> Vec<(u64, usize)> {
         let mut of = BTreeSet::new();
         let found = self.findings.iter().filter(|(_, _, f)| f == finding);
@@ -152,7 +153,8 @@ fn a_paused_member_accuses_nobody() {
             "after {paused_ms} ms: {:?}",
             network.findings
         );
-        // All members see it alive again, under a renewed identity if they had declared it dead.
+        // All members see the resumed member alive again, under a new identity if they had declared
+        // it dead.
         for (index, member) in network.members.iter().enumerate() {
             assert_eq!(member.alive().count(), 3, "seen by {index}");
         }

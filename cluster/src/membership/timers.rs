@@ -13,8 +13,8 @@ pub(super) struct Timers {
     /// The number of timers ever added; serves as the serial number that keeps equal timers in
     /// order.
     added: u64,
-    /// The total length of all pauses. Without it, peers whose answers still wait in the socket
-    /// would seem silent.
+    /// The total time for which the process was paused. Timers are postponed by it, or peers whose
+    /// answers still wait in the socket would seem silent.
     paused_ms: u64,
 }
 

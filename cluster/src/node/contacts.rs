@@ -1,5 +1,5 @@
-//! Tracks contact with other nodes, and decides which to compare tables with, which to greet (send
-//! a SWIM announcement), and which failure reports to believe.
+//! Tracks contact with other nodes, and decides which to compare membership tables with, which to
+//! greet (send a SWIM announcement), and which failure reports to believe.
 
 use crate::exchange::Peer;
 use crate::limits::MEMBERS_MAX;
@@ -13,43 +13,50 @@ use std::sync::Arc;
 
 /// A node is forgotten after this long without any news of it.
 const FORGET_AFTER_MS: u64 = 3_600_000;
-/// Tables are compared with one node at most this often.
+/// The minimum time between two comparisons of membership tables with the same node.
 const COMPARE_EVERY_MS: u64 = 200;
-/// A random delay, so that only one of two nodes starts their comparison.
+/// The longest random delay before a comparison of membership tables. The delay keeps two nodes
+/// from both starting the same comparison.
 const COMPARE_JITTER_MS: u64 = 100;
-/// The largest burst of comparisons.
+/// The maximum number of membership table comparisons that may start in one burst.
 const COMPARISONS_MAX: usize = 8;
-/// The pause between comparisons after a burst, per member. It keeps the cost of spreading a change
-/// from growing with the cluster.
+/// Once the burst allowance is used up, the time between membership table comparisons is this value
+/// times the number of members. This keeps the cost of spreading a change from growing with the
+/// cluster.
 const COMPARISON_US_PER_MEMBER: u64 = 200;
-/// The most comparisons that may be queued.
+/// The maximum number of peers that may be queued for a membership table comparison.
 const DIFFERENCES_MAX: usize = 32;
-/// A queued comparison is dropped after this time; another node will bring the same news.
+/// A queued table comparison is dropped after this time; another node will bring the same updates.
 const DIFFERENCE_MS: u64 = 1_000;
-/// The backoff stops growing after this many comparisons that transferred no entry.
+/// Membership table comparisons with a peer back off while they transfer no entry. The delay stops
+/// growing after this many such comparisons.
 const BACKOFF_STEPS_MAX: u32 = 5;
 /// The interval between announcements ("greetings") to nodes that the failure detector does not
 /// list as alive.
 const GREET_EVERY_MS: u64 = 1_000;
-/// The minimum number of unknown nodes that are sent an announcement in each round.
+/// The minimum number of nodes that get a SWIM announcement in each round, out of those that the
+/// failure detector does not list as alive.
 const GREETINGS: usize = 3;
-/// Each round announces this node to one in this many unknown nodes, since each reply names about
-/// 20 others.
+/// In each round, this node announces itself to one in this many of the nodes that the failure
+/// detector does not list as alive. That is enough because each reply names about 20 others.
 const GREETED_PART: usize = 20;
 
 /// The state of contact with every node that this node has heard of.
 #[derive(Debug)]
 pub(super) struct Contacts {
     peers: BTreeMap<Arc<str>, PeerContact>,
-    /// Nodes whose table differs, and when to compare.
+    /// The peers whose membership table differs from this node's, each with the time at which to
+    /// compare the tables.
     differs: BTreeMap<Arc<str>, Difference>,
     /// Nodes that the failure detector reports as down, until this node has verified it.
     doubted: BTreeMap<Arc<str>, Doubt>,
-    /// Rate limits comparisons: the time until which their allowance is used up, in monotonic µs.
+    /// The state of the rate limiter for table comparisons: the time until which its allowance is
+    /// used up, in monotonic µs.
     compared_until_us: u64,
-    /// When the rate limiter allows the next comparison.
+    /// When the rate limiter allows the next membership table comparison.
     room_ms: u64,
-    /// When the next round of announcements is due; `None` if no node needs one.
+    /// When the next round of SWIM announcements is due; `None` if the failure detector lists all
+    /// known nodes as alive.
     greet_ms: Option<u64>,
     /// How long a node must be silent before a report of its failure is believed.
     silence_ms: u64,
@@ -74,9 +81,10 @@ struct PeerContact {
     /// When the node was last heard of, directly or through another node.
     mentioned_ms: u64,
     is_alive: bool,
-    /// When tables were last compared.
+    /// When this node last compared membership tables with the peer.
     compared_ms: Option<u64>,
-    /// Consecutive comparisons that gave neither node a new entry.
+    /// The number of consecutive membership table comparisons with the peer that gave neither node
+    /// a new entry.
     fruitless: u32,
 }
 
@@ -163,8 +171,8 @@ impl Contacts {
         }
     }
 
-    /// Records a completed comparison, started by either side. `is_news` says whether any entry was
-    /// transferred.
+    /// Records a completed membership table comparison, started by either node. `is_news` says
+    /// whether any entry was transferred.
     pub(super) fn exchanged(&mut self, name: &Arc<str>, is_news: bool, now_ms: u64) {
         self.differs.remove(name);
         if let Some(known) = self.peers.get_mut(name) {
@@ -180,7 +188,8 @@ impl Contacts {
         digest: u64,
         now_ms: u64,
     ) -> Vec<(Arc<str>, SocketAddr)> {
-        // Our table may have caught up through other peers.
+        // Drop comparisons that are no longer needed: this node may have received the same entries
+        // from other peers.
         self.differs.retain(|_, difference| {
             difference.digest != digest && now_ms < difference.due_ms + DIFFERENCE_MS
         });
@@ -193,7 +202,8 @@ impl Contacts {
         let ahead = (until_us - now_us).checked_div(each_us).unwrap_or(0) as usize;
         let is_due = |(_, difference): &(&Arc<str>, &Difference)| difference.due_ms <= now_ms;
         let mut due: Vec<_> = self.differs.iter().filter(is_due).collect();
-        // The newest difference is the most likely to still exist.
+        // Prefer the peers whose tables were most recently seen to differ: they most likely still
+        // do.
         due.sort_by_key(|(_, difference)| Reverse(difference.due_ms));
         due.truncate(COMPARISONS_MAX.saturating_sub(ahead));
         let address =
@@ -206,7 +216,7 @@ impl Contacts {
                 known.compared_ms = Some(now_ms);
             }
         }
-        // The rest waits for the rate limiter.
+        // The remaining comparisons wait for the rate limiter.
         if ahead + due.len() >= COMPARISONS_MAX {
             let ahead_us = (COMPARISONS_MAX as u64 - 1) * each_us;
             self.room_ms = self
@@ -240,8 +250,9 @@ impl Contacts {
         }
     }
 
-    /// Nodes that are reported as down and do not answer this node either. A report alone is not
-    /// enough: a node that cannot receive reports all others as down.
+    /// Removes and returns the nodes that are reported as down and do not answer this node either.
+    /// A report alone is not enough, because a node that cannot receive anything reports all others
+    /// as down.
     pub(super) fn believed_dead(&mut self, now_ms: u64) -> Vec<(Arc<str>, u64)> {
         let (peers, silence_ms, answer_ms) = (&self.peers, self.silence_ms, self.answer_ms);
         let is_silent = |name: &Arc<str>, doubt: &mut Doubt| {
@@ -253,7 +264,8 @@ impl Contacts {
             .collect()
     }
 
-    /// The addresses of doubted nodes that are due for a probe.
+    /// The addresses of the nodes that are reported as down, not yet confirmed dead, and due for a
+    /// probe.
     pub(super) fn take_probes(&mut self, now_ms: u64) -> Vec<SocketAddr> {
         let again_ms = now_ms.saturating_add((self.answer_ms / 2).max(1));
         let mut addresses = Vec::new();
@@ -266,8 +278,9 @@ impl Contacts {
         addresses
     }
 
-    /// Picks a few nodes to announce this node to, among those that are in a table but that the
-    /// failure detector does not list as alive. This reunites a cluster after a partition.
+    /// Picks a few nodes to send a SWIM announcement to, among those that are known from a
+    /// membership table but that the failure detector does not list as alive. This reunites a
+    /// cluster after a partition.
     pub(super) fn take_greetings(&mut self, rng: &mut StdRng, now_ms: u64) -> Vec<Peer> {
         if self.greet_ms.is_none_or(|due_ms| due_ms > now_ms) {
             return Vec::new();
@@ -309,7 +322,8 @@ impl Contacts {
             .min(greet_ms)
     }
 
-    /// The node's record; `None` for an outdated incarnation, or if there are too many records.
+    /// The contact record of the named node; `None` for an outdated incarnation, or if there are
+    /// too many records.
     fn known(
         &mut self,
         name: &Arc<str>,

@@ -15,7 +15,7 @@ pub struct Counters {
     pub bytes_received: u64,
     /// Datagrams dropped for exceeding the size limit. Anything but 0 is a bug.
     pub datagrams_oversized: u64,
-    /// Exchanges that this node began.
+    /// Membership table exchanges that this node began.
     pub exchanges_started: u64,
     /// Streams that completed, in either direction.
     pub exchanges_done: u64,

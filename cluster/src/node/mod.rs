@@ -1,5 +1,5 @@
 //! One cluster node as a state machine: turns received datagrams and frames, the desired state and
-//! the time into outgoing messages, the timeline and events.
+//! the time into outgoing messages, events and the `Timeline` of target owners.
 //!
 //! A node connects packet encryption, the failure detector and the replicated state.
 
@@ -50,7 +50,7 @@ pub enum SettingsError {
     Address(SocketAddr),
 }
 
-/// The I/O that a node asks its driver to perform.
+/// The I/O that a node asks its caller to perform.
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Datagrams to send, with their destinations.
@@ -71,15 +71,15 @@ pub struct Node {
     rng: StdRng,
     /// The number of datagrams and frames sent; used as sequence number and in nonces.
     sequence: u64,
-    /// The earliest time for the next round of extra gossip, in monotonic ms.
+    /// When a large cluster may next gossip a change ahead of its usual round, in monotonic ms.
     spread_ms: u64,
-    /// When the next round of extra gossip is due; `u64::MAX` if there is nothing to spread.
+    /// When the next extra gossip round for a change is due; `u64::MAX` if there is no change.
     spread_due_ms: u64,
 }
 
 /// The fan-out of extra gossip after a change in a large cluster.
 const SPREAD_FANOUT: usize = 3;
-/// The interval of extra gossip.
+/// The time between two rounds of the extra gossip that spreads a change in a large cluster.
 const SPREAD_EVERY_MS: u64 = 200;
 
 impl Node {
@@ -127,7 +127,7 @@ impl Node {
         &self.state
     }
 
-    /// The timeline, which gives each target's owner at any time.
+    /// The `Timeline`, which gives each target's owner at any time.
     pub fn timeline(&self) -> &Arc<Timeline> {
         self.state.timeline()
     }
@@ -178,7 +178,8 @@ impl Node {
         if *datagram.name == *self.state.own().name {
             return Err(Cause::Own);
         }
-        // An incarnation far in the future would lock out all later ones of this sender.
+        // Refuse an incarnation far in the future, or all real incarnations of this sender would be
+        // rejected as outdated.
         if !is_incarnation(datagram.incarnation, now.unix_ms) {
             return Err(Cause::Malformed);
         }
@@ -194,7 +195,8 @@ impl Node {
         if !self.state.may_gossip() {
             return Ok(());
         }
-        // A datagram without a recipient may be a replay, so it does not count as contact.
+        // A datagram that names no recipient may be a replay of one sent to another node, so it
+        // does not prove that the sender is alive.
         if is_to_me {
             self.contacts
                 .heard(&sender, datagram.incarnation, now.monotonic_ms);
@@ -235,8 +237,8 @@ impl Node {
         state.min(membership).min(contacts).min(self.spread_due_ms)
     }
 
-    /// Starts an exchange with each join address. Call [`Node::join_round_over`] when all have been
-    /// tried.
+    /// Starts a membership table exchange with each join address. Call [`Node::join_round_over`]
+    /// when all have been tried.
     pub fn join(&mut self, addresses: &[SocketAddr], now: Now, out: &mut Outbox) {
         for address in addresses {
             if *address != self.state.own().gossip_address {
@@ -252,18 +254,20 @@ impl Node {
         self.settle(now, out);
     }
 
-    /// Sets the state that this node proposes to the cluster.
+    /// Sets the state that this node wants, such as whether it scrapes and which jobs it has. The
+    /// node proposes any change to the cluster.
     pub fn set_desired(&mut self, desired: DesiredState, now: Now, out: &mut Outbox) {
         self.state.set_desired(desired, now);
         self.settle(now, out);
     }
 
-    /// See [`State::set_forget_after_ms`].
+    /// Sets how long a member must be silent before this node declares it dead without a quorum;
+    /// see [`State::set_forget_after_ms`].
     pub fn set_forget_after_ms(&mut self, after_ms: u64) {
         self.state.set_forget_after_ms(after_ms);
     }
 
-    /// Declares a silent member dead; see [`State::forget`], also for the errors.
+    /// Declares a silent member dead, even without a quorum. See [`State::forget`].
     pub fn forget(&mut self, name: &str, now: Now, out: &mut Outbox) -> Result<(), ForgetError> {
         let result = self.state.forget(name, now);
         self.settle(now, out);
@@ -278,7 +282,7 @@ impl Node {
         }
     }
 
-    /// Opens a stream. Returns the asker's side and the first frame to send.
+    /// Opens a stream to a peer. Returns its state on this node and the first frame to send.
     pub fn ask(&mut self, purpose: Purpose, now: Now) -> (Stream, Vec<u8>) {
         if purpose == Purpose::Exchange {
             self.counters.exchanges_started += 1;
@@ -311,7 +315,8 @@ impl Node {
         taken
     }
 
-    /// Turns the engine's reply into a stream's last frame. `Ok(None)` accepts a handover.
+    /// Encodes the scrape engine's reply to a target handover or a request as the stream's last
+    /// frame. `Ok(None)` accepts a handover.
     pub fn verdict(
         &mut self,
         stream: &mut Stream,
@@ -321,7 +326,7 @@ impl Node {
         self.conversation(now).verdict(stream, verdict)
     }
 
-    /// A peer answered on a stream.
+    /// Records that a peer answered on a stream, and announces this node to it if needed.
     fn heard(&mut self, peer: &Peer, is_news: bool, now: Now) {
         self.contacts.learnt(peer, now.monotonic_ms);
         self.contacts
@@ -339,7 +344,7 @@ impl Node {
             return;
         }
         if !self.contacts.is_alive(name, incarnation) && *name != self.state.own().name {
-            // Greet the address, not the identity: the node may have a new incarnation.
+            // Announce to the address, not to a known identity: the node may have restarted.
             let whoever = Identity::unknown(address);
             self.membership.announce(whoever, now.monotonic_ms);
         }
@@ -350,8 +355,9 @@ impl Node {
         self.settle_after(true, now, out);
     }
 
-    /// Like `settle`, but asks the state for exchanges only if `is_news`: doing so visits all
-    /// members, which is too slow for every datagram.
+    /// Moves pending messages and exchanges into the outbox. Looks for peers to exchange tables
+    /// with only if `is_news` is set or the failure detector reports a change: that search visits
+    /// all members, which is too slow to do for every datagram.
     fn settle_after(&mut self, mut is_news: bool, now: Now, out: &mut Outbox) {
         if self.state.may_gossip() {
             is_news |= self.settle_membership(now);
@@ -371,8 +377,8 @@ impl Node {
         }
     }
 
-    /// Passes this node's incarnation to the failure detector, and the detector's findings to the
-    /// state. Returns whether there were any.
+    /// Passes this node's incarnation to the failure detector, and the detector's up/down reports
+    /// to the state. Returns whether there were any reports.
     fn settle_membership(&mut self, now: Now) -> bool {
         self.membership
             .begin_life(self.state.incarnation(), now.monotonic_ms);
@@ -392,7 +398,8 @@ impl Node {
             self.state.down(&name, incarnation, now);
         }
         for address in self.contacts.take_probes(now.monotonic_ms) {
-            // A live node replies to an announcement, and learns that it was declared down.
+            // Probe with a SWIM announcement: a live node replies to it, and also learns that it
+            // was declared down.
             let whoever = Identity::unknown(address);
             self.membership.announce(whoever, now.monotonic_ms);
         }
@@ -404,7 +411,7 @@ impl Node {
                 self.greet(&stranger.name, stranger.incarnation, address, now);
             }
         }
-        // The steps above may have raised the incarnation.
+        // The failure detector's reports may have raised this node's incarnation; pass it on.
         if self.state.may_gossip() {
             self.membership
                 .begin_life(self.state.incarnation(), now.monotonic_ms);

@@ -12,8 +12,9 @@ pub const DATAGRAM_BYTES_MAX: usize = 1_400;
 /// The most bytes that a datagram's five varints take.
 const NUMBERS_BYTES_MAX: usize = 5 * 10;
 
-/// The space in a datagram that the SWIM message and the `followers` bits share. It is the same on
-/// all nodes, whatever the length of their names.
+/// The space in a datagram for the SWIM message and the `followers` bitmap (the members known to
+/// have the sender's table) together. It is the same on all nodes, whatever the length of their
+/// names.
 pub const PAYLOAD_BYTES_MAX: usize =
     DATAGRAM_BYTES_MAX - OVERHEAD_BYTES - NUMBERS_BYTES_MAX - NAME_BYTES_MAX - 2 - 2 * 3;
 
@@ -35,9 +36,10 @@ pub struct Datagram<'a> {
     pub to: u64,
     /// The send time by the sender's clock, in ms since the Unix epoch.
     pub sent_ms: i64,
-    /// The digest of the sender's table.
+    /// The digest of the sender's membership table.
     pub digest: u64,
-    /// A bitmap of the members known to have a table with this digest; empty if omitted.
+    /// A bitmap of the members known to have the same membership table as the sender; empty if
+    /// omitted.
     #[serde(borrow)]
     pub followers: &'a [u8],
     /// A SWIM message; empty if there is none.

@@ -28,7 +28,7 @@ pub const MAGIC: [u8; 2] = [0xc7, 0x52];
 pub const PROTOCOL_VERSION: u8 = 4;
 /// Bytes before the ciphertext.
 pub const HEADER_BYTES: usize = 36;
-/// Bytes that sealing adds.
+/// The number of bytes that encryption adds to a packet: the header and the authentication tag.
 pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 /// An encryption nonce, which must never be reused with the same key.
 pub type Nonce = [u8; NONCE_BYTES];
@@ -62,7 +62,8 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 #[repr(u8)]
 pub enum Cause {
-    /// Shorter than a header and a tag, or longer than anything that is sent.
+    /// The packet is shorter than a header plus an authentication tag, or longer than any that a
+    /// node sends.
     #[error("impossible length")]
     Length = 1,
     /// Traffic of another protocol.
@@ -77,19 +78,19 @@ pub enum Cause {
     /// From a cluster with another name.
     #[error("another cluster name")]
     ClusterName = 5,
-    /// Sealed with a key that is not in the key file.
+    /// Encrypted with a key that is not in the key file.
     #[error("an unknown key")]
     Key = 6,
     /// The header is valid but the tag is not: the packet was altered, or made without the key.
     #[error("not authentic")]
     Forged = 7,
-    /// Authentic, but it cannot be decoded.
+    /// The packet is authentic, but cannot be decoded.
     #[error("malformed")]
     Malformed = 8,
-    /// Seen before, or too old to tell.
+    /// The packet was seen before, or is too old for the replay check.
     #[error("replayed")]
     Replayed = 9,
-    /// From or to an outdated incarnation.
+    /// The packet is from or to an outdated incarnation of a node.
     #[error("outdated incarnation")]
     Stale = 10,
     /// The sender has this node's name.
@@ -153,8 +154,8 @@ pub fn seal(keys: &Keys, kind: Kind, nonce: &Nonce, plain: &[u8]) -> Vec<u8> {
     let sealed = key
         .cipher()
         .encrypt_inout_detached(&nonce, header, text.into());
-    // The cipher refuses only texts of more than 256 GiB.
-    debug_assert!(sealed.is_ok(), "BUG: a text too long to seal");
+    // The cipher fails only for a plaintext of more than 256 GiB.
+    debug_assert!(sealed.is_ok(), "BUG: the plaintext is too long to encrypt");
     bytes.extend_from_slice(&sealed.unwrap_or_default());
     bytes
 }

@@ -32,7 +32,7 @@ pub struct Fresh {
 #[derive(Debug)]
 struct Window {
     incarnation: u64,
-    /// Highest number seen.
+    /// The highest sequence number seen from this sender.
     highest: u64,
     /// A bit for each of the last [`WINDOW`] sequence numbers, indexed modulo the window size.
     seen: [u64; WORDS],

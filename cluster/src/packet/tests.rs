@@ -1,4 +1,4 @@
-//! Tests sealing and replay protection against simple models.
+//! Tests packet encryption and replay protection against simple models.
 
 use super::replay::WINDOW;
 use super::*;

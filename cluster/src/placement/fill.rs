@@ -1,7 +1,8 @@
-//! Divides load among members by assigning them buckets of ring positions, within their limits.
+//! Divides load among members by assigning them buckets of ring positions, within their load
+//! limits.
 //!
-//! Positions are cut into equal buckets, and each bucket goes to the first member at or after it on
-//! the ring that still has room.
+//! The hash ring is cut into equal ranges ("buckets"), and each bucket goes to the first member at
+//! or after it on the ring that still has room.
 //!
 //! Source: Mirrokni, Thorup, Zadimoghaddam, Consistent Hashing with Bounded Loads, 2016.
 
@@ -10,18 +11,20 @@ use crate::key::TargetKey;
 use crate::placement_key::place_of;
 use crate::ring::Ring;
 
-/// The fraction by which a member's number of buckets may exceed its fair share.
+/// The fraction by which a member's number of buckets (equal ranges of the hash ring) may exceed
+/// its fair share.
 const BUCKET_SLACK: f64 = 0.02;
 /// The number of leading bits of a ring position that select its bucket.
 const BUCKET_BITS: u32 = 16;
 pub(super) const BUCKETS: usize = 1 << BUCKET_BITS;
-/// Bisection steps for finding the common load level.
+/// The number of bisection steps for finding the load per weight up to which all members are
+/// filled.
 const LEVEL_STEPS: u32 = 100;
 
 /// A member's weight, load and limit, as input for dividing further load.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MemberLoad {
-    /// Must be positive.
+    /// The member's relative capacity, which must be positive.
     pub(super) weight: f64,
     /// The load that the member already has.
     pub(super) load: f64,
@@ -37,18 +40,19 @@ impl MemberLoad {
     }
 }
 
-/// Splits `amount` so that load per weight becomes as equal as the limits allow. The parts add up
-/// to less if all members are full.
+/// Splits the load `amount` among `members` so that their load per weight becomes as equal as their
+/// limits allow. The shares add up to less than `amount` if all members reach their limits.
 pub(super) fn rooms(members: &[MemberLoad], amount: f64) -> Vec<f64> {
     let at = |level: f64| members.iter().map(move |member| member.room(level));
     let alone = |member: &MemberLoad| (member.load.max(0.0) + amount) / member.weight;
-    // At level `high`, any one member without a limit would take the whole amount.
+    // Bisect for the common load per weight. At the upper bound `high`, any single member without a
+    // limit would take the whole amount.
     let (mut low, mut high) = (0.0, members.iter().map(alone).fold(0.0, f64::max));
     if at(f64::INFINITY).sum::<f64>() <= amount {
         return at(f64::INFINITY).collect();
     }
     if at(high).sum::<f64>() < amount {
-        // Members at their limit push the others to a higher level.
+        // Members at their limit take less, so the others need a higher load per weight.
         high *= members.len() as f64 + 1.0;
     }
     for _ in 0..LEVEL_STEPS {
@@ -64,8 +68,9 @@ pub(super) fn rooms(members: &[MemberLoad], amount: f64) -> Vec<f64> {
 /// Returns the owner of each bucket, as an index into `members` or `NOBODY`, and the load that each
 /// member takes.
 ///
-/// `index` is the replica being placed. `has_lower` says whether a member has a lower replica of a
-/// bucket. To keep replicas apart a member may exceed the common level, but never its limit.
+/// `index` is the replica being placed. `has_lower` says whether a member already owns a
+/// lower-numbered replica of a bucket. To keep replicas apart a member may get more than its even
+/// share, but never more than its limit.
 pub(super) fn buckets(
     ring: &Ring,
     members: &[MemberLoad],
@@ -90,7 +95,8 @@ pub(super) fn buckets(
     let mut left = Left::new(left);
     let mut owners = vec![NOBODY; BUCKETS];
     for number in 0..BUCKETS as u64 {
-        // Visit buckets in bit-reversed order; in ring order, members would fill up one by one.
+        // Visit the buckets in bit-reversed order, which spreads them around the ring. In ring
+        // order, members would fill up one after another.
         let number = number.reverse_bits() >> (u64::BITS - BUCKET_BITS);
         let position = place_of(TargetKey(number << (u64::BITS - BUCKET_BITS)), index);
         if left.open.is_empty() {
@@ -113,10 +119,10 @@ pub(super) fn buckets(
     (owners, rooms)
 }
 
-/// How many buckets each member of a ring may still get.
+/// How many more buckets (equal ranges of the hash ring) each member may get.
 struct Left {
     counts: Vec<u32>,
-    /// The members whose count is not yet zero.
+    /// The members that may still get a bucket.
     open: Vec<u32>,
 }
 
@@ -131,7 +137,8 @@ impl Left {
 
     /// Assigns a bucket to the first member at or after `position` that has room and passes `may`.
     fn take(&mut self, ring: &Ring, position: TargetKey, may: impl Fn(u32) -> bool) -> Option<u32> {
-        // This check is much cheaper than a futile walk around the ring.
+        // First check that some member can take the bucket. Finding out by walking the whole ring
+        // that none can would cost much more.
         if !self.open.iter().any(|at| may(*at)) {
             return None;
         }
@@ -145,7 +152,7 @@ impl Left {
     }
 }
 
-/// The bucket of a target.
+/// The index of the bucket (range of ring positions) that contains a target.
 pub(super) fn bucket_of(key: TargetKey) -> usize {
     (key.0 >> (u64::BITS - BUCKET_BITS)) as usize
 }

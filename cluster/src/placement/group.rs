@@ -1,4 +1,5 @@
-//! Assigns light (not heavy) targets within a group of members that have the same jobs.
+//! Assigns light targets (those whose cost is not reported individually) within a group of members
+//! that have the same jobs.
 
 use super::fill::{self, MemberLoad, bucket_of};
 use super::{Loads, NOBODY};
@@ -16,14 +17,16 @@ pub(crate) struct Group {
     pub(super) zones: BTreeMap<ZoneId, Part>,
 }
 
-/// The members of one zone or of all zones, with their ring and buckets.
+/// The members of one zone or of all zones, with their hash ring and the owner of each range of
+/// ring positions.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) ring: Ring,
-    /// Maps a member's index in the ring to its index in the view.
+    /// Maps a member's index in the ring to its index among all active members.
     pub(super) indexes: Vec<u32>,
-    /// For each replica index, the owner of each bucket: an index into the view's members, or
-    /// `NOBODY`. A replica index is absent if costs are unknown; the ring then decides.
+    /// For each replica index, the owner of each bucket of ring positions: an index among all
+    /// active members, or `NOBODY`. A replica index is absent if no costs are known for it. Owners
+    /// are then looked up on the ring directly.
     pub(super) buckets: BTreeMap<u8, Vec<u32>>,
 }
 
@@ -58,8 +61,8 @@ impl Group {
         }
     }
 
-    /// The owner of a light target; `NOBODY` if no member has room for it. `taken` lists the
-    /// members that own other replicas of the target.
+    /// The owner of a target whose cost is not reported individually; `NOBODY` if no member has
+    /// room for it. `taken` lists the members that own other replicas of the target.
     #[inline(always)]
     pub(crate) fn owner(&self, placement: &PlacementKey, taken: &[u32]) -> Option<u32> {
         let (place, index) = (placement.place(), placement.replica.index);
@@ -72,8 +75,8 @@ impl Group {
         }
     }
 
-    /// The next free member on the ring. The target's zone is preferred if it has room and a free
-    /// member.
+    /// The first member at or after the target on the ring that passes `is_free`. The target's zone
+    /// is preferred if it has room and such a member.
     pub(crate) fn next(
         &self,
         placement: &PlacementKey,
@@ -85,7 +88,8 @@ impl Group {
             let key = place_of(elsewhere(place), index);
             return self.whole.next(key, is_free);
         }
-        // Check this first: a walk around the ring visits each member over a hundred times.
+        // First check that the zone has a free member. Finding that out by walking the ring would
+        // visit each member over 100 times.
         let own = own.filter(|part| part.indexes.iter().any(&is_free));
         let part = own.unwrap_or(&self.whole);
         part.next(place_of(place, index), is_free)
@@ -114,8 +118,8 @@ impl Group {
         parts.any(|part| !part.buckets.is_empty())
     }
 
-    /// Distributes the light targets: first within their zones, then the overflow among all
-    /// members.
+    /// Distributes the targets whose cost is known only in total (`rest`): first within their
+    /// zones, then the overflow among all members.
     pub(super) fn fill(&mut self, rest: &BTreeMap<(u8, ZoneId), f64>, loads: &Loads) {
         let mut load = loads.heavy.clone();
         for index in 0..REPLICAS_MAX {
@@ -136,7 +140,8 @@ impl Part {
     fn new(members: &[Active], indexes: &[u32]) -> Self {
         let weight = |index: &u32| members[*index as usize].stage.weight;
         let name = |index: &u32| members[*index as usize].name.to_string();
-        // Names are sorted in a view as they are in a ring.
+        // Position `i` in `indexes` must be the ring's member `i`. That holds because both lists
+        // are sorted by name.
         let with_weight = indexes.iter().copied().filter(|index| weight(index) > 0);
         Self {
             ring: Ring::new(indexes.iter().map(|index| (name(index), weight(index)))),
@@ -165,7 +170,7 @@ impl Part {
         members.find(is_free)
     }
 
-    /// Whether the bucket of this position found no member with room.
+    /// Whether no member had room for the bucket that contains the ring position `place`.
     fn is_full(&self, place: TargetKey, index: u8) -> bool {
         let buckets = self.buckets.get(&index);
         buckets.is_some_and(|buckets| buckets[bucket_of(place)] == NOBODY)
@@ -206,7 +211,8 @@ impl Part {
     }
 }
 
-/// Rehashes a zone's overflow, whose positions would otherwise be close together.
+/// Rehashes the ring position of a target that does not fit into its zone. Such targets would
+/// otherwise be close together on the ring.
 fn elsewhere(key: TargetKey) -> TargetKey {
     TargetKey(key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

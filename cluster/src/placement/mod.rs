@@ -1,17 +1,18 @@
-//! Balances targets among members by cost: heavy targets one by one, light targets in buckets.
+//! Balances targets among members by cost: heavy (expensive) targets one by one, and the other,
+//! light targets in buckets of ring positions.
 //!
 //! A heavy target goes to the first member at or after it on the ring that has room for it. A
 //! member has room up to its weighted share of the total load, plus some slack. Light targets then
-//! fill all members to the same level, bucket by bucket. The load is thus even, and few targets
-//! move when it changes.
+//! fill all members to the same load per weight, bucket by bucket. The load is thus even, and few
+//! targets move when it changes.
 //!
-//! A target stays in its zone while the zone's members have room: up to their budgets, or 1.5 times
-//! the mean load. A target that fits into no budget is refused. All nodes compute the same result
-//! from the table. For some seconds after a crash, members may exceed these limits
-//! (`view/interim.rs`).
+//! A target stays in its zone while the zone's members have room: up to their budgets (load
+//! limits), or 1.5 times the mean load. A target that fits into no budget is refused. All nodes
+//! compute the same result from the membership table. For some seconds after a crash, members may
+//! exceed these limits (`view/interim.rs`).
 //!
 //! No member gets two replicas of a target: each bucket is assigned once per replica index, to a
-//! member that has no lower one.
+//! member that has no lower-numbered replica of it.
 //!
 //! Source: Mirrokni, Thorup, Zadimoghaddam, Consistent Hashing with Bounded Loads, 2016.
 
@@ -29,10 +30,11 @@ pub use group::ZoneFit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-/// The fraction by which heavy targets may exceed a member's fair share.
+/// The fraction by which a member's load from expensive ("heavy") targets may exceed its fair
+/// share.
 const HEAVY_SLACK: f64 = 0.05;
-/// The multiple of its fair share up to which a member without a budget takes targets of its own
-/// zone.
+/// A member without a load limit takes targets of its own zone up to this multiple of its fair
+/// share.
 const ZONE_STRETCH: f64 = 1.5;
 /// Stands in for a member index when no member has room.
 pub(crate) const NOBODY: u32 = u32::MAX;
@@ -40,26 +42,28 @@ pub(crate) const NOBODY: u32 = u32::MAX;
 /// The costs of targets that the members have reported.
 #[derive(Debug)]
 pub(crate) struct Costs {
-    /// Sorted by descending cost, then by job and key; each target once.
+    /// The individually reported targets, each once; sorted by descending cost, then by job and
+    /// key.
     heavy: Vec<HeavyTarget>,
-    /// The total cost of light targets, by replica index and zone; empty if nobody has reported it.
+    /// The total cost of all targets that are not reported individually, by replica index and zone;
+    /// empty if no member has reported it.
     rest: BTreeMap<(u8, ZoneId), f64>,
 }
 
 /// Each member's load and limits, in samples per second.
 #[derive(Debug)]
 pub(crate) struct Loads {
-    /// Indexed by member, like the other fields.
+    /// Each member's weight. Like the other fields, it is indexed by member.
     weights: Vec<f64>,
     budgets: Vec<f64>,
     /// The load up to which each member takes targets of its own zone.
     most_in_zone: Vec<f64>,
-    /// Each member's load from heavy targets.
+    /// Each member's load from the expensive targets that are placed individually.
     heavy: Vec<f64>,
 }
 
 impl Costs {
-    /// `None` if no member has reported costs.
+    /// Collects the costs that `members` have reported. Returns `None` if there are none.
     pub(crate) fn new(members: &[Active]) -> Option<Self> {
         let mut heavy = BTreeMap::<(JobId, u64), (i64, HeavyTarget)>::new();
         let (mut rest, mut reporters) = (BTreeMap::<(u8, ZoneId), f64>::new(), 0usize);
@@ -84,7 +88,8 @@ impl Costs {
         // Each member estimates the whole cluster's load, so take the mean.
         rest.values_mut()
             .for_each(|sum| *sum /= reporters.max(1) as f64);
-        // Replica indexes beyond the number of members are not scraped, so they add no load.
+        // Each replica of a target needs its own member. Replicas beyond the number of members are
+        // therefore not scraped and add no load.
         let takers = members.iter().filter(|member| member.stage.weight > 0);
         let takers = takers.count();
         rest.retain(|(index, _), sum| *sum > 0.0 && usize::from(*index) < takers);
@@ -93,7 +98,8 @@ impl Costs {
         (!rest.is_empty() || !heavy.is_empty()).then_some(Self { heavy, rest })
     }
 
-    /// Chooses the owners of the heavy targets. `group_of` returns the members that scrape a job.
+    /// Chooses the owners of the expensive targets whose costs are reported individually.
+    /// `group_of` returns the members that scrape a job.
     pub(crate) fn place<'a>(
         &self,
         members: &[Active],
@@ -113,7 +119,8 @@ impl Costs {
                 of_job.insert(target.key, NOBODY);
                 continue;
             }
-            // The replication factor may have changed since the report, so check all replicas.
+            // The replication factor may have changed since the cost was reported, so look up the
+            // owners of all possible replicas.
             let mut placement = target.placement_key();
             placement.replica.count = REPLICAS_MAX;
             let siblings = placement.siblings();
@@ -134,7 +141,7 @@ impl Costs {
             let owner = own
                 .and_then(in_zone)
                 .or_else(|| find(&group.whole, level, &loads.budgets))
-                // A target that exceeds every share stays in its zone.
+                // A target that is too expensive for any member's fair share stays in its zone.
                 .or_else(|| own.and_then(|part| loads.least(part, &one, &loads.budgets)))
                 .or_else(|| loads.least(&group.whole, &one, &loads.budgets))
                 .unwrap_or(NOBODY);
@@ -146,8 +153,9 @@ impl Costs {
         (owners, loads)
     }
 
-    /// Distributes the light targets. Their cost is not reported by job, so a group's part is
-    /// estimated from its weight.
+    /// Distributes the targets whose cost is reported only in total among `group`, the members that
+    /// scrape the same jobs. That total is not broken down by job, so the group's share of it is
+    /// estimated from the group's weight.
     pub(crate) fn fill(&self, group: &mut Group, loads: &Loads) {
         if self.rest.is_empty() {
             return;
@@ -200,15 +208,15 @@ impl Costs {
     }
 }
 
-/// A heavy target, and the members that own its other replicas.
+/// An expensive target that is being placed, and the members that own its other replicas.
 struct Heavy<'a> {
     target: &'a HeavyTarget,
     taken: Vec<u32>,
 }
 
 impl Loads {
-    /// A member's load per weight with the target added; `None` if it exceeds the limit or the
-    /// member has another replica.
+    /// A member's load per weight with the target added. `None` if its load would exceed its limit
+    /// in `most`, or if it already owns another replica of the target.
     fn after(&self, member: u32, one: &Heavy<'_>, most: &[f64]) -> Option<f64> {
         let index = member as usize;
         let after = self.heavy[index] + f64::from(one.target.samples_per_s);
@@ -235,7 +243,8 @@ impl Loads {
     }
 }
 
-/// The members in ring order from the target on, for a bounded number of tokens.
+/// The members in ring order, starting at the target's position. The walk ends after eight ring
+/// tokens per member.
 fn around<'a>(part: &'a Part, target: &HeavyTarget) -> impl Iterator<Item = u32> + 'a {
     let around = part.ring.around(TargetKey(target.key));
     let some = around.take(8 * part.indexes.len());

@@ -28,7 +28,8 @@ fn member(node: usize, zone: &str, weight: u32, heavy: Vec<HeavyTarget>) -> Acti
     active(&format!("node-{node}"), zone, weight, heavy)
 }
 
-/// A view in which targets that cost more than 1/300 of a node's share are reported as heavy.
+/// A target assignment (`View`) in which targets that cost more than 1/300 of a node's share are
+/// reported individually, as heavy.
 fn view(nodes: &[usize], targets: &[(TargetKey, u32)], weight: impl Fn(usize) -> u32) -> View {
     let total: u64 = targets.iter().map(|(_, cost)| u64::from(*cost)).sum();
     let least = total / NODES as u64 / 300;
@@ -115,7 +116,7 @@ fn a_join_moves_little() {
     assert!(parts < 4.0, "moved {parts} of what the new node needs");
 }
 
-/// A target of a fleet with zones.
+/// A test target with a preferred zone.
 #[derive(Debug, Clone, Copy)]
 struct Zoned {
     key: TargetKey,
@@ -123,8 +124,8 @@ struct Zoned {
     cost: u32,
 }
 
-/// A view of members given as `(zone, budget)`, where 0 means no budget. The first member reports
-/// all costs, and lists targets that cost at least `least` as heavy.
+/// A target assignment (`View`) for members given as `(zone, budget)`, where 0 means no load limit.
+/// The first member reports all costs, and lists targets that cost at least `least` individually.
 fn zoned_view(members: &[(&str, u32)], targets: &[Zoned], least: u32) -> View {
     let mut reported = Vec::new();
     let mut rest = BTreeMap::<ZoneId, u32>::new();
@@ -362,7 +363,8 @@ proptest! {
         let (loads, refused) = loads(&view, &targets);
         let sum: f64 = targets.iter().map(|target| f64::from(target.cost)).sum();
         prop_assert!((loads.iter().sum::<f64>() + refused - sum).abs() < 1e-6);
-        // Buckets vary in size, so allow three standard deviations plus a few targets.
+        // Targets are assigned in ranges of the ring that hold varying numbers of them, so allow
+        // three standard deviations plus a few targets.
         for (load, (_, budget)) in loads.iter().zip(&members).filter(|(_, m)| m.1 > 0) {
             let most = f64::from(*budget);
             let spread = 3.0 * (most * 10.0).sqrt() + 50.0;

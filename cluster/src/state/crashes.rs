@@ -1,8 +1,10 @@
-//! Decides from the table's crash entries which incarnations are dead, and since when.
+//! Decides which incarnations are dead, and since when, from the crash entries in the membership
+//! table. A crash entry is one node's declaration that another is dead.
 //!
-//! In a partition, each side declares the other dead. When it heals, one side's accusations become
-//! void: an entry is ignored if a higher-ranking side had already declared its accuser dead. The
-//! side with more members ranks higher, then the side with the lowest name.
+//! In a network partition, each side declares the other dead. When it heals, one side's
+//! declarations are overruled: an entry is ignored if a higher-ranking side had already declared
+//! its author dead. The side with more members ranks higher, then the side with the lowest node
+//! name.
 
 use super::messages::Crash;
 use super::table::Incarnation;
@@ -13,32 +15,35 @@ use std::sync::Arc;
 /// For this long after a crash is declared, only the dead member's targets move. Then loads are
 /// rebalanced; all nodes know of the crash by then.
 pub(super) const INTERIM_MS: i64 = 6_000;
-/// Rebalancing is rounded to this grid, so that close crashes need only one new ring.
+/// The time of rebalancing is rounded up to a multiple of this, so that crashes close in time need
+/// only one new ring.
 const LEVEL_GRID_MS: i64 = 2_000;
 
 /// When a death takes effect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DeathTimes {
-    /// The first slot time that the dead member no longer owns.
+    /// The dead member owns no scrape scheduled at or after this time.
     pub(super) until_ms: i64,
     /// The time from which loads are rebalanced without the dead member.
     pub(super) levelled_ms: i64,
 }
 
-/// The valid crash entries, keyed by the dead incarnation.
+/// The declarations of death (`Crash`) that are not overruled, keyed by the dead incarnation.
 #[derive(Debug, Default)]
 pub(super) struct Dead {
     by_incarnation: HashMap<Incarnation, Vec<Arc<Crash>>>,
 }
 
 impl Dead {
-    /// The result does not depend on the order of the entries.
+    /// Keeps the declarations of death that are not overruled by a higher-ranking side of a
+    /// partition. The result does not depend on their order.
     pub(super) fn new<'a>(crashes: impl Iterator<Item = &'a Arc<Crash>>) -> Self {
         let mut ranked: Vec<&Arc<Crash>> = crashes.collect();
         ranked.sort_by(|a, b| order(a).cmp(&order(b)));
         let mut dead = Self::default();
         for crash in ranked {
-            // All entries of a better rank have already been evaluated.
+            // The declarations are sorted by the rank of their partition side, so all that could
+            // overrule this one have already been evaluated.
             let voids = |of_accuser: &Arc<Crash>| {
                 of_accuser.until_ms <= crash.made_ms && rank(of_accuser) < rank(crash)
             };
@@ -53,7 +58,8 @@ impl Dead {
         dead
     }
 
-    /// The first valid entry about each incarnation that is dead here but not in `before`.
+    /// For each incarnation that is dead in `self` but not in `before`, the first valid declaration
+    /// of its death.
     pub(super) fn beyond(&self, before: &Self) -> impl Iterator<Item = &Arc<Crash>> {
         let new = self.by_incarnation.iter();
         let new = new.filter(|(of, _)| !before.by_incarnation.contains_key(*of));
@@ -62,7 +68,7 @@ impl Dead {
         new.into_iter()
     }
 
-    /// The valid entries about an incarnation.
+    /// The declarations that this incarnation is dead, without those that are overruled.
     pub(super) fn of(&self, name: &Arc<str>, incarnation: u64) -> &[Arc<Crash>] {
         if self.by_incarnation.is_empty() {
             return &[];
@@ -84,20 +90,21 @@ impl Dead {
         })
     }
 
-    /// The first slot time that a dead incarnation no longer owns; `None` if it is not dead.
+    /// The time from which a dead incarnation owns no scheduled scrapes; `None` if it is not dead.
     pub(super) fn until_ms(&self, name: &Arc<str>, incarnation: u64) -> Option<i64> {
         let entries = self.of(name, incarnation).iter();
         entries.map(|crash| crash.until_ms).min()
     }
 }
 
-/// The rank of a crash entry's side. In a conflict, the lower value wins.
+/// The rank of the partition side that wrote a crash entry. In a conflict, the lower value wins.
 fn rank(crash: &Crash) -> (Reverse<u32>, &str, &str) {
     let side = &crash.side;
     (Reverse(side.members), &side.lowest, &crash.by)
 }
 
-/// A total order that refines `rank`, so that all nodes evaluate the entries alike.
+/// A sort key for declarations of death: the rank of the partition side, then tie-breakers, so that
+/// all nodes evaluate them in the same order.
 fn order(crash: &Crash) -> impl Ord + '_ {
     (
         rank(crash),

@@ -1,4 +1,5 @@
-//! Keeps the dead members and the timeline up to date with the table.
+//! Recomputes the dead members and the `Timeline` of target owners when the membership table
+//! changes.
 
 use super::crashes::Dead;
 use super::messages::Crash;
@@ -8,23 +9,25 @@ use crate::now::Now;
 use crate::timeline::Timeline;
 use std::sync::Arc;
 
-/// The minimum time between two recomputations of a large cluster's timeline.
+/// The minimum time between two recomputations of the target owners in a large cluster.
 const REFRESH_MS: u64 = 200;
-/// The minimum time between two recomputations of the timeline, per member: their cost grows with
-/// the cluster.
+/// The minimum time between two recomputations of the target owners, per member: their cost grows
+/// with the cluster.
 const REFRESH_MS_PER_MEMBER: f64 = 0.5;
 
-/// What follows from the table, and how far it lags behind.
+/// The state that is computed from the membership table, and whether it is up to date.
 #[derive(Debug)]
 pub(super) struct Derived {
     dead: Dead,
     tracks: Tracks,
     timeline: Arc<Timeline>,
-    /// The table has changed since `dead` and `timeline` were computed.
+    /// Whether the membership table has changed since the dead members and the target owners were
+    /// computed.
     is_changed: bool,
-    /// Only other members' entries have changed. A large cluster batches such changes.
+    /// Whether entries of other members have changed. A large cluster applies such changes later,
+    /// in a batch.
     is_stale: bool,
-    /// When `dead` and `timeline` were computed; monotonic.
+    /// When the dead members and the target owners were last computed, in monotonic ms.
     refreshed_ms: u64,
 }
 
@@ -48,28 +51,32 @@ impl Derived {
         &self.timeline
     }
 
-    /// Whether changes of other members' entries are waiting for their batch.
+    /// Whether other members' entries have changed and the batched recomputation is still pending.
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale
     }
 
-    /// Notes a change that the next refresh must take up.
+    /// Records a membership table change that must be applied at the next recomputation, without
+    /// batching.
     pub(super) fn mark_changed(&mut self) {
         self.is_changed = true;
     }
 
-    /// Notes a change of another member's entry, which a large cluster may take up later.
+    /// Records a change of another member's entry, which a large cluster may apply later, in a
+    /// batch.
     pub(super) fn mark_stale(&mut self) {
         self.is_stale = true;
     }
 
-    /// Drops the members' history, which means nothing in another cluster.
+    /// Forgets the members' past states when this node leaves its cluster, since they mean nothing
+    /// in another one.
     pub(super) fn leave_cluster(&mut self) {
         self.tracks = Tracks::default();
         self.mark_changed();
     }
 
-    /// Whether a refresh is due. If so, all changes so far count as taken up.
+    /// Whether a recomputation is due. If so, clears the change flags, and the caller must
+    /// recompute.
     fn take_refresh_turn(&mut self, members: usize, is_large: bool, now: Now) -> bool {
         let every_ms = REFRESH_MS.max((members as f64 * REFRESH_MS_PER_MEMBER) as u64);
         let is_late = now.monotonic_ms.saturating_sub(self.refreshed_ms) >= every_ms;
@@ -83,20 +90,21 @@ impl Derived {
     }
 
     pub(super) fn check_invariants(&self, is_large: bool, may_gossip: bool) {
-        debug_assert!(!self.is_changed, "BUG: a change was not taken up");
+        debug_assert!(!self.is_changed, "BUG: a membership change was not applied");
         debug_assert!(
             is_large || !self.is_stale,
-            "BUG: a small cluster batches changes"
+            "BUG: a membership change was deferred although the cluster is small"
         );
         debug_assert!(
             may_gossip || matches!(self.timeline.views(), [(_, view)] if view.members().is_empty()),
-            "BUG: a node that is not a member knows owners"
+            "BUG: targets have owners although this node is not a cluster member"
         );
     }
 }
 
 impl State {
-    /// Recomputes the dead members and the timeline, and handles this node's own death.
+    /// Recomputes the dead members and the target owners, and handles this node being declared
+    /// dead.
     pub(super) fn refresh(&mut self, now: Now) {
         let (members, is_large) = (self.table.len(), self.is_large());
         if !self.derived.take_refresh_turn(members, is_large, now) {
@@ -134,7 +142,8 @@ impl State {
         self.renew_if_accused(now);
         self.note_size(now);
         let before = &self.derived.timeline;
-        // Until this node has published its entry, the entry with its name is another process's.
+        // Until this node has published its membership entry, any entry with its name belongs to
+        // another process.
         let timeline = if self.may_gossip() {
             let (table, dead) = (&self.table, &self.derived.dead);
             self.derived
@@ -149,8 +158,9 @@ impl State {
         }
     }
 
-    /// Raises the incarnation if it is named in a crash entry that is currently void. Such an entry
-    /// would become valid once the entry that overrules it expires.
+    /// Raises this node's incarnation if another node has declared it dead, even though that
+    /// declaration is currently overruled. The declaration would become valid once the one that
+    /// overrules it expires.
     fn renew_if_accused(&mut self, now: Now) {
         let (name, incarnation) = (&self.own.name, self.own.incarnation);
         let is_me = |one: &Arc<Crash>| one.name == *name && one.incarnation == incarnation;
@@ -162,7 +172,8 @@ impl State {
     }
 }
 
-/// A timeline without members. Reuses the previous view if that is empty.
+/// A `Timeline` without members, so that no target has an owner. Reuses the first target assignment
+/// (`View`) of `before` if that has no members either.
 fn nobody(me: &Arc<str>, before: &Timeline) -> Timeline {
     let first = &before.views()[0].1;
     let is_nobody = first.members().is_empty();

@@ -1,4 +1,4 @@
-//! Defines the events that the state machine reports to its driver.
+//! Defines the events that the state machine reports to its caller.
 
 use crate::member::Founder;
 use core::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// Something that happened to this node. Each event is reported once, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Event {
-    /// The result of `timeline()` has changed.
+    /// The current or future owners of targets, as returned by `timeline()`, have changed.
     TimelineChanged,
     /// Other nodes have taken over this node's targets, so it must stop scraping at once. It then
     /// rejoins under a new incarnation, as if it had just started.
@@ -21,11 +21,12 @@ pub enum Event {
     /// The incarnation was raised although the node did not die. The new value must be stored and
     /// passed to the failure detector.
     IncarnationRaised(u64),
-    /// This node founded a cluster, because nobody answered.
+    /// This node founded a cluster, because no join address answered.
     Founded(Founder),
     /// This node joined an existing cluster.
     Joined(Founder),
-    /// After a restart, this node took over the still valid entry of its previous incarnation.
+    /// After a restart, this node took over the membership entry of its previous incarnation, which
+    /// was still valid.
     Resumed {
         /// The former incarnation.
         former: u64,
@@ -33,13 +34,14 @@ pub enum Event {
     /// The node has lost (`true`) or regained its quorum. While isolated, it keeps its own targets
     /// and takes over no others.
     Isolated(bool),
-    /// The process was paused for so long that others may own its targets. It scrapes nothing
-    /// until `GoOn`.
+    /// The process was paused for so long that other nodes may have taken over its targets. It must
+    /// not scrape until the event `GoOn` follows.
     StoodStill {
         /// How late the clock tick was.
         late_ms: u64,
     },
-    /// The node may scrape again after a pause: a peer has answered, or none can.
+    /// The node may scrape again after a pause: a peer has answered, or no peer is left or
+    /// reachable.
     GoOn,
     /// The cluster refuses this node, which must exit with this error.
     Refused(Refusal),
@@ -50,27 +52,29 @@ pub enum Event {
         /// The peer's clock minus this node's.
         skew_ms: i64,
     },
-    /// This node proposed a change. It proposes again if the change is not confirmed in time.
+    /// This node proposed a change to its part in target placement. It proposes again if the change
+    /// is not confirmed in time.
     Proposed {
         /// When the change is to take effect.
         from_ms: i64,
-        /// How many members have to confirm it.
+        /// How many members have to confirm the change.
         others: u32,
     },
-    /// All members have confirmed the change.
+    /// All members have confirmed the change that this node proposed.
     Agreed {
-        /// When it takes effect.
+        /// When the change takes effect.
         from_ms: i64,
         /// The time from the first proposal to the agreement.
         after_ms: u64,
     },
-    /// A valid crash entry has appeared, written by this node or another.
+    /// A node has been declared dead, by this node or another, and the other side of a partition
+    /// has not overruled the declaration.
     Crashed {
         /// The name of the dead node.
         name: Arc<str>,
         /// The incarnation that is dead.
         incarnation: u64,
-        /// The first slot time that the dead node no longer owns.
+        /// The dead node owns no scrape scheduled at or after this time.
         until_ms: i64,
         /// The node that declared it dead.
         by: Arc<str>,
@@ -79,7 +83,7 @@ pub enum Event {
     Forgot {
         /// The name of the silent node.
         name: Arc<str>,
-        /// Whether an operator asked for it, rather than the timeout.
+        /// Whether an operator asked for the node to be declared dead. Otherwise a timeout expired.
         by_command: bool,
     },
     /// This node declared another node dead.
@@ -88,7 +92,7 @@ pub enum Event {
         name: Arc<str>,
         /// The incarnation that is dead.
         incarnation: u64,
-        /// The first slot time that the dead node no longer owns.
+        /// The dead node owns no scrape scheduled at or after this time.
         until_ms: i64,
     },
 }
@@ -100,7 +104,7 @@ pub enum Death {
     Accused {
         /// The node that declared it dead.
         by: Arc<str>,
-        /// The first slot time that others took over.
+        /// Other nodes took over the scrapes scheduled at or after this time.
         until_ms: i64,
     },
     /// This node's cluster met a larger or older one, and has to join it.

@@ -1,22 +1,26 @@
-//! Tracks which members are known to have this node's table, using confirmation bits in datagrams.
+//! Tracks which members are known to have this node's membership table, using confirmation bits in
+//! datagrams.
 //!
 //! Each datagram carries the digest of its sender's table and one bit per member, in name order. A
 //! set bit means that the member has had a table with that digest. A node sets its own bit and
 //! merges the bits of datagrams whose digest it knows. So confirmations reach everybody in a few
 //! gossip rounds, and nobody has to ask all members.
 //!
-//! A node does not set its bit while the table holds a proposal that reached it too late.
+//! A node does not set its bit while the table holds a proposed change that reached it after the
+//! deadline for confirming.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How many past tables are remembered, for peers that lag behind.
+/// How many past states of the membership table are remembered, so that confirmations from peers
+/// that lag behind can still be read.
 const EPOCHS_MAX: usize = 16;
 
 /// A node's name and incarnation.
 pub(super) type MemberId = (Arc<str>, u64);
 
-/// Records which members have confirmed each of this node's recent tables.
+/// Records, for each recent state of this node's membership table, which members have confirmed
+/// that they had the same table.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     epochs: VecDeque<Epoch>,
@@ -26,9 +30,9 @@ pub(super) struct Confirmations {
 #[derive(Debug)]
 struct Epoch {
     digest: u64,
-    /// The incarnation and version of this node's entry in that table.
+    /// The incarnation and version of this node's entry in this state of the membership table.
     own: (u64, u64),
-    /// The members in that table, sorted by name.
+    /// The members in this state of the membership table, sorted by name.
     roster: Arc<[MemberId]>,
     bits: Vec<u8>,
 }
@@ -39,7 +43,8 @@ impl Confirmations {
         self.epochs.front().map(|epoch| epoch.digest)
     }
 
-    /// One bit per member of the current table.
+    /// The bitmap of the members that have confirmed the current membership table, with one bit per
+    /// member.
     pub(super) fn bits(&self) -> &[u8] {
         self.epochs.front().map_or(&[], |epoch| &epoch.bits)
     }
@@ -50,13 +55,13 @@ impl Confirmations {
         epoch.map(|epoch| epoch.bits.len())
     }
 
-    /// Sets this node's bit, at index `me`, for the current table.
+    /// Records that this node, at member index `me`, confirms the current membership table.
     pub(super) fn follow(&mut self, me: usize) {
         debug_assert!(
             self.epochs
                 .front()
                 .is_some_and(|epoch| me < epoch.roster.len()),
-            "BUG: this node's bit is outside the roster"
+            "BUG: this node's index is beyond the list of members"
         );
         let bits = self.epochs.front_mut().map(|epoch| &mut epoch.bits);
         if let Some(byte) = bits.and_then(|bits| bits.get_mut(me / 8)) {
@@ -72,11 +77,12 @@ impl Confirmations {
         let fits = |epoch: &Epoch| epoch.bits.len() == epoch.roster.len().div_ceil(8);
         debug_assert!(
             self.epochs.iter().all(fits),
-            "BUG: confirmations are not sized to their roster"
+            "BUG: a confirmation bitmap does not have one bit per member"
         );
     }
 
-    /// Starts tracking a new table. `me` is this node's index, if it may confirm the table.
+    /// Starts tracking confirmations for a new state of the membership table. `me` is this node's
+    /// member index, or `None` if it must not confirm that state.
     pub(super) fn begin_epoch(
         &mut self,
         digest: u64,
@@ -98,8 +104,9 @@ impl Confirmations {
         self.epochs.truncate(EPOCHS_MAX);
     }
 
-    /// Merges a datagram's bits. Calls `follows` for each newly confirming member, with the
-    /// incarnation and version of our entry that it has seen.
+    /// Merges the confirmation bitmap of a received datagram. Calls `follows` for each member that
+    /// newly confirms the table, with the incarnation and version that this node's entry had in
+    /// that table.
     pub(super) fn learn(
         &mut self,
         digest: u64,
@@ -149,7 +156,8 @@ mod tests {
             for (from, to, is_change) in steps {
                 let (from, to) = (from as usize % count, to as usize % count);
                 if is_change && digests[from] == 1 && from != 0 {
-                    // This node gets a new table too late by its clock, so it does not confirm it.
+                    // The node's table changes after the deadline for confirming, so the node does
+                    // not confirm the new table.
                     digests[from] = 2;
                     nodes[from].begin_epoch(2, (1, 2), roster(count), None);
                 }

@@ -7,14 +7,15 @@ use super::State;
 use crate::member::Member;
 use crate::now::Now;
 
-/// What the checks have to know of the past. Nothing else reads it.
+/// Facts about the past that only the invariant checks read.
 #[derive(Debug)]
 pub(super) struct History {
     /// This node's incarnation at the last check.
     incarnation: u64,
-    /// Whether the table has rejected an entry of this node, because it had expired, the table was
-    /// full or the incarnation was beyond its limit. Peers can cause that. The entry in the table
-    /// may then be missing, outdated or another process's.
+    /// Whether the table has ever rejected an entry that this node wrote, because it had expired,
+    /// the table was full or the incarnation was beyond its limit. Peers can cause such a
+    /// rejection. The entry under this node's name may then be missing, outdated or written by
+    /// another process.
     has_rejected_write: bool,
 }
 
@@ -36,7 +37,7 @@ impl History {
 }
 
 impl State {
-    /// Checks what holds whenever the state has settled.
+    /// Checks the invariants that must hold whenever the state has finished processing an input.
     pub(super) fn check_invariants(&mut self) {
         let (is_large, is_published) = (self.is_large(), self.start.is_published());
         self.start.check_invariants();
@@ -44,14 +45,17 @@ impl State {
         self.spread.check_invariants(is_large, is_published);
         self.quorum.check_invariants();
         let before = std::mem::replace(&mut self.history.incarnation, self.own.incarnation);
-        debug_assert!(before <= self.own.incarnation, "BUG: the incarnation fell");
+        debug_assert!(
+            before <= self.own.incarnation,
+            "BUG: the incarnation decreased"
+        );
         debug_assert!(
             self.founder().is_some() || self.table.len() == 0,
-            "BUG: members without a cluster"
+            "BUG: the table has members although this node is in no cluster"
         );
         debug_assert!(
             is_published || !self.plan.has_proposal(),
-            "BUG: a proposal without an entry"
+            "BUG: this node proposed a change before publishing its membership entry"
         );
         if is_published {
             self.check_own_entry();
@@ -62,7 +66,7 @@ impl State {
         let own = self.table.member(&self.own.name);
         debug_assert!(
             own.is_none_or(|own| own.incarnation <= self.own.incarnation),
-            "BUG: this node's entry is ahead of its incarnation"
+            "BUG: this node's membership entry has a higher incarnation than the node"
         );
         if self.history.has_rejected_write {
             return;
@@ -75,7 +79,7 @@ impl State {
         let next = current.and_then(|own| own.next.as_ref());
         debug_assert!(
             !self.plan.has_proposal() || next.is_some_and(|next| !next.is_agreed),
-            "BUG: a proposal that this node's entry does not hold"
+            "BUG: the pending proposal is missing from this node's membership entry"
         );
     }
 
@@ -90,7 +94,8 @@ impl State {
         let Some(old) = self.table.member(&self.own.name) else {
             return;
         };
-        // A version taken over from another process's entry may be at its limit.
+        // The version need not rise if it is already `u64::MAX`, which can happen when it was taken
+        // over from another process's entry.
         debug_assert!(
             (new.incarnation, new.version) > (old.incarnation, old.version)
                 || old.version == u64::MAX,
@@ -105,7 +110,8 @@ impl State {
                 .is_none_or(|next| next.stage.from_ms <= now.unix_ms && next.stage == new.now),
             "BUG: an agreed change was withdrawn"
         );
-        // A node that is alone agrees with itself, with immediate effect.
+        // An agreed change that lies in the future must have been proposed first. Changes of a node
+        // that is alone need no proposal, but they take effect at once.
         let ahead = new.next.as_ref();
         let ahead = ahead.filter(|next| next.is_agreed && next.stage.from_ms > now.unix_ms);
         let proposed = old.next.as_ref().map(|next| &next.stage);

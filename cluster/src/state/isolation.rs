@@ -1,9 +1,10 @@
 //! Crash detection: decides whether silent members are dead or this node is isolated.
 //!
-//! A node declares others dead only if it has a quorum: it reaches at least half of the members of
-//! the last hour, itself included. Only answers received after the silence began count. Without a
-//! quorum it keeps its own targets until the silent members are forgotten (`forget`). A node that
-//! was paused (`pause`) declares nothing and scrapes nothing until a peer has answered.
+//! A node declares others dead only if it has a quorum: it reaches at least half of the nodes that
+//! were members during the last hour, itself included. Only answers received after the silence
+//! began count. Without a quorum it keeps its own targets until an operator or a timeout declares
+//! the silent members dead (see `forget`). A node whose process was paused (see `pause`) declares
+//! nobody dead and scrapes nothing until a peer has answered.
 
 mod forget;
 
@@ -20,8 +21,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Dead members still count towards the quorum for this long.
 const MEMORY_MS: i64 = 60 * 60 * 1_000;
-/// A cluster with more members polls only a random sample of this size. If between a quarter and
-/// three quarters of the sample answer, the result is too close and all members are polled.
+/// To check the quorum, a cluster with more members than this polls only a random sample of this
+/// size. If between a quarter and three quarters of the sample answer, the result is too close and
+/// all members are polled.
 const SAMPLE_MAX: usize = 32;
 /// When a large cluster polls all members, an answer stays valid for at least this long.
 const ANSWERS_OF_MANY_MS: u64 = 10_000;
@@ -33,15 +35,17 @@ const GRACE_MS: u64 = 100;
 const GRACE_ROUND_TRIPS: u64 = 3;
 /// The longest time that a member reported as down gets to answer.
 const GRACE_MS_MAX: u64 = 1_000;
-/// A member known only from the table counts as silent after this many detection times.
+/// A member that is in the membership table but has never been heard from counts as silent after
+/// this multiple of the failure detector's timeout.
 const UNKNOWN_DETECTIONS: u64 = 5;
-/// The minimum time until a member known only from the table counts as silent.
+/// The minimum time until a member that is in the membership table but has never been heard from
+/// counts as silent.
 const UNKNOWN_MS_MIN: u64 = 10_000;
 /// The retry interval for polling a peer that has not answered.
 const RETRY_MS: u64 = 150;
-/// The retry interval while this node is isolated.
+/// The retry interval for polling peers while this node has no quorum.
 const RETRY_ISOLATED_MS: u64 = 1_000;
-/// How many peers are polled after a pause.
+/// How many peers are polled after this process was paused.
 const WAKE_PEERS: usize = 5;
 
 /// The members that are polled to check the quorum.
@@ -50,7 +54,8 @@ struct Poll<'a> {
     names: Vec<&'a Arc<str>>,
     /// Whether all members are polled, rather than a sample.
     is_all: bool,
-    /// The time of the last contact with each polled member, if any; monotonic, sorted.
+    /// The time of the last contact with each polled member that has been heard from, in monotonic
+    /// ms and sorted.
     heard_ms: Vec<u64>,
 }
 
@@ -71,7 +76,7 @@ struct Silent {
     member: Arc<Member>,
     /// When this node last heard from the member, in ms since the Unix epoch.
     until_ms: i64,
-    /// When the member began to count as silent; monotonic.
+    /// When the member began to count as silent, in monotonic ms.
     since_ms: u64,
     /// Whether the member must be probed first, because the failure detector has not reported it.
     needs_probe: bool,
@@ -104,8 +109,9 @@ impl State {
             let (reached, of) = poll.reached(since_ms);
             if reached * 2 < of {
                 is_isolated |= self.quorum.is_isolated() || quiet_ms >= self.own.detection_ms / 2;
-                // If this process started in the minority, the other side has never heard of it and
-                // could not void the crash entries that it writes.
+                // Declaring members dead without a quorum requires that this process once had one.
+                // If it started on the minority side of a partition, the majority has never heard
+                // of it, and so could not overrule its declarations.
                 let has_had_quorum = poll.reached(0).0 * 2 >= of;
                 if has_had_quorum && self.is_forget_due(quiet_ms, reached, of, now) {
                     forgotten.push(self.accusation(&counted, &poll, one, now));
@@ -138,14 +144,17 @@ impl State {
     }
 
     fn record_crash(&mut self, crash: Crash, now: Now) {
-        debug_assert!(crash.name != self.own.name, "BUG: a node accuses itself");
+        debug_assert!(
+            crash.name != self.own.name,
+            "BUG: a node declares itself dead"
+        );
         debug_assert!(
             crash.until_ms <= crash.made_ms,
-            "BUG: a crash is dated ahead"
+            "BUG: a member's time of death is later than its declaration"
         );
         debug_assert!(
             crash.side.members > 0,
-            "BUG: an accuser is not on its own side"
+            "BUG: the count of reachable members does not include this node"
         );
         if self.table.put_crash(Arc::new(crash), now.unix_ms) {
             self.derived.mark_changed();
@@ -171,7 +180,7 @@ impl State {
         let grace_ms = GRACE_MS
             .max(GRACE_ROUND_TRIPS * round_trip_ms)
             .min(GRACE_MS_MAX);
-        // The failure detector may have counted our own pause as a peer's silence.
+        // The failure detector may have mistaken a pause of this process for a peer's silence.
         if self.is_standing_still() || self.quorum.is_healing(now) {
             grace_ms.max(self.own.detection_ms)
         } else {
@@ -200,7 +209,7 @@ impl State {
         }
     }
 
-    /// The other members that are active or agreed to become so, and not dead.
+    /// The other members that are not dead and that scrape, either now or after an agreed change.
     pub(super) fn living(&self, now: Now) -> impl Iterator<Item = &Arc<Member>> {
         self.table.members().filter(move |member| {
             let next = member.next.as_ref();
@@ -210,7 +219,7 @@ impl State {
         })
     }
 
-    /// The living members that do not answer.
+    /// The members that have not been declared dead but do not answer.
     fn silent(&self, now: Now) -> Vec<Silent> {
         let living = self.living(now);
         living
@@ -229,7 +238,8 @@ impl State {
             }
             (contact_ms, 0)
         } else if peer.incarnation > member.incarnation {
-            // The member has restarted; give it time to take over its previous entry.
+            // The member has restarted; give it time to take over the membership entry of its
+            // previous incarnation.
             let former = peer
                 .former_contact
                 .filter(|(inc, _)| *inc == member.incarnation);
@@ -323,7 +333,8 @@ impl State {
         }
     }
 
-    /// The time from which answers count: they must be recent, and newer than the silence.
+    /// The time from which answers count towards the quorum: they must be recent, and have arrived
+    /// after the member `silent` stopped answering.
     fn heard_since_ms(&self, poll: &Poll<'_>, silent: &Silent, now: Now) -> u64 {
         let is_many = poll.is_all && poll.names.len() > SAMPLE_MAX;
         let answers_ms = match is_many {
@@ -342,7 +353,7 @@ impl State {
         now: Now,
     ) -> Crash {
         let since_ms = self.heard_since_ms(poll, silent, now);
-        // For members outside the sample, trust the failure detector.
+        // If only a sample of the members was polled, rely on the failure detector for the others.
         let is_reached = |name: &&Arc<str>| {
             **name == self.own.name
                 || self.peers.is_heard_since(name, since_ms)
@@ -403,7 +414,8 @@ impl State {
             Some((name, member.gossip_address))
         };
         let mut to_ask: Vec<_> = names.into_iter().filter_map(address).collect();
-        // Live peers first: they answer quickly and free their exchange slots.
+        // Poll live peers first. The number of concurrent exchanges is limited, and live peers free
+        // their share of it quickly.
         let is_down =
             |(name, _): &(Arc<str>, _)| self.peers.get(name).is_none_or(|peer| !peer.is_up);
         to_ask.sort_by_key(is_down);

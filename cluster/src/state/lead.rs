@@ -1,18 +1,22 @@
 //! Computes the lead time between proposing a change and its taking effect, from the kind of
 //! change, the network's latency and the number of failed attempts.
 
-/// The maximum lead time after repeated failures, unless `TIMES_MAX` allows more.
+/// The cap on the lead time (from proposing a change to its taking effect) as it grows with failed
+/// attempts. The cap is `TIMES_MAX` times the first attempt's lead time if that is more.
 const MS_MAX: i64 = 20_000;
-/// The maximum lead time after repeated failures, as a multiple of the base lead time.
+/// Failed attempts may raise the lead time to this multiple of the first attempt's, even beyond
+/// `MS_MAX`.
 const TIMES_MAX: i64 = 3;
-/// Extra lead time for each node that has to confirm.
+/// Extra lead time for each node that has to confirm the change.
 const MS_PER_NODE: i64 = 8;
-/// The least time reserved for spreading the agreement, if the lead time allows it.
+/// The least time reserved for telling all nodes that a change is agreed, if the lead time allows
+/// it.
 const AGREEMENT_MS_MIN: i64 = 400;
 /// The largest clock skew that the lead time compensates for.
 pub(super) const SKEW_MS_MAX: i64 = 10 * 60 * 1_000;
 
-/// The lead time of one kind of change.
+/// The parameters that determine, for one kind of change, the time between its proposal and its
+/// taking effect (the lead time).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lead {
     /// The minimum time between a proposal and its taking effect.
@@ -20,7 +24,7 @@ pub(super) struct Lead {
     /// The lead time of the second attempt, in percent of the first.
     again_percent: i64,
     /// Changes take effect at multiples of this time, so that concurrent changes by several nodes
-    /// produce only one new view.
+    /// reassign the targets only once.
     pub(super) grid_ms: i64,
 }
 
@@ -31,15 +35,15 @@ pub(super) const OF_MEMBERS: Lead = Lead {
     grid_ms: 1_000,
 };
 
-/// The lead time for changes of job settings alone. It is short because these must apply quickly,
-/// and a node that learns of them late is wrong only about those jobs.
+/// The lead time for a change that affects only job settings. It is short because new settings must
+/// apply quickly, and a node that learns of them late has wrong owners only for the changed jobs.
 pub(super) const OF_JOBS: Lead = Lead {
     ms_min: 700,
     again_percent: 120,
     grid_ms: 200,
 };
 
-/// The members that have to confirm a change.
+/// The number, round trip time and clock skew of the members that have to confirm a change.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Others {
     pub(super) count: usize,
@@ -49,8 +53,8 @@ pub(super) struct Others {
     pub(super) skew_ms: i64,
 }
 
-/// The part of a lead time that is reserved for spreading the agreement. A node that learns of it
-/// too late scrapes targets that have already moved.
+/// The part of a lead time that is reserved for telling all nodes that the change is agreed. A node
+/// that learns this too late scrapes targets that have already moved.
 pub(super) fn agreement_ms(lead_ms: i64) -> i64 {
     (lead_ms / 2).max(AGREEMENT_MS_MIN.min(lead_ms * 2 / 3))
 }
@@ -65,7 +69,8 @@ impl Lead {
             _ => 100 << failures.min(5),
         };
         let patient_ms = (base_ms * percent / 100).min(MS_MAX.max(TIMES_MAX * base_ms));
-        // Half of the lead time must cover the clock skew.
+        // Add twice the clock skew, because only about half of the lead time is available for
+        // collecting confirmations, and that half must cover the skew.
         patient_ms + 2 * others.skew_ms.min(SKEW_MS_MAX)
     }
 }

@@ -1,4 +1,4 @@
-//! Defines the messages with which nodes compare and merge their tables.
+//! Defines the messages with which nodes compare and merge their membership tables.
 
 use crate::member::{Founder, Member};
 use core::net::SocketAddr;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// What the sender of an exchange says about itself.
+/// What a node says about itself when it compares membership tables with a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The sender's node name.
@@ -19,12 +19,13 @@ pub struct Summary {
     pub cluster: Option<Cluster>,
     /// The sender's wall clock.
     pub unix_ms: i64,
-    /// Whether the sender has published its own entry in its table.
+    /// Whether the sender has written the entry about itself into its membership table.
     pub is_published: bool,
-    /// The digest of the sender's table.
+    /// The digest of the sender's membership table.
     pub digest: u64,
-    /// The incarnation and version of the receiver's entry that the sender confirms; `None` if it
-    /// has none, or got a proposal too late.
+    /// Confirms which (incarnation, version) of the receiver's member entry the sender has. `None`
+    /// if the sender lacks that entry, or if the entry proposes a change and arrived too late to be
+    /// confirmed.
     pub has_of_you: Option<(u64, u64)>,
 }
 
@@ -46,19 +47,22 @@ impl Cluster {
     }
 }
 
-/// A four-byte hash for each part of a table. Entries are assigned to parts by the leading bits of
-/// their name's hash, so the number of parts is a power of two.
+/// A four-byte hash for each part (hash bucket) of a membership table. Entries are assigned to
+/// parts by the leading bits of their name's hash, so the number of parts is a power of two.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sketch(pub Vec<u8>);
 
-/// The versions of a node's entries in those parts of its table that differ from a peer's sketch.
+/// The versions of a node's entries in those parts (hash buckets) of its membership table whose
+/// hashes differ from a peer's `Sketch`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// One bit for each part of the sketch, set if that part differs. Empty if none does.
+    /// One bit for each hash bucket of the table, set if this node's hash of the bucket differs
+    /// from the peer's. Empty if no bucket differs.
     pub differs: Vec<u8>,
-    /// The entries of members, sorted by the hash of the name.
+    /// The versions of the member entries in the buckets that differ, sorted by the hash of the
+    /// member's name.
     pub members: Vec<MemberVersion>,
-    /// Hashes of the crash entries, sorted.
+    /// Hashes of the crash entries (declarations that a node is dead), sorted.
     pub crashes: Vec<u64>,
 }
 
@@ -71,7 +75,8 @@ pub struct MemberVersion {
     pub incarnation: u64,
     /// The version of the entry.
     pub version: u64,
-    /// The hash of the entry, which tells different entries of one version apart.
+    /// The hash of the entry, which tells apart entries that have the same version but different
+    /// contents.
     pub hash: u64,
 }
 
@@ -80,7 +85,7 @@ pub struct MemberVersion {
 pub struct Wants {
     /// Hashes of members' names, sorted.
     pub members: Vec<u64>,
-    /// Hashes of crash entries, sorted.
+    /// Hashes of crash entries (declarations that a node is dead), sorted.
     pub crashes: Vec<u64>,
 }
 
@@ -94,11 +99,12 @@ impl Wants {
 /// Table entries that a peer lacks or has in an older version. May be truncated to a size limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
-    /// The cluster of these entries; `None`, without entries, if the sender has no cluster.
+    /// The cluster that the entries belong to. If the sender has no cluster, this is `None` and
+    /// there are no entries.
     pub cluster: Option<Cluster>,
     /// Member entries, in any order.
     pub members: Vec<Arc<Member>>,
-    /// Crash entries, in any order.
+    /// Crash entries (declarations that a node is dead), in any order.
     pub crashes: Vec<Arc<Crash>>,
 }
 
@@ -125,23 +131,26 @@ pub struct Crash {
     pub name: Arc<str>,
     /// The incarnation that is dead; later ones are not affected.
     pub incarnation: u64,
-    /// The first slot time that the dead node no longer owns: the accuser's last contact with it.
+    /// The time from which the dead node's scheduled scrapes pass to other nodes. It is when the
+    /// node that made this declaration last heard from the dead node.
     pub until_ms: i64,
-    /// When the accuser wrote this entry, by its own clock.
+    /// When this declaration was made, by the clock of the node that made it.
     pub made_ms: i64,
-    /// The name of the accuser.
+    /// The name of the accuser: the node that made this declaration.
     pub by: Arc<str>,
-    /// The incarnation of the accuser.
+    /// The incarnation of the node that made this declaration.
     pub by_incarnation: u64,
-    /// The accuser's side of a possible partition.
+    /// The members that the declaring node could still reach. During a network partition, they are
+    /// its side of the partition.
     pub side: Side,
 }
 
-/// The members that an accuser could still reach. If two sides accuse each other, the side with
-/// more members wins, then the side with the lowest name.
+/// The members that a node could still reach when it declared another one dead. If two sides of a
+/// partition declare each other dead, the side with more members wins, then the side with the
+/// lowest name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Side {
-    /// The number of members reached, including the accuser.
+    /// The number of members that the declaring node reached, including itself.
     pub members: u32,
     /// The lowest name among the members reached.
     pub lowest: Arc<str>,

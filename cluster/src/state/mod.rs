@@ -1,9 +1,11 @@
-//! A node's replicated state: maintains the membership table from peers' reports and the desired
-//! state, and derives the timeline and the peers to contact next.
+//! A node's replicated state: maintains the membership table from peers' reports and from the state
+//! that this node wants to have. From the table it derives who owns each target over time (the
+//! timeline) and which peers to contact next.
 //!
-//! Nodes exchange `messages` (`talk`) until their `table`s are equal. The valid `crashes` and the
-//! `views` are `derived` from it. A node joins in `start`, proposes changes in `plan`, and detects
-//! crashes in `isolation`; `settle` runs these steps in order.
+//! Nodes exchange `messages`, built in `talk`, until their membership tables (`table`) are equal.
+//! From the table, `derived` computes which nodes are dead (`crashes`) and who owns the targets
+//! (`views`). A node joins in `start`, proposes changes in `plan`, and detects crashes in
+//! `isolation`; `settle` runs these steps in order.
 //!
 //! Each part of the state keeps its fields private to its module. Debug builds check the
 //! `invariants` between the parts.
@@ -58,16 +60,16 @@ use table::Table;
 pub struct Own {
     /// The node's name, unique in the cluster.
     pub name: Arc<str>,
-    /// The address at which other nodes send it datagrams and open streams.
+    /// The address at which other nodes send datagrams and open streams to this node.
     pub gossip_address: SocketAddr,
-    /// The address at which other nodes reach its HTTP API, as `host:port`.
+    /// The address at which other nodes reach this node's HTTP API, as `host:port`.
     pub http_address: Arc<str>,
     /// The node's zone; empty if it has none.
     pub zone: Arc<str>,
     /// The version of ringscrape that the node runs; for display only.
     pub software: Arc<str>,
-    /// Must exceed every earlier incarnation of this name: the larger of the stored value + 1 and
-    /// the Unix time in ms.
+    /// The node's incarnation number, which must exceed all earlier ones under this name. Use the
+    /// last stored incarnation plus 1, or the Unix time in ms if that is larger.
     pub incarnation: u64,
     /// How long a node may be silent until the failure detector says it is down.
     pub detection_ms: u64,
@@ -82,23 +84,24 @@ pub struct Own {
 /// The state that the engine wants its node to have in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredState {
-    /// Whether the node should scrape: true once discovery has answered, false to leave the
-    /// cluster.
+    /// Whether the node should scrape: true once service discovery has returned its first results,
+    /// false to leave the cluster.
     pub is_active: bool,
     /// The node's capacity, relative to the other nodes.
     pub weight: u32,
     /// The jobs that the node can scrape, sorted by job.
     pub jobs: Arc<[JobVersion]>,
-    /// Heavy targets and load figures, sorted; `None` keeps the previous report. Change them
-    /// rarely: all members have to confirm each change.
+    /// The node's report of its expensive targets and its load estimates, sorted; `None` keeps the
+    /// previous report. Change the report rarely: all members have to confirm each change.
     pub heavy: Option<Arc<[HeavyTarget]>>,
 }
 
 /// One node's copy of the membership table, and the state machine that maintains it.
 ///
-/// The driver calls `tick` at `next_due_ms`. After any call it opens an exchange with each peer
-/// from `to_exchange_with` and takes the events. In an exchange it passes a frame's delta before
-/// its summary.
+/// The caller runs `tick` at `next_due_ms`. After calling any method, the caller starts a table
+/// exchange with each peer that `to_exchange_with` returns, and calls `take_events`. For each
+/// received message, the caller passes in the table entries (`Delta`) first and the sender's
+/// `Summary` second.
 #[derive(Debug)]
 pub struct State {
     own: Own,
@@ -115,12 +118,13 @@ pub struct State {
     events: Vec<Event>,
 }
 
-/// A cluster with more members than this is "large": it samples and gossips instead of asking every
-/// member.
+/// A cluster with more members than this is "large": its nodes contact a random sample of members
+/// and rely on gossip, instead of asking every member.
 const SMALL_CLUSTER_MAX: usize = 33;
-/// The maximum number of concurrent exchanges.
+/// The maximum number of concurrent table exchanges with peers.
 const EXCHANGES_MAX: usize = 32;
-/// The maximum number of concurrent exchanges while a large cluster polls for the quorum.
+/// The maximum number of concurrent table exchanges while a node of a large cluster checks whether
+/// it reaches a quorum.
 const QUORUM_EXCHANGES_MAX: usize = 64;
 /// An exchange that was not answered within this time is no longer counted as under way.
 const EXCHANGE_PATIENCE_MS: u64 = 1_000;
@@ -157,13 +161,14 @@ impl State {
         self.own.incarnation
     }
 
-    /// The table's digest, or 0 without a cluster. Every packet carries it, and peers with
-    /// different digests start an exchange.
+    /// The digest of the membership table, or 0 without a cluster. Every packet carries it, and
+    /// peers whose digests differ start exchanging table entries.
     pub fn digest(&self) -> u64 {
         self.digest_in(self.start.size_class())
     }
 
-    /// The digest that the table would have with this size class.
+    /// The digest that the table would have with this `size_class` (the base-2 logarithm of the
+    /// cluster's peak size).
     fn digest_in(&self, size_class: u8) -> u64 {
         let founder = self.founder();
         founder.map_or(0, |founder| {
@@ -186,7 +191,8 @@ impl State {
         self.start.is_published() && !self.start.is_refused()
     }
 
-    /// Records an authentic datagram, with the sender's table digest and confirmation bits.
+    /// Records an authenticated datagram. `digest` is the digest of the sender's membership table,
+    /// and `followers` is a bitmap of the members that are known to have that table.
     pub fn contact(
         &mut self,
         name: &str,
@@ -217,14 +223,14 @@ impl State {
         self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
             peer.record_verdict(false, now);
-            // Schedules an early tick.
+            // While polling is on, the next tick is scheduled sooner.
             self.quorum.set_polling(true);
         }
         self.settle_all(true, now);
     }
 
     /// Raises and returns the incarnation, keeping the node's targets. Call it when a peer's
-    /// failure detector reports this node as down but no crash entry exists.
+    /// failure detector reports this node as down but no node has declared it dead.
     pub fn renew(&mut self, now: Now) -> u64 {
         self.detect_pause(now);
         self.renew_incarnation(now);
@@ -238,7 +244,8 @@ impl State {
         let raised = Event::IncarnationRaised(self.own.incarnation);
         self.events.push(raised);
         let own = self.table.member(&self.own.name).cloned();
-        // An older incarnation's entry is replaced by `rejoin_after_death` instead.
+        // Update this node's entry only if it has the incarnation that was just replaced. An even
+        // older entry is replaced by `rejoin_after_death` instead.
         let is_it = |own: &Arc<Member>| self.start.is_published() && own.incarnation == former;
         if let Some(own) = own.filter(is_it) {
             let member = Member {
@@ -249,8 +256,8 @@ impl State {
         }
     }
 
-    /// Records that every join address has answered or timed out. If no cluster was found, this
-    /// node founds one, unless a node with a lower name is also looking.
+    /// Records that every configured join address has answered or timed out. If no cluster was
+    /// found, this node founds one, unless a node with a lower name is also looking for a cluster.
     pub fn join_round_over(&mut self, now: Now) {
         self.detect_pause(now);
         self.start.end_round();
@@ -272,7 +279,7 @@ impl State {
             self.table.check_invariants();
             let table = &self.table;
             self.peers.forget(|name| table.member(name).is_some(), now);
-            // Recompute the timeline, so that expired views are dropped too.
+            // Recompute the timeline of target owners, so that its expired history is dropped too.
             self.derived.mark_changed();
         }
         self.settle_all(true, now);
@@ -283,8 +290,9 @@ impl State {
         self.schedule.due_ms()
     }
 
-    /// The peers to open an exchange with now, besides those whose digest differs. Call it after
-    /// each tick and exchange. A peer is returned again only after its retry interval.
+    /// The peers to start a table exchange with now, in addition to those whose table digest
+    /// differs. Call this after each tick and each exchange. A peer is returned again only after
+    /// its retry interval.
     pub fn to_exchange_with(&mut self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         let mut to_ask = Vec::new();
         if self.quorum.take_poll_turn(self.is_large(), now) {
@@ -324,7 +332,8 @@ impl State {
         self.derived.timeline()
     }
 
-    /// Whether the timeline lags behind the table, because a large cluster batches changes.
+    /// Whether the timeline of target owners lags behind the membership table, because a large
+    /// cluster batches changes.
     pub fn is_timeline_stale(&self) -> bool {
         self.derived.is_stale()
     }

@@ -13,14 +13,15 @@ pub(super) struct Pause {
 }
 
 impl Pause {
-    /// Whether this node has been waiting for an answer for at least `least_ms`.
+    /// Whether this node, having been paused, has been waiting for a peer's answer for at least
+    /// `least_ms`.
     pub(super) fn has_waited(&self, least_ms: u64, now: Now) -> bool {
         let is_over = |woke_ms| now.monotonic_ms.saturating_sub(woke_ms) >= least_ms;
         self.woke_ms.is_some_and(is_over)
     }
 
-    /// Whether the request behind an answer was sent after the pause. An answer to an earlier one
-    /// may be outdated.
+    /// Whether an answer that took `round_trip_ms` replies to a request sent after the process was
+    /// paused. The answer to an earlier request may be outdated.
     fn is_ended_by_answer(&self, round_trip_ms: u64, now: Now) -> bool {
         let asked_ms = now.monotonic_ms.saturating_sub(round_trip_ms);
         self.woke_ms.is_some_and(|woke_ms| asked_ms >= woke_ms)
@@ -28,13 +29,14 @@ impl Pause {
 }
 
 impl State {
-    /// Detects that the process was paused. Every input calls this first.
+    /// Detects that the process was paused. Every method that handles an input calls this first.
     pub(super) fn detect_pause(&mut self, now: Now) {
         let late_ms = self.schedule.take_delay_ms(now);
         if late_ms <= self.own.detection_ms / 2 {
             return;
         }
-        // Silence during our own pause proves nothing.
+        // Peers could not be heard while this process was paused, so that time does not count as
+        // their silence.
         self.peers.restart_silences(now);
         if self.is_standing_still() {
             self.pause.woke_ms = Some(now.monotonic_ms);
@@ -57,7 +59,10 @@ impl State {
     }
 
     pub(super) fn resume(&mut self) {
-        debug_assert!(self.is_standing_still(), "BUG: resuming without a pause");
+        debug_assert!(
+            self.is_standing_still(),
+            "BUG: resuming a node that was not paused"
+        );
         self.pause.woke_ms = None;
         self.events.push(Event::GoOn);
     }

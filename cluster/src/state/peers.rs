@@ -1,5 +1,5 @@
-//! Records this node's contacts with each peer, and says whether the peer is reachable and what it
-//! has confirmed.
+//! Records this node's contacts with each peer, whether the peer is reachable, and which version of
+//! this node's member entry it has confirmed.
 
 use super::messages::Summary;
 use crate::now::Now;
@@ -17,7 +17,8 @@ pub(super) struct Peers {
     by_name: HashMap<Arc<str>, Peer, BuildHasherDefault<NameHasher>>,
 }
 
-/// Faster than the standard hasher. Names come only from authenticated nodes.
+/// A hasher for node names that is faster than the standard one. It needs no protection against
+/// hash flooding, because names come only from authenticated nodes.
 #[derive(Debug, Default)]
 struct NameHasher(u64);
 
@@ -31,7 +32,8 @@ impl Hasher for NameHasher {
     }
 
     fn write_u8(&mut self, _: u8) {
-        // Skips the terminator that `str` adds; keys are single names.
+        // Ignores the terminator byte that hashing a `str` appends. It is not needed, because each
+        // key is a single name.
     }
 }
 
@@ -40,17 +42,18 @@ pub(super) struct Peer {
     /// The peer's highest known incarnation, from the peer itself or the failure detector; 0 if
     /// none is known yet.
     pub(super) incarnation: u64,
-    /// The failure detector's last verdict.
+    /// Whether the failure detector last reported the peer as up.
     pub(super) is_up: bool,
-    /// Whether there is a verdict that no later contact contradicts.
+    /// Whether the failure detector has reported the peer as up or down, and no later contact
+    /// contradicts that.
     pub(super) has_verdict: bool,
-    /// When the incarnation or the verdict last changed; monotonic.
+    /// When the peer's incarnation or its up/down status last changed, on the monotonic clock.
     pub(super) since_ms: u64,
-    /// `since_ms` by the wall clock.
+    /// When the peer's incarnation or its up/down status last changed, on the wall clock.
     pub(super) since_unix_ms: i64,
     /// The last contact with this incarnation.
     pub(super) contact: Option<Now>,
-    /// The previous incarnation, and the last contact with it.
+    /// The peer's previous incarnation, and the time of the last contact with that incarnation.
     pub(super) former_contact: Option<(u64, i64)>,
     pub(super) skew_ms: Option<i64>,
     pub(super) is_skew_reported: bool,
@@ -86,7 +89,7 @@ impl Peers {
         self.by_name.values_mut()
     }
 
-    /// Counts every peer's silence from now.
+    /// Restarts the measurement of how long each peer has been silent.
     pub(super) fn restart_silences(&mut self, now: Now) {
         self.iter_mut()
             .for_each(|peer| peer.since_ms = now.monotonic_ms);
@@ -102,7 +105,7 @@ impl Peers {
         self.iter_mut().for_each(|peer| peer.asked_ms = None);
     }
 
-    /// The peer's record. The silence of a new peer counts from now.
+    /// The peer's record, created if it is missing. A new peer counts as silent only from now on.
     pub(super) fn entry(&mut self, name: &Arc<str>, now: Now) -> &mut Peer {
         let entry = self.by_name.entry(name.clone());
         entry.or_insert_with(|| Peer {
@@ -138,7 +141,7 @@ impl Peers {
             peer.since_ms = now.monotonic_ms;
             peer.since_unix_ms = now.unix_ms;
             peer.contact = None;
-            // A restarted peer has lost what it confirmed.
+            // A restarted peer no longer has the version of this node's entry that it confirmed.
             peer.seen = None;
         }
         (peer.incarnation == incarnation).then_some(peer)
@@ -161,7 +164,7 @@ impl Peers {
 }
 
 impl Peer {
-    /// Records the failure detector's verdict.
+    /// Records whether the failure detector reports the peer as up or down.
     pub(super) fn record_verdict(&mut self, is_up: bool, now: Now) {
         if (self.is_up, self.has_verdict) != (is_up, true) {
             (self.is_up, self.has_verdict) = (is_up, true);
@@ -170,7 +173,7 @@ impl Peer {
         }
     }
 
-    /// Records a contact, which overrides a verdict of down.
+    /// Records a contact, which overrides the failure detector's report that the peer is down.
     pub(super) fn record_contact(&mut self, now: Now) {
         self.contact = Some(now);
         self.unanswered_ms = None;
@@ -181,7 +184,7 @@ impl Peer {
         }
     }
 
-    /// Records a contact with the peer's address, round trip time and clock skew.
+    /// Records a contact with the peer, and stores its address, round trip time and clock skew.
     pub(super) fn take(&mut self, theirs: &Summary, round_trip_ms: Option<u64>, now: Now) {
         self.record_contact(now);
         self.address = Some(theirs.gossip_address);

@@ -1,9 +1,9 @@
-//! Planned changes: turns the desired state into a change that takes effect on all nodes at the
-//! same time.
+//! Planned changes: turns the state that this node wants to have into a change that takes effect on
+//! all nodes at the same time.
 //!
-//! The node proposes the change in its own entry, collects every member's confirmation, and then
-//! marks it as agreed. A change that is not agreed never takes effect, so missing a proposal does
-//! no harm.
+//! The node proposes the change in its own entry of the membership table, collects every member's
+//! confirmation, and then marks the change as agreed. A change that is not agreed never takes
+//! effect, so it does no harm if a member misses a proposal.
 
 mod poll;
 
@@ -17,16 +17,19 @@ use poll::Polling;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Members stop confirming this long before the proposer's deadline, or a fifth of the lead time if
-/// that is less.
+/// A safety margin: members stop confirming a proposal this long before the proposer stops
+/// accepting confirmations. The margin is capped at a fifth of the time between the proposal and
+/// its taking effect.
 const IN_TIME_MS: i64 = 400;
-/// The previous stage is dropped from the entry after a change has been in force this long.
+/// Once a change has been in force this long, this node's member entry is rewritten without the
+/// state that preceded the change.
 const FOLD_MS: i64 = 10_000;
 /// An inactive node rewrites its entry this often, so that it does not expire.
 const RENEW_MS: i64 = super::table::KEEP_MS / 2;
-/// The base length of a round of proposals in a large cluster.
+/// The base length of a round: the period in which a large cluster batches proposals.
 const ROUND_MS_MIN: u64 = 1_800;
-/// The extra length of a round for each member.
+/// The time added for each member to a round, the period in which a large cluster batches
+/// proposals.
 const ROUND_MS_PER_NODE: u64 = 5;
 
 /// What this node wants to change, and how far it has got.
@@ -61,7 +64,7 @@ impl Plan {
     }
 
     pub(super) fn set_desired(&mut self, mut desired: DesiredState) {
-        // Peers would reject a larger entry.
+        // Truncate the lists, because peers would reject a member entry that exceeds the limits.
         if desired.jobs.len() > JOBS_MAX {
             desired.jobs = desired.jobs[..JOBS_MAX].into();
         }
@@ -90,12 +93,13 @@ impl Plan {
         self.proposal.is_some()
     }
 
-    /// Gives up the proposal, because the entry that holds it no longer counts.
+    /// Gives up the proposal, because the member entry that contains it is no longer valid.
     pub(super) fn drop_proposal(&mut self) {
         self.proposal = None;
     }
 
-    /// Remembers the previous incarnation's job settings, so that they keep their age.
+    /// Remembers the previous incarnation's job settings, so that unchanged settings keep the time
+    /// at which they were first used.
     pub(super) fn inherit_jobs(&mut self, jobs: Arc<[JobVersion]>) {
         self.had_jobs = jobs;
     }
@@ -105,8 +109,8 @@ impl Plan {
     }
 }
 
-/// Whether this node may confirm a member's entry. It may not confirm a proposal so late that the
-/// agreement could arrive after the change takes effect.
+/// Whether this node may confirm a member's entry. It may not if the entry proposes a change so
+/// close to its start that the news of the agreement could arrive after the change takes effect.
 pub(super) fn is_in_time(member: &Member, now: Now) -> bool {
     let asked = member.next.as_ref().filter(|next| !next.is_agreed);
     asked.is_none_or(|next| {
@@ -121,8 +125,8 @@ fn same_settings(a: &[JobVersion], b: &[JobVersion]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| settings(a) == settings(b))
 }
 
-/// The costs to publish. A restarted node knows only its budget, and keeps the rest of its previous
-/// report.
+/// The target costs and load figures to publish. A restarted node knows only its budget (its limit
+/// in samples per second), and keeps the rest of its previous report.
 fn costs_to_publish(desired: &DesiredState, before: &Stage) -> Arc<[HeavyTarget]> {
     let Some(heavy) = &desired.heavy else {
         return before.heavy.clone();
@@ -137,7 +141,7 @@ fn costs_to_publish(desired: &DesiredState, before: &Stage) -> Arc<[HeavyTarget]
     all.into()
 }
 
-/// The jobs whose settings differ.
+/// The jobs whose settings differ between `a` and `b`, or that are in only one of the lists.
 fn changed_jobs(a: &[JobVersion], b: &[JobVersion]) -> Vec<JobId> {
     let differs = |version: &&JobVersion, others: &[JobVersion]| {
         let same = |other: &JobVersion| {
@@ -154,16 +158,18 @@ fn lead_ms_of(next: &Planned) -> i64 {
     next.stage.from_ms.saturating_sub(next.proposed_ms)
 }
 
-/// For a proposal that arrived too late: how long its proposer may still accept confirmations.
+/// If the member's proposal arrived too late for this node to confirm, returns how long the member
+/// may still accept confirmations.
 pub(super) fn open_ms_of_late(member: &Member, now: Now) -> Option<u64> {
     let next = member.next.as_ref().filter(|_| !is_in_time(member, now))?;
-    // The proposer gives up after at most half of the lead time, which was rounded up to the grid.
+    // The proposer gives up after at most half of the time between the proposal and its taking
+    // effect. Rounding the start time up may have added up to `grid_ms` to that time.
     let open_ms = lead_ms_of(next).saturating_add(lead::OF_MEMBERS.grid_ms) / 2;
     Some(open_ms.clamp(0, 2 * SKEW_MS_MAX) as u64)
 }
 
-/// The length of a round of proposals in a large cluster. It is long enough to collect all
-/// confirmations, and equal for similar member counts.
+/// The length of a round: the period in which a large cluster batches proposals. It is long enough
+/// to collect all confirmations, and equal for similar member counts.
 pub(super) fn round_ms(members: usize) -> i64 {
     let agreed_ms = ROUND_MS_MIN + ROUND_MS_PER_NODE * members as u64;
     agreed_ms.div_ceil(1_000).next_power_of_two() as i64 * 1_000
@@ -215,7 +221,7 @@ impl State {
         }
     }
 
-    /// The desired state, if it differs from `stage`.
+    /// The desired state, if it differs from the published state in `stage`.
     fn wanted(&mut self, stage: &Stage, now: Now) -> Option<DesiredState> {
         let desired = self.plan.desired.clone()?;
         let may_start = stage.is_active || desired.is_active && self.is_size_met(now);
@@ -230,8 +236,8 @@ impl State {
         (!is_same).then_some(desired)
     }
 
-    /// Dates each job's settings to their earliest known use, so that a restart does not make them
-    /// look newer.
+    /// Sets each job's `since_ms` to the earliest time at which any member is known to have used
+    /// the same settings, so that a restart does not make the settings look newer.
     fn backdate_jobs(&mut self, jobs: &[JobVersion]) -> Arc<[JobVersion]> {
         let mut first = HashMap::<(JobId, u64), i64>::new();
         for version in jobs {
@@ -292,7 +298,8 @@ impl State {
         self.plan.wanted_ms = None;
         let proposed_ms = now.unix_ms;
         let others = self.others(now).count();
-        // An isolated node must not act as if it were the only member.
+        // A change that needs no other member's confirmation is agreed at once, unless this node
+        // has lost the quorum: then it must not act as if it were the only member.
         if others == 0 && !self.quorum.is_isolated() {
             let from_ms = stage.from_ms;
             let next = Planned {
@@ -347,8 +354,8 @@ impl State {
         self.events.push(Event::Proposed { from_ms, others });
     }
 
-    /// Whether one of these jobs has a heavy target. Moving it would move targets of other jobs
-    /// too.
+    /// Whether any of `jobs` has a target so expensive that its owner is chosen by load rather than
+    /// by the hash ring. Moving that target would move targets of other jobs too.
     fn has_heavy_target(&self, jobs: &[JobId]) -> bool {
         let mut stages = self.table.members().flat_map(|member| {
             let next = member.next.as_ref().map(|next| &next.stage);
@@ -358,7 +365,7 @@ impl State {
         stages.any(|stage| stage.heavy.iter().any(is_one))
     }
 
-    /// The worst round trip time and clock skew among the members that have to confirm.
+    /// The worst round trip time and clock skew among the members that have to confirm a change.
     fn reach(&self, count: usize, now: Now) -> Others {
         let peers = || self.others(now).filter_map(|o| self.peers.get(&o.name));
         let skews = peers().filter_map(|peer| peer.skew_ms);
@@ -370,8 +377,8 @@ impl State {
         }
     }
 
-    /// Marks the proposal as agreed once all have confirmed it, or proposes it again after its
-    /// deadline.
+    /// Marks the proposal as agreed once all members have confirmed it. If its deadline passes
+    /// first, proposes it again.
     fn agree_or_retry(&mut self, own: &Member, asked: &Planned, now: Now) {
         let proposal = self.plan.proposal.as_ref();
         let Some((first_ms, lead_ms)) = proposal.map(|one| (one.first_ms, one.lead_ms)) else {
@@ -400,7 +407,8 @@ impl State {
             };
             self.plan.proposal = None;
             self.write_own(own.now.clone(), Some(agreed), now);
-            // Send the agreement at once, even to peers that were just contacted.
+            // Tell the peers at once that the change is agreed, even those that were just
+            // contacted.
             self.peers.reset_retries();
             self.events.push(Event::Agreed { from_ms, after_ms });
         }
@@ -438,7 +446,8 @@ impl State {
             let may_be_agreed = || next.stage.from_ms > now.unix_ms && !is_gone();
             next.stage.is_active && (next.is_agreed || may_be_agreed())
         });
-        // A member that has left cannot confirm anything.
+        // A member that has left and stopped cannot confirm anything, so an inactive member counts
+        // only while it is up.
         let is_active = member.stage_at(now.unix_ms).is_active || is_coming;
         member.name != self.own.name && (is_active || is_up(member, peer)) && !self.is_dead(member)
     }

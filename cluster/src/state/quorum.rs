@@ -1,24 +1,29 @@
-//! Records whether this node reaches enough members to declare others dead, and when it polls them.
+//! Records whether this node reaches enough members (a quorum) to declare others dead, and when it
+//! next polls members to find out.
 //!
-//! The decisions are made in `isolation`.
+//! The decisions are made in the module `isolation`.
 
 use crate::now::Now;
 
-/// The minimum time between two polls for the quorum in a large cluster.
+/// In a large cluster, the minimum time between two polls that check whether a quorum of members is
+/// reachable.
 const POLL_MS: u64 = 50;
 
-/// The outcome of the checks for silent members.
+/// The state of the checks for silent members: whether this node has a quorum, and when it polls
+/// next.
 #[derive(Debug, Default)]
 pub(super) struct Quorum {
     /// When this node lost the quorum; monotonic. `None` while it is not isolated.
     isolated_ms: Option<u64>,
-    /// Until this monotonic time, silent members get longer to answer.
+    /// Until this monotonic time, silent members are given extra time to answer, because a
+    /// partition has just healed.
     trusts_from_ms: u64,
-    /// How long an isolated node waits before it forgets silent members; 0 = for ever.
+    /// How long an isolated node waits before it declares silent members dead without a quorum; 0
+    /// waits for ever.
     forget_after_ms: u64,
-    /// Whether the last check found a silent member or a pause.
+    /// Whether the last check found that a member is silent or that this process was paused.
     is_polling: bool,
-    /// When a large cluster may next poll; monotonic.
+    /// When this node, in a large cluster, may next poll members to check the quorum; monotonic.
     poll_ms: u64,
 }
 
@@ -34,17 +39,24 @@ impl Quorum {
     }
 
     pub(super) fn lose(&mut self, now: Now) {
-        debug_assert!(!self.is_isolated(), "BUG: the quorum was lost twice");
+        debug_assert!(
+            !self.is_isolated(),
+            "BUG: lost a quorum that was already lost"
+        );
         self.isolated_ms = Some(now.monotonic_ms);
     }
 
     pub(super) fn regain(&mut self, detection_ms: u64, now: Now) {
-        debug_assert!(self.is_isolated(), "BUG: the quorum was not lost");
+        debug_assert!(
+            self.is_isolated(),
+            "BUG: regained a quorum that was never lost"
+        );
         self.isolated_ms = None;
         self.trusts_from_ms = now.monotonic_ms.saturating_add(2 * detection_ms);
     }
 
-    /// Whether a partition has just healed, so that the other members need time to be heard too.
+    /// Whether a partition has only just healed, so that members that are still silent should get
+    /// more time to answer.
     pub(super) fn is_healing(&self, now: Now) -> bool {
         now.monotonic_ms < self.trusts_from_ms
     }
@@ -53,7 +65,8 @@ impl Quorum {
         self.forget_after_ms = after_ms;
     }
 
-    /// Whether this node is isolated, and a silence of `quiet_ms` has reached the timeout.
+    /// Whether this node is isolated, and a member that has been silent for `quiet_ms` has reached
+    /// the timeout `forget_after_ms`.
     pub(super) fn is_out_of_patience(&self, quiet_ms: u64) -> bool {
         self.is_isolated() && (1..=quiet_ms).contains(&self.forget_after_ms)
     }
@@ -66,7 +79,7 @@ impl Quorum {
         self.is_polling = is_polling;
     }
 
-    /// Whether members may be polled now. If so, the next interval begins.
+    /// Whether members may be polled now. If so, starts the wait until the next poll.
     pub(super) fn take_poll_turn(&mut self, is_large: bool, now: Now) -> bool {
         let is_due = !is_large || now.monotonic_ms >= self.poll_ms;
         if is_due {
@@ -78,7 +91,7 @@ impl Quorum {
     pub(super) fn check_invariants(&self) {
         debug_assert!(
             self.is_polling || !self.is_isolated(),
-            "BUG: an isolated node has stopped polling"
+            "BUG: a node without a quorum has stopped polling its peers"
         );
     }
 }

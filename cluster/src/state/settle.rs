@@ -1,12 +1,13 @@
-//! Runs after each input: recomputes the dead members and the timeline, and advances this node's
-//! join, crash detection and planned changes.
+//! Runs after each input: recomputes the dead members and the timeline of target owners, and
+//! advances this node's join, crash detection and planned changes.
 
 use super::State;
 use crate::now::Now;
 
 /// The tick interval while something is pending.
 const BUSY_TICK_MS: u64 = 50;
-/// The busy tick interval of a large cluster, where each tick visits many members.
+/// The tick interval while something is pending in a large cluster, where each tick visits many
+/// members.
 const BUSY_TICK_OF_MANY_MS: u64 = 200;
 /// The tick interval when idle. A late tick reveals a pause of the process.
 const TICK_MS: u64 = 500;
@@ -34,14 +35,15 @@ impl Schedule {
         self.due_ms
     }
 
-    /// Returns how long the tick is overdue, and makes it due now, so that a delay counts once.
+    /// Returns how long the tick is overdue, and resets its due time to now so that the same delay
+    /// is not reported twice.
     pub(super) fn take_delay_ms(&mut self, now: Now) -> u64 {
         let late_ms = now.monotonic_ms.saturating_sub(self.due_ms);
         self.due_ms = self.due_ms.max(now.monotonic_ms);
         late_ms
     }
 
-    /// Whether expired entries are to be removed now. If so, the next interval begins.
+    /// Whether expired table entries are to be removed now. If so, schedules the next removal.
     pub(super) fn take_tidy_turn(&mut self, now: Now) -> bool {
         let is_due = now.monotonic_ms >= self.tidy_ms;
         if is_due {
@@ -59,7 +61,7 @@ impl Schedule {
         };
         debug_assert!(
             self.due_ms >= now.monotonic_ms,
-            "BUG: an input was handled without checking for a pause"
+            "BUG: an input was handled without checking whether the process had been paused"
         );
     }
 }
@@ -70,8 +72,8 @@ impl State {
         self.settle_all(!self.is_large(), now);
     }
 
-    /// Like `settle`, but detects crashes and plans only if `is_tick`, since both visit all
-    /// members.
+    /// Updates everything that is derived from the membership table. Crash detection and planned
+    /// changes run only if `is_tick` is set, since both visit all members.
     pub(super) fn settle_all(&mut self, is_tick: bool, now: Now) {
         self.refresh(now);
         self.rejoin_after_death(now);

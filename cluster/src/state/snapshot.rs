@@ -26,7 +26,7 @@ pub struct Snapshot {
     pub waits_for: Option<WaitsFor>,
     /// All members, including this node, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// The crash entries, newest first.
+    /// The declarations that a node is dead, newest first.
     pub crashes: Vec<CrashStatus>,
 }
 
@@ -34,13 +34,13 @@ pub struct Snapshot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitsFor {
-    /// Answers from other nodes.
+    /// Other nodes have to answer.
     Cluster,
-    /// The first answer of discovery.
+    /// Service discovery has to return its first results.
     Discovery,
-    /// The minimum number of nodes.
+    /// The cluster has to reach its minimum number of nodes.
     Size,
-    /// The confirmation of its join, or the agreed time.
+    /// The other members have to confirm this node's join, or the agreed time has to arrive.
     Agreement,
 }
 
@@ -56,7 +56,7 @@ pub struct MemberStatus {
     pub last_contact_ms: Option<i64>,
     /// The member's clock minus this node's.
     pub skew_ms: Option<i64>,
-    /// The round trip time of the last exchange.
+    /// The round trip time of the last table exchange with the member.
     pub round_trip_ms: Option<u64>,
     /// Whether the member has the latest version of this node's entry.
     pub is_up_to_date: bool,
@@ -66,17 +66,17 @@ pub struct MemberStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
-    /// It does not scrape yet.
+    /// The member does not scrape yet.
     Joining,
-    /// It scrapes its share of the targets.
+    /// The member scrapes its share of the targets.
     Active,
-    /// It scrapes until an agreed time.
+    /// The member is leaving, and scrapes until an agreed time.
     Leaving,
-    /// It has left gracefully.
+    /// The member has left gracefully.
     Left,
-    /// It does not answer, but has not been declared dead.
+    /// The member does not answer, but has not been declared dead.
     Suspect,
-    /// It was declared dead.
+    /// The member was declared dead.
     Dead,
 }
 
@@ -94,12 +94,13 @@ impl MemberState {
     }
 }
 
-/// A crash entry and whether it is valid.
+/// A declaration that a node is dead, and whether it is valid.
 #[derive(Debug, Clone, Serialize)]
 pub struct CrashStatus {
-    /// The entry as it is in the table.
+    /// The declaration, as stored in the membership table.
     pub crash: Arc<Crash>,
-    /// False if the entry is void, because a higher-ranking side had declared its accuser dead.
+    /// False if the declaration is ignored, because the winning side of a partition had declared
+    /// its author dead.
     pub is_valid: bool,
 }
 
@@ -174,7 +175,8 @@ impl State {
         }
     }
 
-    /// Whether an inactive member was once active: only then does its stage have a weight or jobs.
+    /// Whether an inactive member has left, rather than not joined yet. Only a member that was once
+    /// active has a weight or jobs in its entry.
     fn has_left(&self, member: &Member) -> bool {
         member.next.is_none() && (member.now.weight > 0 || !member.now.jobs.is_empty())
     }

@@ -16,45 +16,51 @@ use std::sync::Arc;
 
 /// How long a large cluster sends extra gossip after a change.
 const SPREAD_MS: u64 = 4_000;
-/// The minimum time between two resets of the confirmation bits in a large cluster.
+/// In a large cluster, the minimum time between two resets of the bitmap that shows which members
+/// have confirmed the membership table.
 const EPOCH_MS_MIN: u64 = 50;
-/// A change is proposed without waiting for a round if no member has proposed one for this long.
+/// In a large cluster, a change is proposed at once, rather than with the next batch of proposals,
+/// if no member has proposed one for this long.
 const QUIET_MS: u64 = 600;
-/// Proposals are made in the first `1 / BEGINNING` of a round.
+/// A large cluster batches proposals in rounds. They are made in the first `1 / BEGINNING` of a
+/// round.
 const BEGINNING: i64 = 4;
-/// The size in a datagram of the digest of the members' aims.
+/// The size of the digest of the members' latest proposed states ("aims") in a datagram.
 const AIMS_BYTES: usize = 8;
 
-/// Which members have confirmed this node's table, and what keeps this node from confirming it.
+/// Tracks which members have confirmed that they have this node's membership table, and the late
+/// proposals that keep this node from confirming the table itself.
 #[derive(Debug, Default)]
 pub(super) struct Spread {
     /// The members that have confirmed the current table.
     followers: Confirmations,
     /// When the table last changed; monotonic.
     news_ms: u64,
-    /// When `followers` was last reset for a new table; monotonic.
+    /// When the confirmations were last reset because the membership table had changed; monotonic.
     epoch_ms: u64,
     /// Caches the members' names and incarnations.
     roster: Arc<[MemberId]>,
-    /// The table's `roster` counter at which `roster` was collected.
+    /// The value of `Table::roster`, which counts changes of names and incarnations, when `roster`
+    /// was filled.
     roster_counter: Option<u64>,
     aims: Aims,
     /// Proposals that arrived too late to confirm.
     late: Vec<Late>,
 }
 
-/// In a large cluster, the confirmations of the members' aims.
+/// In a large cluster, tracks who has confirmed the members' "aims": the latest state that each has
+/// proposed.
 #[derive(Debug, Default)]
 struct Aims {
-    /// The members that have confirmed the current aims.
+    /// The members that have confirmed every member's latest proposed state.
     confirmations: Confirmations,
-    /// The digest of the aims at the last check.
+    /// The digest of the members' latest proposed states at the last check.
     seen: u64,
-    /// When `seen` last changed; monotonic.
+    /// When the digest of the members' latest proposed states last changed; monotonic.
     news_ms: u64,
-    /// When `confirmations` was last reset for new aims; monotonic.
+    /// When `confirmations` was last reset because of a new proposal; monotonic.
     epoch_ms: u64,
-    /// This node's index in `confirmations`, as long as it has not set its own bit there.
+    /// This node's index in the bitmap of confirmations, as long as its own bit is not yet set.
     unconfirmed: Option<usize>,
 }
 
@@ -74,7 +80,8 @@ impl Spread {
         now.monotonic_ms.saturating_sub(self.news_ms) < SPREAD_MS
     }
 
-    /// The members at the last reset of the table's confirmations, sorted by name.
+    /// The members' names and incarnations, sorted by name, as of the last time that confirmations
+    /// were reset for a new membership table.
     pub(super) fn roster(&self) -> &[MemberId] {
         &self.roster
     }
@@ -91,11 +98,11 @@ impl Spread {
     pub(super) fn check_invariants(&self, is_large: bool, is_published: bool) {
         debug_assert!(
             is_published || self.followers.digest().is_none(),
-            "BUG: a node without an entry confirms a table"
+            "BUG: a node confirms the membership table before publishing its own entry"
         );
         debug_assert!(
             is_large && is_published || self.aims.confirmations.digest().is_none(),
-            "BUG: aims are confirmed outside a large cluster"
+            "BUG: proposed states are confirmed by gossip outside a large cluster"
         );
         self.followers.check_invariants();
         self.aims.confirmations.check_invariants();
@@ -103,7 +110,8 @@ impl Spread {
 }
 
 impl State {
-    /// Remembers a proposal that arrived too late, so that no table with it is confirmed.
+    /// Remembers a proposal that arrived too late, so that this node confirms no table that
+    /// contains it.
     pub(super) fn note_lateness(&mut self, member: &Member, now: Now) {
         if let Some(open_ms) = plan::open_ms_of_late(member, now) {
             self.spread.late.push(Late {
@@ -115,7 +123,7 @@ impl State {
         }
     }
 
-    /// Whether no proposal that arrived too late is still open.
+    /// True unless a proposal that reached this node too late is still collecting confirmations.
     fn is_in_time(&mut self, now: Now) -> bool {
         while let Some(late) = self.spread.late.last() {
             let member = self.table.member(&late.name);
@@ -132,7 +140,7 @@ impl State {
         true
     }
 
-    /// Resets the confirmations if the table or the aims have changed.
+    /// Resets the confirmations if the table or the members' latest proposed states have changed.
     pub(super) fn begin_epoch(&mut self, now: Now) {
         self.begin_table_epoch(now);
         self.begin_aims_epoch(now);
@@ -144,7 +152,8 @@ impl State {
             return;
         }
         self.spread.news_ms = now.monotonic_ms;
-        // No peer would ever confirm such a short-lived table.
+        // A large cluster limits the rate of resets: no peer would confirm a table that changes
+        // again so soon.
         let is_soon = now.monotonic_ms.saturating_sub(self.spread.epoch_ms) < EPOCH_MS_MIN;
         if is_soon && self.is_large() {
             return;
@@ -163,7 +172,7 @@ impl State {
         let roster = self.spread.roster.clone();
         debug_assert!(
             roster.len() == self.table.len(),
-            "BUG: the cached roster is not that of the table"
+            "BUG: the cached member list does not match the table"
         );
         let me = self.is_in_time(now).then(|| place(&roster, &self.own.name));
         self.spread
@@ -171,7 +180,8 @@ impl State {
             .begin_epoch(digest, own, roster, me.flatten());
     }
 
-    /// Resets the confirmations of the aims, which only a large cluster uses.
+    /// Resets the confirmations of the members' latest proposed states, which only a large cluster
+    /// uses.
     fn begin_aims_epoch(&mut self, now: Now) {
         let Some(digest) = self.aims().filter(|_| self.is_large() && self.may_gossip()) else {
             self.spread.aims.confirmations.clear();
@@ -198,8 +208,9 @@ impl State {
         }
         self.spread.aims.epoch_ms = now.monotonic_ms;
         let own = self.table.member(&self.own.name);
-        // An agreed entry is not confirmed this way: a peer with equal aims may have only the
-        // proposal.
+        // Confirmations of the proposed states count for this node's entry only while its change is
+        // not yet agreed. Agreeing does not alter their digest, so a peer with the same digest may
+        // not know of the agreement.
         let asked = own.filter(|own| own.next.as_ref().is_some_and(|next| !next.is_agreed));
         let own = asked.map_or((0, 0), |own| (own.incarnation, own.version));
         let roster = self.member_ids(|member| member.aim().is_some());
@@ -218,17 +229,18 @@ impl State {
             .collect()
     }
 
-    /// The digest of all members' aims.
+    /// The digest of every member's latest proposed state.
     fn aims(&self) -> Option<u64> {
         let founder = self.founder()?;
         Some(self.table.aims().wrapping_add(founder.id))
     }
 
-    /// The confirmation bits to send in a datagram: one for each member that is known to have this
-    /// node's table; see `followers`.
+    /// The confirmation bitmap to send in a datagram: a bit is set for each member that is known to
+    /// have this node's membership table; see the module `followers`.
     ///
-    /// A large cluster prefixes them with `[digest of the aims 8][bits, zero-padded to the table's
-    /// size]`. The length tells the two forms apart.
+    /// In a large cluster two fields precede it: an 8-byte digest of the members' latest proposed
+    /// states, and the bitmap of members that have confirmed that digest, zero-padded to one bit
+    /// per member. The receiver tells the two layouts apart by their length.
     pub fn followers(&self) -> Vec<u8> {
         let is_present = self.spread.followers.digest() == Some(self.digest());
         let of_table = if is_present {
@@ -247,7 +259,8 @@ impl State {
         bytes
     }
 
-    /// Merges the confirmation bits of a packet.
+    /// Merges a packet's confirmation bitmaps, which show the members that are known to have the
+    /// sender's membership table or proposed states.
     pub(super) fn learn_followers(&mut self, digest: u64, bytes: &[u8]) {
         let peers = &mut self.peers;
         if let Some((aims, bits)) = bytes.split_first_chunk::<AIMS_BYTES>() {
@@ -273,8 +286,9 @@ impl State {
     /// If a change may be proposed now, returns the earliest time at which it may take effect;
     /// `None` if it has to wait.
     ///
-    /// Changes proposed in one round take effect together two rounds later: one round to confirm
-    /// them, one to spread the agreement.
+    /// A large cluster batches proposals in fixed periods (rounds). Changes proposed in one round
+    /// take effect together two rounds later: one round to confirm them, one to tell all nodes that
+    /// they are agreed.
     pub(super) fn time_to_propose(&mut self, now: Now) -> Option<i64> {
         let waited_ms = self.plan.wait_to_propose_ms(now) as i64;
         if !self.is_large() {

@@ -1,8 +1,9 @@
 //! Start-up: joins or founds a cluster, depending on what the join addresses answer, and checks
 //! that this node's name is unique.
 //!
-//! A node publishes its entry only after it has seen the table. If its previous incarnation is
-//! still active there, it resumes that entry, so that a quick restart moves nothing.
+//! A node publishes its member entry only after it has seen the membership table. If the table
+//! still shows its previous incarnation as active, the node takes over that entry's state, so that
+//! a quick restart moves no targets.
 
 use super::crashes::{DeathTimes, INTERIM_MS};
 use super::messages::{Cluster, Delta, Summary};
@@ -15,21 +16,22 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// How long after the last contact another node that is looking for a cluster counts as a possible
-/// founder.
+/// Another node that is also looking for a cluster counts as a possible founder for this long after
+/// the last contact.
 const CANDIDATE_MS: u64 = 3_000;
 /// Until its entry is published, this node polls a different member at this interval.
 const ASK_ANOTHER_MS: u64 = 1_000;
-/// After this many clashes over a name, one of the two nodes gives up.
+/// After another process has overwritten this node's member entry this many times, one of the two
+/// gives up the name.
 const CLASHES_MAX: usize = 3;
-/// The window in which clashes are counted.
+/// The time window in which conflicts with another process over this node's name are counted.
 const CLASHES_MS: u64 = 60_000;
 
 /// The progress of joining.
 #[derive(Debug, Default)]
 pub(super) struct Start {
     founder: Option<Founder>,
-    /// See [`Cluster::size_class`].
+    /// The base-2 logarithm of the cluster's peak size; see [`Cluster::size_class`].
     size_class: u8,
     /// Whether this node has written its own entry into the table.
     is_published: bool,
@@ -38,7 +40,8 @@ pub(super) struct Start {
     /// The deadline for an answer from the node that previously had this name at another address.
     name_check_until_ms: Option<u64>,
     is_name_free: bool,
-    /// When this node, having been declared dead, began to wait for the rebalancing; monotonic.
+    /// When this node, having been declared dead, began to wait for the other members to rebalance
+    /// their targets; monotonic.
     waits_since_ms: Option<u64>,
     /// The times at which another process's entry under this node's name was seen.
     clashes_ms: Vec<u64>,
@@ -49,7 +52,8 @@ impl Start {
         self.size_class
     }
 
-    /// The size class never falls, so that all members arrive at the same one.
+    /// Raises the size class (the base-2 logarithm of the cluster's peak size). It never falls, so
+    /// that all members arrive at the same one.
     pub(super) fn raise_size_class(&mut self, size_class: u8) {
         self.size_class = self.size_class.max(size_class);
     }
@@ -65,7 +69,8 @@ impl Start {
         self.is_refused
     }
 
-    /// Whether this node was declared dead, and rejoins once loads are rebalanced.
+    /// Whether this node was declared dead, and waits to rejoin until the other members have
+    /// rebalanced their targets.
     pub(super) fn is_waiting_to_rejoin(&self) -> bool {
         self.waits_since_ms.is_some()
     }
@@ -88,11 +93,11 @@ impl Start {
     pub(super) fn check_invariants(&self) {
         debug_assert!(
             self.founder.is_some() || !self.is_published,
-            "BUG: an entry was published without a cluster"
+            "BUG: this node published its member entry before it had a cluster"
         );
         debug_assert!(
             self.name_check_until_ms.is_some() || !self.is_name_free,
-            "BUG: the name counts as free without a check"
+            "BUG: this node's name is marked as unused although it was never checked"
         );
     }
 }
@@ -111,7 +116,7 @@ impl State {
         })
     }
 
-    /// Raises the size class if more members are active than ever before.
+    /// Raises the recorded peak size of the cluster if more members are active than ever before.
     pub(super) fn note_size(&mut self, now: Now) {
         let is_active =
             |member: &&Arc<Member>| member.stage_at(now.unix_ms).is_active && !self.is_dead(member);
@@ -120,8 +125,8 @@ impl State {
         self.start.raise_size_class(size_class);
     }
 
-    /// Joins the sender's cluster if this node has none, or if that one takes precedence. Returns
-    /// whether the delta belongs to this node's cluster afterwards.
+    /// Joins the cluster that `delta` comes from if this node has none, or if that one takes
+    /// precedence. Returns whether the entries in `delta` belong to this node's cluster afterwards.
     pub(super) fn meet(&mut self, delta: &Delta, now: Now) -> bool {
         let Some(theirs) = delta.cluster else {
             return false;
@@ -158,8 +163,8 @@ impl State {
         self.history.leave_cluster();
     }
 
-    /// Handles a summary from a node that has this node's name; refuses this node if it is the
-    /// newcomer.
+    /// Handles a message from another node that has this node's name. If this node is the newcomer,
+    /// it gives up joining.
     pub(super) fn check_name_conflict(&mut self, theirs: &Summary) {
         let mine = (self.own.incarnation, self.own.gossip_address);
         let other = (theirs.incarnation, theirs.gossip_address);
@@ -204,7 +209,7 @@ impl State {
         self.own.incarnation = self.own.incarnation.max(incarnation);
         let raised = Event::IncarnationRaised(self.own.incarnation);
         self.events.push(raised);
-        // The stages of a dead incarnation are not carried over.
+        // The current and planned state of a dead incarnation is not carried over.
         let stages = match is_former {
             true => Arc::new(self.inactive(now)),
             false => own,
@@ -265,7 +270,8 @@ impl State {
         let agreed = former.next.clone().filter(|next| next.is_agreed);
         let is_active = former.stage_at(now.unix_ms).is_active
             || agreed.as_ref().is_some_and(|next| next.stage.is_active);
-        // A change of zone moves targets, so it needs agreement and the entry cannot be resumed.
+        // If the zone has changed, the previous incarnation's entry cannot be taken over: a change
+        // of zone moves targets, so the members must agree on it first.
         let is_elsewhere = former.zone != self.own.zone;
         let death_times = self
             .derived
@@ -288,16 +294,18 @@ impl State {
         }
     }
 
-    /// Whether the rebalancing after this node's death is still to come. The wait is capped,
-    /// because the accuser's clock may be far ahead.
+    /// Whether this node, which was declared dead, must still wait for the others to rebalance
+    /// their targets. The wait is capped, because the clock of the node that declared it dead may
+    /// be far ahead.
     fn has_to_wait(&mut self, death_times: DeathTimes, now: Now) -> bool {
         let since_ms = *self.start.waits_since_ms.get_or_insert(now.monotonic_ms);
         let waited_ms = now.monotonic_ms.saturating_sub(since_ms);
         now.unix_ms < death_times.levelled_ms && waited_ms < 2 * INTERIM_MS as u64
     }
 
-    /// Rejoins after this node was declared dead. The old entry stays until loads are rebalanced,
-    /// because the interim view is computed from it.
+    /// Rejoins after this node was declared dead. Its old member entry stays until the other
+    /// members have rebalanced their targets, because until then the targets' owners are computed
+    /// from that entry.
     pub(super) fn rejoin_after_death(&mut self, now: Now) {
         let own = self.table.member(&self.own.name).cloned();
         let is_former = |own: &Arc<Member>| own.incarnation < self.own.incarnation;
@@ -311,7 +319,7 @@ impl State {
         {
             Some(death_times) if self.has_to_wait(death_times, now) => {}
             Some(_) => self.write(self.inactive(now), now),
-            // The crash entry has become void.
+            // The declaration that this node is dead is no longer valid.
             None => {
                 let member = Member {
                     incarnation: self.own.incarnation,
@@ -350,7 +358,8 @@ impl State {
         let former = self.table.member(&self.own.name);
         let elsewhere = former.filter(|f| f.gossip_address != self.own.gossip_address);
         let is_asked = self.start.name_check_until_ms.is_some() && !self.start.is_name_free;
-        // Only other members know whether the previous incarnation was declared dead.
+        // Also ask one other member, a different one each time: only other members know whether
+        // this node's previous incarnation was declared dead.
         let round = now.monotonic_ms / ASK_ANOTHER_MS;
         let others = self.living(now);
         let other = others.min_by_key(|m| xxh3_64_with_seed(m.name.as_bytes(), round));

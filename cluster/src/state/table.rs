@@ -1,8 +1,9 @@
-//! Merges member and crash entries from any peer into a table that is equal on all nodes that have
-//! received the same entries.
+//! The membership table: merges member entries and crash entries (declarations that a node is dead)
+//! from any peer, so that it is equal on all nodes that have received the same entries.
 //!
 //! Merging is commutative, associative and idempotent. For each member, the entry with the highest
-//! (incarnation, version) is kept; for each accused incarnation, the newest crash entries.
+//! (incarnation, version) is kept; for each incarnation that was declared dead, the newest crash
+//! entries.
 //!
 //! Entries expire by rules that depend only on the entry and the time (`Table::forget`), and an
 //! expired entry is not accepted. A node that returns with an old table therefore cannot bring such
@@ -24,13 +25,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// How long to keep members that have left, and crash entries that no longer have an effect.
 pub(super) const KEEP_MS: i64 = 60 * 60 * 1_000;
-/// How long to keep a dead member that does not return, and its crash entries. This is the longest
-/// partition after which both sides still know who was declared dead.
+/// How long to keep the entry of a dead member that does not return, and the declarations of its
+/// death. If a partition lasts longer, its two sides no longer know who was declared dead.
 pub(super) const KEEP_DEAD_MS: i64 = 24 * 60 * 60 * 1_000;
-/// The maximum number of parts into which a sketch divides the table; a power of two.
+/// The most hash buckets into which the table is divided for a comparison; a power of two.
 const PARTS_MAX: usize = 256;
 const PARTS_MIN: usize = 16;
-/// Bytes of a part's hash in a sketch.
+/// The size of the hash that a `Sketch` holds for each part (hash bucket) of the table.
 const SKETCH_BYTES: usize = 4;
 
 /// A node's name and incarnation.
@@ -39,16 +40,16 @@ pub(super) type Incarnation = (Arc<str>, u64);
 #[derive(Debug)]
 pub(super) struct Table {
     members: BTreeMap<Arc<str>, Entry<Member>>,
-    /// Newest first, at most `CRASHES_PER_LIFE_MAX`.
+    /// For each incarnation, the newest `CRASHES_PER_LIFE_MAX` declarations that it is dead.
     crashes: BTreeMap<Incarnation, Vec<Entry<Crash>>>,
     crash_count: usize,
-    /// Wrapping sums of the entries' hashes, by the first bits of the name's hash.
+    /// Wrapping sums of the entries' hashes, bucketed by a hash of the member's name.
     sums: [u64; PARTS_MAX],
     /// Wrapping sum of all entries' hashes.
     digest: u64,
     /// Increases whenever a name or an incarnation is added or removed.
     roster: u64,
-    /// Wrapping sum of the hashes of the members' aims (their latest stages).
+    /// Wrapping sum of the hashes of each member's latest proposed state.
     aims: u64,
 }
 
@@ -59,7 +60,8 @@ struct Entry<T> {
     /// Hash of the name of the member that the entry is about.
     place: u64,
     bytes: usize,
-    /// Hash of the member's aim (its latest stage); 0 if it has none, or for a crash entry.
+    /// Hash of the member's latest proposed state; 0 if it has none, or if the entry is a
+    /// declaration that a node is dead.
     aim: u64,
 }
 
@@ -68,9 +70,9 @@ struct Entry<T> {
 pub(super) enum Put {
     /// The table is unchanged: it has this entry or a newer one, or the entry was rejected.
     Known,
-    /// It is new, but does not affect the timeline.
+    /// The entry is new, but does not affect who owns the targets.
     Pending,
-    /// It is new, and may change the timeline.
+    /// The entry is new, and may change who owns the targets.
     Matters,
 }
 
@@ -93,7 +95,7 @@ impl Table {
         self.digest
     }
 
-    /// A digest of the members' latest stages; see [`Member::aim`].
+    /// A digest of each member's latest proposed state; see [`Member::aim`].
     pub(super) fn aims(&self) -> u64 {
         self.aims
     }
@@ -114,7 +116,7 @@ impl Table {
         from.chain(before).map(|(_, entry)| &entry.value)
     }
 
-    /// All crash entries.
+    /// All crash entries (declarations that a node is dead).
     pub(super) fn crashes(&self) -> impl Iterator<Item = &Arc<Crash>> {
         self.crashes.values().flatten().map(|entry| &entry.value)
     }
@@ -128,7 +130,7 @@ impl Table {
         self.roster
     }
 
-    /// The hashes of the table's parts; a larger table has more parts.
+    /// One hash for each part (hash bucket) of the table; a larger table has more parts.
     pub(super) fn sketch(&self) -> Sketch {
         let parts = self.members.len().next_power_of_two();
         self.sketch_of(parts.clamp(PARTS_MIN, PARTS_MAX))
@@ -137,7 +139,7 @@ impl Table {
     fn sketch_of(&self, parts: usize) -> Sketch {
         let of_part = |sums: &[u64]| {
             let sum = sums.iter().fold(0, |sum: u64, one| sum.wrapping_add(*one));
-            // Any four bytes of a sum of hashes are equally random.
+            // Keep only four bytes of the sum. Any will do: all are equally random.
             ((sum >> 32) as u32).to_be_bytes()
         };
         Sketch(
@@ -148,8 +150,8 @@ impl Table {
         )
     }
 
-    /// Lists this table's entries in the parts that differ from `sketch`. Call it only if the
-    /// digests differ.
+    /// Lists this table's entries in the hash buckets whose hashes differ from those in a peer's
+    /// `sketch`. Call it only if the digests differ.
     pub(super) fn part(&self, sketch: &Sketch) -> Part {
         let parts = sketch.0.len() / SKETCH_BYTES;
         if !parts.is_power_of_two() || !(PARTS_MIN..=PARTS_MAX).contains(&parts) {
@@ -165,7 +167,7 @@ impl Table {
             differs[index / 8] |= u8::from(a != b) << (index % 8);
         }
         if differs.iter().all(|bits| *bits == 0) {
-            // The short hashes collided, so compare everything.
+            // The digests differ but no bucket's hash does: a collision. Compare all buckets.
             differs.fill(u8::MAX);
         }
         let members = self.members.values();
@@ -187,7 +189,8 @@ impl Table {
         }
     }
 
-    /// Compares a peer's listing with this table. Returns the entries to send and those to request.
+    /// Compares the entry versions that a peer has listed with this table. Returns the entries to
+    /// send and those to request.
     pub(super) fn counter(&self, cluster: Cluster, part: &Part) -> (Delta, Wants) {
         let have: HashMap<u64, &MemberVersion> =
             part.members.iter().map(|k| (k.place, k)).collect();
@@ -242,7 +245,7 @@ impl Table {
         cut.delta(cluster)
     }
 
-    /// The whole table, starting with the entries about `first`.
+    /// The whole table, starting with the entries about the node that `first` describes.
     pub(super) fn all(&self, cluster: Cluster, first: &Summary) -> Delta {
         let mut members: Vec<&Entry<Member>> = self.members.values().collect();
         members.sort_by_key(|entry| entry.value.name != first.name);
@@ -289,7 +292,7 @@ impl Table {
         if matters { Put::Matters } else { Put::Pending }
     }
 
-    /// Merges a crash entry. Returns whether the table changed.
+    /// Merges a crash entry (a declaration that a node is dead). Returns whether the table changed.
     pub(super) fn put_crash(&mut self, crash: Arc<Crash>, now_ms: i64) -> bool {
         let of = (crash.name.clone(), crash.incarnation);
         let keep_ms = if self.is_needed(&of, now_ms) {
@@ -327,10 +330,11 @@ impl Table {
 
     /// Removes expired entries. Returns whether the table changed.
     ///
-    /// An inactive member expires an hour after its stage began (a running one renews its entry,
-    /// see `plan`). A crash entry expires after an hour if its incarnation has been replaced or is
-    /// inactive. An entry that still keeps a dead member out of the views is kept for a day, and
-    /// then removed together with that member.
+    /// An inactive member's entry expires an hour after its current state began (a node that is
+    /// still running renews its entry, see `plan`). A declaration that an incarnation is dead
+    /// expires after an hour if that incarnation has been replaced or is inactive. A declaration
+    /// that still keeps a dead member from owning targets is kept for a day, and then removed
+    /// together with that member.
     pub(super) fn forget(&mut self, me: &str, now_ms: i64) -> bool {
         let before = self.digest;
         let mut gone: Vec<Arc<str>> = self
@@ -374,14 +378,15 @@ impl Table {
         self.digest != before
     }
 
-    /// Whether crash entries about an incarnation have an effect.
+    /// Whether declarations that an incarnation is dead still matter: they do while the table shows
+    /// that incarnation as an active member.
     fn is_needed(&self, (name, incarnation): &Incarnation, now_ms: i64) -> bool {
         let member = self.member(name);
         member.is_some_and(|m| m.incarnation == *incarnation && m.stage_at(now_ms).is_active)
     }
 }
 
-/// Whether a crash entry is old enough to expire together with its dead member.
+/// Whether a declaration that a member is dead is old enough to expire with that member's entry.
 pub(super) fn is_over(crash: &Crash, now_ms: i64) -> bool {
     now_ms.saturating_sub(crash.made_ms) >= KEEP_DEAD_MS
 }
@@ -395,7 +400,8 @@ fn is_outdated(member: &Member, now_ms: i64) -> bool {
     !stage.is_active && !comes && stage.from_ms.saturating_add(KEEP_MS) <= now_ms
 }
 
-/// Candidate entries for a delta. Those beyond the size limit are left for the next exchange.
+/// Candidate entries for a message to a peer. Those beyond the size limit are left for the next
+/// exchange.
 #[derive(Default)]
 struct Cut<'a> {
     members: Vec<&'a Entry<Member>>,
@@ -428,8 +434,8 @@ fn part_of(place: u64) -> usize {
     (place >> (u64::BITS - PARTS_MAX.trailing_zeros())) as usize
 }
 
-/// Whether the part that contains the name hash `place` is set in `bits`, which has one bit per
-/// part.
+/// Whether `bits`, which has one bit per hash bucket, has the bit set for the bucket of the name
+/// hash `place`.
 fn is_in(bits: &[u8], place: u64) -> bool {
     let parts = (bits.len() * 8).clamp(1, PARTS_MAX);
     let part = part_of(place) / (PARTS_MAX / parts);
@@ -437,7 +443,7 @@ fn is_in(bits: &[u8], place: u64) -> bool {
         .is_some_and(|byte| byte >> (part % 8) & 1 == 1)
 }
 
-/// The hash of a name, which selects its part.
+/// The hash of a member's name, which selects its hash bucket in the table.
 pub(super) fn place_of(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
 }

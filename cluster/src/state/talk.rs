@@ -1,9 +1,10 @@
-//! Table exchange: builds the messages that compare two tables, and merges the received entries.
+//! Table exchange: builds the messages that compare two membership tables, and merges the received
+//! entries.
 //!
-//! Tables are compared by hashes of their parts, so that the cost of an exchange depends only on
-//! the differences. The asker sends a sketch; the answerer lists its entries in the parts that
-//! differ; the asker sends the entries that the answerer lacks, and requests those that it lacks
-//! itself.
+//! Tables are compared by one hash per part (hash bucket), so that the cost of an exchange depends
+//! only on the differences. The initiator sends these hashes (a `Sketch`); the peer lists its
+//! entries in the parts that differ; the initiator sends the entries that the peer lacks, and
+//! requests those that it lacks itself.
 
 use super::messages::{Cluster, Crash, Delta, Part, Sketch, Summary, Wants};
 use super::table::{self, Put};
@@ -13,9 +14,10 @@ use crate::now::Now;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A larger clock skew causes a warning.
+/// A clock skew above this value causes a warning.
 const SKEW_MS: i64 = 500;
-/// The warning can repeat once the skew has been below this.
+/// After a warning about clock skew, another is given only once the skew has fallen below this
+/// value.
 const SKEW_SETTLED_MS: i64 = 400;
 
 impl State {
@@ -35,13 +37,13 @@ impl State {
         }
     }
 
-    /// The hashes of the table's parts, which open an exchange.
+    /// One hash for each part (hash bucket) of the table. They are sent first in an exchange.
     pub fn sketch(&self) -> Sketch {
         self.table.sketch()
     }
 
-    /// The reply to a sketch: the whole table for a peer outside this cluster, or else a listing
-    /// of the parts that differ.
+    /// The reply to the hashes of a peer's table (`sketch`): the whole table for a peer outside
+    /// this cluster, or else a list of the entry versions in the hash buckets that differ.
     pub fn answer(&self, theirs: &Summary, sketch: &Sketch) -> (Delta, Part) {
         let Some(mine) = self.cluster() else {
             return (Delta::nothing(None), Part::default());
@@ -60,7 +62,8 @@ impl State {
         }
     }
 
-    /// The entries that the answerer lacks, and those that this node requests from it.
+    /// Compares a peer's list of entry versions (`part`) with this table. Returns the entries that
+    /// the peer lacks, and those to request from it.
     pub fn counter(&self, theirs: &Summary, part: &Part) -> (Delta, Wants) {
         let Some(mine) = self.cluster() else {
             return (Delta::nothing(None), Wants::default());
@@ -71,7 +74,7 @@ impl State {
         }
     }
 
-    /// The entries that the asker requested.
+    /// The entries that the peer requested.
     pub fn requested(&self, theirs: &Summary, wants: &Wants) -> Delta {
         let is_same = |mine: &Cluster| {
             let other = theirs.cluster;
@@ -92,19 +95,22 @@ impl State {
         }
     }
 
-    /// Merges entries from a peer. Call it before `heard` with the same frame's summary.
+    /// Merges table entries from a peer. If the same message has the peer's `Summary`, call this
+    /// method first and `heard` second.
     pub fn merge(&mut self, delta: Delta, now: Now) {
         self.detect_pause(now);
         if self.start.is_refused() || !self.meet(&delta, now) {
             return;
         }
-        // A member whose crash entry has expired must not come back as alive.
+        // A dead member must not come back as alive because the declaration of its death has
+        // expired.
         let is_over = |crash: &&Arc<Crash>| table::is_over(crash, now.unix_ms);
         let over = delta.crashes.iter().filter(is_over);
         let over: HashSet<(Arc<str>, u64)> = over
             .map(|one| (one.name.clone(), one.incarnation))
             .collect();
-        // Merge members first: whether a crash entry is needed depends on its member's entry.
+        // Merge the member entries first: whether a declaration that a node is dead is kept depends
+        // on that node's entry.
         for member in delta.members {
             if Some(member.founder) != self.founder()
                 || over.contains(&(member.name.clone(), member.incarnation))
@@ -120,7 +126,7 @@ impl State {
                 self.derived.mark_stale();
             }
             if put != Put::Known && member.name != self.own.name {
-                // The silence of a newly learned incarnation counts from now.
+                // A newly learned incarnation counts as silent only from now on.
                 self.peers.present(&member.name, member.incarnation, now);
                 self.note_lateness(&member, now);
             }
@@ -133,9 +139,9 @@ impl State {
         self.settle(now);
     }
 
-    /// Records a peer's summary.
+    /// Records what a peer says about itself.
     ///
-    /// `round_trip_ms` is `None` unless the summary answers a frame of this node. Call
+    /// `round_trip_ms` is `None` unless the summary answers a message of this node. Call
     /// [`State::answered`] too if the peer has nothing more to send.
     pub fn heard(&mut self, theirs: &Summary, round_trip_ms: Option<u64>, now: Now) {
         self.detect_pause(now);
@@ -148,7 +154,8 @@ impl State {
             return;
         }
         if self.founder().is_some() && !theirs.is_published {
-            // Until the peer has published its entry, its previous incarnation counts.
+            // Ignore a peer that has not published its member entry yet. Until it does, the cluster
+            // goes by the peer's previous incarnation.
             return;
         }
         let mine = self.founder();

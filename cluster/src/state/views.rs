@@ -1,4 +1,5 @@
-//! Builds the timeline of views from the table and its history.
+//! Builds the timeline, a sequence of views (assignments of targets to members), from the
+//! membership table and its history.
 //!
 //! Present and future views follow from the table alone. Past views are what this node has seen;
 //! they tell a new owner where a target came from.
@@ -21,27 +22,31 @@ const PAST_MS: i64 = 10 * 60 * 1_000;
 /// The maximum number of past views to keep, since each holds its own ring.
 const PAST_VIEWS_MAX: usize = 16;
 
-/// The history of each member's stages.
+/// The history of each member's state: whether it is active, its weight, its jobs and its reported
+/// costs.
 #[derive(Debug, Default)]
 pub(super) struct Tracks {
-    /// One for each member of the table.
+    /// The state history of each member of the table, by name.
     tracks: BTreeMap<Arc<str>, Track>,
-    /// The table's `roster` counter when names were last compared.
+    /// The value of `Table::roster`, which counts changes of names and incarnations, when `tracks`
+    /// was last matched to the table.
     roster: Option<u64>,
-    /// The views of the last timeline, by their hash sums.
+    /// The views (assignments of targets to members) that were last built, each with the sum of
+    /// member hashes that identifies it.
     views: Vec<(Sum, Arc<View>)>,
 }
 
-/// Finds reusable views while a timeline is being built.
+/// Finds existing views (assignments of targets to members) that can be reused while the sequence
+/// of views is rebuilt.
 struct ViewCache {
-    /// The views of the previous timeline.
+    /// The views (assignments of targets to members) from the previous build, which may be reused.
     old: Vec<(Sum, Arc<View>)>,
     new: Vec<(Sum, Arc<View>)>,
     /// The view without members, which a node has before it joins.
     nobody: Option<Arc<View>>,
 }
 
-/// The sums of member hashes that identify a view.
+/// The sums of member hashes that identify a view (an assignment of targets to members).
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Sum {
     /// The sum over active members.
@@ -52,9 +57,9 @@ struct Sum {
 
 #[derive(Debug, Default)]
 struct Track {
-    /// The entry from which the steps were last updated.
+    /// The member's table entry from which its state history was last updated.
     entry: Option<Arc<Member>>,
-    /// Sorted by `from_ms`.
+    /// The member's successive states, sorted by start time.
     steps: Vec<Step>,
 }
 
@@ -63,12 +68,13 @@ struct Step {
     incarnation: u64,
     zone: Arc<str>,
     stage: Stage,
-    /// The hash of name, zone and stage.
+    /// The hash of the member's name, zone and state.
     hash: u128,
 }
 
 impl Tracks {
-    /// Builds the timeline from the current table, reusing views that have not changed.
+    /// Builds the timeline of target owners from the current membership table. Assignments of
+    /// targets (views) that have not changed are reused.
     pub(super) fn timeline(
         &mut self,
         before: &Timeline,
@@ -121,7 +127,7 @@ impl Tracks {
         Timeline::new(before.me().clone(), views.collect())
     }
 
-    /// Updates the tracks of changed entries.
+    /// Updates the history of each member whose table entry has changed.
     fn follow(&mut self, table: &Table) {
         if self.roster != Some(table.roster()) {
             self.roster = Some(table.roster());
@@ -134,7 +140,7 @@ impl Tracks {
         }
         debug_assert!(
             self.tracks.len() == table.len(),
-            "BUG: tracks and members are not paired"
+            "BUG: the number of member histories differs from the number of members"
         );
         for (track, member) in self.tracks.values_mut().zip(table.members()) {
             let is_current = |entry: &Arc<Member>| Arc::ptr_eq(entry, member);
@@ -145,7 +151,8 @@ impl Tracks {
         }
     }
 
-    /// The view in force at `at_ms`, whose members' hashes add up to `sum`.
+    /// The assignment of targets to members that is in force at `at_ms`. `sum` is the sum of those
+    /// members' hashes.
     fn view(&self, dead: &Dead, sum: Sum, at_ms: i64, made: &mut ViewCache) -> Arc<View> {
         if sum.dead == 0 {
             return made.view(sum, || View::new(self.members(dead, at_ms, false)));
@@ -196,7 +203,8 @@ impl ViewCache {
 }
 
 impl Track {
-    /// Appends the times at which this member changes the view, and the changes of the hash sums.
+    /// Appends the times at which this member's state affects the assignment of targets, each with
+    /// the resulting change of the member hash sums that identify an assignment.
     fn append_changes(
         &self,
         name: &Arc<str>,
@@ -205,7 +213,7 @@ impl Track {
         sums: &mut Vec<(i64, Sum)>,
     ) {
         for (index, step) in self.steps.iter().enumerate() {
-            // The first step also covers all earlier times.
+            // The oldest recorded state also applies to all earlier times.
             let is_first = index == 0;
             if !is_first || step.stage.is_active {
                 changes.push(step.stage.from_ms);
@@ -246,7 +254,8 @@ impl Track {
         }
     }
 
-    /// Replaces the history from the entry's first stage on.
+    /// Records the member's current state and its agreed next state, replacing the history from
+    /// their start times on.
     fn follow(&mut self, member: &Member) {
         let agreed = member.next.as_ref().filter(|next| next.is_agreed);
         let stages = std::iter::once(&member.now).chain(agreed.map(|next| &next.stage));
@@ -257,24 +266,25 @@ impl Track {
         debug_assert!(
             self.steps
                 .is_sorted_by(|a, b| a.stage.from_ms < b.stage.from_ms),
-            "BUG: a member's stages are not sorted"
+            "BUG: a member's history is not sorted by time"
         );
     }
 
-    /// The number of steps that have begun by `at_ms`.
+    /// The number of recorded states that have begun by `at_ms`.
     fn after(&self, at_ms: i64) -> usize {
         self.steps
             .partition_point(|step| step.stage.from_ms <= at_ms)
     }
 
-    /// Drops the steps that ended before `horizon_ms`.
+    /// Drops the recorded states that ended before `horizon_ms`.
     fn forget(&mut self, horizon_ms: i64) {
         let after = self.after(horizon_ms);
         self.steps.drain(..after.saturating_sub(1));
     }
 }
 
-/// Adds a hash to the sums for a time range. Returns false if the range is empty.
+/// Records that a member's hash is part of the hash sums during a time range. Returns false if the
+/// range is empty.
 fn add(
     (from_ms, until_ms): (i64, i64),
     hash: u128,

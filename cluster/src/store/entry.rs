@@ -6,9 +6,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Higher revisions are refused, so that incrementing a revision cannot overflow.
 pub const REVISION_MAX: u64 = 1 << 60;
-/// The longest name of an entry.
+/// The maximum length of an entry's name, in bytes.
 const NAME_BYTES_MAX: usize = 16 << 10;
-/// The most earlier writers that an entry records.
+/// The maximum number of earlier writers in an entry's version vector.
 const KNOWN_MAX: usize = 16;
 /// A revision modulo this number is a hash of the writer's name, so different nodes rarely choose
 /// the same revision.
@@ -26,8 +26,8 @@ pub struct Version {
 impl Version {
     /// The version for a node's next write, given the highest revision that it knows.
     ///
-    /// A salt makes concurrent writers choose different revisions, so a revision almost always
-    /// identifies one content.
+    /// A hash of the node's name is mixed into the revision, so concurrent writers almost always
+    /// choose different revisions, and a revision almost always identifies one content.
     pub fn after(revision: u64, node: &Arc<str>) -> Self {
         let mut hash = Xxh3::new();
         hash.update(node.as_bytes());
@@ -44,11 +44,11 @@ impl Version {
 pub struct Content {
     /// The configuration as it was submitted.
     pub text: Arc<str>,
-    /// The tool or team that manages it.
+    /// The tool or team that manages the configuration.
     pub managed_by: String,
-    /// Who changed it.
+    /// Who changed the configuration.
     pub changed_by: String,
-    /// When it was changed, in ms since the Unix epoch.
+    /// When the configuration was changed, in ms since the Unix epoch.
     pub changed_ms: i64,
 }
 
@@ -68,12 +68,13 @@ pub struct Entry {
     pub content: Option<Content>,
 }
 
-/// An entry with the age of its tombstone.
+/// An entry and, if it is a tombstone, its age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     /// The stored or removed value.
     pub entry: Arc<Entry>,
-    /// For a removal: its age in ms, counting only time in contact with a majority.
+    /// If the entry is a tombstone, its age in ms. Only time during which a replica was in contact
+    /// with a majority of the members counts.
     pub age_ms: u64,
 }
 
@@ -86,7 +87,8 @@ impl From<Arc<Entry>> for Held {
 impl Entry {
     /// Whether this entry wins over `other`.
     pub fn beats(&self, other: &Self) -> bool {
-        // A node that lost its disk may reuse a version; all nodes must still decide alike.
+        // A node that lost its disk may reuse a version for different content. Break that tie so
+        // that all nodes still pick the same winner.
         let rank = |entry: &Self| {
             let entry = entry.clone();
             (entry.version, entry.content, entry.written_ms, entry.knows)
@@ -102,7 +104,8 @@ impl Entry {
         let of_writer = |known: &&Version| known.node == other.version.node;
         match self.knows.iter().find(of_writer) {
             Some(known) => known.revision < other.version.revision,
-            // Versions dropped from a full vector are older than all that remain in it.
+            // The other entry's writer is not in the version vector. If the vector is full, it may
+            // have been dropped, but only if its version is older than all that remain.
             None => match self.knows.get(KNOWN_MAX - 1) {
                 Some(oldest) => *oldest < other.version,
                 None => true,

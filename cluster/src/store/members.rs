@@ -1,13 +1,14 @@
-//! Derives the store's voters from the membership table, and counts their acknowledgements.
+//! Derives from the membership table which members count towards the store's write quorum (the
+//! voters), and counts their acknowledgements.
 
 use crate::state::{MemberState, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How long a member still counts as a voter after it was declared dead.
+/// How long a member still counts towards the store's write quorum after it was declared dead.
 pub const MEMORY_MS: i64 = 60 * 60 * 1_000;
 
-/// The store's voters and reachable peers.
+/// The members that count towards the store's write quorum (the voters), and the reachable peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
     /// The voters: a write needs a majority of these members.
@@ -79,36 +80,37 @@ impl Members {
     }
 }
 
-/// The recent voters, kept on disk so that a node restarted alone does not take itself for a
-/// majority.
+/// The members that recently counted towards the write quorum (the voters). They are kept on disk
+/// so that a node restarted alone does not take itself for a majority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remembered {
-    /// When each member was last a living voter, by this node's clock.
+    /// When each member last counted towards the quorum and was not dead, by this node's clock.
     last_ms: BTreeMap<Arc<str>, i64>,
 }
 
 impl Remembered {
-    /// Restores what [`Self::list`] returned.
+    /// Restores the recent quorum members from the result of [`Self::list`].
     pub fn of(list: &[(Arc<str>, i64)]) -> Self {
         let last_ms = list.iter().cloned().collect();
         Self { last_ms }
     }
 
-    /// The remembered names, each with the time at which it was last a living voter.
+    /// The recent quorum members, each with the time at which it last counted towards the quorum
+    /// and was not dead.
     pub fn list(&self) -> Vec<(Arc<str>, i64)> {
         let all = self.last_ms.iter();
         all.map(|(name, ms)| (name.clone(), *ms)).collect()
     }
 
-    /// Records the current voters, and adds to `members` those of the last hour that have not left
-    /// gracefully. Returns whether the remembered names changed.
+    /// Records the current quorum members, and adds to `members` those of the last hour that have
+    /// not left gracefully. Returns whether the set of recorded names changed.
     pub fn complete(&mut self, members: &mut Members, me: &Arc<str>, now_ms: i64) -> bool {
         let before: Vec<Arc<str>> = self.last_ms.keys().cloned().collect();
         for name in &members.living {
             self.last_ms.insert(name.clone(), now_ms);
         }
         self.last_ms.retain(|name, last_ms| {
-            // The clock may have been set back.
+            // If the clock was set back, the recorded time may be in the future; cap it at now.
             *last_ms = (*last_ms).min(now_ms);
             !members.left.contains(name) && last_ms.saturating_add(MEMORY_MS) > now_ms
         });
@@ -142,7 +144,7 @@ impl Ballot {
         self.given.len() > self.counted.len() / 2
     }
 
-    /// The count, as text for an error message.
+    /// The number of acknowledgements, as text for an error message.
     pub fn score(&self) -> String {
         format!(
             "{} of {} members, {} are needed",

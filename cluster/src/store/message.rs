@@ -13,11 +13,12 @@ const FORMAT: u8 = 2;
 /// A request from one replica of the store to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// Compare the sender's digest with your own.
+    /// Asks the receiver to compare the sender's digest with its own.
     Compare(Digest),
-    /// Store some entries and return others.
+    /// Asks the receiver to store some entries and to return others.
     Exchange {
-        /// The highest revision that the sender has; see [`super::Past`].
+        /// The sender has all confirmed writes up to this revision; see [`super::Past`]. `None` if
+        /// the request only pushes new writes.
         mark: Option<u64>,
         /// The entries to store.
         entries: Vec<Held>,
@@ -42,10 +43,12 @@ pub enum Answer {
     Stored {
         /// The entries that were requested.
         entries: Vec<Held>,
-        /// Existing entries that won over those sent.
+        /// The receiver's existing entries that were kept because they win over the entries in the
+        /// request.
         beaten: Vec<EntrySummary>,
     },
-    /// The sender was away too long and must discard its replica.
+    /// The requesting member was away so long that it may hold deleted entries, and must discard
+    /// its replica.
     Stale,
     /// The request failed for this reason.
     Failed(String),

@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How long a removal is kept: 30 days, counting only time in contact with a majority.
+/// How long a tombstone is kept: 30 days, counting only time in contact with a majority.
 pub const REMOVAL_LIFETIME_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
-/// Older removals are left out of comparisons, so members may forget them at different times.
+/// Tombstones older than this are left out when replicas are compared, so it does no harm that
+/// members drop them at different times.
 const REMOVAL_SHOWN_MS: u64 = REMOVAL_LIFETIME_MS / 2;
-/// The largest batch, which must fit into one compressed message.
+/// The maximum size of a batch of writes, which must fit into one compressed message.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
-/// The size limit of an exchange of several batches.
+/// The size limit of a message that carries several batches of writes.
 const EXCHANGE_BYTES_MAX: usize = 8 << 20;
 /// The number of buckets into which entries are hashed for comparisons.
 const BUCKETS: usize = 256;
@@ -27,22 +28,23 @@ const REPORTED_CONFLICTS_MAX: usize = 4_096;
 pub struct Digest {
     /// The replica has all confirmed writes up to this revision; see [`Past`].
     pub mark: Option<u64>,
-    /// The highest revision of a removal that has expired; see [`Past`].
+    /// The highest revision of a tombstone that has expired; see [`Past`].
     pub forgotten: u64,
-    /// The highest revision of removals that are too old to be sent, or are forgotten.
+    /// The highest revision among the tombstones that are too old to be sent, or have expired.
     pub old: u64,
     /// For each bucket of names, the sum of the entries' hashes.
     buckets: Vec<u64>,
 }
 
-/// The history by which a stale replica is recognised.
+/// The history that is needed to recognise a stale replica: one that may hold deleted entries whose
+/// tombstones have expired elsewhere.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Past {
     /// The total time that the replica has been in contact with a majority.
     pub observed_ms: u64,
     /// The replica has all confirmed writes up to this revision; `None` if it is new.
     pub mark: Option<u64>,
-    /// The highest revision of a removal that has expired, here or on a member that this replica
+    /// The highest revision of a tombstone that has expired, here or on a member that this replica
     /// has copied entries from.
     pub forgotten: u64,
 }
@@ -52,9 +54,9 @@ pub struct Past {
 pub enum Meeting {
     /// Neither replica is stale, so they may exchange entries.
     Good,
-    /// The peer's replica may hold entries whose removal has been forgotten.
+    /// The peer's replica may hold deleted entries whose tombstones have expired.
     TheyAreStale,
-    /// This replica may hold entries whose removal has been forgotten.
+    /// This replica may hold deleted entries whose tombstones have expired.
     WeAreStale,
 }
 
@@ -101,7 +103,8 @@ pub struct Replica {
 struct Kept {
     entry: Arc<Entry>,
     hash: u64,
-    /// When the entry was written, on the scale of [`Past::observed_ms`]; may be negative.
+    /// When the entry was written, measured in the replica's total time in contact with a majority
+    /// ([`Past::observed_ms`]); may be negative.
     since_ms: i64,
 }
 
@@ -127,12 +130,13 @@ impl Replica {
         self.revision
     }
 
-    /// The history to keep on disk.
+    /// The history that is needed to recognise a replica that has missed expired tombstones. It has
+    /// to be kept on disk.
     pub fn past(&self) -> Past {
         self.past
     }
 
-    /// Restores the history after a restart.
+    /// After a restart, restores the history that [`Self::past`] returned.
     pub fn recall(&mut self, past: Past) {
         let own = &mut self.past;
         own.observed_ms = own.observed_ms.max(past.observed_ms);
@@ -142,14 +146,14 @@ impl Replica {
     }
 
     /// Records that the replica has all confirmed writes up to `revision`, and has been in contact
-    /// with a majority for another `elapsed_ms`. Forgets old removals.
+    /// with a majority for another `elapsed_ms`. Drops expired tombstones.
     pub fn in_touch(&mut self, revision: u64, elapsed_ms: u64) {
         self.past.mark = self.past.mark.max(Some(revision));
         self.past.observed_ms = self.past.observed_ms.saturating_add(elapsed_ms);
         self.forget_old();
     }
 
-    /// Forgets old removals.
+    /// Drops expired tombstones.
     pub fn forget_old(&mut self) {
         let (observed_ms, forgotten) = (self.past.observed_ms, &mut self.past.forgotten);
         self.entries.retain(|_, kept| {
@@ -161,7 +165,8 @@ impl Replica {
         });
     }
 
-    /// Checks from a peer's digest whether either replica is stale.
+    /// Checks from a peer's digest whether either replica is stale, that is, may have missed
+    /// tombstones that have since expired.
     pub fn meet(&mut self, theirs: &Digest) -> Meeting {
         let is_stale = |mark: Option<u64>, forgotten| mark.is_some_and(|mark| mark < forgotten);
         if is_stale(theirs.mark, self.past.forgotten) {
@@ -170,29 +175,33 @@ impl Replica {
         if is_stale(self.past.mark, theirs.forgotten) {
             return Meeting::WeAreStale;
         }
-        // Entries copied from the peer come without the removals that it has forgotten.
+        // Adopt the peer's highest expired tombstone revision, because entries copied from the peer
+        // come without the tombstones that have expired there.
         self.past.forgotten = self.past.forgotten.max(theirs.forgotten);
-        // Count the peer's old removals as known, or this replica would look stale later.
+        // The peer does not send its old tombstones. Count their revisions as known anyway, or this
+        // replica would seem to have missed them once they expire.
         self.revision = self.revision.max(theirs.old);
         Meeting::Good
     }
 
-    /// Whether a peer's mark, or the entries that it sent, show that it may hold entries whose
-    /// removal has been forgotten.
+    /// Whether a peer may hold deleted entries whose tombstones have expired, judging by the
+    /// entries that it sent and by `their_mark`, the revision up to which it has all confirmed
+    /// writes.
     pub fn finds_stale(&self, their_mark: Option<u64>, sent: &[Held]) -> bool {
         let mut stored = sent.iter().filter(|held| held.entry.content.is_some());
         their_mark.is_some_and(|mark| mark < self.past.forgotten)
             || stored.any(|held| self.is_gone(&held.entry.name, &held.entry.version))
     }
 
-    /// Whether a peer's entry was removed here and the removal forgotten, or was never confirmed.
+    /// Whether a peer's entry was deleted here and its tombstone has expired, or its write was
+    /// never confirmed.
     fn is_gone(&self, name: &str, version: &Version) -> bool {
         let forgotten = self.past.forgotten;
         let had_all = self.past.mark.is_some_and(|mark| mark >= forgotten);
         had_all && version.revision <= forgotten && !self.entries.contains_key(name)
     }
 
-    /// The entry with this name, which may be a removal.
+    /// The entry with this name, which may be a tombstone.
     pub fn get(&self, name: &str) -> Option<&Arc<Entry>> {
         self.entries.get(name).map(|kept| &kept.entry)
     }
@@ -234,7 +243,7 @@ impl Replica {
         for (name, held) in best {
             let entry = &held.entry;
             let Some(kept) = self.get(&name) else {
-                // An expired removal is not stored again.
+                // An expired tombstone is not stored again.
                 if entry.content.is_some() || held.age_ms < REMOVAL_LIFETIME_MS {
                     verdict.taken.push(held);
                 }
@@ -260,8 +269,8 @@ impl Replica {
         verdict
     }
 
-    /// Applies a verdict, which must be newer than the last `take`. Returns the conflicts that have
-    /// not been reported yet.
+    /// Applies the entries that [`Self::judge`] accepted. The replica must not have taken other
+    /// entries since that call. Returns the conflicts that have not been reported yet.
     pub fn take(&mut self, verdict: &Verdict) -> Vec<Lost> {
         for Held { entry, age_ms } in &verdict.taken {
             self.revision = self.revision.max(entry.version.revision);
@@ -287,7 +296,7 @@ impl Replica {
         news
     }
 
-    /// Summarises the replica, leaving out old removals.
+    /// Summarises the replica for a comparison, leaving out old tombstones.
     pub fn digest(&self) -> Digest {
         let mut buckets = vec![0_u64; BUCKETS];
         let mut old = self.past.forgotten;
@@ -307,8 +316,8 @@ impl Replica {
         }
     }
 
-    /// Lists the entries, including old removals, in the buckets that differ from a peer's. `None`
-    /// if all are equal.
+    /// Lists the entries, including old tombstones, in the hash buckets that differ from a peer's.
+    /// `None` if all buckets are equal.
     pub fn differences(&self, theirs: &Digest) -> Option<Vec<EntrySummary>> {
         let own = self.digest();
         if own.buckets == theirs.buckets {
@@ -320,7 +329,7 @@ impl Replica {
     }
 
     /// The entries to send and to request, in whole batches that fit one message. Empty if the
-    /// replicas differ only in old removals.
+    /// replicas differ only in old tombstones.
     pub fn exchange(&self, digest: &Digest, known: &[EntrySummary]) -> Exchange {
         let own = self.digest();
         let theirs: BTreeMap<&str, &EntrySummary> =
@@ -365,7 +374,7 @@ impl Replica {
 }
 
 impl Kept {
-    /// The age of a removal; 0 for an entry with content.
+    /// The age of a tombstone; 0 for an entry with content.
     fn age_ms(&self, observed_ms: u64) -> u64 {
         match self.entry.content {
             Some(_) => 0,
@@ -382,7 +391,7 @@ impl Kept {
 }
 
 impl Digest {
-    /// Whether the digest has the expected form.
+    /// Whether the digest has the right number of buckets, and its revisions are within the limit.
     pub fn is_sound(&self) -> bool {
         self.buckets.len() == BUCKETS && self.forgotten.max(self.old) <= REVISION_MAX
     }

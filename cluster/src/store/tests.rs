@@ -50,7 +50,7 @@ fn all(replica: &Replica) -> Vec<Arc<Entry>> {
     replica.entries().cloned().collect()
 }
 
-/// Members of which all voters are present.
+/// Builds `Members` in which all voters are reachable.
 fn known(counted: &[&str], others: &[&str]) -> Members {
     let names = |names: &[&str]| names.iter().map(|name| Arc::from(*name)).collect();
     Members {
@@ -70,7 +70,7 @@ fn a_node_restarted_alone_has_no_majority() {
     assert!(remembered.complete(&mut three, &me, NOW_MS));
     assert!(!remembered.complete(&mut three, &me, NOW_MS + 5));
     assert_eq!(three, known(&["a", "b", "c"], &["b", "c"]), "nothing new");
-    // After a restart, with no peer reachable.
+    // Simulate a restart after which no peer is reachable.
     let mut again = Remembered::of(&remembered.list());
     let mut alone = known(&["a"], &[]);
     again.complete(&mut alone, &me, NOW_MS + 10);
@@ -217,7 +217,7 @@ fn only_writers_that_do_not_know_of_each_other_are_reported() {
         assert_eq!((verdict.taken.len(), verdict.lost.len()), (1, 0));
         assert!(replica.take(&verdict).is_empty());
     }
-    // Concurrent with `second`: it loses, and is reported once.
+    // This write is concurrent with `second`. It loses, and the conflict is reported once.
     let rival = next(&first, 35, 2, Some(3));
     for times in [1, 0] {
         let verdict = replica.judge(held(std::slice::from_ref(&rival)));
@@ -316,7 +316,8 @@ enum Step {
         names: Vec<u8>,
         is_removal: bool,
     },
-    /// Partitions the network: each member reaches only those with the same value.
+    /// Partitions the network. The list has one flag per member, and a member reaches only those
+    /// with the same flag.
     Split(Vec<bool>),
     Heal,
     /// Two members synchronise their replicas.

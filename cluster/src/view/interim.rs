@@ -8,12 +8,13 @@ use crate::placement_key::PlacementKey;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The two views from which the interim view after a crash is derived.
+/// The two assignments of targets (views) from which owners are derived between a crash and the
+/// rebalancing.
 #[derive(Debug)]
 pub(crate) struct CrashInterim {
-    /// The view of the survivors alone.
+    /// The assignment of targets among the survivors alone.
     pub(crate) anew: Arc<View>,
-    /// The view that still includes the dead.
+    /// The assignment of targets that still includes the dead members.
     pub(crate) former: Arc<View>,
 }
 
@@ -23,12 +24,12 @@ pub(crate) struct OwnersBeforeCrash {
     ring: JobRing,
     /// Maps a member's index before the crash to its present index, or to `NOBODY` if it is dead.
     now: Arc<[u32]>,
-    /// Whether any survivor has a budget.
+    /// Whether any survivor has a budget: a limit on the samples per second that it accepts.
     has_budgets: bool,
 }
 
 impl CrashInterim {
-    /// The ring of each job during the interim.
+    /// The hash ring of each job for the time between the crash and the rebalancing.
     pub(crate) fn jobs(&self) -> HashMap<JobId, JobRing> {
         let before = self.former.jobs();
         let agreed_before = |job| before.get(&job).map(|ring| ring.config_hash);
@@ -36,7 +37,8 @@ impl CrashInterim {
         let is_same =
             |(job, ring): (&JobId, &JobRing)| agreed_before(*job) == Some(ring.config_hash);
         if !jobs.iter().all(is_same) {
-            // A crash must not change which settings have the majority.
+            // Keep the job settings that were elected before the crash, even if other settings have
+            // the majority among the survivors.
             jobs = jobs_of(self.anew.members(), agreed_before);
         }
         let members = self.former.members().iter();
@@ -68,7 +70,8 @@ impl OwnersBeforeCrash {
     /// replica of it. A second crash then moves nothing between survivors, unless both dead members
     /// had replicas of the same target.
     ///
-    /// `None` if there is no such member, or if budgets have to be checked.
+    /// `None` if there is no such survivor, or if any survivor has a limit in samples per second,
+    /// which this method does not check.
     pub(crate) fn next_owner(&self, placement: &PlacementKey) -> Option<u32> {
         if self.has_budgets {
             return None;

@@ -11,15 +11,15 @@ use base64::engine::general_purpose::STANDARD;
 use ringscrape_server::{Peer, Site, Verdict};
 use std::net::IpAddr;
 
-/// Prefix of the paths that use the tokens file's roles. There, a client with a role needs no
-/// password.
+/// Prefix of the paths that are authorised by the roles in the tokens file. On these paths, a
+/// client with a role needs no password.
 const WITH_ROLES: &str = "/agent/api/v1/";
 
 /// Request extension that holds the name of the authenticated user.
 #[derive(Debug, Clone)]
 pub(super) struct User(pub(super) String);
 
-/// Refuses unauthorized requests and adds the site's headers to all responses.
+/// Refuses unauthorized requests and adds the headers of the web configuration to all responses.
 pub(super) async fn gate(State(context): State<Context>, request: Request, next: Next) -> Response {
     let site = context.sites.current();
     let (mut parts, body) = request.into_parts();
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn names_and_passwords() {
         let is = |name: &str, password: &str| Some((name.to_owned(), password.into()));
-        // RFC 7617, 2.
+        // The example from RFC 7617, section 2.
         let field = b"Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==";
         assert_eq!(basic(field), is("Aladdin", "open sesame"));
         assert_eq!(basic(b"bASIC  YTpiOmM="), is("a", "b:c"));

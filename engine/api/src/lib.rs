@@ -49,29 +49,32 @@ pub enum Query {
     Metrics(oneshot::Sender<String>),
     /// Whether all shards are running.
     Ready(oneshot::Sender<Readiness>),
-    /// The cluster's members without target counts, and the snapshot to compute those counts from.
+    /// The cluster's members without their target counts, and a snapshot of all targets and owners
+    /// from which to compute the counts.
     Cluster(oneshot::Sender<(ClusterView, Fleet)>),
     /// All targets that discovery knows, and who owns them.
     Fleet(oneshot::Sender<Fleet>),
     /// The state of this node's targets.
     Health {
-        /// The selection; `None` selects all.
+        /// The keys of the targets; `None` selects all.
         keys: Option<Vec<u64>>,
         /// Receives the result.
         answer: oneshot::Sender<Vec<TargetStatus>>,
     },
     /// This node's status of stored configurations.
     Configs {
-        /// The selection; `None` selects all.
+        /// The names of the configurations; `None` selects all.
         names: Option<Vec<String>>,
         /// Receives the result.
         answer: oneshot::Sender<NodeConfigs>,
     },
-    /// The end positions of this node's logs when it sent the handovers with these ids.
+    /// The end positions of this node's write-ahead logs when it sent the target handover messages
+    /// with these ids.
     Marks(Vec<u64>, oneshot::Sender<Vec<Mark>>),
-    /// For each mark, the endpoints that have not yet acknowledged all data before it.
+    /// For each set of log positions (`Mark`), the remote-write endpoints that have not yet
+    /// acknowledged all data before it.
     Lacking {
-        /// Log positions returned by a `Marks` query.
+        /// The write-ahead log positions to check, as returned by [`Query::Marks`].
         marks: Vec<Mark>,
         /// Receives the result.
         answer: oneshot::Sender<Vec<Vec<String>>>,
@@ -94,7 +97,7 @@ pub enum Query {
         /// Receives the reason if it is refused.
         answer: oneshot::Sender<Result<(), String>>,
     },
-    /// The scraping service; `None`: it is off.
+    /// The scraping service, which runs stored configurations; `None` if it is off.
     Service(oneshot::Sender<Option<configs::Service>>),
     /// Reload the configuration; the reply carries the error message on failure.
     Reload(oneshot::Sender<Result<(), String>>),
@@ -103,7 +106,8 @@ pub enum Query {
 /// The answer to `/-/ready`.
 #[derive(Debug)]
 pub enum Readiness {
-    /// A shard is not running yet, or the node has no share of its cluster's targets.
+    /// A shard is not running yet, or the node has not been given its share of the cluster's
+    /// targets.
     Starting,
     /// The node scrapes its targets.
     Ready,
@@ -129,7 +133,7 @@ pub struct JobView {
     pub config: Arc<ScrapeConfig>,
     /// Targets that relabelling dropped, at most `keep_dropped_targets`.
     pub dropped: Vec<Discovered>,
-    /// How many were dropped.
+    /// How many targets relabelling dropped.
     pub dropped_count: u64,
 }
 
@@ -138,11 +142,11 @@ pub struct JobView {
 pub struct DiscoveredJob {
     /// The job's newest settings.
     pub config: Arc<ScrapeConfig>,
-    /// The stored configuration that defines it; `None` if the file does.
+    /// The stored configuration that defines the job; `None` if the configuration file does.
     pub stored_in: Option<Arc<str>>,
     /// The target groups from the job's discovery sources.
     pub groups: Vec<Arc<TargetGroup>>,
-    /// How many targets it has on all nodes; the replicas of a target count once.
+    /// How many targets the job has on all nodes; the replicas of a target count once.
     pub active: usize,
     /// How many targets relabelling dropped.
     pub dropped: u64,
@@ -155,7 +159,7 @@ pub struct DiscoveredJob {
 pub struct ApiOptions {
     /// `--web.enable-lifecycle`: `/-/reload` is served.
     pub lifecycle: bool,
-    /// `--config.enable-read-api`: the texts of stored configurations are shown.
+    /// `--config.enable-read-api`: the YAML of stored configurations is shown.
     pub reads_configs: bool,
 }
 
@@ -183,7 +187,8 @@ async fn query<T>(
     answered.await.ok()
 }
 
-/// Like [`query`], with the error response for a handler.
+/// Asks the control loop. If it does not answer, returns the error response for the handler to
+/// send.
 async fn ask<T>(
     context: &Context,
     question: impl FnOnce(oneshot::Sender<T>) -> Query,

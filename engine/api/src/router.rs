@@ -93,8 +93,8 @@ async fn metrics(State(context): State<Context>) -> Result<impl IntoResponse, Re
 
 async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     use crate::Readiness::{Isolated, Ready, Starting};
-    // Still 200, so that a load balancer keeps the surviving nodes reachable, for example for
-    // `forget`.
+    // An isolated node still answers 200, so that a load balancer keeps routing to the surviving
+    // nodes, for example an operator's request to declare the silent nodes dead.
     let isolated = "ringscrape is ready, but most of its cluster does not answer: targets may be \
                     unscraped; see `ringscrape cluster status`.\n";
     Ok(match ask(&context, Query::Ready).await? {
@@ -104,8 +104,8 @@ async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     })
 }
 
-/// The error response if a lifecycle request is not allowed. It suggests `signal` as the
-/// alternative.
+/// The error response if a request to reload or quit is not allowed. The response suggests sending
+/// the Unix signal `signal` instead.
 fn refusal(context: &Context, request: &Request, action: &str, signal: &str) -> Option<Response> {
     if !matches!(request.method().as_str(), "POST" | "PUT") {
         return Some((StatusCode::METHOD_NOT_ALLOWED, "use POST or PUT\n").into_response());

@@ -1,5 +1,5 @@
-//! Decides from the cluster's timeline in which slots this node scrapes each target, and on which
-//! shard.
+//! Decides which of each target's scheduled scrapes (slots) this node performs, and on which shard,
+//! from the cluster's timeline of target owners.
 //!
 //! This is where a target moves to another node. The code is pure, and both the control loop and
 //! the simulator run it.
@@ -12,10 +12,12 @@ mod slots;
 pub use ownership::{JobVersions, Ownership, SettingsVersion, VersionSlots};
 pub use slots::{Ending, OwnSlots, Until};
 
-/// The shard that scrapes a target. A change of this function must raise `SHARING` in the engine's
-/// `storage.rs`, because each shard has its own log.
+/// The shard that scrapes a target. Each shard has its own write-ahead log, so changing this
+/// function moves targets between logs. Whoever changes it must increase the constant `SHARING` in
+/// the engine's `storage.rs`.
 pub fn shard_of(key: u64, shard_count: usize) -> usize {
-    // The key's lowest bit also selects the even or odd points of the slot grid. Choosing the shard
-    // by that bit first halves each shard's wake-ups.
+    // The key's lowest bit also decides whether the target is scraped at even or odd ticks of the
+    // schedule. Rotating that bit to the top groups targets with the same ticks on the same shards,
+    // which halves each shard's wake-ups.
     ((u128::from(key.rotate_right(1)) * shard_count as u128) >> 64) as usize
 }

@@ -1,8 +1,8 @@
-//! Computes the slots in which this node scrapes a target, from the timeline and the versions of
-//! the job's settings.
+//! Computes which scheduled scrapes (slots) of a target this node performs, from the cluster's
+//! timeline of target owners and the versions of the job's settings.
 //!
-//! Each version is scraped only while the cluster agrees on it, so new settings take effect in the
-//! same slot on all nodes.
+//! A version of the settings is used only while the cluster agrees on it, so new settings take
+//! effect at the same scheduled scrape on all nodes.
 
 use crate::slots::{Ending, OwnSlots, Until};
 use ringscrape_cluster::member::JobId;
@@ -18,19 +18,21 @@ pub trait SettingsVersion {
     /// Whether the cluster shares the job. Otherwise each node scrapes all of its targets.
     fn is_clustered(&self) -> bool;
 
-    /// The placement key of a target; `None` if this version has no target with the key.
+    /// The data that decides which node owns the target with this key; `None` if this version of
+    /// the settings has no such target.
     fn placement(&self, key: u64) -> Option<&PlacementKey>;
 
-    /// Whether a target of this version has the same labels as the target `key` of `previous`.
+    /// Whether this version of the settings has a target with the same labels as the target `key`
+    /// in the version `previous`.
     fn continues_series(&self, previous: &Self, key: u64) -> bool;
 }
 
-/// The cluster's state at the moment of an assignment.
+/// The cluster's state at the moment when targets are assigned to this node's shards.
 #[derive(Clone, Copy)]
 pub struct Ownership<'a> {
-    /// The current timeline; `None` without a cluster.
+    /// The owners of all targets over time; `None` without a cluster.
     pub timeline: Option<&'a Timeline>,
-    /// The previous timeline, if `timeline` has just replaced it.
+    /// The previous timeline of target owners, if it has just been replaced.
     pub before: Option<&'a Timeline>,
     /// The time, in ms since the Unix epoch.
     pub now_ms: i64,
@@ -44,13 +46,13 @@ pub struct JobVersions<'a, V> {
     pub versions: &'a [V],
     /// Whether the job has been removed from the configuration.
     pub is_removed: bool,
-    /// The job's part of [`Ownership::timeline`].
+    /// The owners of the job's targets over time, taken from [`Ownership::timeline`].
     pub timeline: Option<&'a JobTimeline<'a>>,
-    /// The job's part of [`Ownership::before`].
+    /// The owners of the job's targets according to the previous timeline, [`Ownership::before`].
     pub before: Option<&'a JobTimeline<'a>>,
 }
 
-// A derive would require `V: Copy`.
+// Implemented by hand, because deriving it would require `V: Copy`.
 impl<V> Clone for JobVersions<'_, V> {
     fn clone(&self) -> Self {
         *self
@@ -59,18 +61,20 @@ impl<V> Clone for JobVersions<'_, V> {
 
 impl<V> Copy for JobVersions<'_, V> {}
 
-/// The slots in which this node scrapes a target with one version of the settings.
+/// The scheduled scrapes (slots) of a target that this node performs with one version of the job's
+/// settings.
 #[derive(Debug, PartialEq, Eq)]
 pub struct VersionSlots {
-    /// An index into [`JobVersions::versions`].
+    /// The version of the job's settings, as an index into [`JobVersions::versions`].
     pub version: usize,
-    /// The range of slots.
+    /// The time range of the scheduled scrapes.
     pub slots: OwnSlots,
 }
 
 impl Ownership<'_> {
-    /// This node's current or next slots of a target, and those that follow without a gap under
-    /// another version. `sent_from_ms` is the start of the shard's present assignment, if any.
+    /// Returns two time ranges in which this node scrapes a target: the current or next one, and
+    /// the one that directly follows it under another version of the job's settings. `sent_from_ms`
+    /// is the start of the range that was last sent to the target's shard, if any.
     pub fn own_slots<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,
@@ -142,7 +146,7 @@ impl Ownership<'_> {
     ) -> Option<Window> {
         let is_clustered = self.timeline.is_some() && version.is_clustered();
         if !is_clustered && placement.replica.index > 0 {
-            // A single node scrapes only the first replica.
+            // Without clustering, a node scrapes only the first replica of a target.
             return None;
         }
         match (self.timeline, job.timeline) {
@@ -156,8 +160,9 @@ impl Ownership<'_> {
         }
     }
 
-    /// The window of a version with clustering off. This node scrapes all of its targets for as
-    /// long as it does not announce the job to the cluster.
+    /// The period in which a version of the job's settings that has clustering off applies. It
+    /// lasts as long as this node does not announce the job to the cluster; meanwhile this node
+    /// scrapes all of the job's targets.
     fn unclustered_window<V: SettingsVersion>(
         &self,
         timeline: &Timeline,
@@ -187,7 +192,8 @@ impl Ownership<'_> {
         !job.is_removed && newest.is_some_and(|newest| newest.hash() == version.hash())
     }
 
-    /// The present view and those after it.
+    /// The present assignment of targets to members (`View`) and those after it, each with its
+    /// start time.
     fn views_from_now<'t>(&self, timeline: &'t Timeline) -> impl Iterator<Item = (i64, &'t View)> {
         let views = timeline.views();
         let after = views.partition_point(|(from_ms, _)| *from_ms <= self.now_ms);
@@ -197,7 +203,8 @@ impl Ownership<'_> {
             .map(|(from_ms, view)| (*from_ms, &**view))
     }
 
-    /// The first slot to scrape, and whether it is taken over from a crashed node.
+    /// The time from which this node scrapes the target, and whether it takes over from a crashed
+    /// node.
     fn first_slot<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,
@@ -211,17 +218,19 @@ impl Ownership<'_> {
         if let Some(sent_ms) = sent_from_ms.filter(|sent_ms| *sent_ms <= self.now_ms) {
             return (sent_ms, false);
         }
-        // The window began in the past. Its slots are caught up only if the owner crashed, not if
-        // the target, this node or the winning settings are new.
+        // This node's ownership began in the past. The range starts before now only if the previous
+        // owner crashed, not if the target, this node or the agreed settings are new.
         let missed_ms = self.missed_since(job, placement);
         match missed_ms.map(|missed_ms| window.from_ms.max(missed_ms)) {
-            // There was no crash, or it is older than the timeline: nothing to catch up on.
+            // There was no crash, or it is older than the recorded history of owners, so start from
+            // now.
             Some(i64::MIN) | None => (self.now_ms, false),
             Some(missed_ms) => (missed_ms, true),
         }
     }
 
-    /// Since when the previous timeline gave the target to nodes that have turned out to be dead.
+    /// The time since which, according to the previous timeline of owners, the target belonged to
+    /// nodes that have turned out to be dead.
     fn missed_since<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,
@@ -234,7 +243,7 @@ impl Ownership<'_> {
         job.before?.gone_since(placement, self.now_ms, is_gone)
     }
 
-    /// When the slots end, and what happens to the target's series then.
+    /// When this node stops scraping the target, and what happens to the target's series then.
     fn until<V: SettingsVersion>(
         &self,
         job: JobVersions<'_, V>,

@@ -14,11 +14,11 @@ pub const TOKENS_PER_WEIGHT: u32 = 128;
 pub struct TargetKey(pub u64);
 
 impl TargetKey {
-    /// XXH3-64, seed 0, over these texts in order, each as `[u32 length, little-endian | UTF-8]`:
+    /// XXH3-64, seed 0, over these strings in order, each as `[u32 length, little-endian | UTF-8]`:
     /// job name, URL, then name and value of each label.
     ///
-    /// `labels`: the final labels, sorted by name in byte order, names unique, no empty values.
-    /// The length prefixes ensure that different targets never produce the same hash input.
+    /// `labels`: the final labels, sorted by name in byte order, names unique, no empty values. The
+    /// length prefixes ensure that different targets never produce the same hash input.
     pub fn new<'a>(
         job: &str,
         url: &str,
@@ -49,7 +49,8 @@ impl TargetKey {
 mod tests {
     use super::*;
 
-    /// If this fails, an upgrade would change every target's scrape offset, owner and log key.
+    /// If this test fails, an upgrade would change every target's scrape offset, its owner and its
+    /// key in the write-ahead log.
     #[test]
     fn keys_never_change() {
         // The published value of XXH3-64 for no input, which confirms the algorithm.

@@ -5,7 +5,7 @@
 /// The length of `value` as a varint, in bytes.
 #[inline]
 pub fn varint_len(value: u64) -> usize {
-    // Each byte holds 7 bits. `| 1` makes zero count as one byte.
+    // Each byte holds 7 bits. `| 1` makes the value 0 take one byte rather than none.
     ((70 - (value | 1).leading_zeros()) / 7) as usize
 }
 

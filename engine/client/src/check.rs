@@ -37,7 +37,8 @@ async fn find(config: &HttpClientConfig) -> Vec<String> {
 async fn tls_problems(config: &TlsConfig) -> Vec<String> {
     let mut found = Vec::new();
     for (ca, identity) in [(config.ca.clone(), None), (None, config.identity.clone())] {
-        // Without `ca`, skip verification so that the system's CA bundle is not loaded.
+        // If no CA is configured, turn verification off for this check, so that the system's CA
+        // bundle is not loaded.
         let insecure_skip_verify = config.insecure_skip_verify || ca.is_none();
         let part = TlsSource::new(TlsConfig {
             ca,

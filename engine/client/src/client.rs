@@ -108,8 +108,8 @@ impl Client {
             };
             let is_downgrade = request.url.scheme() == "https" && next.scheme() == "http";
             if is_downgrade || !keeps_secrets(&first, &next) {
-                // Samples sent without their credentials or tenant header might be stored under
-                // another tenant.
+                // Do not follow this redirect with a request that writes: samples sent without
+                // their credentials or tenant header might be stored under another tenant.
                 let has_secrets = request.headers.values().any(HeaderValue::is_sensitive)
                     || self.config.tls.identity.is_some();
                 let must_stay = has_secrets || is_downgrade;
@@ -129,7 +129,7 @@ impl Client {
         }
     }
 
-    /// Removes the credentials that the request carried from `text`, a part of `response`.
+    /// Redacts from `text`, an excerpt of `response`, the credentials that the request carried.
     pub fn redacted(&self, response: &Response, text: &str) -> String {
         let is_configured = |name: &str| {
             self.config

@@ -24,8 +24,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-/// The default connect timeout. It also ends attempts that the pool continues in the background
-/// after another connection has served their request.
+/// The default connect timeout. It also ends a connection attempt that the pool continues in the
+/// background because another connection became free and served the request.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The idle time before a keep-alive probe.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -40,7 +40,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 pub(crate) struct Connector {
     pub(crate) resolver: Resolver,
     pub(crate) proxies: Arc<Proxies>,
-    /// `None` in a pool of connections without TLS.
+    /// The TLS settings; `None` in a pool of connections without TLS.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) offers_http2: bool,
     pub(crate) timeout: Duration,
@@ -93,7 +93,9 @@ impl Connector {
     }
 
     fn tls(&self) -> Result<&Tls, &'static str> {
-        self.tls.as_deref().ok_or("BUG: this pool has no TLS")
+        self.tls
+            .as_deref()
+            .ok_or("BUG: this connection pool has no TLS settings")
     }
 
     /// A TCP connector, if `host` is allowed.
@@ -172,8 +174,8 @@ fn uri(host: &str, port: u16) -> Result<Uri, String> {
         .map_err(|_| format!("{host:?} is not a host"))
 }
 
-/// Sends CONNECT and returns the status. It cannot consume tunnelled bytes, because a TLS server
-/// sends nothing before the client does.
+/// Sends CONNECT to a proxy and returns the response status. Reading the response cannot swallow
+/// bytes of the tunnel, because a TLS server sends nothing before the client does.
 async fn tunnel(io: &mut Box<dyn Io>, request: &str) -> io::Result<u16> {
     io.write_all(request.as_bytes()).await?;
     io.flush().await?;

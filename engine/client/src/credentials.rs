@@ -34,8 +34,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads no files yet. `networks` restricts where token requests may go; `None` allows any
-    /// address.
+    /// Creates the credentials without reading any files yet. `networks` restricts where token
+    /// requests may go; `None` allows any address.
     pub fn new(config: Arc<HttpClientConfig>, networks: Option<Arc<Networks>>) -> Self {
         Self {
             tls: TlsSource::new(config.tls.clone()),

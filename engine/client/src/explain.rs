@@ -108,8 +108,9 @@ fn date(time: UnixTime) -> String {
     humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since).to_string()
 }
 
-/// Rewrites TLS advice for a client that has no `tls_config`. `names` are that client's equivalents
-/// of `ca_file`, `cert_file`, `key_file` and `server_name`.
+/// Rewrites advice about TLS for a client that is not configured through `tls_config`. `names` are
+/// that client's configuration keys in place of `ca_file`, `cert_file`, `key_file` and
+/// `server_name`.
 pub fn with_tls_names(message: &str, names: [&str; 4]) -> String {
     let message = message
         .replace(" in `tls_config`", "")
@@ -145,8 +146,8 @@ pub fn proxy_refusal(status: u16) -> String {
 /// Returns advice if the response is one of the TLS error pages of Go's HTTP server, nginx or
 /// Apache.
 pub fn tls_complaint(status: u16, body: &str) -> Option<&'static str> {
-    // Match only at the start or in HTML: a receiver's error may quote such a text from a label
-    // value.
+    // Look for the error page's text only at the start of the body or in HTML, because a receiver's
+    // error message may quote the same text from a label value.
     let is_it =
         |text: &&str| body.starts_with(text) || (body.starts_with('<') && body.contains(text));
     let says = |texts: &[&str]| matches!(status, 400 | 495..=497) && texts.iter().any(is_it);

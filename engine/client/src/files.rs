@@ -33,7 +33,8 @@ impl Files {
         }
     }
 
-    /// Like `text`, but also checks that the result is a valid header value.
+    /// Returns the inline value or the file's trimmed contents, and checks that the result is a
+    /// valid header value.
     pub(crate) async fn line(&self, source: &Source, key: &str) -> Result<Secret, String> {
         let text = self.text(source).await?;
         match http::HeaderValue::from_str(text.expose()) {

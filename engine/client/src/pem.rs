@@ -44,7 +44,7 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> 
     match all {
         Ok(all) if all.is_empty() => Err("no certificate in it".to_owned()),
         Ok(all) => Ok(all),
-        // The parser's message might quote a private key.
+        // Do not pass on the parser's message: it might quote a private key.
         Err(_) => Err("its PEM is damaged: check that its line breaks are intact".to_owned()),
     }
 }
@@ -54,7 +54,8 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> 
 /// # Errors
 /// Fails if there is no usable key.
 pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    // The library's error refers to its own types, which would not help a user.
+    // Do not pass on the library's error: it refers to the library's own types, which would not
+    // help a user.
     PrivateKeyDer::from_pem_slice(pem).map_err(|_| "no usable private key in it".to_owned())
 }
 

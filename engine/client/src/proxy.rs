@@ -14,7 +14,7 @@ use url::Url;
 pub enum ProxyKind {
     /// `http://`: requests carry an absolute URL; https destinations are tunnelled with CONNECT.
     Http,
-    /// `https://`: like `Http`, but the proxy is reached over TLS with the client's `tls_config`.
+    /// `https://`: an HTTP proxy that is reached over TLS, with the client's `tls_config`.
     Https,
     /// `socks5://` and `socks5h://`; with both the proxy resolves names.
     Socks5,

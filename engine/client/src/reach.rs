@@ -1,4 +1,5 @@
-//! Restricts the connections of stored configurations to the allowed networks.
+//! Restricts the connections made for configurations from the scraping service's store to the
+//! allowed networks.
 //!
 //! A host name is checked by the addresses it resolves to when the connection is made.
 
@@ -14,7 +15,8 @@ pub fn check(networks: &Networks, url: &Url) -> Result<(), String> {
     check_host(networks, url.host_str().unwrap_or_default())
 }
 
-/// Like `check`, for the host part of a URL.
+/// Fails if `host` is an IP address outside the allowed networks. Host names are checked later,
+/// when they are resolved.
 pub(crate) fn check_host(networks: &Networks, host: &str) -> Result<(), String> {
     let host = host.trim_matches(['[', ']']);
     match host.parse() {

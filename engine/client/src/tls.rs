@@ -20,7 +20,8 @@ use tokio::sync::{Mutex, OnceCell};
 pub struct Tls {
     /// The rustls configuration, with session resumption and without ALPN protocols.
     pub config: Arc<ClientConfig>,
-    /// The configured `server_name`, which replaces the host of the URL.
+    /// The configured `server_name`, which is used instead of the URL's host for SNI and for
+    /// verifying the certificate.
     pub server_name: Option<ServerName<'static>>,
 }
 

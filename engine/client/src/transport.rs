@@ -144,7 +144,7 @@ pub struct Failure {
     pub may_have_arrived: bool,
 }
 
-/// A plain message is a failure that occurred before anything was sent.
+/// Converts an error message into a failure that occurred before anything was sent.
 impl From<String> for Failure {
     fn from(message: String) -> Self {
         Self {
@@ -157,7 +157,8 @@ impl From<String> for Failure {
 /// The connections of one client.
 #[derive(Debug)]
 pub(crate) struct Transport {
-    /// An error if the environment names a proxy that cannot be used.
+    /// Opens the connections. Holds an error instead if the environment names a proxy that cannot
+    /// be used.
     connector: Result<Connector, String>,
     tls: TlsSource,
     /// The pool for plain connections and the pool for TLS connections.

@@ -16,8 +16,9 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Trusts certificates signed by the given CAs and, as Go does, the CA certificates themselves,
-/// because `openssl req -x509` marks a self-signed server certificate as a CA.
+/// A verifier that trusts certificates signed by the given CAs. As Go does, it also accepts one of
+/// those CA certificates as the server's own, because `openssl req -x509` marks a self-signed
+/// server certificate as a CA.
 #[derive(Debug)]
 pub(crate) struct Authorities {
     chains: Arc<WebPkiServerVerifier>,
@@ -47,7 +48,8 @@ impl ServerCertVerifier for Authorities {
         let verdict = self
             .chains
             .verify_server_cert(certificate, intermediates, name, ocsp, now);
-        // webpki reports these two errors only after it has checked the validity period.
+        // With these two errors, the server's certificate may itself be one of the trusted ones.
+        // Its validity period needs no second check: webpki reports them only after checking that.
         let has_no_chain = match &verdict {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
             Err(Error::InvalidCertificate(CertificateError::Other(other))) => {

@@ -8,7 +8,8 @@ use quick_xml::escape::{resolve_xml_entity, unescape_with};
 use quick_xml::events::{BytesStart, Event};
 use serde_json::{Map, Value};
 
-/// Values are dropped recursively, so their depth must be bounded.
+/// The maximum nesting depth of elements. It must be bounded because dropping a JSON value is
+/// recursive.
 const DEPTH_MAX: usize = 64;
 
 /// An element whose end has not been read yet.

@@ -1,8 +1,9 @@
-//! Converts a YAML tree from Grafana Agent's layout to ringscrape's, keeping its line numbers.
+//! Converts the YAML tree of a Grafana Agent configuration file to that of a ringscrape file,
+//! keeping its line numbers.
 //!
-//! The settings under `metrics` move to the top level; other agent settings are ignored or
-//! rejected.
-//! Source of names: Grafana Agent, static mode, "server_config" and "metrics_config".
+//! The settings under `metrics` move to the top level; Grafana Agent's other settings are ignored
+//! or rejected. The key names come from Grafana Agent's documentation of static mode,
+//! "server_config" and "metrics_config".
 
 use super::section::{Fields, Problems, Section, key};
 use super::yaml::{Entry, Node, Value};
@@ -82,7 +83,7 @@ const METRICS_HINTS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Whether a file is in the agent's layout.
+/// Whether this is a Grafana Agent configuration file.
 pub(crate) fn is_agent_file(root: &Node) -> bool {
     root.child("metrics").is_some() || root.child("server").is_some()
 }
@@ -119,7 +120,7 @@ pub(crate) fn translate(root: &Node, problems: &Problems) -> Node {
     }
 }
 
-/// Splits the agent's `global` block: in our layout `remote_write` is a top-level key.
+/// Splits Grafana Agent's `global` block, because in ringscrape `remote_write` is a top-level key.
 fn global(node: &Node) -> Vec<Entry> {
     let Value::Map(keys) = &node.value else {
         return vec![entry("global", node.clone())];

@@ -37,7 +37,7 @@ pub(super) struct Clustering {
     pub(super) key_labels: KeyLabels,
     /// How many nodes scrape a target.
     pub(super) factor: u8,
-    /// Empty if the job has no replicas.
+    /// The label that tells the replicas' series apart; empty if the job has no replicas.
     pub(super) replica_label: String,
 }
 

@@ -27,8 +27,8 @@ pub(crate) const HTTP_SD: Section = Section::new(
 )
 .sharing(http_client::SHARED);
 
-/// Prometheus' other discovery mechanisms. Any that has no registered provider is rejected as
-/// unsupported.
+/// Prometheus' service discovery mechanisms other than files and HTTP. Any that has no registered
+/// provider is rejected as unsupported.
 pub(crate) const OTHER_KINDS: &[&str] = &[
     "aws_sd_configs",
     "azure_sd_configs",

@@ -2,7 +2,7 @@
 
 use super::StartTimestamps;
 
-/// The section about features on the reference page.
+/// The section about feature flags in the generated configuration reference.
 pub(crate) const REFERENCE: &str = "
 ## `--enable-feature`
 
@@ -23,7 +23,7 @@ pub struct Features {
 }
 
 impl Features {
-    /// Turns a feature on. Returns false if the name is not one of these features.
+    /// Turns a feature on. Returns false if `name` is not a feature that affects the configuration.
     pub fn enable(&mut self, name: &str) -> bool {
         match name {
             "extra-scrape-metrics" => self.extra_scrape_metrics = true,

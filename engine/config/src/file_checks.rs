@@ -1,5 +1,5 @@
-//! Checks that apply only to configuration files. Stored configurations are exempt, so that any
-//! already in a store keep running.
+//! Checks that apply only to configuration files. Configurations in the scraping service's store
+//! are exempt, so that those stored earlier keep running.
 
 use super::remote_write::MAX_SHARDS_DEFAULT;
 use super::section::Problems;
@@ -21,7 +21,7 @@ pub(crate) fn check(root: &Node, problems: &Problems) {
 }
 
 /// Returns a message for each setting that Prometheus rejects but ringscrape ignores. These are
-/// warnings, not errors, to stay compatible with files that a released version accepts.
+/// warnings, not errors, so that files which an earlier ringscrape release accepts still load.
 pub(crate) fn ignored_settings(path: &Path, root: &Node) -> Vec<String> {
     let mut found = Vec::new();
     for job in items(root, "scrape_configs") {

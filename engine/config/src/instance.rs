@@ -1,7 +1,7 @@
 //! Parses the YAML of a stored configuration into its jobs and endpoints.
 //!
-//! Source of names: Grafana Agent, static mode, "metrics_instance_config". Nothing here reads a
-//! file or an environment variable.
+//! The key names come from Grafana Agent's documentation of static mode, "metrics_instance_config".
+//! Nothing here reads a file or an environment variable.
 
 use super::error::Problem;
 use super::global::Global;
@@ -89,15 +89,17 @@ const INSTANCE_HINTS: &[(&str, &str)] = &[
 pub struct InstanceConfig {
     /// The jobs, with the node's defaults filled in.
     pub scrape_configs: Vec<Arc<ScrapeConfig>>,
-    /// `None` if the key is not given: then the node's endpoints are used.
+    /// The configuration's remote-write endpoints. `None` if it has no `remote_write` key: then the
+    /// node's endpoints are used.
     pub remote_write: Option<Vec<Arc<Endpoint>>>,
-    /// The configuration's external labels, merged with those of the node's file.
+    /// The configuration's external labels, merged with those of the node's configuration file.
     pub external_labels: Labels,
-    /// Whether one node scrapes all its targets (`distribute_by: config`).
+    /// Whether a single node scrapes all of the configuration's targets (`distribute_by: config`).
     pub has_one_owner: bool,
 }
 
-/// Reads a stored configuration with the `defaults` of the node's file and its `secrets` by name.
+/// Reads a stored configuration. `defaults` come from the node's configuration file, and `secrets`
+/// maps secret names to values.
 ///
 /// # Errors
 /// Returns all problems found, sorted by position.
@@ -260,12 +262,13 @@ fn with_secrets(text: &str, secrets: &BTreeMap<String, String>) -> Result<String
     Ok(full)
 }
 
-/// Refuses keys that would send other configurations' samples, and more than `RULES_MAX` rules.
+/// Refuses `start_at` and `former_names` in endpoints, which could make an endpoint send other
+/// configurations' samples. Also refuses more than `RULES_MAX` relabelling rules.
 fn refuse_excess(root: &mut Node, problems: &Problems) {
     for endpoint in items_of(root, "remote_write") {
         for key in ["start_at", "former_names"] {
             if let Some(node) = value_of(endpoint, key) {
-                let message = format!("`{key}` is for endpoints of the node's file only");
+                let message = format!("`{key}` is allowed only in the node's configuration file");
                 problems.add(node.at, message);
             }
         }
@@ -279,7 +282,7 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
         for item in items_of(root, list) {
             rules += items_of(item, key).len();
             if rules > RULES_MAX {
-                let message = format!("at most {RULES_MAX} rules are allowed in all");
+                let message = format!("at most {RULES_MAX} relabelling rules are allowed in total");
                 problems.add(item.at, message);
                 // Rules over the limit are not compiled.
                 if let Some(node) = value_of(item, key) {
@@ -290,7 +293,7 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
     }
 }
 
-/// Refuses and removes the keys of jobs that name files.
+/// Refuses and removes job settings that refer to files.
 fn refuse_files(root: &mut Node, problems: &Problems) {
     for job in items_of(root, "scrape_configs") {
         if let Some(node) = value_of(job, "scrape_failure_log_file")

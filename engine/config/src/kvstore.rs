@@ -1,6 +1,6 @@
 //! Parses `scraping_service.kvstore`: the kind of store and its connection settings.
 //!
-//! Source of names: Grafana Agent, static mode, "kvstore_config".
+//! The key names come from Grafana Agent's documentation of static mode, "kvstore_config".
 
 use super::section::{Fields, Section, key, unused};
 use crate::scraping_service::{ConsulSettings, EtcdSettings, EtcdTls, StoreKind, StoreSettings};
@@ -23,7 +23,8 @@ pub(crate) const KVSTORE: Section = Section::new(
 
 const ANY_STORE: &str = "give etcd, consul, local or gossip";
 
-/// Grafana Agent's other stores, each with what to use instead.
+/// The kinds of store that Grafana Agent supports and ringscrape does not, each with what to use
+/// instead.
 const STORE_HINTS: &[(&str, &str)] = &[
     ("memberlist", "give `store: gossip`"),
     ("inmemory", "give `store: local`"),

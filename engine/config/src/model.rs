@@ -44,7 +44,8 @@ pub struct ScrapeConfig {
     pub job_name: String,
     /// `scrape_interval`, default 1m; at least 1 ms.
     pub scrape_interval_ms: u64,
-    /// `scrape_timeout`, default 10s, capped to the interval if only the global one is longer.
+    /// `scrape_timeout`, default 10s. If the job inherits a global timeout that is longer than its
+    /// interval, the interval is used.
     pub scrape_timeout_ms: u64,
     /// `metrics_path`, default `/metrics`.
     pub metrics_path: String,
@@ -81,10 +82,11 @@ pub struct ScrapeConfig {
     pub http_sd_configs: Vec<HttpSdConfig>,
     /// The entries of all other `*_sd_configs`.
     pub sd_configs: Vec<crate::sd::SdConfig>,
-    /// With `distribute_by: config`: the placement key whose owner scrapes all targets of the job.
+    /// With `distribute_by: config`: the key on the hash ring whose owner scrapes all targets of
+    /// the job.
     pub unit: Option<TargetKey>,
-    /// If `unit` is set, a hash of the stored configuration's text, so that all its jobs are
-    /// updated together.
+    /// With `distribute_by: config`: a hash of the stored configuration's text, so that all its
+    /// jobs are updated together.
     pub unit_version: u64,
     /// Targets with a shorter interval are not scraped; 0 = no limit.
     pub interval_min_ms: u64,

@@ -57,7 +57,8 @@ fn rule(node: &Node, problems: &Problems) -> RuleConfig {
                 "action",
                 format!("`action`: {name:?} is not allowed here; give {allowed}"),
             );
-            // `keep` needs no other key, so no second problem is reported.
+            // Treat an unknown action as `keep`, which needs no other key, so that no second
+            // problem is reported.
             Action::Keep
         })
     });

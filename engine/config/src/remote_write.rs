@@ -1,4 +1,5 @@
-//! Parses `remote_write` into endpoints, each with the identity under which its cursor is stored.
+//! Parses `remote_write` into endpoints, each with the identity under which its position in the
+//! write-ahead log is stored.
 
 use super::global::Global;
 use super::http_client::headers::{RESERVED_HEADERS, name_problem};
@@ -218,8 +219,9 @@ pub fn identity(url: &str, headers: &[(String, String)]) -> String {
     identity
 }
 
-/// Lets unnamed endpoints keep their cursors when their URLs change. If a reload adds as many
-/// unnamed endpoints as it removes, the new ones take over the removed ones' cursors in order.
+/// Lets unnamed endpoints keep their positions in the write-ahead log when their URLs change. If a
+/// reload adds as many unnamed endpoints as it removes, the new ones take over the removed ones'
+/// positions in order.
 pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
     let missing = |from: &[Arc<Endpoint>], there: &[Arc<Endpoint>]| -> Vec<Arc<Endpoint>> {
         let is_there = |one: &Endpoint| there.iter().any(|other| other.identity == one.identity);
@@ -328,7 +330,8 @@ mod tests {
         let mut same = endpoints("{url: 'http://b2/', name: b}, {url: 'http://a2/'}");
         former(&second, &mut same);
         assert_eq!(same, second);
-        // The URL changes again. Then an endpoint is added as well, so the successor is ambiguous.
+        // The URL changes again. Then an endpoint is added as well, so it is ambiguous which one
+        // replaces the old one.
         let mut third = endpoints("{url: 'http://a3/'}, {url: 'http://b2/', name: b}");
         assert_eq!(former(&second, &mut third)[0], ["http://a2/", "http://a/"]);
         let mut more = endpoints("{url: 'http://a4/'}, {url: 'http://c/'}");

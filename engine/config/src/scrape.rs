@@ -249,7 +249,7 @@ fn rules(fields: &Fields<'_>, global: &Global, naming: Naming, limits: Limits) -
 /// Source: Prometheus scrape/scrape.go, `pickSchema`.
 fn schema_max(bucket_factor: f64) -> i32 {
     let (coarsest, finest) = (*NATIVE_SCHEMAS.start(), *NATIVE_SCHEMAS.end());
-    // Just above the growth factor of the finest schema, 2^(2^-8).
+    // The default, 1.00271, is just above the growth factor of the finest schema, 2^(2^-8).
     let factor = if bucket_factor <= 1.0 {
         1.00271
     } else {

@@ -1,5 +1,5 @@
-//! Defines the validated settings of the `scraping_service` block: the store, and the limits of
-//! stored configurations.
+//! Defines the validated settings of the `scraping_service` block: the store for scrape
+//! configurations that are submitted through the API, and the limits on them.
 
 use ringscrape_model::http_client::Secret;
 use std::collections::BTreeMap;
@@ -18,9 +18,11 @@ pub struct ServiceSettings {
     pub reshard_interval_ms: u64,
     /// `reshard_timeout`, default 30s: the timeout for listing the store; 0 = no limit.
     pub reshard_timeout_ms: u64,
-    /// `lifecycler.num_tokens`, default 128: tokens on the ring for each unit of a node's weight.
+    /// `lifecycler.num_tokens`, default 128: how many tokens a node has on the hash ring for each
+    /// unit of its weight.
     pub num_tokens: u32,
-    /// Whether `lifecycler.ring` is given, which to Grafana Agent means a cluster.
+    /// Whether `lifecycler.ring` is set, which in Grafana Agent means that the nodes form a
+    /// cluster.
     pub has_ring: bool,
     /// `limits`: the limits for each stored configuration.
     pub limits: InstanceLimits,
@@ -29,9 +31,11 @@ pub struct ServiceSettings {
     pub secrets: BTreeMap<String, PathBuf>,
     /// `allow_networks`: the networks that stored configurations may connect to.
     pub allow_networks: Networks,
-    /// `enable_read_api`, default false: whether the text of a configuration can be read.
+    /// `enable_read_api`, default false: whether the API may return the text of a stored
+    /// configuration.
     pub enable_read_api: bool,
-    /// `tokens_file`: bearer tokens with their roles.
+    /// `tokens_file`: a file that lists the bearer tokens for the configuration API, each with its
+    /// role.
     pub tokens_file: Option<PathBuf>,
 }
 
@@ -51,7 +55,7 @@ pub enum StoreKind {
     Etcd(EtcdSettings),
     /// A local file on this node.
     Local,
-    /// Kept by the nodes of the cluster themselves.
+    /// The nodes of the cluster store the configurations themselves and replicate them by gossip.
     Gossip,
     /// Consul's key-value store, with its settings.
     Consul(ConsulSettings),
@@ -73,7 +77,7 @@ pub struct ConsulSettings {
 /// The settings in `kvstore.etcd`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EtcdSettings {
-    /// `endpoints`: `host:port` or URLs; at least one.
+    /// `endpoints`: the etcd servers, each as `host:port` or a URL. There is at least one.
     pub endpoints: Vec<String>,
     /// `dial_timeout`, default 10s.
     pub dial_timeout_ms: u64,
@@ -81,7 +85,7 @@ pub struct EtcdSettings {
     pub max_retries: u32,
     /// The `tls_*` settings, if `tls_enabled` is set.
     pub tls: Option<EtcdTls>,
-    /// `username`; empty: none.
+    /// `username`, or empty if no user is set.
     pub username: String,
     /// The password of `username`.
     pub password: String,
@@ -96,7 +100,7 @@ pub struct EtcdTls {
     pub cert_path: Option<PathBuf>,
     /// `tls_key_path`: the key of the certificate.
     pub key_path: Option<PathBuf>,
-    /// `tls_server_name`; empty: the endpoint's host.
+    /// `tls_server_name`. If it is empty, the server's host name is used.
     pub server_name: String,
     /// `tls_insecure_skip_verify`, default false.
     pub insecure_skip_verify: bool,
@@ -115,7 +119,8 @@ impl fmt::Debug for EtcdSettings {
     }
 }
 
-/// The limits for stored configurations; 0 = no limit.
+/// The limits on scrape configurations that are submitted through the scraping service's API. 0
+/// means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InstanceLimits {
     /// `configs`, default 20,000: the most configurations in the store.
@@ -124,7 +129,7 @@ pub struct InstanceLimits {
     pub config_bytes_max: u64,
     /// `jobs`, default 1,000: the most jobs per configuration.
     pub jobs_max: u64,
-    /// `endpoints`, default 16: the most endpoints per configuration.
+    /// `endpoints`, default 16: the most remote-write endpoints per configuration.
     pub endpoints_max: u64,
     /// `targets`, default 100,000: the most targets per configuration. Above it, all its scrapes
     /// fail.
@@ -133,8 +138,9 @@ pub struct InstanceLimits {
     pub series_max: u64,
     /// `bytes`, default 0: the uncompressed body size at which a scrape fails.
     pub bytes_max: u64,
-    /// `scrape_interval`, default 1s: the shortest allowed scrape interval or `http_sd_configs`
-    /// refresh interval. If the file's global `scrape_interval` is shorter, that is the limit.
+    /// `scrape_interval`, default 1s: the shortest scrape interval or `http_sd_configs` refresh
+    /// interval that a stored configuration may set. If `global.scrape_interval` in the main
+    /// configuration file is shorter, that is the limit instead.
     pub scrape_interval_min_ms: u64,
 }
 

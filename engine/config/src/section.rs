@@ -10,15 +10,15 @@ use ringscrape_model::labels::Labels;
 use std::cell::RefCell;
 use std::fmt::Display;
 
-/// One kind of mapping: its keys in the order of the documentation.
+/// The schema of one kind of YAML mapping. Its keys are in the order in which they are documented.
 pub(crate) struct Section {
     /// The mapping's path in the file, such as `scrape_configs[]`.
     pub(crate) path: &'static str,
     /// The keys that are accepted.
     pub(crate) keys: &'static [Key],
-    /// Keys of Prometheus that this version refuses.
+    /// Prometheus keys that this version does not support, and so refuses.
     pub(crate) unsupported: &'static [&'static str],
-    /// Other keys that are refused, each with what to do instead.
+    /// Keys that are refused with advice on what to use instead, as pairs of key and advice.
     hints: &'static [(&'static str, &'static str)],
     /// Sections whose keys may appear in the same mapping.
     shared: &'static [&'static Section],
@@ -52,7 +52,7 @@ impl Section {
 /// An accepted configuration key, with its row on the reference page.
 pub(crate) struct Key {
     pub(crate) name: &'static str,
-    /// Type and unit.
+    /// The type and unit of the value, as shown on the reference page.
     pub(crate) kind: &'static str,
     pub(crate) default: &'static str,
     pub(crate) effect: &'static str,
@@ -79,15 +79,15 @@ impl Key {
         Self { effect, ..self }
     }
 
-    /// A key of `global` as it appears in a job.
+    /// Adapts a key of `global` for use in a job, where it defaults to the global value.
     pub(crate) const fn inherited(mut self) -> Self {
         self.default = "as `global`";
         self
     }
 }
 
-/// Keys that expect a list or mapping. A string given instead is probably a secret and is not
-/// quoted.
+/// Keys that expect a list or mapping. A string given instead is probably a secret, so error
+/// messages do not show it.
 const HOLDING_SECRETS: &[&str] = &[
     "authorization",
     "azuread",
@@ -115,8 +115,8 @@ fn misplaced(name: &str, node: &Node) -> String {
     }
 }
 
-/// Shortens `password:value` to `password:` for messages: without a space after the colon, YAML
-/// treats the value as part of the key.
+/// Cuts `key` off after its first `:` or `=`, so that an error message does not reveal a value,
+/// possibly a secret, that was mistakenly written as part of the key.
 pub(crate) fn without_value(key: &str) -> &str {
     key.split_inclusive([':', '=']).next().unwrap_or(key)
 }
@@ -166,7 +166,8 @@ pub(crate) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Reports unknown and unsupported keys, or that `node` is not a mapping.
+    /// Wraps the mapping `node`. Reports a problem for each unknown or unsupported key, or if
+    /// `node` is not a mapping.
     pub(crate) fn new(node: &'a Node, section: &'static Section, problems: &'a Problems) -> Self {
         Self::with_keys(node, section, section.path, Vec::new(), problems)
     }
@@ -210,7 +211,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The keys that may be given.
+    /// The names of all keys that this mapping accepts.
     fn known(&self) -> impl Iterator<Item = &'static str> + Clone {
         let shared = self.section.shared.iter().flat_map(|other| other.keys);
         let own = self.section.keys.iter().map(|key| key.name);
@@ -218,7 +219,7 @@ impl<'a> Fields<'a> {
             .chain(shared.map(|key| key.name))
     }
 
-    /// The known keys that are given.
+    /// The entries of this mapping whose keys are accepted.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &'a Entry> {
         self.entries.iter().copied()
     }
@@ -227,7 +228,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn node(&self, name: &str) -> Option<&'a Node> {
         debug_assert!(
             self.known().any(|key| key == name),
-            "BUG: {name} is not in the table of {}",
+            "BUG: {name} is not a declared key of {}",
             self.section.path
         );
         self.entries
@@ -236,7 +237,7 @@ impl<'a> Fields<'a> {
             .map(|entry| &entry.node)
     }
 
-    /// The mapping under `name`, which has no keys if it is not given.
+    /// The nested mapping under `name`. It is empty if `name` is not set.
     pub(crate) fn subsection(&self, name: &str, section: &'static Section) -> Self {
         match self.node(name) {
             Some(node) => Self::new(node, section, self.problems),
@@ -300,7 +301,7 @@ impl<'a> Fields<'a> {
         self.read(name, "a text", Some(""), &Some)
     }
 
-    /// Like `text`, but an empty text counts as not given.
+    /// Like `text`, but an empty string counts as not set.
     pub(crate) fn non_empty(&self, name: &str) -> Option<&'a str> {
         self.text(name).filter(|text| !text.is_empty())
     }
@@ -316,7 +317,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// A number that is finite.
+    /// Reads the value of `name` as a finite number.
     pub(crate) fn number(&self, name: &str) -> Option<f64> {
         self.read(name, "a number", None, &|text| {
             let number = text.replace('_', "").parse().ok();
@@ -341,7 +342,7 @@ impl<'a> Fields<'a> {
         self.read(name, "a whole number, 0 or more", None, &units::parse_count)
     }
 
-    /// A whole number from 1 to 2^32 - 1.
+    /// Reads the value of `name` as a whole number from 1 to 2^32 - 1.
     pub(crate) fn count_from_1(&self, name: &str) -> Option<u32> {
         self.read(name, "a whole number, 1 or more", None, &|text| {
             let number = u32::try_from(units::parse_count(text)?).ok();
@@ -349,7 +350,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// As `choice`; an empty text counts as not given.
+    /// Like `choice`, but an empty string counts as not set.
     pub(crate) fn choice_or_empty<T: Copy>(&self, name: &str, choices: &[(T, &str)]) -> Option<T> {
         self.non_empty(name)?;
         self.choice(name, choices)
@@ -390,7 +391,8 @@ impl<'a> Fields<'a> {
     /// The value of `key`, which must be an http or https URL.
     pub(crate) fn http_url(&self, key: &str) -> String {
         let text = self.text(key).unwrap_or_default();
-        // The parts before an `@` and after a `?` may be secrets.
+        // Keep the parts before an `@` and after a `?` out of the message, since they may be
+        // secrets.
         let shown = text
             .rsplit('@')
             .next()
@@ -406,7 +408,7 @@ impl<'a> Fields<'a> {
         text.to_owned()
     }
 
-    /// A list of texts.
+    /// Reads the value of `name` as a list of strings.
     pub(crate) fn texts(&self, name: &str) -> Option<Vec<String>> {
         self.list(name)
             .map(|items| texts(name, items, self.problems))
@@ -447,7 +449,7 @@ impl<'a> Fields<'a> {
         entries.collect()
     }
 
-    /// A label set; `change` is applied to the values.
+    /// Reads the mapping under `name` as a label set, applying `change` to each value.
     pub(crate) fn labels(&self, name: &str, change: impl Fn(&str) -> String) -> Labels {
         let mut pairs = Vec::new();
         for (label, value, at) in self.text_map(name) {
@@ -467,7 +469,7 @@ pub(crate) fn texts(name: &str, items: &[Node], problems: &Problems) -> Vec<Stri
         _ => {
             problems.add(
                 item.at,
-                format!("`{name}` holds texts, not {}", item.describe()),
+                format!("`{name}` must contain strings, not {}", item.describe()),
             );
             None
         }
@@ -475,7 +477,7 @@ pub(crate) fn texts(name: &str, items: &[Node], problems: &Problems) -> Vec<Stri
     texts.collect()
 }
 
-/// The choice called `text`.
+/// Returns the value in `choices` whose name is `text`.
 pub(crate) fn pick<T: Copy>(text: &str, choices: &[(T, &str)]) -> Option<T> {
     choices
         .iter()

@@ -1,7 +1,8 @@
 //! Validates the sections that only a Prometheus server uses, and lists the ignored features.
 //!
-//! They are accepted because an agent often shares its file with a server. They are reported
-//! because someone who replaces that server must notice.
+//! The sections are accepted because a scraper often shares its configuration file with a
+//! Prometheus server. They cause warnings so that someone who replaces that server notices which
+//! features are missing.
 
 use super::http_client::headers::RESERVED_HEADERS;
 use super::relabel;

@@ -1,6 +1,7 @@
-//! Parses the `scraping_service` block: the store and the limits for stored configurations.
+//! Parses the `scraping_service` block: the store that holds the scrape configurations submitted
+//! through the API, and their limits.
 //!
-//! Source of names: Grafana Agent, static mode, "scraping_service_config".
+//! The key names are those of "scraping_service_config" in Grafana Agent's static mode.
 
 use super::section::{Fields, Section, key, texts};
 use crate::kvstore;
@@ -88,7 +89,7 @@ const LIFECYCLER_HINTS: &[(&str, &str)] = &[
     ("id", "give `--cluster.node-name`"),
     (
         "unregister_on_shutdown",
-        "a node that stops always leaves; leave it out",
+        "a stopping node always leaves the cluster; remove this key",
     ),
     ("readiness_check_ring_health", BY_GOSSIP),
     ("enable_inet6", BY_GOSSIP),

@@ -37,7 +37,8 @@ pub fn settings_hash(job: &ScrapeConfig) -> u64 {
     hash.list(&job.static_configs, StableHasher::statics);
     hash.number(job.file_sd_configs.len() as u64);
     hash.list(&job.http_sd_configs, |hash, source| hash.text(&source.url));
-    // Newer settings are hashed only if they are set, so older configurations keep their hash.
+    // Settings that were added in later releases are hashed only if they are set, so older
+    // configurations keep their hash.
     if let Some(unit) = job.unit {
         hash.number(unit.0);
         hash.number(job.unit_version);
@@ -64,8 +65,9 @@ pub fn settings_hash(job: &ScrapeConfig) -> u64 {
     hash.0.digest()
 }
 
-/// The hash of an endpoint's settings without its identity and allowed networks. Endpoints with
-/// equal hashes are merged. It must never change, since cursors are stored under it.
+/// Hashes a remote-write endpoint's settings, except its `identity` and allowed networks. Endpoints
+/// with equal hashes are merged. The hash must never change, since each endpoint's position in the
+/// write-ahead log is stored under it.
 pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     let mut hash = StableHasher(Xxh3::new());
     hash.text(&endpoint.url);
@@ -107,7 +109,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     hash.0.digest()
 }
 
-/// The settings of native histograms.
+/// The job's native histogram settings, as numbers to hash.
 fn native_of(rules: &ScrapeRules) -> [u64; 4] {
     [
         rules.scrape_native_histograms.into(),
@@ -137,7 +139,8 @@ impl StableHasher {
         }
     }
 
-    /// Paths and `refresh_interval` are left out, as they are for `file_sd_configs`.
+    /// Hashes the settings of a discovery entry. File paths and `refresh_interval` are left out, as
+    /// they are for `file_sd_configs`.
     fn settings(&mut self, settings: &Settings) {
         self.list(&settings.0, |hash, (key, value)| {
             hash.text(key);
@@ -216,7 +219,8 @@ impl StableHasher {
         self.flag(rules.follow_redirects);
         self.list(&rules.scrape_protocols, Self::protocol);
         self.option(rules.fallback_scrape_protocol.as_ref(), Self::protocol);
-        // Newer settings are hashed only if they are set.
+        // Settings that were added in later releases are hashed only if they are set, so older
+        // configurations keep their hash.
         for (is_set, name) in [
             (rules.convert_classic_histograms_to_nhcb, "nhcb"),
             (rules.validation == Validation::Legacy, "legacy"),
@@ -284,7 +288,7 @@ mod tests {
         settings_hash(&config.scrape_configs[0])
     }
 
-    /// If this fails, nodes of two releases don't share their jobs.
+    /// If this test fails, nodes of different releases can no longer share a job's targets.
     #[test]
     fn the_hash_never_changes() {
         let settings = "  params: {a: [x, y]}

@@ -1,5 +1,5 @@
-//! Validates the `storage` section and reads `out_of_order_time_window`, its only effective
-//! setting.
+//! Validates the `storage` section and reads `out_of_order_time_window`, the only one of its
+//! settings that has an effect.
 
 use super::section::{Fields, Section, key, unused};
 
@@ -36,7 +36,7 @@ const CHUNK_ENCODING: Section =
 
 const EXEMPLARS: Section = Section::new("storage.exemplars", &[unused("max_exemplars", "number")]);
 
-/// `storage.tsdb.out_of_order_time_window`.
+/// Validates `storage` and returns `storage.tsdb.out_of_order_time_window`.
 pub(crate) fn out_of_order_window_ms(file: &Fields<'_>) -> u64 {
     let storage = file.subsection("storage", &STORAGE);
     storage

@@ -1,7 +1,7 @@
 //! Builds the error message for an unknown key, with a "did you mean" suggestion.
 
-/// `known` are the valid keys of the mapping at `path`; `refused` are its unsupported Prometheus
-/// keys.
+/// Builds the message for the unknown key `name`. `known` are the valid keys of the mapping at
+/// `path`; `refused` are its unsupported Prometheus keys.
 pub(crate) fn unknown_key(name: &str, path: &str, known: &[&str], refused: &[&str]) -> String {
     let near = known
         .iter()

@@ -14,7 +14,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         let text = String::from_utf16(&units.iter().map(|unit| to_unit(*unit)).collect::<Vec<_>>());
         text.ok()
             .filter(|_| rest.is_empty())
-            .ok_or_else(|| "begins as UTF-16 and is damaged: save it again, as UTF-8".to_owned())
+            .ok_or_else(|| "is not valid UTF-16: save the file as UTF-8".to_owned())
     };
     match bytes {
         [0xff, 0xfe, ..] => utf_16(u16::from_le_bytes),

@@ -41,7 +41,8 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
             .find(|next: char| next.is_ascii_digit())
             .unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_end);
-        // Reusing the iterator enforces the order of the units.
+        // Each search continues where the previous one stopped, so units must go from large to
+        // small.
         let (_, unit_ms) = units.find(|(name, _)| *name == unit)?;
         let part = count.parse::<u64>().ok()?.checked_mul(*unit_ms)?;
         total = total

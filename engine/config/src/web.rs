@@ -1,6 +1,6 @@
 //! Parses the web server settings in the `--web.config.file` file.
 //!
-//! Source of names: Prometheus, exporter-toolkit, docs/web-configuration.md.
+//! The key names are those of Prometheus' exporter-toolkit, docs/web-configuration.md.
 
 use super::error::ConfigError;
 use super::section::{Fields, Problems, Section, key, one_of, parse_yaml, pick};
@@ -224,14 +224,15 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
 
 fn cipher_suites(fields: &Fields<'_>, version_max: TlsVersion) -> Vec<CipherSuite> {
     let name = |suite: &CipherSuite| suite.as_str().unwrap_or_default();
-    // Go's names differ from those of rustls only in this prefix.
+    // Go's names for cipher suites begin with `TLS_` where those of rustls begin with `TLS13_`, and
+    // are otherwise equal.
     let go_names = SUITES.map(|suite| name(&suite).replace("TLS13_", "TLS_"));
     let known = Vec::from_iter(SUITES.into_iter().zip(go_names.iter().map(String::as_str)));
     let hint = "only suites with ECDHE and an AEAD are supported";
     let suites = named(fields, "cipher_suites", &known, hint);
     let are_all_tls13 = suites.iter().all(|suite| name(suite).starts_with("TLS13_"));
     if version_max == TlsVersion::Tls12 && !suites.is_empty() && are_all_tls13 {
-        fields.refuse("cipher_suites", "`cipher_suites` has none for TLS 1.2");
+        fields.refuse("cipher_suites", "`cipher_suites` has no suite for TLS 1.2");
     }
     suites
 }

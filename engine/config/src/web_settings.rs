@@ -15,26 +15,29 @@ pub struct WebSettings {
     pub users: BTreeMap<String, String>,
 }
 
-/// `tls_server_config`.
+/// The settings in `tls_server_config`.
 #[derive(Debug)]
 pub struct TlsSettings {
-    /// `cert` or `cert_file`.
+    /// The server's certificate, from `cert` or `cert_file`.
     pub certificate: Pem,
-    /// `key` or `key_file`.
+    /// The server's private key, from `key` or `key_file`.
     pub key: Pem,
-    /// `client_ca` or `client_ca_file`. Set only if `client_auth` is not `None`.
+    /// The CAs that sign client certificates, from `client_ca` or `client_ca_file`. Set only if
+    /// client certificates are requested.
     pub client_authorities: Option<Pem>,
-    /// `client_auth_type`.
+    /// `client_auth_type`: whether clients must present a certificate.
     pub client_auth: ClientAuth,
-    /// `client_allowed_sans`; empty: any.
+    /// `client_allowed_sans`: the subject alternative names of which a client's certificate must
+    /// have one. Empty allows any name.
     pub allowed_sans: Vec<String>,
-    /// `min_version`.
+    /// `min_version`: the oldest accepted version of TLS.
     pub version_min: TlsVersion,
-    /// `max_version`.
+    /// `max_version`: the newest accepted version of TLS.
     pub version_max: TlsVersion,
     /// `cipher_suites`, for TLS 1.2; empty means all supported suites.
     pub cipher_suites: Vec<CipherSuite>,
-    /// `prefer_server_cipher_suites`.
+    /// `prefer_server_cipher_suites`: whether the server's order of cipher suites overrides the
+    /// client's.
     pub prefers_own_order: bool,
     /// `curve_preferences`; empty means all supported curves.
     pub curves: Vec<NamedGroup>,
@@ -45,9 +48,10 @@ pub struct TlsSettings {
 pub enum ClientAuth {
     /// `NoClientCert`: no certificate is requested.
     None,
-    /// `VerifyClientCertIfGiven`.
+    /// `VerifyClientCertIfGiven`: a certificate is optional, but is verified if the client sends
+    /// one.
     IfGiven,
-    /// `RequireAndVerifyClientCert`.
+    /// `RequireAndVerifyClientCert`: the client must send a valid certificate.
     Required,
 }
 
@@ -64,11 +68,11 @@ pub enum TlsVersion {
 pub enum Pem {
     /// The path of a PEM file.
     File(PathBuf),
-    /// The text itself.
+    /// PEM data that is written inline in the configuration.
     Text(String),
 }
 
-/// Leaves out the text, which may be a private key.
+/// Leaves out inline PEM data, which may be a private key.
 impl fmt::Debug for Pem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

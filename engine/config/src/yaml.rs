@@ -14,11 +14,14 @@ use std::fmt;
 
 /// The deepest allowed nesting of lists and mappings, after aliases are expanded.
 const DEPTH_MAX: usize = 500;
-/// The most spaces that `with_missing_blanks` inserts into a document.
+/// The most spaces that are inserted to repair a document that Prometheus accepts but that is not
+/// strictly valid YAML.
 const BLANKS_MAX: usize = 1_000;
-/// The most bytes that `with_missing_blanks` parses in total; each inserted space costs one pass.
+/// The most bytes that are parsed in total while repairing a document that lacks spaces which YAML
+/// requires. The document is parsed again after each inserted space.
 const MENDING_BYTES_MAX: usize = 16 << 20;
-/// Mappings with fewer keys are searched linearly.
+/// The number of keys from which a mapping gets a hash index. Smaller mappings are searched
+/// linearly.
 const KEYS_SEARCHED: usize = 16;
 
 /// Line and column, both from 1; 0 if unknown.
@@ -42,9 +45,9 @@ pub struct Node {
 /// What a node holds.
 #[derive(Debug, Clone)]
 pub enum Value {
-    /// Nothing, `~` or `null`.
+    /// An empty value, `~` or `null`.
     Null,
-    /// Any other scalar.
+    /// A scalar other than null, as text.
     Text(String),
     /// A sequence.
     List(Vec<Node>),
@@ -95,8 +98,9 @@ pub fn parse(text: &str) -> Result<Node, (At, String)> {
     })
 }
 
-/// Inserts the spaces that YAML requires and Prometheus does not: before a comment that follows a
-/// bracket or quote, and before the next line of a quoted text. Returns `None` if none is missing.
+/// Inserts the spaces that YAML requires but Prometheus does not: before a comment that follows a
+/// bracket or quote, and before a continuation line of a quoted string. Returns `None` if no space
+/// is missing.
 fn with_missing_blanks(text: &str) -> Option<String> {
     let mut mended = text.to_owned();
     for _ in 0..(MENDING_BYTES_MAX / text.len().max(1)).min(BLANKS_MAX) {
@@ -177,7 +181,7 @@ fn not_yaml(error: &ScanError, text: &str) -> Problem {
     problem(At::from(*error.marker()), message)
 }
 
-/// A node that an anchor names.
+/// A node that has a YAML anchor (`&name`).
 struct Anchored {
     node: Node,
     size: Size,
@@ -341,7 +345,7 @@ impl Builder {
         if nodes <= 1_000 || share <= copied_share_max(nodes) {
             return Ok(());
         }
-        let message = "aliases (`*name`) stand for too many values; write some of them out";
+        let message = "aliases (`*name`) expand to too many values; write some of them out";
         Err(problem(at, message))
     }
 }

@@ -19,9 +19,10 @@ use url::{Position, Url};
 pub const PAGES_MAX: usize = 10_000;
 /// The size limit for a response, and for all pages of a list together.
 const BYTES_MAX: usize = 256 << 20;
-/// The response size limit for stored configurations.
+/// The response size limit for scrape configurations that were submitted through the scraping
+/// service's API.
 const STORED_BYTES_MAX: usize = 16 << 20;
-/// The most concurrent API calls of one source, regardless of its settings.
+/// The most concurrent API calls of one discovery source, regardless of its settings.
 const CALLS_MAX: usize = 32;
 /// Limits for an error response: the bytes read, the time to read them and the characters quoted.
 const REFUSAL_BYTES: usize = 16 << 10;
@@ -136,7 +137,7 @@ impl Api {
         }
     }
 
-    /// The same client with another base URL.
+    /// Returns a copy of this client with another base URL.
     pub fn at(&self, base: &str) -> Self {
         Self {
             base: base.to_owned(),
@@ -286,8 +287,8 @@ impl Api {
     pub fn open(&self, mut request: Request) -> BoxFuture<'_, Result<Response>> {
         Box::pin(async move {
             let line = request_line(&request);
-            // The body may contain a password. Marking a header as sensitive stops the request from
-            // being redirected to another host.
+            // The body may contain a password. Requests with a sensitive header are never
+            // redirected to another host, so mark `Content-Type` as sensitive.
             if let Some(content_type) = request.headers.get_mut(CONTENT_TYPE) {
                 content_type.set_sensitive(true);
             }
@@ -320,7 +321,8 @@ impl Api {
         let text = self
             .client
             .redacted(&response, String::from_utf8_lossy(&body).trim());
-        // The author of a stored configuration must not see response bodies sent to this node.
+        // Quote the body, unless the configuration was submitted through the scraping service's
+        // API: its author must not see responses sent to this node.
         if !self.is_stored && !text.is_empty() {
             message.push_str(": ");
             message.extend(text.chars().take(QUOTED_CHARACTERS));

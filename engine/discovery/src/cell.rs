@@ -1,4 +1,5 @@
-//! Holds the latest target groups and errors of one source, for the jobs that use it.
+//! Holds the latest target groups and errors of one discovery source (a `*_sd_configs` entry), for
+//! the jobs that use it.
 
 use crate::error::Error;
 use crate::metrics::{Counters, REFRESH_DURATION, REFRESH_FAILURES, REFRESH_HISTOGRAM, Registry};
@@ -10,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Notify;
 
-/// The per-job state that the job's sources and the metrics need.
+/// The discovery state of one job. The job's discovery sources update it, and the metrics read it.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriber {
     pub(crate) job_name: String,
@@ -36,7 +37,7 @@ pub enum State {
 /// A source as `/api/v1/discovery` shows it.
 #[derive(Debug, Clone, Default)]
 pub struct SourceStatus {
-    /// The name of its kind, such as `consul`.
+    /// The name of the discovery mechanism, such as `consul`.
     pub kind: &'static str,
     /// Identifies the source, for example by its server and role. Contains no secrets.
     pub description: String,
@@ -44,7 +45,7 @@ pub struct SourceStatus {
     pub jobs: Vec<String>,
     /// The source's health.
     pub state: State,
-    /// The number of its targets before relabelling.
+    /// The number of the source's targets before relabelling.
     pub targets: usize,
     /// When the source last delivered its groups.
     pub last_success: Option<SystemTime>,
@@ -69,7 +70,7 @@ pub(crate) struct SourceCell {
     /// The files of a `file_sd_configs` entry, with their times of modification.
     pub(crate) files: Mutex<Vec<(String, SystemTime)>>,
     history: Mutex<SourceStatus>,
-    /// The error of each part of the source that is failing.
+    /// The current error of each failing part of the source, such as one watch.
     errors: Mutex<BTreeMap<String, String>>,
     subscribers: Mutex<BTreeMap<String, Arc<Subscriber>>>,
 }
@@ -121,8 +122,8 @@ impl SourceCell {
         }
     }
 
-    /// Counts a failure of `part` of the source, and logs it unless it repeats that part's current
-    /// error.
+    /// Counts a failure of `part` of the source, such as one watch. Logs it unless it repeats that
+    /// part's current error.
     pub(crate) fn failed(&self, part: &str, message: &str) {
         for job in lock(&self.subscribers).values() {
             job.series

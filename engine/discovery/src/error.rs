@@ -1,4 +1,4 @@
-//! Describes why a source could not get its targets.
+//! Describes why a discovery source could not get its targets.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,8 @@ pub struct Error {
     pub message: String,
     /// The HTTP status, if the server refused the request.
     pub status: Option<u16>,
-    /// Whether the server is throttling or failing, so that a retry may succeed.
+    /// Whether the server is throttling requests or has an internal error, in which case a retry
+    /// may succeed.
     pub is_temporary: bool,
     /// The value of `Retry-After`.
     pub retry_after: Option<Duration>,

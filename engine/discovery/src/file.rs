@@ -21,7 +21,7 @@ use tokio::sync::{Notify, Semaphore};
 /// Largest file that is read.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// After a change is noticed: how long to wait for more before reading.
+/// How long to wait for further changes after one is noticed, before the files are read.
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// The pause after a read, as a multiple of the time the read took. It keeps a large, constantly
@@ -48,11 +48,11 @@ impl FileContext {
     }
 }
 
-/// Groups of each file.
+/// The parsed target groups of each file.
 type Files = BTreeMap<PathBuf, ParsedGroups>;
 
-/// Runs a file source on the control thread until it is aborted. Files are read on blocking
-/// threads.
+/// Runs one `file_sd_configs` entry on the control thread until it is aborted. Files are read on
+/// blocking threads.
 pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: FileContext) {
     let changed = Arc::new(Notify::new());
     let mut watched = shared.watcher.subscribe(&config.files, changed.clone());
@@ -65,7 +65,7 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: Fil
             let files = read_all(&patterns, known, &state);
             (watched, files)
         };
-        // The next two steps fail only when the runtime shuts down.
+        // Acquiring the permit and running the blocking task fail only when the runtime shuts down.
         let Ok(permit) = shared.reads.acquire().await else {
             return;
         };

@@ -26,7 +26,7 @@ const SMALL_BODY_BYTES: usize = 64 << 10;
 /// The timeout for reading the body of a non-200 response.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs until aborted.
+/// Polls the URL of one `http_sd_configs` entry until the task is aborted.
 pub(crate) async fn run(config: HttpSdConfig, cell: Arc<SourceCell>) {
     let refresh = Duration::from_millis(config.refresh_interval_ms);
     let client = Client::new(config.http_client.clone(), config.networks.clone());

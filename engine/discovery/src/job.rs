@@ -1,4 +1,5 @@
-//! Merges the groups of one job's sources into rate-limited updates.
+//! Merges the target groups from all discovery sources of one job, and sends them as rate-limited
+//! updates.
 
 use crate::cell::{SourceCell, Subscriber, count_targets};
 use crate::metrics::Counters;
@@ -14,17 +15,19 @@ use tokio::time::{Instant, sleep_until};
 
 /// Shortest time between two updates of a job.
 const UPDATE_PAUSE: Duration = Duration::from_millis(250);
-/// The pause between updates per target of the job, once all its sources have answered. Larger jobs
-/// wait longer because each update is processed in full.
+/// How much each target of a job adds to the pause between its updates, once all its discovery
+/// sources have answered. Larger jobs wait longer because each update is processed in full.
 const UPDATE_PAUSE_PER_TARGET: Duration = Duration::from_micros(50);
-/// The longest pause, reached at 100,000 targets. Prometheus uses this pause for every job.
+/// The longest pause between two updates of a job, reached at 100,000 targets. Prometheus uses this
+/// pause for every job.
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a job keeps its old targets while it waits for newly added sources to answer. Without
 /// this, a reload would make targets vanish for a moment.
 const HOLD: Duration = Duration::from_secs(5);
-/// Replaces `HOLD` for jobs with registered discovery kinds, whose first listing may take many
-/// requests.
+/// How long a job keeps its old targets while it waits for newly added sources, if it uses a
+/// discovery mechanism other than `file` and `http`. The first listing of those mechanisms may take
+/// many requests.
 const HOLD_REGISTERED: Duration = Duration::from_secs(60);
 
 /// A snapshot of all target groups of a job.
@@ -48,7 +51,7 @@ pub(crate) struct Job {
     _collector: AbortOnDrop,
 }
 
-/// The static groups and sources that the `Collector` merges into a job's updates.
+/// The static target groups and discovery sources whose targets are merged into a job's updates.
 #[derive(Debug, Clone, Default)]
 struct Inputs {
     /// Incremented whenever the job's sources or static groups change.
@@ -86,7 +89,8 @@ impl Job {
         job
     }
 
-    /// Applies new job settings. `cells` are the sources that those settings use.
+    /// Applies new job settings. `cells` hold the state of the discovery sources that those
+    /// settings use.
     pub(crate) fn configure(&mut self, config: &Arc<ScrapeConfig>, cells: Vec<Arc<SourceCell>>) {
         self.config = config.clone();
         for cell in &cells {
@@ -171,7 +175,8 @@ impl Collector {
     async fn run(mut self) {
         let mut sent = None::<JobUpdate>;
         let mut generation = 1;
-        // The sources from before a reload. Updates wait only for new sources.
+        // The sources that the job had before a reload. An update is only held back for sources
+        // that are not among them.
         let mut former = Vec::new();
         let mut hold_until = None::<Instant>;
         loop {
@@ -220,7 +225,8 @@ impl Collector {
             let pause = pause_after(&update);
             sent = Some(update);
             tokio::time::sleep(UPDATE_PAUSE).await;
-            // A reload ends the pause, because its settings are already applied to the old groups.
+            // A configuration reload ends the pause early. The new settings are already being
+            // applied to the old target groups, so the new groups must follow quickly.
             tokio::select! {
                 () = tokio::time::sleep(pause - UPDATE_PAUSE) => {}
                 _ = self.inputs.changed() => {}
@@ -265,7 +271,8 @@ mod tests {
         assert_eq!(pause(0, true), UPDATE_PAUSE);
         assert_eq!(pause(50_000, true), UPDATE_PAUSE_MAX / 2);
         assert_eq!(pause(1_000_000, true), UPDATE_PAUSE_MAX);
-        // Sources that have not answered yet must not have their targets delayed.
+        // The pause stays short until all sources have answered, so that their first targets are
+        // not delayed.
         assert_eq!(pause(1_000_000, false), UPDATE_PAUSE);
     }
 }

@@ -12,9 +12,10 @@ pub trait Json {
     fn number(&self, path: &str) -> u64;
     /// A boolean, which may be written as a string.
     fn flag(&self, path: &str) -> bool;
-    /// The items of a list. A single value counts as a list of one item, as XML needs.
+    /// The items of a list. A single value counts as a list of one item, because data converted
+    /// from XML cannot tell the two apart.
     fn items(&self, path: &str) -> &[Value];
-    /// The items of a list as texts.
+    /// The items of a list as strings.
     fn texts(&self, path: &str) -> Vec<String>;
     /// The entries of an object, sorted by key.
     fn entries(&self, path: &str) -> Vec<(&str, &Value)>;

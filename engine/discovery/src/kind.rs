@@ -1,4 +1,5 @@
-//! The registry of discovery kinds. It also generates the reference page `docs/discovery-kinds.md`.
+//! The registry of service discovery mechanisms, called kinds. It also generates the reference page
+//! `docs/discovery-kinds.md`.
 
 use crate::metrics::{self, Metric};
 use crate::source::Source;
@@ -23,7 +24,7 @@ pub struct Kind {
 
 static KINDS: Mutex<BTreeMap<&str, &Kind>> = Mutex::new(BTreeMap::new());
 
-/// Makes these kinds available to all configurations read from now on.
+/// Makes the discovery mechanisms in `kinds` available to all configurations read from now on.
 pub fn register(kinds: &[&'static Kind]) {
     for kind in kinds {
         lock(&KINDS).insert(kind.schema.name, kind);

@@ -28,12 +28,13 @@ impl Target {
         self.set_plain("__address__", &host_port(host, port));
     }
 
-    /// Sets a label without the prefix, such as `instance`.
+    /// Sets a label, such as `instance`, without adding this target's `__meta_*` prefix to its
+    /// name.
     pub fn set_plain(&mut self, name: &str, value: &str) {
         self.pairs.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Sets a label with the prefix.
+    /// Sets the label whose name is this target's `__meta_*` prefix followed by `name`.
     pub fn set(&mut self, name: &str, value: &str) {
         self.pairs
             .push(([self.prefix, name].concat(), value.to_owned()));
@@ -46,12 +47,14 @@ impl Target {
         }
     }
 
-    /// Sets the label named `stem` followed by the sanitised `key`.
+    /// Sets a label whose name is this target's `__meta_*` prefix, then `stem`, then the sanitised
+    /// `key`.
     pub fn set_keyed(&mut self, stem: &str, key: &str, value: &str) {
         self.set(&[stem, &sanitize(key)].concat(), value);
     }
 
-    /// Calls [`Target::set_keyed`] for each entry of an object.
+    /// Sets a label for each entry of a JSON object. Its name is this target's `__meta_*` prefix,
+    /// then `stem`, then the entry's sanitised key.
     pub fn copy_map(&mut self, stem: &str, object: &Value) {
         for (key, value) in object.entries("") {
             self.set_keyed(stem, key, &value.text(""));
@@ -68,7 +71,7 @@ impl Target {
         }
     }
 
-    /// The value of a label, named without the prefix.
+    /// The value of the label whose name is this target's `__meta_*` prefix followed by `name`.
     pub fn get(&self, name: &str) -> &str {
         let mut pairs = self.pairs.iter();
         let found = pairs.rfind(|(full, _)| full.strip_prefix(self.prefix).unwrap_or(full) == name);

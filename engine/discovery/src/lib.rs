@@ -1,10 +1,10 @@
 //! Service discovery: finds the target groups of each job and sends an update when they change.
 //!
 //! Each distinct `*_sd_configs` entry is a *source*: a task that keeps its latest groups in a
-//! shared cell. Each job has a task that merges the groups of its sources and sends them as
-//! updates. Updates do not queue up: a slow receiver just gets fewer. The kinds `file` and `http`
-//! are built in and run on the caller's runtime. All others are [registered](register) and run on
-//! the thread `discovery`.
+//! shared `SourceCell`. Each job has a task that merges the groups of its sources and sends them as
+//! updates. Updates do not queue up: a slow receiver just gets fewer. A *kind* is a discovery
+//! mechanism. The kinds `file` and `http` are built in and run on the caller's runtime. All others
+//! are [registered](register) and run on the thread `discovery`.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! Starts and stops sources as jobs change, running one source for each distinct discovery entry.
+//! Starts and stops discovery tasks as jobs change. One task, called a source, runs for each
+//! distinct `*_sd_configs` entry.
 
 use crate::cell::SourceCell;
 use crate::job::{Job, JobUpdate};
@@ -32,7 +33,7 @@ const DESCRIBING_KEYS: [&str; 13] = [
     "zone",
 ];
 
-/// The settings of a source.
+/// The settings of one `*_sd_configs` entry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Entry {
     File(FileSdConfig),
@@ -90,7 +91,8 @@ pub struct Discovery {
     counters: Arc<Counters>,
     files: file::FileContext,
     environment: Environment,
-    /// The thread for registered kinds, started when the first such source starts.
+    /// The thread that runs all discovery mechanisms except `file` and `http`. It is started when
+    /// it is first needed.
     thread: Option<Background>,
 }
 
@@ -112,8 +114,8 @@ impl Discovery {
         }
     }
 
-    /// For tests: sends all requests of registered kinds to `origin`, with their intended origin in
-    /// the header `x-origin`.
+    /// For tests: sends the requests of all sources except `file` and `http` to `origin`, with
+    /// their intended origin in the header `x-origin`.
     #[doc(hidden)]
     pub fn divert_requests(&mut self, origin: &str) {
         self.environment.diversion = Some(origin.to_owned());

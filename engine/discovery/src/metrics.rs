@@ -15,7 +15,7 @@ pub enum MetricType {
     Histogram,
 }
 
-/// A metric of discovery as a whole, or of one kind.
+/// A metric of service discovery as a whole, or of one discovery mechanism.
 #[derive(Debug)]
 pub struct Metric {
     /// The name of the family.
@@ -50,7 +50,7 @@ macro_rules! metrics {
     ($($id:ident = $kind:ident $name:literal $help:literal;)*) => {
         $(pub(crate) static $id: Metric =
             Metric { name: $name, kind: MetricType::$kind, help: $help };)*
-        /// The metrics that belong to no registered kind.
+        /// The metrics that are not specific to a registered discovery mechanism.
         pub static COMMON: &[&Metric] = &[$(&$id),*];
     };
 }
@@ -99,11 +99,11 @@ pub struct Counters {
 /// One line of `/metrics`.
 #[derive(Debug, Clone)]
 pub struct Sample {
-    /// The family it belongs to.
+    /// The metric family that the sample belongs to.
     pub metric: &'static Metric,
-    /// `_sum`, `_count`, `_bucket` or nothing.
+    /// The suffix of the metric name: `_sum`, `_count`, `_bucket` or empty.
     pub suffix: &'static str,
-    /// Names and values of its labels.
+    /// The names and values of the sample's labels.
     pub labels: Vec<(&'static str, String)>,
     /// The current value.
     pub value: f64,

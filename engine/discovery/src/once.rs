@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-/// Like [`find_all_once`], for one job. The flag says whether all its sources have answered.
+/// Runs discovery for one job until all its sources have answered or `patience` has passed. Returns
+/// its targets and whether all sources have answered.
 ///
 /// # Errors
 /// Fails if a tokio runtime cannot be created.

@@ -57,7 +57,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Sets the pause after a refresh. The first interval gets random jitter, so that agents that
+    /// Sets the pause after a refresh. The first interval gets random jitter, so that nodes that
     /// started together do not keep polling at the same moment.
     pub(crate) fn advance(&mut self, interval: Duration, took: Duration, error: Option<&Error>) {
         if let Some(error) = error {

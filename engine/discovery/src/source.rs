@@ -1,5 +1,5 @@
-//! The interface for a running discovery kind: it provides settings and API clients, and accepts
-//! targets and errors.
+//! The interface that a running discovery mechanism uses to get its settings and API clients, and
+//! to report targets and errors.
 
 use crate::api::Api;
 use crate::cell::{SourceCell, count_targets};
@@ -22,12 +22,13 @@ use std::time::{Duration, Instant};
 
 /// The time limit of all requests of one refresh together.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
-/// The size limit for all responses of one refresh together, in stored configurations.
+/// The size limit for all responses of one refresh together, if the configuration was submitted
+/// through the scraping service's API.
 const STORED_REFRESH_BYTES: i64 = 32 << 20;
 /// Shorter secrets are not redacted from messages, because they would match ordinary text.
 const SECRET_BYTES_MIN: usize = 4;
 
-/// A function that lists the targets for one refresh of a polling kind.
+/// A function that lists the targets for one refresh of a discovery mechanism that polls.
 type ListTargets = for<'a> fn(&'a Source, &'a Api) -> BoxFuture<'a, Result<Vec<Target>>>;
 
 /// State shared by all sources of one `Discovery`.
@@ -52,7 +53,8 @@ impl Environment {
     }
 }
 
-/// One running entry of a registered kind. It dereferences to the entry's settings.
+/// One running `*_sd_configs` entry of a registered discovery mechanism. It dereferences to the
+/// entry's settings.
 #[derive(Clone)]
 pub struct Source(Arc<Inner>);
 
@@ -62,7 +64,7 @@ struct Inner {
     environment: Environment,
     schedule: Mutex<Schedule>,
     byte_budget: Arc<AtomicI64>,
-    /// The kind's own `prometheus_sd_KIND_failures_total`, if it has one.
+    /// The counter `prometheus_sd_KIND_failures_total` of this discovery mechanism, if it has one.
     failures: Arc<AtomicU64>,
 }
 
@@ -82,7 +84,7 @@ impl Source {
         environment: Environment,
     ) -> Self {
         let mut failures = Arc::default();
-        // Alerts miss the first failure unless the counter starts at 0.
+        // Create the failure counters at 0, because otherwise alerts would miss the first failure.
         for metric in metrics
             .iter()
             .filter(|metric| metric.name.ends_with("_failures_total"))
@@ -112,8 +114,8 @@ impl Source {
         self.0.config.networks.clone()
     }
 
-    /// Whether the entry belongs to a stored configuration, which may not use the node's
-    /// environment.
+    /// Whether the entry is in a configuration submitted through the scraping service's API. Such
+    /// an entry may not use the node's environment.
     pub fn is_stored(&self) -> bool {
         self.0.config.networks.is_some()
     }
@@ -169,7 +171,7 @@ impl Source {
         self.poll_with(self.api(base), list)
     }
 
-    /// Like [`Source::poll_api`], with a client that the kind has set up.
+    /// Like [`Source::poll_api`], with a client that the caller has set up.
     pub fn poll_with(&self, api: Api, list: ListTargets) -> BoxFuture<'static, ()> {
         let source = self.clone();
         Box::pin(async move {
@@ -249,7 +251,8 @@ impl Source {
         self.0.environment.shared()
     }
 
-    /// Returns the value of one counter or gauge series, which is exposed from the first call on.
+    /// Returns the atomic that holds the value of one counter or gauge series. The series appears
+    /// in `/metrics` from the first call on.
     pub fn counter(
         &self,
         metric: &'static Metric,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A fixed list of sources and jobs, through which any thread can read their current state.
+/// A fixed list of discovery sources and jobs. Any thread can use it to read their current state.
 #[derive(Debug, Default)]
 pub struct Status {
     pub(crate) cells: Vec<Arc<SourceCell>>,
@@ -50,8 +50,8 @@ impl Status {
 
     /// The samples of all discovery metrics, sorted by metric name.
     pub fn samples(&self) -> Vec<Sample> {
-        // Prometheus uses this label to tell scrape discovery from Alertmanager discovery
-        // (`notify`).
+        // Prometheus uses the `name` label to tell scrape discovery (`scrape`) from Alertmanager
+        // discovery (`notify`).
         const NAME: (&str, &str) = ("name", "scrape");
         let mut samples = Vec::new();
         let failed = self

@@ -102,7 +102,8 @@ async fn a_reload_ends_the_pause_between_updates_of_a_large_job() {
     assert_eq!(shown(&updates.next().await)[0], "a:1");
     let changed = job("'b:1'");
     discovery.apply(&changed.scrape_configs);
-    // Without the reload, the pause would be twice this long.
+    // The timeout is half of the pause between updates, so the update arrives in time only if the
+    // reload ends that pause.
     let update = tokio::time::timeout(Duration::from_millis(2_500), updates.next()).await;
     assert_eq!(shown(&update.expect("an update at once"))[0], "b:1");
 }

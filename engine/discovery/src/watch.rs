@@ -1,8 +1,9 @@
-//! Watches file patterns, and wakes their source whenever a matching file may have changed.
+//! Watches file patterns, and wakes the file discovery task whenever a matching file may have
+//! changed.
 //!
-//! All sources share one watcher, which has its own thread. It watches the files' directories. To
-//! notice recreated directories and changed links, it also watches the parent of each path
-//! component that is missing, a symlink or a glob.
+//! All `file_sd_configs` entries share one watcher, which has its own thread. It watches the files'
+//! directories. To notice recreated directories and changed links, it also watches the parent of
+//! each path component that is missing, a symlink or a glob.
 
 use crate::sync::lock;
 use notify::event::{AccessKind, AccessMode, EventKind, ModifyKind};
@@ -16,7 +17,7 @@ use tokio::sync::Notify;
 /// How many times setting up the watches is repeated if directories change in the meantime.
 const SETUP_ROUNDS_MAX: usize = 5;
 
-/// Tells sources when something changes in their folders.
+/// Notifies file discovery tasks when something changes in their directories.
 #[derive(Debug, Clone)]
 pub(super) struct Watcher(Arc<Shared>);
 
@@ -110,7 +111,8 @@ impl Watches {
                 continue;
             };
             let name = name.to_string_lossy();
-            // Files of a Kubernetes volume are links into `..data`, a link that is swapped.
+            // Names that start with `..` always count: Kubernetes updates a volume by swapping the
+            // symlink `..data`, through which all its files are linked.
             let fits = |one: &&Interest| name.starts_with("..") || one.pattern.matches(&name);
             let interests = self.folders.get(folder).into_iter().flatten();
             interests.filter(fits).for_each(|one| one.wake.notify_one());

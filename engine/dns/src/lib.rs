@@ -102,7 +102,8 @@ fn service(record: &RData) -> Option<(String, u16)> {
     }
 }
 
-/// Returns the [`candidates`], followed by `name` qualified with the host's own domain.
+/// Returns the fully qualified names to try for an SRV lookup: those given by the `search` and
+/// `ndots` settings, then `name` with the host's own domain appended.
 fn service_candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
     let mut names = candidates(resolver, name);
     let domain = resolver

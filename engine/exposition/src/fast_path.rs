@@ -1,4 +1,5 @@
-//! Finds the end of a series quickly if it has the usual form that client libraries write.
+//! A fast path that finds the end of a series (metric name and labels) written in the usual syntax
+//! of client libraries.
 
 use super::lanes::{Lanes, find};
 
@@ -17,7 +18,8 @@ pub(super) fn series(bytes: &[u8], at: usize) -> Option<usize> {
                 return None;
             }
             end = find(bytes, value, |text| {
-                // Also stop at non-ASCII bytes, which the full grammar validates.
+                // Also stop at non-ASCII bytes, and leave them to the full parser, which checks
+                // that they are valid UTF-8.
                 let ends = text.or(text.equal_to(b'"')).or(text.equal_to(b'\\'));
                 ends.or(text.equal_to(b'\n')).bits()
             })?;
@@ -49,7 +51,8 @@ pub(super) fn metric_name(bytes: &[u8], at: usize) -> Option<usize> {
     (end > at && !bytes[at].is_ascii_digit()).then_some(end)
 }
 
-/// Like `metric_name`, for a label name.
+/// Returns the end of the label name at `at`, or `None` if there is no name or it is too close to
+/// the end of `bytes`.
 #[inline(always)]
 fn label_name(bytes: &[u8], at: usize) -> Option<usize> {
     let others = |text: Lanes| {

@@ -42,14 +42,14 @@ struct Sample<'a> {
     len: usize,
 }
 
-/// Value bits, timestamp and exemplar.
+/// A sample's value as a bit pattern, its timestamp and its exemplar.
 type Value<'a> = (u64, Option<i64>, Option<(&'a [u8], u64, Option<i64>)>);
 
 fn check(dialect: Dialect, data: &[u8]) {
     let whole = parse(dialect, data, || data.len());
     let mut random = seed(data);
     let windowed = parse(dialect, data, || step(&mut random));
-    assert_eq!(whole, windowed, "windows change the outcome");
+    assert_eq!(whole, windowed, "parsing in parts changes the outcome");
 
     let mut kind = FamilyKind::Unknown;
     let mut before: Option<&Sample<'_>> = None;
@@ -80,7 +80,7 @@ fn check(dialect: Dialect, data: &[u8]) {
     }
 }
 
-/// Parses a body in growing windows. `grow` gives the number of bytes to add.
+/// Parses a body as if it arrived in parts. `grow` returns the size of the next part.
 fn parse(dialect: Dialect, data: &[u8], mut grow: impl FnMut() -> usize) -> Outcome<'_> {
     let mut samples = Vec::new();
     let mut start = 0;
@@ -89,7 +89,10 @@ fn parse(dialect: Dialect, data: &[u8], mut grow: impl FnMut() -> usize) -> Outc
         let last = there == data.len();
         match next_piece(dialect, &data[start..there], last) {
             Ok(Next::NeedMore) => {
-                assert!(!last, "more bytes wanted after the last one");
+                assert!(
+                    !last,
+                    "the parser wants more input after the end of the body"
+                );
                 there = data.len().min(there + grow().max(1));
             }
             Ok(Next::Sample(piece)) => {
@@ -116,25 +119,26 @@ fn parse(dialect: Dialect, data: &[u8], mut grow: impl FnMut() -> usize) -> Outc
     Outcome { samples, end }
 }
 
-/// Checks that a piece, and its value, parse alone exactly as they did in context.
+/// Checks that a sample line with its preceding comments, and also its value, parse on their own
+/// exactly as they did within the body.
 fn check_alone(dialect: Dialect, expected: &Sample<'_>, bytes: &[u8]) {
     let last = !bytes.ends_with(b"\n");
     match next_piece(dialect, bytes, last) {
         Ok(Next::Sample(piece)) => assert_eq!(sample(expected.start, &piece), *expected),
-        other => panic!("a piece alone is {other:?}"),
+        other => panic!("a sample line on its own parses as {other:?}"),
     }
     let rest = &bytes[expected.prefix.len()..];
     let used = expected.len - expected.prefix.len();
     match value_line(dialect, rest, last) {
         Ok(Some(line)) => assert_eq!((value(&line), line.len), (expected.value, used)),
-        other => panic!("a value alone is {other:?}"),
+        other => panic!("a value on its own parses as {other:?}"),
     }
     if !last {
         // With more bytes after it the parser may take its SIMD path.
         let followed = [bytes, &[b'\n'; 64]].concat();
         match next_piece(dialect, &followed, false) {
             Ok(Next::Sample(piece)) => assert_eq!(sample(expected.start, &piece), *expected),
-            other => panic!("a piece with more behind it is {other:?}"),
+            other => panic!("a sample line followed by newlines parses as {other:?}"),
         }
     }
     if let Some((plain, plain_used)) = plain(rest) {
@@ -143,8 +147,8 @@ fn check_alone(dialect: Dialect, expected: &Sample<'_>, bytes: &[u8]) {
     }
 }
 
-/// Parses a value both alone and padded, which takes the SIMD path, and checks that the results
-/// agree.
+/// Parses a value on its own and again with padding around it, and checks that the results agree.
+/// The padding makes the parser take its SIMD path.
 pub(crate) fn plain(value: &[u8]) -> Option<(f64, usize)> {
     let read =
         |bytes: &[u8], at| plain_value(bytes, at).map(|(value, used)| (value.to_bits(), used));
@@ -155,7 +159,8 @@ pub(crate) fn plain(value: &[u8]) -> Option<(f64, usize)> {
     plain_value(value, 0)
 }
 
-/// Checks that a known prefix followed by a valid value line is a piece with that prefix.
+/// Checks that `prefix`, the text before the value of a parsed sample, followed by any valid value
+/// in `rest`, parses as a sample with that same prefix.
 fn check_transplant(dialect: Dialect, prefix: &[u8], rest: &[u8]) {
     let body = [prefix, rest].concat();
     let plain = plain(rest);
@@ -171,19 +176,19 @@ fn check_transplant(dialect: Dialect, prefix: &[u8], rest: &[u8]) {
                     assert_eq!(piece.len, prefix.len() + line.len);
                     assert_eq!(sample(0, &piece).value, value(&line));
                 }
-                other => panic!("prefix and value line are {other:?}"),
+                other => panic!("a valid series followed by a valid value parses as {other:?}"),
             }
         }
-        Ok(None) => panic!("more bytes wanted after the last one"),
+        Ok(None) => panic!("the parser wants more input after the end of the body"),
         Err(_) => assert_eq!(
             plain, None,
-            "the fast path takes what the slow path refuses"
+            "the fast path accepts a value that the slow path rejects"
         ),
     }
 }
 
-/// Checks that labels and comments decode, and that the labels depend on the metric type only if
-/// `kind_matters` says so.
+/// Checks that labels and comments can be decoded, and that the metric type affects only the labels
+/// of series that have an `le` or `quantile` label.
 fn check_labels(dialect: Dialect, sample: &Sample<'_>, kind: &mut FamilyKind) {
     comments(dialect, sample.prefix);
     *kind = kind_in_force(dialect, sample.prefix, *kind);
@@ -236,7 +241,7 @@ fn seed(data: &[u8]) -> u64 {
     data.iter().fold(0xcbf2_9ce4_8422_2325, mix) | 1
 }
 
-/// Returns how many bytes to add to the parse window: usually a few, occasionally many.
+/// Returns how many more bytes to give the parser: usually a few, occasionally many.
 fn step(random: &mut u64) -> usize {
     *random ^= *random << 13;
     *random ^= *random >> 7;

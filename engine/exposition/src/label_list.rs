@@ -9,13 +9,14 @@ pub(super) enum Style {
     Text,
     /// OpenMetrics: allows no blanks and requires commas between labels.
     OpenMetrics,
-    /// Like `OpenMetrics`, but the list cannot contain a metric name.
+    /// The labels of an exemplar: OpenMetrics syntax, but the list cannot contain a metric name.
     Exemplar,
 }
 
 /// Parses a label list from the byte after `{` and returns the offset after `}`.
 ///
-/// `named` says that the metric name precedes the list. Otherwise a series' list must contain it.
+/// `named` is true if the metric name precedes the list. Otherwise the label list of a series must
+/// contain the metric name.
 ///
 /// This is stricter than Prometheus in three ways. Quoted names must be UTF-8 even if relabelling
 /// would drop the series. A NUL next to a value's quotes is an error. An unquoted word is never a

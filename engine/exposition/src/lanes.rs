@@ -16,7 +16,8 @@ pub(super) use sse2::Lanes;
 /// Searches 32 bytes at a time and ignores a shorter remainder.
 #[inline(always)]
 pub(super) fn find(bytes: &[u8], mut at: usize, bits: impl Fn(Lanes) -> u32) -> Option<usize> {
-    // Many names are longer than 16 bytes, so steps of 16 would cause branch mispredictions.
+    // Search 32 bytes at a time: many names are longer than 16 bytes, so with steps of 16 the end
+    // of the loop would often be mispredicted.
     while let Some(step) = bytes.get(at..)?.first_chunk::<32>() {
         let low = Lanes::new(step.first_chunk()?);
         let high = Lanes::new(step.last_chunk()?);
@@ -40,11 +41,13 @@ static DIGIT_MASKS: [u8; 32] = {
     kept
 };
 
-/// A mask that keeps the digit values of the last `count` lanes. `count` is at most 15.
+/// A mask that turns the last `count` of 16 bytes from ASCII digits into their values, and zeroes
+/// the others. `count` is at most 15.
 #[inline(always)]
 fn last(count: usize) -> &'static [u8; 16] {
     let (_, kept) = DIGIT_MASKS.split_at(count % 16);
-    kept.first_chunk().expect("BUG: half of the lanes are left")
+    kept.first_chunk()
+        .expect("BUG: fewer than 16 mask bytes remain")
 }
 
 #[cfg(all(test, target_arch = "x86_64"))]

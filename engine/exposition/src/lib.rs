@@ -51,15 +51,16 @@ pub enum Dialect {
     Text,
     /// OpenMetrics 0.0.1 and 1.0.0.
     OpenMetrics,
-    /// The text that `scrape` generates from a protobuf body. It is OpenMetrics, except that a unit
-    /// need not be a suffix of its family's name and `le` and `quantile` are already normalised.
+    /// OpenMetrics text that the `scrape` crate generates from a protobuf body. Unlike in standard
+    /// OpenMetrics, a unit need not be a suffix of its family's name, and `le` and `quantile` are
+    /// already normalised.
     Protobuf,
 }
 
 /// One sample line with the comment and blank lines before it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Piece<'a> {
-    /// Bytes from the start of the piece to the first byte of the value.
+    /// The bytes from the start of the preceding comment lines, if any, up to the sample's value.
     pub prefix: &'a [u8],
     /// The series as exposed (name and labels), a part of `prefix`.
     pub series: &'a [u8],
@@ -69,7 +70,8 @@ pub struct Piece<'a> {
     pub timestamp_ms: Option<i64>,
     /// The sample's exemplar, in OpenMetrics only.
     pub exemplar: Option<Exemplar<'a>>,
-    /// Length of the whole piece, final `\n` included (absent only at the end of the body).
+    /// The length of the sample line and the comment lines before it, including the final `\n`.
+    /// Only the last line of a body may lack the `\n`.
     pub len: usize,
 }
 
@@ -84,17 +86,18 @@ pub struct Exemplar<'a> {
     pub timestamp_ms: Option<i64>,
 }
 
-/// The result of [`next_piece`].
+/// The result of parsing the next sample line with [`next_piece`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Next<'a> {
     /// A complete sample line with its comments.
     Sample(Piece<'a>),
     /// The end of the body: only comments, blank lines and (in OpenMetrics) `# EOF` remain.
     End {
-        /// The rest of the bytes.
+        /// The bytes after the last sample line.
         tail: &'a [u8],
     },
-    /// The input ends before the piece is complete. Only returned if `last` was false.
+    /// The input ends before the next sample line is complete. Only returned if the caller said
+    /// that more bytes may follow.
     NeedMore,
 }
 
@@ -110,7 +113,7 @@ pub struct ParseError {
     pub near: String,
 }
 
-/// HELP, TYPE or UNIT line in a piece's prefix or in a tail.
+/// A HELP, TYPE or UNIT line, which precedes a sample line or follows the last one.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Comment<'a> {
     /// `# HELP name text`, the text unescaped.
@@ -121,7 +124,7 @@ pub enum Comment<'a> {
     Unit(Cow<'a, str>, Cow<'a, str>),
 }
 
-/// What follows the comments at the start of a piece.
+/// What follows a run of comment and blank lines.
 enum AfterComments {
     /// A series starts at this offset.
     Series(usize),
@@ -136,14 +139,15 @@ enum Line {
     Unit(Name, Span),
 }
 
-/// Parses the piece at the start of `body`. `last` says that no more bytes follow.
+/// Parses the first sample line of `body`, with the comments before it. `last` says that no more
+/// bytes follow.
 ///
 /// After `NeedMore`, call again with at least twice as many bytes, so that the work stays linear.
-/// `End` needs `last`, and in OpenMetrics `# EOF`. In the text format a NUL at the start of a line
-/// also ends the body, as in Prometheus.
+/// `End` is only returned if `last` is set and, in OpenMetrics, after `# EOF`. In the text format a
+/// NUL at the start of a line also ends the body, as in Prometheus.
 ///
 /// # Errors
-/// A line of the piece is malformed.
+/// The sample line or a line before it is malformed.
 pub fn next_piece(dialect: Dialect, body: &[u8], last: bool) -> Result<Next<'_>, ParseError> {
     let input = Input { bytes: body, last };
     match read_piece(dialect, &input) {
@@ -198,9 +202,10 @@ fn read_value<'a>(dialect: Dialect, input: &Input<'a>, at: usize) -> Result<Valu
     }
 }
 
-/// Reads the labels of a piece's `series`, `__name__` included, into `labels` (cleared first).
+/// Reads the labels of `series`, the metric name and label list of a parsed sample line, into
+/// `labels`. `labels` is cleared first, and gets `__name__` too.
 ///
-/// `kind` is the metric type that applies to the piece ([`kind_in_force`]). A histogram's `le` and
+/// `kind` is the metric type that applies to the series ([`kind_in_force`]). A histogram's `le` and
 /// a summary's `quantile` are normalised as in Prometheus 3 (`1` becomes `1.0`). Labels with an
 /// empty value are omitted; [`empty_labels`] returns their names.
 ///
@@ -219,10 +224,11 @@ pub fn series_labels(
     series::labels(dialect, series, kind, labels)
 }
 
-/// Like [`series_labels`], but into a sorted list that includes labels with empty values.
+/// Like [`series_labels`], but reads the labels into a sorted list that includes those with empty
+/// values.
 ///
 /// # Errors
-/// As `series_labels`.
+/// A label name is empty or duplicated (including `__name__`).
 pub fn sorted_labels<'a>(
     dialect: Dialect,
     series: &'a [u8],
@@ -232,7 +238,8 @@ pub fn sorted_labels<'a>(
     series::sorted(dialect, series, kind, labels)
 }
 
-/// The labels of an accepted series in the order exposed, `__name__` included.
+/// The labels of an already validated series, `__name__` included, in the order in which the target
+/// wrote them.
 pub fn exposed_labels(dialect: Dialect, series: &[u8]) -> Vec<Exposed<'_>> {
     series::exposed(dialect, series).unwrap_or_default()
 }
@@ -258,7 +265,8 @@ pub fn exemplar_labels(labels: &[u8]) -> Vec<(String, String)> {
     series::exemplar(labels)
 }
 
-/// The HELP, TYPE and UNIT lines of a prefix or tail that `next_piece` has accepted, in order.
+/// Returns the HELP, TYPE and UNIT lines in `prefix`, in order. `prefix` is the text before a
+/// sample's value or after the last sample line, as `next_piece` returned it.
 ///
 /// Skips lines whose quoted metric name is not UTF-8, because no series can have such a name.
 pub fn comments(dialect: Dialect, prefix: &[u8]) -> Vec<Comment<'_>> {
@@ -270,7 +278,8 @@ pub fn comments(dialect: Dialect, prefix: &[u8]) -> Vec<Comment<'_>> {
         };
         let name = |name| scan::unescape_name(prefix, name);
         let comment = match line {
-            // The text format escapes no quotes in HELP, OpenMetrics does.
+            // Quotes in HELP lines are escaped in OpenMetrics, but not in the Prometheus text
+            // format.
             Line::Help(of, text) => {
                 name(of).map(|name| Comment::Help(name, unescaped(text, dialect != Dialect::Text)))
             }
@@ -285,10 +294,11 @@ pub fn comments(dialect: Dialect, prefix: &[u8]) -> Vec<Comment<'_>> {
     comments
 }
 
-/// Returns the metric type that applies after the comments of `prefix`: that of the last TYPE line,
-/// whichever family it names, or `before` if there is none. A body starts with `Unknown`.
+/// Returns the metric type that applies after the comment lines in `prefix`: that of the last TYPE
+/// line, whichever family it names, or `before` if there is none. A body starts with `Unknown`.
 ///
-/// Source: `mtype` in prometheus/prometheus model/textparse/promparse.go, which no line resets.
+/// Source: the field `mtype` in prometheus/prometheus model/textparse/promparse.go, which also
+/// keeps its value until the next TYPE line.
 pub fn kind_in_force(dialect: Dialect, prefix: &[u8], before: FamilyKind) -> FamilyKind {
     let mut in_force = before;
     lines(dialect, prefix, |line| {
@@ -299,7 +309,8 @@ pub fn kind_in_force(dialect: Dialect, prefix: &[u8], before: FamilyKind) -> Fam
     in_force
 }
 
-/// Calls `each` for every HELP, TYPE and UNIT line of an already validated prefix or tail.
+/// Calls `each` for every HELP, TYPE and UNIT line in `prefix`, which the parser has already
+/// validated.
 fn lines(dialect: Dialect, prefix: &[u8], each: impl FnMut(Line)) {
     let input = Input {
         bytes: prefix,
@@ -312,12 +323,13 @@ fn lines(dialect: Dialect, prefix: &[u8], each: impl FnMut(Line)) {
     };
     debug_assert!(
         skip_comments.is_ok(),
-        "BUG: comments of a prefix never accepted"
+        "BUG: comments were read from text that the parser has not validated"
     );
 }
 
-/// Parses `VALUE\n` at `at`, as the fast path after a known prefix. Returns the value and the
-/// length including `\n`, or `None` if the line needs [`value_line`].
+/// Parses `VALUE\n` at `at`. This is the fast path for a line whose text before the value is
+/// already known. Returns the value and the length including `\n`, or `None` if the line needs the
+/// full parser, [`value_line`].
 ///
 /// It is fastest if `bytes` extends some way before and after the value.
 #[inline(always)]
@@ -325,7 +337,7 @@ pub fn plain_value(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     number::plain(bytes, at)
 }
 
-/// The rest of a sample line after its prefix.
+/// The part of a sample line from its value to the end of the line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ValueLine<'a> {
     /// The sample's value.
@@ -342,7 +354,8 @@ pub struct ValueLine<'a> {
 /// unless `last` is set.
 ///
 /// # Errors
-/// The text is malformed, or it continues the series (see invariant 3).
+/// The text is malformed, or it is not a value but more of the series, such as `{b="c"} 1` after `a
+/// `.
 pub fn value_line(
     dialect: Dialect,
     rest: &[u8],

@@ -34,7 +34,7 @@ const SCALES_BOTH: [(f64, f64); 2 * POWER_MAX + 1] = {
     scales
 };
 
-/// Powers of ten by number of digits.
+/// `SCALES[n]` is 10^n, the factor that makes room for `n` more digits.
 const SCALES: [u64; 9] = [
     1,
     10,
@@ -101,16 +101,17 @@ pub(super) fn plain(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     }
 }
 
-/// How many bytes `short` reads before the start of a value.
+/// How many bytes before the start of a value the SIMD fast path (`short`) reads.
 const BEFORE: usize = 17;
-/// How many bytes `short` reads from the start of a value onwards.
+/// How many bytes the SIMD fast path (`short`) reads from the start of a value onwards.
 const AFTER: usize = 24;
 
-/// Parses up to 15 digits with an optional point and a Go-style exponent such as `e+07`. That
-/// covers nearly all values that are not close to the ends of `bytes`.
+/// Parses up to 15 digits with an optional decimal point and a Go-style exponent such as `e+07`.
+/// That covers nearly all values, except those close to the start or end of `bytes`.
 ///
-/// The code is branchless, because branches on the point, exponent or length are mispredicted for
-/// every other value. Only short integers get a branch, since some targets expose little else.
+/// The code avoids branches, because branches on the point, exponent or length would be
+/// mispredicted for about half of the values. Only short integers get a branch, since some targets
+/// expose little else.
 #[inline(always)]
 fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     let around: &[u8; BEFORE + AFTER] = bytes.get(at.checked_sub(BEFORE)?..)?.first_chunk()?;
@@ -130,7 +131,8 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
         return None;
     }
     let fraction = select_unpredictable(has_point, end.wrapping_sub(first + 1), 0);
-    // Two overlapping loads align the integer digits with the fraction, without the point.
+    // Remove the decimal point by loading the text twice, one byte apart: one load supplies the
+    // fraction digits, the other the integer digits.
     let until = |end: usize| {
         around
             .get(end + BEFORE - 16..)?
@@ -142,7 +144,8 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
 
     let tail = u64::from_le_bytes(*text.get(end..)?.first_chunk()?);
     let has_exponent = tail as u8 == b'e';
-    // After the XOR, a matching byte is 0 and a digit is its value.
+    // After the XOR, each byte that matches the pattern `e+00\n` is 0, and each exponent digit
+    // holds its numeric value.
     let exponent = tail ^ u64::from_le_bytes(*b"e+00\n\0\0\0");
     let is_exponent = (exponent.wrapping_add(0x0606_0000) | exponent) & 0xff_f0f0_ffff == 0;
     if !select_unpredictable(has_exponent, is_exponent, tail as u8 == b'\n') {
@@ -156,7 +159,8 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     Some((mantissa as f64 * up / down, used))
 }
 
-/// The general case of `plain`, for values that `short` cannot parse.
+/// Parses `VALUE\n` at the start of `rest`, for values that the SIMD fast path (`short`) cannot
+/// parse.
 ///
 /// A mantissa below 2^53 and a power of ten up to 10^22 are both exact, so one multiplication or
 /// division rounds once and gives the nearest f64 (Clinger, "How to read floating point numbers
@@ -300,10 +304,10 @@ pub fn bound(value: f64) -> String {
     let scientific = format!("{value:e}");
     let (mantissa, exponent) = scientific
         .split_once('e')
-        .expect("BUG: the standard library writes an exponent");
+        .expect("BUG: the formatted float has no exponent");
     let exponent: i32 = exponent
         .parse()
-        .expect("BUG: the standard library writes a decimal exponent");
+        .expect("BUG: the formatted float's exponent is not an integer");
     if !(-4..6).contains(&exponent) {
         let sign = if exponent < 0 { '-' } else { '+' };
         return format!("{mantissa}e{sign}{:02}", exponent.unsigned_abs());

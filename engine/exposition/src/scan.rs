@@ -33,7 +33,7 @@ pub(super) struct Name {
     pub(super) quoted: bool,
 }
 
-/// One element of a label list, in the order exposed.
+/// One element of a `{…}` label list. Elements are reported in the order of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     /// The metric's name, quoted inside the braces.
@@ -194,7 +194,8 @@ impl<'a> Input<'a> {
                 b'"' => return Ok(from + 1),
                 b'\\' => {
                     from += 1;
-                    // Prometheus' lexer skips NULs here, so the escape applies to the next byte.
+                    // Prometheus' lexer skips NUL bytes after a backslash, so the escape applies to
+                    // the first byte that is not NUL.
                     while self.get(from) == Some(0) {
                         from += 1;
                     }

@@ -116,7 +116,7 @@ fn normal(dialect: Dialect, kind: FamilyKind, name: &str, value: &str) -> Option
     number::float(value.as_bytes()).ok().map(number::bound)
 }
 
-/// All labels of a series in the order exposed, the metric's name among them.
+/// All labels of a series, including the metric name, in the order in which the target wrote them.
 pub(super) fn exposed(dialect: Dialect, series: &[u8]) -> Result<Vec<Exposed<'_>>, ParseError> {
     let mut exposed = Vec::new();
     read_exposed(dialect, series, &mut exposed)?;
@@ -170,12 +170,12 @@ fn walk<'a>(
     match walked {
         Ok(_) => Ok(()),
         Err(Stop::Bad(error)) => Err(*error),
-        Err(Stop::NeedMore) => unreachable!("BUG: no bytes follow a series"),
+        Err(Stop::NeedMore) => unreachable!("BUG: more input was requested for a whole series"),
     }
 }
 
-/// Decodes a label, or the metric name if there is no `value`. `text` is `bytes` if all of it is
-/// UTF-8. Returns `None` for invalid UTF-8, which `next_piece` has already rejected.
+/// Decodes a label, or the metric name if there is no `value`. `text` is `bytes` as a `str`, if all
+/// of it is UTF-8. Returns `None` for invalid UTF-8, which `next_piece` has already rejected.
 #[inline]
 fn label<'a>(
     bytes: &'a [u8],

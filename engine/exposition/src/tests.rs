@@ -1,4 +1,4 @@
-//! Parses whole bodies into rows that the parser's tests can compare.
+//! Test helpers that parse whole bodies into one comparable `Row` per sample.
 
 mod numbers;
 mod openmetrics_rules;
@@ -19,7 +19,8 @@ struct Row {
     exemplar: Option<String>,
 }
 
-/// All pieces of a whole body, and its tail.
+/// Parses a whole body. Returns each sample line with its preceding comments, and the text after
+/// the last sample line.
 fn pieces(dialect: Dialect, body: &[u8]) -> Result<(Vec<Piece<'_>>, &[u8]), ParseError> {
     let mut at = 0;
     let mut pieces = Vec::new();

@@ -1,11 +1,13 @@
-//! Limits the number of concurrent handshakes and admits waiting targets in order.
+//! Limits the number of concurrent TLS and proxy handshakes, and starts those of waiting targets in
+//! order.
 
 use std::collections::VecDeque;
 
-/// A slower handshake stops counting against the limit, so that silent servers block no others.
+/// A handshake that takes longer than this stops counting against the concurrency limit, so that
+/// unresponsive servers do not block others.
 const SLOW_HANDSHAKE_NS: u64 = 500_000_000;
 
-/// Whether an exchange may run its handshake.
+/// Whether a fetch may run its TLS or proxy handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permit {
     None,
@@ -26,7 +28,7 @@ impl Admission {
         self.waiting.push_back(id);
     }
 
-    /// The next id that may start its handshake.
+    /// Admits the next waiting target, if the limit allows it, and returns its id.
     pub(super) fn grant(&mut self, running_max: usize, now_ns: u64) -> Option<u32> {
         let id = *self.waiting.front()?;
         if self.running.len() >= running_max {
@@ -43,7 +45,7 @@ impl Admission {
         match std::mem::replace(permit, Permit::None) {
             Permit::None => {}
             Permit::Granted => self.running.retain(|(other, _)| *other != id),
-            // The search is short, because the oldest entries time out first.
+            // The search is short, because the targets at the front of the queue time out first.
             Permit::Waiting => {
                 if let Some(at) = self.waiting.iter().position(|other| *other == id) {
                     self.waiting.remove(at);

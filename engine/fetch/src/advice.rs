@@ -38,7 +38,7 @@ pub(crate) fn explain(error: FetchError, request: &FetchRequest) -> FetchError {
             ..
         }
         | FetchError::Timeout(Phase::Handshake) => "check that the port speaks TLS 1.2 or 1.3",
-        // The first byte of a TLS alert.
+        // A response that starts with byte 0x15 is a TLS alert.
         FetchError::Response {
             error: ResponseError::NotHttp(first),
             ..

@@ -1,7 +1,8 @@
-//! Decompresses a response body as it arrives and passes it to the sink in windows of whole lines.
+//! Decompresses a response body as it arrives and passes it to the `BodySink` in slices of whole
+//! lines, called windows.
 //!
 //! An incomplete last line is carried over and put in front of the next bytes. A small gzip body is
-//! collected and inflated in one call. A larger one is inflated in windows and never held whole.
+//! buffered and inflated in one call. A larger one is inflated incrementally and never held whole.
 
 use super::BodySink;
 use super::error::FetchError;
@@ -13,40 +14,45 @@ use std::ops::Range;
 /// How a body is decompressed.
 #[derive(Debug)]
 enum Coding {
-    /// It is not compressed.
+    /// The body is not compressed.
     Identity,
-    /// It is collected and inflated in one call at its end.
+    /// The gzip body is buffered, and decompressed in one call once it is complete.
     Collected,
-    /// It is inflated as it arrives, starting with any bytes collected so far.
+    /// The gzip body is decompressed as it arrives, starting with any bytes buffered so far.
     Inflated(Box<Gunzip>),
 }
 
-/// The state of one body on its way to the sink.
+/// The state of one response body while it is decompressed and passed to its parser, the
+/// `BodySink`.
 #[derive(Debug)]
 pub(super) struct Body {
     /// The body's format. If it is `Err`, the bytes are only counted, and a non-empty body fails
     /// the scrape when it ends.
     dialect: Result<Dialect, String>,
     coding: Coding,
-    /// Compressed bytes not inflated yet, from `collected_read` on.
+    /// Buffered compressed bytes. Those from offset `collected_read` on have not been decompressed
+    /// yet.
     collected: Vec<u8>,
     collected_read: usize,
-    /// This body's share of the pool's count of collected bytes.
+    /// How many of this body's buffered compressed bytes are currently counted in the `BodyPool`'s
+    /// total for all bodies.
     collected_counted: usize,
     /// Bytes that the sink has not consumed yet. They are prepended to the next input.
     carry: Vec<u8>,
-    /// This body's share of the pool's count of carried bytes.
+    /// How many of this body's unconsumed bytes (`carry`) are currently counted in the `BodyPool`'s
+    /// total for all bodies.
     carry_counted: usize,
     body_bytes: u64,
     body_bytes_limit: u64,
 }
 
-/// The unconsumed range of a receive buffer. For a collected body these are compressed bytes.
+/// The unconsumed range of a receive buffer. For a gzip body that is being buffered, these are
+/// compressed bytes.
 pub(super) type Rest = Range<usize>;
 
 impl Body {
-    /// `received_bytes` is the length on the wire, or a lower bound. The body fails once its
-    /// uncompressed size reaches `body_bytes_limit`.
+    /// Creates the state for a body. `received_bytes` is its length on the wire, or a lower bound.
+    /// The fetch fails once the uncompressed size reaches `body_bytes_limit`.
     pub(super) fn new(
         dialect: Result<Dialect, String>,
         gzip: bool,
@@ -77,7 +83,8 @@ impl Body {
         self.body_bytes
     }
 
-    /// The size so far, which is the compressed size while the body is collected.
+    /// The size of the body so far. For a gzip body that is being buffered, this is the compressed
+    /// size.
     pub(super) fn bytes_so_far(&self) -> u64 {
         match self.coding {
             Coding::Collected => self.collected.len() as u64,
@@ -86,8 +93,8 @@ impl Body {
     }
 
     /// Processes `buffer[range]`. `rest` holds the unconsumed bytes before `range` and starts
-    /// empty. Returns how many bytes were processed, which is fewer than all if the poll's budget
-    /// runs out.
+    /// empty. Returns how many bytes were processed, which is fewer than all if the byte budget of
+    /// this `Fetcher::poll` call runs out.
     pub(super) fn feed<S: BodySink>(
         &mut self,
         id: u32,
@@ -126,7 +133,8 @@ impl Body {
         }
         let has_line = memchr::memchr(b'\n', &buffer[range.clone()]).is_some();
         if self.carry.len() > range.start {
-            // The carried bytes do not fit in front of the new ones.
+            // The partial line from the previous read does not fit in `buffer` in front of the new
+            // bytes.
             self.carry.extend_from_slice(&buffer[range]);
             if has_line {
                 let used = give(sink, id, &self.carry)?;
@@ -166,7 +174,8 @@ impl Body {
         pool.count_collected(&mut self.collected_counted, self.collected.len());
     }
 
-    /// Inflates the collected bytes in windows. Returns false if the budget runs out first.
+    /// Decompresses the buffered compressed bytes incrementally. Returns false if the byte budget
+    /// of this `Fetcher::poll` call runs out first.
     fn inflate_collected<S: BodySink>(
         &mut self,
         id: u32,
@@ -188,7 +197,7 @@ impl Body {
         Ok(true)
     }
 
-    /// Inflates `input` through the pool's window.
+    /// Inflates `input` into the pool's scratch buffer, and passes the output to the sink.
     fn inflate<S: BodySink>(
         &mut self,
         id: u32,
@@ -242,8 +251,8 @@ impl Body {
         Ok(read)
     }
 
-    /// Passes the last window to the sink. Returns false if the budget runs out first, and must
-    /// then be called again without bytes.
+    /// Passes the end of the body to the sink. Returns false if the byte budget of this
+    /// `Fetcher::poll` call runs out first. In that case, call it again without new bytes.
     pub(super) fn finish<S: BodySink>(
         &mut self,
         id: u32,
@@ -297,7 +306,8 @@ impl Body {
         }
     }
 
-    /// Copies `rest` out of the receive buffer before that is reused.
+    /// Copies the unconsumed bytes, `buffer[rest]`, out of the receive buffer before the buffer is
+    /// reused.
     pub(super) fn keep(
         &mut self,
         buffer: &[u8],
@@ -339,12 +349,12 @@ fn count(body_bytes: &mut u64, bytes: usize, limit: u64) -> Result<(), FetchErro
     }
 }
 
-/// Passes a window to the sink and returns how many bytes it consumed.
+/// Passes uncompressed bytes to the sink and returns how many it consumed.
 fn give<S: BodySink>(sink: &mut S, id: u32, window: &[u8]) -> Result<usize, FetchError> {
     let used = sink.window(id, window, false)?;
     assert!(
         used <= window.len(),
-        "BUG: the sink took more than there was"
+        "BUG: the sink consumed more bytes than it was given"
     );
     Ok(used)
 }

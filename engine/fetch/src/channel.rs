@@ -8,13 +8,14 @@ use crate::tls::{Input, Session, Tls};
 use crate::tunnel::Tunnel;
 use std::sync::Arc;
 
-/// The cost of one handshake step against the poll's byte budget. Two steps exhaust the budget.
+/// How many bytes one handshake step counts as, in the budget that limits the work of a
+/// `Fetcher::poll` call. Two steps use up the default budget.
 const HANDSHAKE_STEP_BYTES: usize = 128 << 10;
 
-/// The layers of one target's connection, and the TLS sessions cached for resumption.
+/// The TLS and proxy layers of one target's connection, and the TLS sessions cached for resumption.
 #[derive(Default)]
 pub(crate) struct Channel {
-    /// The current connection's route, set when its setup begins.
+    /// The proxy and TLS settings of the current connection, set when its setup begins.
     route: Option<Arc<Route>>,
     proxy_tls: Option<Tls>,
     /// Set while the tunnel is being negotiated.
@@ -27,7 +28,8 @@ pub(crate) struct Channel {
     session: Session,
 }
 
-/// The layer that is being set up.
+/// The layer of a connection that is being set up: the socket, TLS to the proxy, the tunnel, or TLS
+/// to the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Layer {
     #[default]
@@ -56,7 +58,7 @@ impl Channel {
         self.layer == Layer::Ready
     }
 
-    /// The phase to report while the channel is not ready.
+    /// The phase to name in error messages while the connection is still being set up.
     pub(crate) fn phase(&self) -> Phase {
         match self.layer {
             Layer::ProxyTls | Layer::Tunnel => Phase::Proxy,
@@ -68,7 +70,7 @@ impl Channel {
         self.proxy_tls.iter().chain(&self.tls)
     }
 
-    /// Whether the peer has ended TLS.
+    /// Whether the peer has closed the TLS session with `close_notify`.
     pub(crate) fn is_closed(&self) -> bool {
         self.layers().any(Tls::is_closed)
     }
@@ -191,7 +193,8 @@ impl Channel {
 
     /// Resets the connection state, and returns the TLS alerts to send before closing the socket.
     pub(crate) fn close(&mut self) -> Vec<u8> {
-        // These only fail during a handshake, which needs no orderly close.
+        // Errors are ignored: these calls only fail during a handshake, which needs no orderly
+        // close.
         if let Some(mut tls) = self.tls.take() {
             let mut alert = Vec::new();
             let _ = tls.close(&mut alert);

@@ -7,11 +7,11 @@
 use ringscrape_exposition::Dialect;
 use ringscrape_model::settings::ScrapeProtocol;
 
-/// Returns the dialect for a `Content-Type` value (empty if the header is missing). A blank,
-/// malformed or unknown type is read as `fallback`, if that is set.
+/// Returns the exposition format for a `Content-Type` value (empty if the header is missing). A
+/// blank, malformed or unknown type is read as `fallback`, if that is set.
 ///
 /// # Errors
-/// No dialect applies. The message is Prometheus'.
+/// No format applies. The message is the same as in Prometheus.
 pub fn dialect(content_type: &str, fallback: Option<ScrapeProtocol>) -> Result<Dialect, String> {
     // Fast path for the values that nearly all client libraries send.
     let usual = ["; escaping=underscores", "; escaping=allow-utf-8", ""];
@@ -37,7 +37,7 @@ pub fn dialect(content_type: &str, fallback: Option<ScrapeProtocol>) -> Result<D
             Some(media_type) => match media_type.as_str() {
                 "text/plain" => return Ok(Dialect::Text),
                 "application/openmetrics-text" => return Ok(Dialect::OpenMetrics),
-                // Prometheus also ignores the message type.
+                // Like Prometheus, ignore the parameter that names the protobuf message type.
                 "application/vnd.google.protobuf" => return Ok(Dialect::Protobuf),
                 _ => format!(
                     "received unsupported Content-Type {content_type:?} and no \
@@ -49,7 +49,7 @@ pub fn dialect(content_type: &str, fallback: Option<ScrapeProtocol>) -> Result<D
     fallback.map(dialect_of).ok_or(fault)
 }
 
-/// The dialect of an exposition format.
+/// The grammar with which a body in `protocol` is parsed.
 pub fn dialect_of(protocol: ScrapeProtocol) -> Dialect {
     match protocol {
         ScrapeProtocol::OpenMetricsText1_0_0 | ScrapeProtocol::OpenMetricsText0_0_1 => {

@@ -24,7 +24,7 @@ pub trait Driver {
     /// Like [`Driver::connect`], for a Unix socket.
     ///
     /// # Errors
-    /// As for `connect`, or if the driver does not support Unix sockets.
+    /// socket(2) or connect(2) failed at once, or the driver does not support Unix sockets.
     fn connect_unix(&mut self, _token: u64, _path: &Path) -> Result<Self::Connection, OpenError> {
         Err(OpenError::Socket(libc::EAFNOSUPPORT))
     }
@@ -66,8 +66,8 @@ pub trait Driver {
         Ok(())
     }
 
-    /// Blocks until [`Driver::waker`] is used or `timeout` passes, or with `wake_on_readable` until
-    /// there are events. May return early.
+    /// Blocks until [`Driver::waker`] is used or `timeout` passes. If `wake_on_readable` is set,
+    /// socket events also end the wait. May return early.
     ///
     /// # Errors
     /// The wait system call failed for lack of memory.
@@ -90,7 +90,7 @@ pub struct Event {
     pub token: u64,
     /// The peer closed its side or the connection failed. A read will not block.
     pub closed: bool,
-    /// There may be data.
+    /// Data may be ready to read.
     pub readable: bool,
 }
 
@@ -105,7 +105,8 @@ pub struct Received<'a> {
     pub end: usize,
     /// When the last byte arrived, in ns since the Unix epoch, if the kernel reported it.
     pub arrival_unix_ns: Option<i64>,
-    /// Whether the socket has been read empty, so that further data will raise a new event.
+    /// Whether all available data has been read from the socket, so that further data will raise a
+    /// new event.
     pub drained: bool,
 }
 

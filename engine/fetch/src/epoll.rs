@@ -1,7 +1,8 @@
 //! Implements the fetcher's [`Driver`] with non-blocking sockets and edge-triggered epoll.
 //!
 //! Each socket is registered with epoll once. Sockets report kernel arrival times
-//! (`SO_TIMESTAMPNS`), because the shard may not read the data until its next tick.
+//! (`SO_TIMESTAMPNS`), because the scraping thread may not read the data until the next iteration
+//! of its loop.
 
 use super::driver::{Driver, EVENTS_MAX, Event, OpenError, Received};
 use super::socket::{errno, is_quiet, open, receive_with_time, retry, socket_error, unix_address};
@@ -17,7 +18,8 @@ use std::time::Duration;
 
 /// Size of the shared receive buffer, in bytes.
 const RECEIVE_BYTES: usize = 64 * 1024;
-/// Free space before the received bytes, for a carried-over partial line.
+/// Free space before the received bytes, into which an incomplete line from the previous read is
+/// copied.
 const HEADROOM_BYTES: usize = 8 * 1024;
 
 /// The epoll driver.
@@ -81,7 +83,8 @@ impl Driver for Epoll {
     }
 
     fn send(&mut self, connection: &mut Socket, bytes: &[u8]) -> io::Result<usize> {
-        // socket2 sends with MSG_NOSIGNAL on Linux only if told to.
+        // Pass MSG_NOSIGNAL, which socket2 does not add by itself, so that a closed connection does
+        // not raise SIGPIPE.
         retry(|| connection.send_with_flags(bytes, libc::MSG_NOSIGNAL))
     }
 

@@ -78,14 +78,14 @@ pub enum FetchError {
         /// The resolver's error message.
         reason: String,
     },
-    /// The job is not allowed to connect to any of the addresses.
+    /// All of the target's addresses are outside the networks that the job may connect to.
     #[error(
         "{} is in none of the networks that stored configurations may reach \
          (`scraping_service.allow_networks`)",
         address.ip()
     )]
     Network {
-        /// The first of the addresses.
+        /// The first of the target's forbidden addresses.
         address: SocketAddr,
     },
     /// Connecting failed for all addresses.
@@ -104,7 +104,8 @@ pub enum FetchError {
         /// `errno` of socket(2) or of setting the socket up.
         errno: i32,
     },
-    /// The shard's share of the open file limit is used up by busy connections.
+    /// This shard (scraping thread) has used up its share of the open file limit, and none of its
+    /// connections is idle.
     #[error(
         "all {0} connections that the limit of open files allows are in use: raise the limit \
          (ulimit -n, LimitNOFILE=)"
@@ -197,10 +198,11 @@ pub enum FetchError {
     /// A line, or the comments before a sample, exceeded the length limit.
     #[error("a line, or the comments before a sample, is longer than {0} bytes")]
     LineTooLong(usize),
-    /// The incomplete lines buffered by all of a shard's scrapes exceeded the shard's byte limit.
-    #[error("too many incomplete lines in flight: {0} bytes in this shard")]
+    /// The incomplete lines buffered by all scrapes of one shard (scraping thread) together
+    /// exceeded their size limit.
+    #[error("the incomplete lines buffered by this shard's scrapes exceed {0} bytes")]
     CarryLimit(usize),
-    /// The sink refused the body.
+    /// The `BodySink`, which parses the body, rejected it.
     #[error("{message}")]
     Body {
         /// The cause as a metric label.
@@ -268,8 +270,8 @@ impl FetchError {
         }
     }
 
-    /// The cause as a metric label. The set is fixed, apart from the causes that a sink puts in
-    /// `Body`.
+    /// The cause as a metric label value. The possible values are fixed, except that the body's
+    /// parser (`BodySink`) chooses those of `FetchError::Body`.
     pub fn cause(&self) -> &'static str {
         match self {
             FetchError::Resolve { .. } => "resolve",

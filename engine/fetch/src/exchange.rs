@@ -1,4 +1,4 @@
-//! The state of one fetch: consumes response bytes, passes the body to the sink and tells the
+//! The state of one fetch: consumes response bytes, passes the body to the `BodySink` and tells the
 //! caller what to do next.
 //!
 //! It does not touch sockets.
@@ -20,14 +20,14 @@ use std::sync::Arc;
 /// A discarded body is read up to this size so that its connection can be reused.
 const DRAIN_BYTES_MAX: usize = 64 * 1024;
 
-/// What an exchange waits for.
+/// What a fetch is currently waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Resolving,
     Connecting,
     /// A handshake with a proxy or a TLS server is running.
     Handshaking(Phase),
-    /// This many bytes of the request are sent.
+    /// The request is being sent. Holds the number of bytes sent so far.
     Sending(usize),
     Receiving,
 }
@@ -37,9 +37,11 @@ pub(super) enum Stage {
 pub(super) enum Flow {
     /// All bytes were consumed and the response is not complete yet.
     NeedMore,
-    /// The poll's budget ran out. Bytes from this offset on are unprocessed.
+    /// The byte budget of this `Fetcher::poll` call ran out. Bytes from this offset on are
+    /// unprocessed.
     Paused(usize),
-    /// The whole response has arrived, but the budget ran out while inflating it.
+    /// The whole response has arrived, but the byte budget of this `Fetcher::poll` call ran out
+    /// while decompressing it.
     Finishing,
     /// The response is complete. `keep_alive` says whether the connection can be reused.
     Ended { keep_alive: bool },
@@ -71,10 +73,11 @@ pub(super) enum AfterDrain {
 pub(super) struct Exchange {
     pub(super) request: Arc<FetchRequest>,
     pub(super) addresses: Arc<[SocketAddr]>,
-    /// Index of the address tried first and how many were tried since.
+    /// The index in `addresses` of the address that is tried first. `tried` counts how many
+    /// addresses this fetch has moved on from there.
     pub(super) first_address: usize,
     pub(super) tried: usize,
-    /// Error of the first address.
+    /// The error from connecting to the first address.
     pub(super) connect_error: Option<FetchError>,
     pub(super) stage: Stage,
     /// The connection has served a request before.
@@ -83,23 +86,25 @@ pub(super) struct Exchange {
     pub(super) retried: bool,
     /// The peer was seen to close its side.
     pub(super) peer_closed: bool,
-    /// Whether this exchange counts against `FetcherLimits::responses_max`.
+    /// Whether this fetch counts against the limit on responses that are read concurrently
+    /// (`FetcherLimits::responses_max`).
     pub(super) has_slot: bool,
     pub(super) queued_for_slot: bool,
     /// Requests made, redirects included.
     pub(super) requests: u8,
     /// Received bytes that are not yet processed.
     pub(super) pending: Vec<u8>,
-    /// This exchange's share of the pool's count of pending bytes.
+    /// How many of this fetch's unprocessed bytes are currently counted in the `BodyPool`'s total
+    /// for all fetches.
     pub(super) pending_counted: usize,
-    /// Set after `Flow::Finishing`.
+    /// Whether the whole response has arrived and only inflating it remains (`Flow::Finishing`).
     pub(super) is_finishing: bool,
     pub(super) permit: Permit,
-    /// The request has been given to the connection's channel.
+    /// Whether the request has been queued in the connection's TLS and proxy layers (`Channel`).
     pub(super) is_sealed: bool,
     pub(super) started: Now,
     last_arrival_unix_ns: Option<i64>,
-    /// Bytes received, including heads and redirects.
+    /// Bytes received, including response headers and redirects.
     pub(super) wire_bytes: u64,
     reader: ResponseReader,
     keep_alive: bool,
@@ -275,7 +280,8 @@ impl Exchange {
         self.last_arrival_unix_ns = arrival_unix_ns;
     }
 
-    /// Takes the action that follows a discarded body. Returns `None` if the body went to the sink.
+    /// Removes and returns the action to take after a discarded body has been read. Returns `None`
+    /// if the body was passed to the sink instead.
     pub(super) fn take_after_drain(&mut self) -> Option<AfterDrain> {
         match std::mem::replace(&mut self.destination, Destination::Unknown) {
             Destination::Drain { then, .. } => Some(then),
@@ -316,7 +322,7 @@ impl Exchange {
         }
     }
 
-    /// Returns the exchange's buffers to the pool.
+    /// Returns this fetch's buffers to the pool.
     pub(super) fn release(&mut self, pool: &mut BodyPool) {
         pool.give_buffer(std::mem::take(&mut self.pending));
         pool.count_pending(&mut self.pending_counted, 0);
@@ -327,7 +333,7 @@ impl Exchange {
         }
     }
 
-    /// Decides from the head where the body goes.
+    /// Decides from the status and headers whether the body goes to the sink or is discarded.
     fn begin_body<S: BodySink>(
         &mut self,
         id: u32,

@@ -1,7 +1,8 @@
-//! The scrape client of one shard: drives each fetch to completion as socket events and timeouts
-//! occur.
+//! The scrape client of one shard (scraping thread): drives each fetch to completion as socket
+//! events and timeouts occur.
 //!
-//! Each target keeps one connection between scrapes. It has an `Exchange` only during a fetch.
+//! Each target keeps one connection between scrapes. It has an `Exchange`, the state of a request
+//! and its response, only during a fetch.
 
 mod layered;
 mod steps;
@@ -25,20 +26,22 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The cost of the system calls in one turn of an exchange, charged against the poll's byte budget.
+/// Each time a fetch is advanced, its system calls count as this many bytes in the budget that
+/// limits the work of a `Fetcher::poll` call.
 const TURN_BYTES: usize = 2 << 10;
 
-/// One target's connection and scrape.
+/// One target's connection and its fetch in flight, if any.
 #[derive(Debug)]
 struct Entry<C> {
     connection: Option<C>,
     /// Only present for targets with TLS, a proxy or a Unix socket.
     channel: Option<Box<Channel>>,
-    /// Counts this target's connections. Together with the id it forms the event token.
+    /// Counts this target's connections. The token of a socket event combines it with the target's
+    /// id, so that events of an earlier connection can be recognised.
     generation: u32,
-    /// Whether the id is in `Fetcher::ready`.
+    /// Whether this target is in the queue of fetches that can make progress (`Fetcher::ready`).
     queued: bool,
-    /// Whether the id is in `Fetcher::idle`.
+    /// Whether this target is in the list of targets with an idle connection (`Fetcher::idle`).
     in_idle: bool,
     /// The address connected to, or to be tried first.
     address: Option<SocketAddr>,
@@ -51,16 +54,17 @@ pub struct Fetcher<D: Driver = Epoll> {
     driver: D,
     limits: FetcherLimits,
     entries: Vec<Entry<D::Connection>>,
-    /// Ids that can make progress, without duplicates.
+    /// The ids of the targets whose fetch can make progress, without duplicates.
     ready: VecDeque<u32>,
-    /// Ids waiting because `responses_max` is reached. May hold stale entries.
+    /// The ids of the targets that wait because the limit on concurrently read responses is
+    /// reached. Some may no longer be waiting.
     parked: VecDeque<u32>,
     slots_used: usize,
     admission: Admission,
     in_flight: usize,
-    /// See [`Fetcher::activity`].
+    /// Counts connect steps and partial responses; see [`Fetcher::activity`].
     activity: u64,
-    /// See [`Fetcher::flow_bytes`].
+    /// Counts the bytes received for incomplete responses; see [`Fetcher::flow_bytes`].
     flow_bytes: u64,
     connections: usize,
     pool: BodyPool,
@@ -68,15 +72,16 @@ pub struct Fetcher<D: Driver = Epoll> {
     /// Scratch space for the response head being parsed and the request being sent.
     head: Head,
     request: Vec<u8>,
-    /// Ids with an idle connection, the most recent last. May hold outdated entries.
+    /// The ids of the targets with an idle connection, the most recent last. Some may no longer be
+    /// idle.
     idle: Vec<u32>,
 }
 
-/// The outcome of advancing an exchange once.
+/// The outcome of advancing a fetch once.
 enum Turn {
-    /// The exchange is waiting for a socket event.
+    /// The fetch is waiting for a socket event.
     Wait,
-    /// The exchange has more work and must be queued again.
+    /// The fetch has more work and must be queued again.
     Again,
     /// The response has ended.
     Ended { keep_alive: bool },
@@ -149,7 +154,7 @@ impl<D: Driver> Fetcher<D> {
         let entry = &mut self.entries[index];
         assert!(
             entry.exchange.is_none(),
-            "BUG: a fetch of this id is in flight"
+            "BUG: a fetch for this target is already in flight"
         );
         self.in_flight += 1;
         if addresses.is_empty() {
@@ -175,7 +180,8 @@ impl<D: Driver> Fetcher<D> {
         self.run(id, exchange, now, sink);
     }
 
-    /// Handles events and advances fetches within `poll_bytes_max`. Returns whether work is left.
+    /// Handles socket events and advances fetches until about `poll_bytes_max` bytes have been
+    /// processed. Returns whether work is left.
     ///
     /// # Errors
     /// The driver's event queue failed, which is fatal for the shard.
@@ -220,7 +226,7 @@ impl<D: Driver> Fetcher<D> {
             return;
         };
         if exchange.stage == Stage::Connecting {
-            // The next scrape begins with the next address.
+            // The next scrape starts with the address after the one that timed out.
             let next = (exchange.first_address + exchange.tried + 1) % exchange.addresses.len();
             entry.address = Some(exchange.addresses[next]);
         }
@@ -278,8 +284,9 @@ impl<D: Driver> Fetcher<D> {
         self.in_flight
     }
 
-    /// A counter that rises with each step of a connect and each partial response. More work
-    /// usually follows within a round trip, so the caller should poll again soon.
+    /// A counter that rises with each step of setting up a connection and with each partial
+    /// response. After a rise, more work usually follows within a network round trip, so the caller
+    /// should poll again soon.
     pub fn activity(&self) -> u64 {
         self.activity
     }
@@ -372,7 +379,8 @@ impl<D: Driver> Fetcher<D> {
         }
     }
 
-    /// Advances an exchange as far as possible. The caller has taken it out of its entry.
+    /// Advances a fetch as far as possible. The caller has taken `exchange` out of the target's
+    /// `Entry`.
     fn run<S: BodySink>(&mut self, id: u32, mut exchange: Box<Exchange>, now: Now, sink: &mut S) {
         loop {
             let wire_bytes = exchange.wire_bytes;
@@ -422,7 +430,7 @@ impl<D: Driver> Fetcher<D> {
         }
     }
 
-    /// Releases a finished exchange, and keeps or closes its connection.
+    /// Frees the resources of a finished fetch, and keeps or closes its connection.
     fn end(&mut self, id: u32, mut exchange: Box<Exchange>, keep_alive: bool) {
         exchange.release(&mut self.pool);
         self.release_slot(&mut exchange);
@@ -456,7 +464,8 @@ impl<D: Driver> Fetcher<D> {
         if let Some(mut connection) = entry.connection.take() {
             let alerts = entry.channel.as_deref_mut().map(Channel::close);
             if let Some(alerts) = alerts.filter(|alerts| !alerts.is_empty()) {
-                // The alerts only matter for the server's log, so a failure is ignored.
+                // The TLS close alerts only matter for the server's log, so a failure to send them
+                // is ignored.
                 let _ = self.driver.send(&mut connection, &alerts);
             }
             self.connections -= 1;

@@ -35,7 +35,8 @@ pub fn http_response(data: &[u8]) {
     for (part, room) in [(1, usize::from(seed) + 1), (usize::from(seed) + 1, 64)] {
         let split = gunzip(&whole.body, part, room);
         assert_eq!(content.1, split.1, "split in parts of {part}");
-        // An error may be detected before all preceding output is written.
+        // The output lengths may differ, because an error may be detected before all preceding
+        // output is written.
         let len = content.0.len().min(split.0.len());
         assert_eq!(content.0[..len], split.0[..len]);
         assert!(content.1.is_err() || content.0.len() == split.0.len());
@@ -87,7 +88,7 @@ fn respond(data: &[u8], part: usize) -> Outcome {
                 }
             }
         }
-        assert_eq!(pos, input.len(), "needs more with input left");
+        assert_eq!(pos, input.len(), "the reader wants more but has input left");
         start += input.len();
     }
     outcome.closed = reader.closed();

@@ -225,7 +225,8 @@ impl Gunzip {
         Ok(())
     }
 
-    /// Moves to the next optional header field after `part`, in the order of RFC 1952 2.3.
+    /// Moves to the next optional header field after the one whose flag is `part`, in the order of
+    /// RFC 1952 2.3.
     fn after(&mut self, part: u8) {
         let has = |flag| self.flags & flag != 0;
         if part < FLAG_EXTRA && has(FLAG_EXTRA) {

@@ -52,17 +52,17 @@ pub use wake::LoopWaker;
 
 use ringscrape_exposition::Dialect;
 
-/// Receives the bodies. For each started id the fetcher calls `head`, then `window` until `last`,
-/// then `done`. After an error only `done` follows.
+/// Receives the response bodies. For each fetch, the fetcher calls `head`, then `window` for each
+/// slice of the body until `last` is set, then `done`. After an error only `done` follows.
 pub trait BodySink {
-    /// A body in `dialect` begins.
+    /// Called when a body begins. `dialect` is its exposition format.
     ///
     /// # Errors
     /// Returning an error rejects the body and fails the fetch with that error.
     fn head(&mut self, id: u32, dialect: Dialect) -> Result<(), FetchError>;
 
-    /// Receives the next uncompressed bytes and returns how many it consumed. Unconsumed bytes are
-    /// passed again at the start of the next window.
+    /// Receives the next slice of the uncompressed body, called a window, and returns how many
+    /// bytes it consumed. Unconsumed bytes are passed again at the start of the next window.
     ///
     /// Each window has at least one new `\n`, except the final one, where `last` is set. The final
     /// window may be empty, and its return value is ignored. To skip a body but still learn its
@@ -72,7 +72,8 @@ pub trait BodySink {
     /// Returning an error closes the connection and fails the fetch with that error.
     fn window(&mut self, id: u32, bytes: &[u8], last: bool) -> Result<usize, FetchError>;
 
-    /// Called when the fetch ends. `Ok` means status 200 and that the final window was delivered.
+    /// Called when the fetch ends. `Ok` means that the status was 200 and the whole body was
+    /// delivered.
     fn done(&mut self, id: u32, result: Result<FetchStats, FetchError>);
 
     /// Asks for the addresses of a redirect's host. Pass them to [`Fetcher::resolved`].
@@ -84,7 +85,7 @@ pub trait BodySink {
 pub struct FetchStats {
     /// The HTTP status of the final response, which is always 200.
     pub status: u16,
-    /// Bytes received, heads and redirects included.
+    /// Bytes received, including response headers and redirects.
     pub wire_bytes: u64,
     /// Bytes of the uncompressed body.
     pub body_bytes: u64,

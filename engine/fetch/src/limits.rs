@@ -3,20 +3,22 @@
 /// Limits on a fetcher's concurrency and memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetcherLimits {
-    /// The maximum number of responses read concurrently. Each may hold an inflate state of about
-    /// 50 KB and 64 KiB of unprocessed bytes. Further responses wait in the kernel's buffers.
-    /// Default 1024.
+    /// The maximum number of responses read concurrently. Each may hold a gzip decoder state of
+    /// about 50 KB, and 64 KiB of unprocessed bytes. Further responses wait in the kernel's
+    /// buffers. Default 1024.
     pub responses_max: usize,
     /// Longest line, or run of comments before a sample, that is carried over from one receive
     /// buffer to the next; default 4 MiB.
     pub line_bytes_max: usize,
-    /// The limit on the total size of all carried-over lines. Default 64 MiB.
+    /// The limit on the total size of the incomplete lines that all bodies keep between reads.
+    /// Default 64 MiB.
     pub carry_bytes_max: usize,
     /// The maximum number of open connections. At the limit, an idle connection is closed for each
     /// new one. Default: unlimited.
     pub connections_max: usize,
-    /// The budget of bytes read and written per [`super::Fetcher::poll`]. It is exceeded by at most
-    /// one buffer or one body inflated whole. Default 256 KiB, well under 500 us of work.
+    /// How many bytes one call of [`super::Fetcher::poll`] may read and write. A call may exceed
+    /// this by one buffer, or by one gzip body that is decompressed in a single call. Default 256
+    /// KiB, well under 500 us of work.
     pub poll_bytes_max: usize,
     /// A gzip body up to this uncompressed size is inflated in one call, which is faster. 0 turns
     /// that off. Default 1 MiB.
@@ -49,8 +51,9 @@ impl Default for FetcherLimits {
 pub struct MemoryUse {
     /// The table of targets and their connections, plus the state of fetches in flight.
     pub connections_bytes: usize,
-    /// Memory held by bodies in flight: carried-over lines, compressed bytes and inflate states.
+    /// Memory held by bodies in flight: incomplete lines, compressed bytes and gzip decoder states.
     pub bodies_bytes: usize,
-    /// Scratch space, receive buffers, and pooled buffers and inflate states.
+    /// Scratch space, receive buffers, and the buffers and gzip decoder states that are kept for
+    /// reuse.
     pub pooled_bytes: usize,
 }

@@ -1,25 +1,25 @@
-//! Lends buffers and inflate states to a shard's bodies, counts their memory and frees it after a
-//! burst.
+//! Lends buffers and gzip decoder states to the response bodies of one fetcher, counts their memory
+//! and frees it after a burst.
 
 use super::inflate::Gunzip;
 use super::whole::{WholeGunzip, claimed_bytes};
 use super::{FetcherLimits, MemoryUse};
 
-/// Size of the window that gzip bodies are inflated into, in bytes; grows for longer lines, and
-/// for bodies inflated whole.
+/// Size of the scratch buffer that gzip bodies are inflated into, in bytes. It grows for longer
+/// lines, and for bodies inflated in one call.
 pub(super) const WINDOW_BYTES: usize = 128 * 1024;
 /// Largest buffer kept in the pool, in bytes.
 const POOLED_BYTES_MAX: usize = 256 * 1024;
-/// The pool keeps at most this many buffers, and as many inflate states.
+/// The pool keeps at most this many buffers, and as many gzip decoder states.
 const POOLED_MAX: usize = 64;
-/// Trimming keeps this many unused buffers, and as many inflate states.
+/// When unused memory is freed, this many buffers are kept, and as many gzip decoder states.
 const POOLED_MIN: usize = 2;
-/// The size of an inflate state: 32 KiB of history, a margin and the code tables.
+/// The size of a gzip decoder state: 32 KiB of history, a margin and the Huffman tables.
 const GUNZIP_BYTES: usize = 48 * 1024;
 /// Pooled memory that stays unused for this long is freed.
 const TRIM_PERIOD_NS: u64 = 15_000_000_000;
-/// A gzip body is buffered for one-shot inflation up to a compressed size of `whole_body_bytes_max`
-/// divided by this. Metrics compress by a larger factor than this.
+/// A lower bound on the gzip compression ratio of metrics. A body is buffered for decompression in
+/// one call only while its compressed size times this ratio is at most `whole_body_bytes_max`.
 const COLLECTED_SHARE: usize = 4;
 
 /// The buffers and limits that all bodies of a shard share.
@@ -30,24 +30,25 @@ pub(super) struct BodyPool {
     whole: Option<WholeGunzip>,
     #[allow(
         clippy::vec_box,
-        reason = "they are lent boxed: a body moves with its exchange"
+        reason = "decoders are lent out boxed, to keep the state of a fetch cheap to move"
     )]
     gunzips: Vec<Box<Gunzip>>,
     gunzips_lent: usize,
     buffers: Vec<Vec<u8>>,
-    /// The total size of the partial lines that bodies in flight carry over.
+    /// The total size of the incomplete lines that bodies in flight keep between reads.
     carry_bytes: usize,
-    /// Compressed bytes that all bodies in flight have collected.
+    /// Compressed bytes that all bodies in flight have buffered.
     collected_bytes: usize,
-    /// Unprocessed bytes of all exchanges.
+    /// Received but unprocessed bytes of all fetches.
     pending_bytes: usize,
     limits: FetcherLimits,
-    /// The bytes that may still be read or written in this poll.
+    /// The bytes that may still be read or written in the current `Fetcher::poll` call.
     pub(super) budget: usize,
     period: Period,
 }
 
-/// The peak use of the pool in the current trim period.
+/// The peak use of the pool since unused memory was last freed, which happens every
+/// `TRIM_PERIOD_NS`.
 #[derive(Debug, Clone, Copy)]
 struct Period {
     began_ns: u64,
@@ -119,7 +120,7 @@ impl BodyPool {
         }
     }
 
-    /// Grows the window to at least `bytes`.
+    /// Grows the scratch buffer `window` to at least `bytes`.
     pub(super) fn need_window(&mut self, bytes: usize) {
         self.period.window_bytes = self.period.window_bytes.max(bytes);
         if self.window.len() < bytes {
@@ -138,8 +139,8 @@ impl BodyPool {
         self.collected_bytes + more_bytes <= self.limits.collected_bytes_max
     }
 
-    /// Inflates a whole stream into the window and returns its size. `None` means that it is too
-    /// large, unusual or damaged, and must be inflated in pieces.
+    /// Inflates a whole stream into `window` and returns the uncompressed size. `None` means that
+    /// the stream is too large, unusual or damaged, and must be inflated incrementally.
     pub(super) fn inflate_whole(&mut self, stream: &[u8], body_bytes_limit: u64) -> Option<usize> {
         let bytes_max = self.limits.whole_body_bytes_max;
         let bytes_max = bytes_max.min(self.limits.line_bytes_max);
@@ -154,24 +155,26 @@ impl BodyPool {
             .then_some(bytes)
     }
 
-    /// Updates a body's carried bytes from `counted` to `bytes`. Returns false if the total is too
-    /// large.
+    /// Updates the total size of all bodies' incomplete lines: one body's share changes from
+    /// `counted` to `bytes`. Returns false if the total exceeds its limit.
     pub(super) fn count_carry(&mut self, counted: &mut usize, bytes: usize) -> bool {
         recount(&mut self.carry_bytes, counted, bytes);
         self.carry_bytes <= self.limits.carry_bytes_max
     }
 
-    /// Updates a body's collected bytes from `counted` to `bytes`.
+    /// Updates the total size of all bodies' buffered compressed data: one body's share changes
+    /// from `counted` to `bytes`.
     pub(super) fn count_collected(&mut self, counted: &mut usize, bytes: usize) {
         recount(&mut self.collected_bytes, counted, bytes);
     }
 
-    /// Updates an exchange's unprocessed bytes from `counted` to `bytes`.
+    /// Updates the total size of all fetches' unprocessed data: one fetch's share changes from
+    /// `counted` to `bytes`.
     pub(super) fn count_pending(&mut self, counted: &mut usize, bytes: usize) {
         recount(&mut self.pending_bytes, counted, bytes);
     }
 
-    /// Frees the memory that was unused for a whole period.
+    /// Frees the pooled memory that has not been used for `TRIM_PERIOD_NS`.
     pub(super) fn trim(&mut self, now_ns: u64) {
         if now_ns.saturating_sub(self.period.began_ns) < TRIM_PERIOD_NS {
             return;
@@ -234,7 +237,8 @@ mod tests {
         assert_eq!(pool.memory_use().bodies_bytes, 0);
         let burst = pool.memory_use().pooled_bytes;
         assert!(burst >= (1 << 20) + 20 * (GUNZIP_BYTES + 1000));
-        // The burst's trim period ends. In the next period only a few inflate states are used.
+        // This call ends the 15-second period that contained the burst. In the next period only a
+        // few gzip decoders are used.
         pool.trim(116 * SECOND_NS);
         assert_eq!(pool.memory_use().pooled_bytes, burst);
         let few: Vec<_> = (0..5).map(|_| pool.take_gunzip()).collect();

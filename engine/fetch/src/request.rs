@@ -64,7 +64,7 @@ pub fn accept(protocols: &[ScrapeProtocol]) -> String {
     accept_escaped(protocols, Escaping::default())
 }
 
-/// Like [`accept`], with an escaping scheme for the formats of version 1.0.0.
+/// Like [`accept`], but adds the `escaping` parameter to the protocols of version 1.0.0.
 fn accept_escaped(protocols: &[ScrapeProtocol], escaping: Escaping) -> String {
     let escaping = escaping.name();
     let mut header = String::new();
@@ -108,6 +108,7 @@ pub struct FetchRequest {
     host: Box<str>,
     path: Box<str>,
     settings: Arc<RequestSettings>,
+    /// How the request reaches its target (TLS, proxy or Unix socket) and with which credentials.
     /// `None` for plain HTTP directly to the host.
     via: Option<Box<Via>>,
 }

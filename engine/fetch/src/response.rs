@@ -85,7 +85,7 @@ enum State {
     Done,
 }
 
-/// How much of the blank line that ends a head has been seen.
+/// How much has been seen of the blank line that ends the response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BlankLine {
     InLine,
@@ -182,7 +182,8 @@ impl ResponseReader {
         }
     }
 
-    /// Pushes back the last `bytes` of the last body range. They must start the next input.
+    /// Marks the last `bytes` bytes of the most recently returned body range as unread. The caller
+    /// must pass them again at the start of the next input.
     pub fn unread(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.state = match self.state {
@@ -277,7 +278,7 @@ impl ResponseReader {
     fn find_end(&mut self, rest: &[u8]) -> Option<usize> {
         let mut at = 0;
         loop {
-            // Inside a line only its end matters.
+            // Inside a line, skip ahead to the newline.
             if self.ending == BlankLine::InLine {
                 at += memchr::memchr(b'\n', &rest[at..])? + 1;
                 self.ending = BlankLine::Lf;

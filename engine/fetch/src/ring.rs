@@ -32,9 +32,10 @@ use std::time::Duration;
 const QUEUED_MAX: u32 = 512;
 /// The size of the completion queue. The kernel handles overflow, but more slowly.
 const COMPLETIONS_MAX: u32 = 4096;
-/// Size of the buffer for reading without the ring, in bytes.
+/// The size in bytes of the buffer for reading with recvmsg(2) instead of io_uring.
 const DIRECT_BYTES: usize = 64 * 1024;
-/// Free space before directly read bytes, for a carried-over partial line.
+/// Free space before the bytes that are read with recvmsg(2) instead of io_uring. An incomplete
+/// line from the previous read is copied there.
 const HEADROOM_BYTES: usize = 8 * 1024;
 /// How long `drop` waits for operations to be cancelled.
 const CANCEL_TIMEOUT_NS: u32 = 500_000_000;
@@ -53,7 +54,8 @@ pub struct Uring {
     lent: Option<u16>,
     direct: Box<[u8]>,
     send_buffers: Vec<Vec<u8>>,
-    /// Counts submissions, to tell which operations are still queued.
+    /// Counts the submissions to the kernel. A connection notes the count when it queues an
+    /// operation, and can tell from it later whether the operation has been submitted.
     submissions: u64,
     waker: Arc<LoopWaker>,
     waker_armed: bool,
@@ -70,7 +72,7 @@ impl std::fmt::Debug for Uring {
     }
 }
 
-/// A connection of this driver, identified by its slot.
+/// A connection of this driver, identified by the index of its `Slot`.
 #[derive(Debug)]
 pub struct RingConnection(u32);
 
@@ -139,14 +141,15 @@ impl Uring {
         }
     }
 
-    /// Starts a receive or poll operation on a connection that has none.
+    /// Queues an io_uring receive or poll operation for a connection that has neither pending.
     fn arm(&mut self, index: u32) {
         let slot = &self.slots[index as usize];
         let (Some(socket), Armed::No) = (&slot.socket, slot.armed) else {
             return;
         };
         let fd = Fd(socket.as_raw_fd());
-        // A receive fails without a free buffer even if no data is waiting, so poll in that case.
+        // Without a free buffer a receive would fail even if no data is waiting, so submit a poll
+        // operation instead.
         let (entry, armed) = if self.buffers.free() > 0 {
             let message = &raw const *self.message;
             let entry = opcode::RecvMsgMulti::new(fd, message, GROUP).build();
@@ -272,7 +275,8 @@ impl Driver for Uring {
             let drained = slot.is_quiet();
             self.lent = Some(buffer);
             if drained {
-                // Re-arm now, because the caller stops reading if this chunk ends the response.
+                // Queue the next receive or poll operation now: if this data ends the response, the
+                // caller will not read again, and the connection would be left unwatched.
                 self.arm(index);
             }
             return Ok(Received {
@@ -414,7 +418,7 @@ impl Driver for Uring {
 
 #[cfg(test)]
 impl Uring {
-    /// The numbers of free buffers and of occupied slots.
+    /// The number of free buffers, and the number of connections whose state is still held.
     pub(super) fn free_buffers_and_slots(&self) -> (u16, usize) {
         (self.buffers.free(), self.slots.len())
     }

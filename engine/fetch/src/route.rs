@@ -15,7 +15,8 @@ use std::sync::Arc;
 pub struct Access {
     /// `Authorization` and `http_headers`.
     pub fields: Arc<[Field]>,
-    /// `None` if not loaded. A change closes the connections made with the old settings.
+    /// The TLS settings, or `None` if they are not loaded. A change closes the connections made
+    /// with the old settings.
     pub tls: Option<Arc<Tls>>,
     /// Selects the proxy for each URL.
     pub proxies: Proxies,
@@ -37,11 +38,12 @@ pub struct Transport {
     pub is_https: bool,
     /// A Unix socket to connect to instead of any host or proxy.
     pub unix_socket: Option<Arc<Path>>,
-    /// `None`: the job has no HTTP client settings, and has not needed TLS so far.
+    /// The job's HTTP client settings. `None` if it has none and has not needed TLS so far.
     pub access: Option<Arc<Access>>,
 }
 
-/// The layers of a connection. A connection is only reused for requests with an equal route.
+/// The TLS and proxy settings of a connection. A connection is only reused for requests with an
+/// equal route.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub(crate) struct Route {
     pub(crate) unix_socket: Option<Arc<Path>>,

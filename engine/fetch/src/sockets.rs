@@ -25,11 +25,11 @@ pub enum Sockets {
 pub enum Connection {
     /// A socket registered with epoll.
     Epoll(Socket),
-    /// A slot of the io_uring driver.
+    /// A connection of the io_uring driver.
     Uring(RingConnection),
 }
 
-const FOREIGN: &str = "BUG: a connection of another driver";
+const FOREIGN: &str = "BUG: the connection belongs to the other I/O backend";
 
 impl Driver for Sockets {
     type Connection = Connection;

@@ -25,13 +25,14 @@ const PLAINTEXT_BYTES_MAX: usize = 1 << 14;
 /// The maximum size of a record after its header (RFC 5246, 6.2.3).
 const PAYLOAD_BYTES_MAX: usize = PLAINTEXT_BYTES_MAX + 2048;
 
-/// Received bytes on their way through the layers of a connection.
+/// Received bytes while they pass through the TLS and proxy layers of a connection.
 pub(crate) struct Input<'a> {
-    /// The driver's buffer.
+    /// The I/O driver's receive buffer.
     pub(crate) lent: &'a mut [u8],
-    /// A pooled buffer that replaces `lent` if it is not empty.
+    /// A buffer from the pool. If it is not empty, it holds the bytes instead of `lent`.
     pub(crate) owned: Vec<u8>,
-    /// The range of the bytes. The space before it may be overwritten.
+    /// Where the bytes are within the buffer that holds them. The space before this range may be
+    /// overwritten.
     pub(crate) range: Range<usize>,
 }
 

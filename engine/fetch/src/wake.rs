@@ -149,7 +149,8 @@ mod tests {
                 for round in 1..=ROUNDS {
                     published.store(round, Ordering::Relaxed);
                     waker.end_wait();
-                    // Sometimes in lockstep with the waiter, sometimes ahead of it.
+                    // In every third round, wait for the woken thread to catch up. In the other
+                    // rounds, run ahead of it.
                     while round % 3 == 0 && seen.load(Ordering::Relaxed) < round {
                         std::thread::yield_now();
                     }

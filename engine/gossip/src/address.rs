@@ -34,7 +34,7 @@ pub(super) fn advertise_address(
     Ok(address)
 }
 
-/// Refuses to run without a key if other hosts can reach the port.
+/// Refuses to run without an encryption key if other hosts can reach the gossip port.
 ///
 /// # Errors
 /// Other hosts can reach the port, and there is neither a key file nor `--cluster.insecure`.
@@ -80,7 +80,8 @@ fn flag(reason: String) -> GossipError {
     }
 }
 
-/// The best address of the named interfaces; the earlier name wins a tie.
+/// Returns the best address to advertise among those of the named network interfaces. In a tie, the
+/// interface that is named first wins.
 fn of_interfaces(
     names: &[String],
     bound: SocketAddr,
@@ -109,7 +110,8 @@ fn of_interfaces(
     })
 }
 
-/// Prefers IPv4 to IPv6, and link-local addresses last. Loopback is never advertised.
+/// Ranks an address for advertising: IPv4 first, then IPv6, then link-local IPv4. Loopback is never
+/// advertised.
 fn rank(ip: &IpAddr) -> Option<u8> {
     match ip {
         _ if ip.is_loopback() || ip.is_unspecified() => None,

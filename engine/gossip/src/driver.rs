@@ -1,5 +1,5 @@
-//! The gossip thread's event loop: feeds datagrams, messages and the time to the node, and sends
-//! its output.
+//! The gossip thread's event loop: passes datagrams, messages and the time to the protocol's state
+//! machine (`Node`), and sends its output.
 
 use super::founding::Founding;
 use super::incarnation::Incarnation;
@@ -25,9 +25,9 @@ use tracing::{debug, info, warn};
 
 /// The most datagrams that are read in one iteration of the loop.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// How long a join round waits for addresses that do not answer.
+/// How long one attempt to contact all join addresses waits for those that do not answer.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay between join rounds while a newly started node retries.
+/// The delay between a newly started node's attempts to join the cluster.
 const JOIN_PAUSE_MS: u64 = 150;
 /// A node without live peers retries its join addresses at least this often.
 const LONELY_REJOIN_MS: u64 = 5_000;
@@ -102,10 +102,10 @@ impl Driver {
     }
 }
 
-/// An event of a join round.
+/// An event of a join round, which is one attempt to contact all join addresses.
 enum Join {
     Found(Found),
-    /// The round with this number has timed out.
+    /// The attempt to join that has this number has timed out.
     TimedOut(u64),
 }
 
@@ -118,7 +118,7 @@ struct GossipLoop {
     founding: Founding,
     /// The errors of the last look-up of the join addresses, which are logged only when new.
     lookup_errors: Vec<String>,
-    /// Whether the wait before founding a cluster has been logged.
+    /// Whether this node has logged why it waits before starting a new cluster.
     has_said_why: bool,
     join_addresses: Rc<[JoinAddress]>,
     control: mpsc::Sender<FromGossip>,
@@ -126,11 +126,11 @@ struct GossipLoop {
     waiting: Waiting,
     rounds: u64,
     started_ms: u64,
-    /// Whether the first join round, with its retries, is over.
+    /// Whether the first attempt to contact all join addresses, including its retries, is over.
     has_tried: bool,
     found: mpsc::Sender<Join>,
-    /// When to start the next join round, in monotonic ms; `None` if one is running or none is
-    /// planned.
+    /// When to next try to contact all join addresses, in monotonic ms; `None` if an attempt is
+    /// running or none is planned.
     next_join_ms: Option<u64>,
 }
 
@@ -141,7 +141,8 @@ impl GossipLoop {
         mut joins: mpsc::Receiver<Join>,
     ) -> Result<(), String> {
         loop {
-            // Read first: after a pause, waiting datagrams show who is alive.
+            // Read datagrams before running timers: if this process was stalled, the queued ones
+            // show which peers are alive.
             self.read_datagrams();
             self.run_due_work()?;
             let wait_ms = self.next_due_ms().saturating_sub(clock::monotonic_ms());
@@ -205,7 +206,8 @@ impl GossipLoop {
 
     fn take(&mut self, message: ToGossip) {
         let core = &mut *self.shared.core.borrow_mut();
-        // The node must notice a pause before it answers anything.
+        // Run due timers first, so that the node notices that it was stalled before it answers
+        // anything.
         if core.node.next_due_ms() <= clock::monotonic_ms() {
             core.node.tick(now(), &mut core.out);
         }
@@ -257,7 +259,8 @@ impl GossipLoop {
         }
     }
 
-    /// Runs due timers, and flushes the node's outbox and events.
+    /// Runs the timers that are due, sends the node's outgoing messages, and queues its events for
+    /// the control loop.
     fn run_due_work(&mut self) -> Result<(), String> {
         let monotonic_ms = clock::monotonic_ms();
         if self
@@ -295,7 +298,8 @@ impl GossipLoop {
         if round_over {
             self.end_round(core)?;
         }
-        // A lack of peers counts only once this node is the sole member.
+        // Record that there are no peers only once this node is the cluster's sole member, not
+        // while peers are merely unreachable.
         let has_peers = core.node.alive_count() > 0;
         if has_peers || timeline.view_at(clock::now_ms()).members().len() == 1 {
             self.founding.set_has_peers(has_peers);
@@ -325,7 +329,7 @@ impl GossipLoop {
         Ok(())
     }
 
-    /// Starts a join round with the resolved addresses.
+    /// Starts an attempt to join the cluster, by contacting the resolved join addresses.
     fn join(&mut self, found: Found) {
         let Found {
             mut addresses,
@@ -373,7 +377,7 @@ impl GossipLoop {
         }
     }
 
-    /// Evaluates a finished join round, and schedules the next one.
+    /// Evaluates a finished attempt to contact all join addresses, and schedules the next one.
     fn end_round(&mut self, core: &mut Core) -> Result<(), String> {
         let Some(round) = core.join.take() else {
             return Ok(());
@@ -394,8 +398,8 @@ impl GossipLoop {
                     "looking for other nodes before founding a cluster"
                 );
             }
-            // Retry before founding a second cluster: a stream may have broken, or a peer may be
-            // starting.
+            // Retry before starting a second cluster: a TCP connection may have broken, or a peer
+            // may still be starting.
             self.next_join_ms = Some(clock::monotonic_ms() + JOIN_PAUSE_MS);
             self.shared.changed.notify_one();
             return Ok(());
@@ -429,7 +433,8 @@ impl GossipLoop {
         let core = &mut *self.shared.core.borrow_mut();
         core.node.leave(now(), &mut core.out);
         for (to, bytes) in core.out.datagrams.drain(..) {
-            // If this is lost, the failure detector notices the stop.
+            // If this datagram is lost, the peers' failure detectors notice that this node has
+            // stopped.
             let _ = self.udp.try_send_to(&bytes, to);
         }
         Ok(())

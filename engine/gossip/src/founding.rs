@@ -1,25 +1,27 @@
-//! Decides how long a starting node looks for its cluster before it founds one.
+//! Decides how long a starting node looks for an existing cluster before it founds a new one.
 //!
-//! A node that founds a second cluster scrapes every target a second time. So it waits if there are
-//! signs that a cluster exists or cannot be looked for yet.
+//! A node that founds a second cluster scrapes every target a second time. So it waits longer if it
+//! had peers before its restart, or if its join addresses do not resolve yet.
 
 use std::path::{Path, PathBuf};
 use tracing::warn;
 
 /// How long the first node of a new cluster retries its join addresses.
 const FIRST_NODE_MS: u64 = 2_000;
-/// How long a node looks if it had peers, or if none of its join names resolves.
+/// How long a node looks for its cluster if it had peers before its restart, or if none of its join
+/// addresses resolves.
 const CAREFUL_MS: u64 = 30_000;
 /// This file exists in the storage directory while the node has a live peer.
 const FILE: &str = "had-peers";
 
-/// The signs that a cluster exists.
+/// The evidence that a cluster may already exist, which decides how long this node waits before it
+/// founds one.
 #[derive(Debug)]
 pub(super) struct Founding {
     path: PathBuf,
     /// Whether the node had a live peer when its previous run ended.
     had_peers: bool,
-    /// Whether the file exists now.
+    /// Whether the marker file `had-peers` exists now.
     is_marked: bool,
     has_join_addresses: bool,
     /// Whether the last look-up of the join addresses gave errors and no address.
@@ -52,7 +54,7 @@ impl Founding {
         }
     }
 
-    /// Why the node waits longer than a first node would.
+    /// Why this node waits longer than the first node of a new cluster would, if it does.
     pub(super) fn reason_to_wait(&self) -> Option<&'static str> {
         match (self.had_peers, self.is_unresolved) {
             (true, _) => Some("this node had peers before its restart"),

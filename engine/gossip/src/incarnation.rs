@@ -11,14 +11,16 @@ pub(super) struct Incarnation {
 }
 
 impl Incarnation {
-    /// A new incarnation, higher than the stored one even if the clock went back.
+    /// Returns a new incarnation number, which is higher than the stored one even if the clock went
+    /// back.
     ///
     /// # Errors
     /// The file cannot be read or written.
     pub(super) fn begin(storage_path: &Path, now_ms: i64) -> Result<(Self, u64), GossipError> {
         let path = storage_path.join("incarnation");
         let before = match std::fs::read_to_string(&path) {
-            // A power cut may truncate the file; fall back on the clock.
+            // A power cut may have truncated the file. In that case the new incarnation number
+            // comes from the clock alone.
             Ok(text) => text.trim().parse::<u64>().unwrap_or_default(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
             Err(error) => return Err(failed("read", &path, &error)),
@@ -30,7 +32,7 @@ impl Incarnation {
         Ok((this, incarnation))
     }
 
-    /// Stores a raised incarnation.
+    /// Stores the incarnation number after it has been increased.
     ///
     /// # Errors
     /// The file cannot be written.

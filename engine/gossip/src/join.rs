@@ -1,4 +1,5 @@
-//! Parses `--cluster.join-addresses`, and resolves them to socket addresses for each join round.
+//! Parses `--cluster.join-addresses`, and resolves them to socket addresses for each attempt to
+//! join.
 
 use ringscrape_dns::Resolver;
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ pub(super) enum JoinAddress {
     Ip(SocketAddr),
     /// A host name to resolve, and the port to use.
     Host(String, u16),
-    /// The name of SRV records.
+    /// A DNS name whose SRV records list the nodes.
     Service(String),
 }
 

@@ -5,11 +5,11 @@ use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use ringscrape_cluster::packet::Key;
 use std::path::Path;
 
-/// A larger file is refused without being read.
+/// The size limit for the key file. A larger file is refused without being read.
 const FILE_BYTES_MAX: u64 = 64 * 1_024;
 const KEY_BYTES: usize = 32;
 
-/// Reads the keys. The first one encrypts, and all decrypt.
+/// Reads the keys. The first one is used to encrypt, and any of them can decrypt.
 ///
 /// # Errors
 /// The file is unreadable, empty or has an invalid line. The error quotes no key.
@@ -99,7 +99,7 @@ mod tests {
             assert!(error.contains("line 2") && !error.contains(line), "{error}");
         }
         assert!(parse("# nothing\n").unwrap_err().contains("no key"));
-        // The spare bits must be zero.
+        // The unused bits of the last base64 character must be zero.
         assert!(parse(&BASE64.replace("v8=", "v9=")).is_err());
     }
 

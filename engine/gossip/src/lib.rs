@@ -1,12 +1,12 @@
-//! Runs a cluster node on UDP and TCP sockets, and sends its timelines and events to the control
-//! loop.
+//! Runs a cluster node on UDP and TCP sockets. It sends the node's events to the control loop,
+//! along with each new `Timeline`, which says who owns which targets now and after agreed changes.
 //!
 //! **Runs on**: a thread of its own with a tokio runtime, so that neither a busy control loop nor a
 //! stalled shard makes this node look dead. The `cluster` crate implements the protocol; this crate
 //! provides its sockets, clock and files.
 //!
-//! Resource use is bounded: the mailboxes (see `mailbox`), the streams ([`streams::STREAMS_MAX`] in
-//! each direction, each with timeouts) and the frame sizes all have limits.
+//! Resource use is bounded: the channels (see `mailbox`), the TCP streams ([`streams::STREAMS_MAX`]
+//! in each direction, each with timeouts) and the frame sizes all have limits.
 
 #![forbid(unsafe_code)]
 

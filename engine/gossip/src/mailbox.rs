@@ -1,8 +1,9 @@
 //! Defines the messages between the control loop and the gossip thread.
 //!
-//! Both mailboxes are bounded. The control loop waits if the thread's mailbox is full, but the
-//! thread never waits for the control loop. It queues timelines and events (see `waiting`), and
-//! refuses handovers and questions. Questions for the configuration store have their own mailbox.
+//! Both channels (mailboxes) are bounded. The control loop waits if the thread's mailbox is full,
+//! but the thread never waits for the control loop. Instead it queues ownership updates
+//! (`Timeline`) and events (see `waiting`), and refuses other nodes' target handovers and requests.
+//! Requests for the configuration store have their own mailbox.
 
 use ringscrape_cluster::node::Counters;
 use ringscrape_cluster::state::{DesiredState, Event, ForgetError, Snapshot};
@@ -21,28 +22,31 @@ pub(crate) const EVENTS_WAITING_MAX: usize = 1_024;
 pub enum ToGossip {
     /// The state that this node proposes to the cluster.
     DesiredState(DesiredState),
-    /// Sets how many ms this node waits, while isolated, before it forgets silent members.
+    /// Sets how many ms this node waits, while cut off from the majority, before it forgets
+    /// unresponsive members.
     ForgetAfter(u64),
-    /// Declares the named member dead, if it is silent.
+    /// Declares the named member dead, if it is unresponsive.
     Forget(String, oneshot::Sender<Result<(), ForgetError>>),
     /// Requests the data for status pages and metrics.
     Status(oneshot::Sender<GossipStatus>),
-    /// A shard was paused. It may resume unless the whole process was paused too.
+    /// The shard (scraping thread) with this index was stalled and asks to resume scraping. It may
+    /// resume unless the whole process was stalled too, in which case other nodes may own its
+    /// targets by now.
     ShardPaused(usize),
     /// Hands targets over to another node.
     HandOver {
         /// The name of the new owner.
         to: Arc<str>,
-        /// The encoded last scrapes of the targets; at most `HANDOVER_BYTES_MAX` bytes.
+        /// The encoded state of each target's last scrape; at most `HANDOVER_BYTES_MAX` bytes.
         bytes: Vec<u8>,
         /// Receives the new owner's acknowledgement, or the reason why the handover failed.
         done: oneshot::Sender<Result<(), String>>,
     },
-    /// Sends a question to another node.
+    /// Sends a request to another node, which replies to it.
     Ask {
         /// The name of the node to ask.
         to: Arc<str>,
-        /// The encoded question; at most `ANSWER_BYTES_MAX` bytes.
+        /// The encoded request; at most `ANSWER_BYTES_MAX` bytes.
         question: Vec<u8>,
         /// Receives the node's answer, or the reason why there is none.
         answer: oneshot::Sender<Result<Vec<u8>, String>>,
@@ -65,10 +69,10 @@ pub async fn request<T>(
     replied.await.map_err(|_| ended())
 }
 
-/// Asks the node `to` through the gossip thread.
+/// Sends a request to the node `to` through the gossip thread, and returns its reply.
 ///
 /// # Errors
-/// The node cannot be reached, or refuses the question.
+/// The node cannot be reached, or refuses the request.
 pub async fn ask_peer(
     mailbox: mpsc::Sender<ToGossip>,
     to: Arc<str>,
@@ -85,28 +89,30 @@ pub async fn ask_peer(
 /// What the gossip thread tells the control loop.
 #[derive(Debug)]
 pub enum FromGossip {
-    /// A new timeline, which replaces the previous one.
+    /// Who owns which targets, now and after agreed changes. It replaces the previous `Timeline`.
     Timeline(Arc<Timeline>),
-    /// Any event but `TimelineChanged`, for which the timeline itself is sent.
+    /// A cluster event. Ownership changes (`Event::TimelineChanged`) are sent as
+    /// `FromGossip::Timeline` instead.
     Event(Event),
-    /// A paused shard may resume, with the timelines sent before this message.
+    /// The stalled shard (scraping thread) with this index may resume scraping. Any ownership
+    /// changes that it missed were sent before this message.
     ResumeShard(usize),
     /// Another node hands targets over, and waits for the acknowledgement.
     HandOver {
         /// The name of the previous owner.
         from: Arc<str>,
-        /// The encoded last scrapes of the targets.
+        /// The encoded state of each target's last scrape.
         bytes: Vec<u8>,
-        /// Receives the acknowledgement. Dropping it refuses the handover.
+        /// The channel for sending the acknowledgement. Dropping it refuses the handover.
         taken: oneshot::Sender<Result<(), String>>,
     },
-    /// A question from another node.
+    /// A request from another node, which waits for the reply.
     Question {
         /// The name of the asking node.
         from: Arc<str>,
-        /// The encoded question.
+        /// The encoded request.
         bytes: Vec<u8>,
-        /// Receives the answer. Dropping it refuses the question.
+        /// The channel for sending the reply. Dropping it refuses the request.
         answer: oneshot::Sender<Result<Vec<u8>, String>>,
     },
     /// The thread has ended, because the cluster refused this node or because of a fatal error.
@@ -116,13 +122,14 @@ pub enum FromGossip {
 /// A request from another node's configuration store.
 #[derive(Debug)]
 pub struct StoreQuestion {
-    /// The encoded question.
+    /// The encoded request.
     pub bytes: Vec<u8>,
-    /// Receives the answer. Dropping it refuses the question.
+    /// The channel for sending the reply. Dropping it refuses the request.
     pub answer: oneshot::Sender<Result<Vec<u8>, String>>,
 }
 
-/// The mailbox for store requests; set once this node has a gossip configuration store.
+/// The channel for other nodes' requests to the configuration store. It is set once this node has a
+/// store that is replicated by gossip.
 pub type StoreSlot = Arc<OnceLock<mpsc::Sender<StoreQuestion>>>;
 
 /// The gossip data that status pages and metrics show.
@@ -149,6 +156,6 @@ pub struct StreamCounters {
     pub turned_away: u64,
     /// Datagrams that the operating system refused to send.
     pub datagrams_unsent: u64,
-    /// Join rounds in which no address answered.
+    /// Attempts to join in which no join address answered.
     pub join_rounds_failed: u64,
 }

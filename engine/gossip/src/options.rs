@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The default port of gossip and streams.
+/// The default port for gossip (UDP) and streams (TCP).
 pub const GOSSIP_PORT: u16 = 7_946;
 
 /// The `--cluster.*` flags. They cannot be reloaded.
@@ -16,10 +16,10 @@ pub struct ClusterOptions {
     /// The address to listen on for gossip (UDP) and streams (TCP); `None` uses [`GOSSIP_PORT`] on
     /// the API's host.
     pub listen_address: Option<SocketAddr>,
-    /// The `host` or `host:port` for other nodes. The default is the listen address, or an
-    /// interface's address if that is a wildcard.
+    /// The `host` or `host:port` at which other nodes reach this one. The default is the listen
+    /// address or, if that is a wildcard, the address of a network interface.
     pub advertise_address: Option<String>,
-    /// Interfaces whose address may be advertised, in order; `all` = any.
+    /// The interfaces whose address may be advertised, in order of preference; `all` allows any.
     pub advertise_interfaces: Vec<String>,
     /// The addresses of other nodes: `IP[:port]`, `host[:port]`, `dns+host[:port]`, `dnssrv+name`
     /// or `dnssrvnoa+name`.
@@ -30,13 +30,13 @@ pub struct ClusterOptions {
     pub max_join_peers: usize,
     /// The minimum cluster size before this node starts scraping; 0 for no minimum.
     pub wait_for_size: u32,
-    /// How long to wait for `wait_for_size` nodes; 0 waits for ever.
+    /// How long to wait for the cluster to reach its minimum size; 0 waits for ever.
     pub wait_timeout_ms: u64,
     /// The approximate time that it takes to detect a dead node.
     pub detection_time_ms: u64,
     /// This node's capacity, relative to the other nodes.
     pub weight: u32,
-    /// The most samples per second that this node accepts; 0 for no limit.
+    /// The most samples per second that this node is willing to scrape; 0 for no limit.
     pub budget_samples_per_s: u32,
     /// This node's zone; empty if it has none.
     pub zone: String,

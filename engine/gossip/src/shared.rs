@@ -1,4 +1,5 @@
-//! Holds the node and the counters that the gossip loop and its stream tasks share.
+//! Holds the gossip protocol's state machine (`Node`) and the counters that the gossip loop shares
+//! with the tasks that serve TCP connections.
 
 use super::mailbox::{FromGossip, StoreSlot, StreamCounters};
 use rand::rngs::StdRng;
@@ -15,8 +16,8 @@ pub(super) fn now() -> Now {
     }
 }
 
-/// The node and other state that the gossip loop shares with its stream tasks. Borrowed for one
-/// step at a time.
+/// The gossip protocol's state machine (`Node`) and other state that the gossip loop shares with
+/// the tasks that serve TCP connections. No task keeps it borrowed while it waits.
 pub(super) struct Core {
     pub(super) node: Node,
     pub(super) out: Outbox,

@@ -1,4 +1,5 @@
-//! Reads frames from TCP connections, passes them to the node, and writes its replies.
+//! Reads frames from TCP connections between nodes, called streams, passes them to the protocol's
+//! state machine (`Node`), and writes its replies.
 //!
 //! Each step of a stream has a timeout. At most [`STREAMS_MAX`] streams are open in each direction,
 //! and one IP address may use half of the incoming ones.
@@ -27,18 +28,20 @@ pub(crate) const STREAMS_MAX: usize = 64;
 const STREAMS_PER_ADDRESS_MAX: usize = STREAMS_MAX / 2;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for transferring a frame; it is added once more for each full MiB.
+/// The timeout for transferring a frame. It is extended by the same amount for each full MiB of the
+/// frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the control loop may take to answer a handover or a question.
+/// How long the control loop may take to answer another node's target handover or request.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most bytes allocated for a frame before they arrive, whatever length it claims.
+/// The most bytes that are allocated for a frame before its data arrives, whatever length its
+/// header claims.
 const READ_BYTES: usize = 64 * 1_024;
 
 /// Why a stream failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StreamError {
     /// Too many streams are open.
-    #[error("too many streams at once")]
+    #[error("too many TCP connections between nodes are open")]
     TooMany,
     /// The connection failed.
     #[error("{0}")]
@@ -49,12 +52,12 @@ pub(super) enum StreamError {
     /// A frame exceeds the size limit.
     #[error("a frame of {0} bytes exceeds the size limit")]
     TooLong(usize),
-    /// The protocol failed.
+    /// The gossip protocol reported a failure on this connection.
     #[error(transparent)]
     Failure(#[from] Failure),
 }
 
-/// Streams that are open.
+/// Counts the TCP connections to and from other nodes that are open.
 #[derive(Debug, Default)]
 pub(super) struct Open {
     asking: usize,
@@ -107,13 +110,14 @@ impl Permit {
     }
 }
 
-/// Opens an exchange. `name` is empty for a join address.
+/// Starts a state exchange with the node at `address` over TCP. `name` is the node's name, or empty
+/// for a join address.
 pub(super) fn exchange(shared: &Shared, name: Arc<str>, address: SocketAddr) {
     let shared = shared.clone();
     task::spawn_local(async move {
         let result = ask(&shared, address, Purpose::Exchange).await;
         if let Err(error) = &result {
-            debug!(%name, %address, %error, "an exchange failed");
+            debug!(%name, %address, %error, "a state exchange with a peer failed");
         }
         if name.is_empty() {
             let core = &mut *shared.core.borrow_mut();
@@ -123,7 +127,8 @@ pub(super) fn exchange(shared: &Shared, name: Arc<str>, address: SocketAddr) {
     });
 }
 
-/// Runs an outgoing stream to its end. Returns the answer if a question was asked.
+/// Opens a TCP connection to another node and runs the protocol on it to the end. Returns the
+/// peer's reply if the connection carries a request (`Question`).
 pub(super) async fn ask(
     shared: &Shared,
     address: SocketAddr,
@@ -158,7 +163,7 @@ async fn run_outgoing(
             Then::Wait => {}
             Then::Over(answer) => return Ok(answer),
             Then::Failed(failure) => return Err(failure.into()),
-            // Only the answering side receives requests.
+            // Only the node that accepted the connection may receive requests.
             Then::Handover { .. } | Then::Question { .. } => {
                 return Err(Failure::OutOfTurn.into());
             }
@@ -176,7 +181,7 @@ pub(super) fn answer(shared: &Shared, socket: TcpStream, from: SocketAddr) {
     task::spawn_local(async move {
         let result = run_incoming(&shared, socket).await;
         if let Err(error) = &result {
-            debug!(%from, %error, "a stream failed");
+            debug!(%from, %error, "an incoming gossip connection failed");
         }
         count(&shared, &result);
         drop(permit);
@@ -250,7 +255,7 @@ async fn await_reply<T>(reply: oneshot::Receiver<Result<T, String>>) -> Result<T
     match timeout(CONTROL_TIMEOUT, reply).await {
         Ok(Ok(reply)) => reply,
         Ok(Err(_)) => Err("the node dropped the request".to_owned()),
-        Err(_) => Err("the node took too long".to_owned()),
+        Err(_) => Err("the node took too long to reply".to_owned()),
     }
 }
 
@@ -319,7 +324,8 @@ fn frame_timeout(len: usize) -> Duration {
     FRAME_TIMEOUT * (1 + (len >> 20) as u32)
 }
 
-/// Runs an outgoing stream to the node `to`, whose name goes into any error.
+/// Opens a TCP connection to the node named `to` and runs the protocol on it to the end. Any error
+/// includes that name.
 pub(super) async fn ask_node(
     shared: &Shared,
     to: &Arc<str>,
@@ -335,13 +341,13 @@ pub(super) async fn ask_node(
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) core: Rc<RefCell<Core>>,
-    /// Wakes the loop to flush the node's outbox.
+    /// Wakes the gossip loop so that it sends the node's outgoing messages.
     pub(super) changed: Rc<Notify>,
     pub(super) open: Rc<RefCell<Open>>,
 }
 
 impl Core {
-    /// Records the result of an exchange with a join address.
+    /// Records the result of contacting a join address.
     pub(super) fn join_ended(&mut self, address: SocketAddr, result: Result<(), &StreamError>) {
         let Some(round) = &mut self.join else {
             return;

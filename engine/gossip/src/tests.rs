@@ -85,7 +85,8 @@ impl Member {
         self.thread.gossip_address
     }
 
-    /// Handles one message. Refuses the handover `no`, and echoes questions.
+    /// Handles one message. Refuses a handover whose payload is `no`, and answers each request with
+    /// its own bytes.
     async fn take(&mut self) {
         match self.from.recv().await {
             Some(FromGossip::Timeline(timeline)) => self.timeline = Some(timeline),
@@ -132,7 +133,8 @@ async fn until(what: &str, members: &mut [&mut Member], holds: impl Fn(&[&mut Me
     while !holds(members) {
         let left = deadline.saturating_duration_since(Instant::now());
         let next = futures_util::future::select_all(members.iter_mut().map(|m| Box::pin(m.take())));
-        // Wake up regularly: a planned change takes effect without any message.
+        // Wake up regularly, because a scheduled membership change takes effect without any
+        // message.
         let nap = left.min(Duration::from_millis(20));
         let _ = tokio::time::timeout(nap, next).await;
         if left.is_zero() {
@@ -145,7 +147,8 @@ async fn until(what: &str, members: &mut [&mut Member], holds: impl Fn(&[&mut Me
     }
 }
 
-/// Waits until each of these members, sorted by name, sees exactly them as active.
+/// Waits until each of `members`, which must be sorted by name, sees exactly these members as
+/// active.
 async fn converge(members: &mut [&mut Member]) {
     let names = Vec::from_iter(members.iter().map(|one| one.thread.name.to_string()));
     let agree = |all: &[&mut Member]| all.iter().all(|one| one.active() == names);
@@ -318,7 +321,7 @@ async fn garbage_on_both_sockets_does_no_harm() {
         "{:?}",
         status.streams
     );
-    // A stream counts as open until it ends.
+    // Connections that send nothing count as open streams until they are closed.
     let counted = async {
         let mut silent = Vec::new();
         while a.status().await.streams.open < 3 {

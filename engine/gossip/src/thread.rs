@@ -44,16 +44,15 @@ pub struct GossipThread {
     pub name: Arc<str>,
     /// The gossip address that is advertised to other nodes.
     pub gossip_address: SocketAddr,
-    /// The slot in which this node's configuration store registers to receive requests from other
-    /// nodes.
+    /// This node's configuration store registers here to receive requests from other nodes.
     pub store: StoreSlot,
     #[cfg(test)]
     handle: std::thread::JoinHandle<()>,
 }
 
 impl GossipThread {
-    /// Binds the sockets and starts the thread. `control` should have room for
-    /// [`GOSSIP_MESSAGES_MAX`] messages.
+    /// Binds the sockets and starts the thread. `control`, the channel to the control loop, should
+    /// have room for [`GOSSIP_MESSAGES_MAX`] messages.
     ///
     /// # Errors
     /// A flag is invalid, a file or socket cannot be used, or the thread cannot be started.

@@ -1,5 +1,5 @@
-//! Queues messages for the control loop in order, dropping superseded timelines and, when full, the
-//! oldest event.
+//! Queues messages for the control loop in order. A new `Timeline` (who owns which targets)
+//! replaces a queued one, and a full queue drops its oldest event.
 
 use super::mailbox::{EVENTS_WAITING_MAX, FromGossip};
 use ringscrape_cluster::state::Event;
@@ -14,7 +14,9 @@ pub(super) struct Waiting {
 impl Waiting {
     pub(super) fn push(&mut self, message: FromGossip) {
         if matches!(message, FromGossip::Timeline(_)) {
-            // Keep a timeline that precedes a resume: it may take targets from the paused shards.
+            // A new `Timeline` (who owns which targets) replaces a queued one, unless that one
+            // precedes a message that resumes stalled shards. Those shards must learn which targets
+            // they have lost before they scrape again.
             let last = self.messages.iter().rposition(resumes_shards);
             let newer = last.map_or(0, |index| index + 1);
             let is_timeline = |message: &FromGossip| matches!(message, FromGossip::Timeline(_));

@@ -96,7 +96,8 @@ pub(crate) fn monitor_kinds(settings: &Settings) -> Vec<Resource> {
                 .any(|name| name.eq_ignore_ascii_case(kind.name()))
     });
     if settings.flag("own_node") {
-        // Every node would scrape the targets of the other kinds.
+        // Targets of Probes and ScrapeConfigs are not tied to a node, so every node would scrape
+        // them.
         kinds.retain(|kind| matches!(kind, Resource::ServiceMonitor | Resource::PodMonitor));
     }
     kinds

@@ -19,7 +19,7 @@ pub use monitors::MonitorJobs;
 
 use ringscrape_discovery::prelude::Kind;
 
-/// The kinds to register.
+/// The discovery mechanisms that this crate provides, to be registered at start-up.
 pub static KINDS: &[&Kind] = &[
     &Kind {
         schema: keys::SCHEMA,

@@ -1,5 +1,5 @@
-//! Runs one `kubernetes_sd_configs` entry: subscribes to the stores that its role needs, and
-//! publishes one target group per configured namespace.
+//! Runs one `kubernetes_sd_configs` entry: subscribes to the object caches (`Store`) that its role
+//! needs, and publishes one target group per configured namespace.
 
 use crate::api::registry;
 use crate::api::store::{Query, Subscription};
@@ -10,18 +10,20 @@ use crate::scope::Scope;
 use ringscrape_discovery::prelude::*;
 use tokio::sync::Notify;
 
-/// The pause between updates, per object. Each update scans all objects, so larger clusters batch
-/// changes for longer.
+/// How much each Kubernetes object adds to the pause between two target updates. Each update scans
+/// all objects, so larger clusters batch changes for longer.
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The part of a source that covers one namespace, or all namespaces.
+/// The discovery state for one configured namespace, or for all namespaces.
 struct Part {
-    /// The stores in use, starting with that of the role's own resource.
+    /// The subscriptions to the object caches in use. The first is for the role's own resource,
+    /// such as pods for role `pod`.
     subscriptions: Vec<Subscription>,
     view: View,
-    /// The target group; `None` until every store has completed its first list.
+    /// The target group; `None` until every object cache in use has completed its first list
+    /// request.
     group: Option<Arc<TargetGroup>>,
 }
 

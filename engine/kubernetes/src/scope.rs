@@ -1,5 +1,5 @@
-//! Determines the namespaces and the node that a source is limited to, from its settings and the
-//! pod's environment.
+//! Determines the namespaces and the node that Kubernetes discovery is limited to, from its
+//! settings and the pod's environment.
 
 use crate::api::access::SERVICE_ACCOUNT;
 use crate::api::read_file;
@@ -8,7 +8,7 @@ use ringscrape_discovery::prelude::*;
 use std::path::Path;
 
 pub(crate) struct Scope {
-    /// A single empty name stands for all namespaces.
+    /// The namespaces to discover targets in. A single empty name stands for all namespaces.
     pub(crate) namespaces: Vec<String>,
     pub(crate) own_node: Option<String>,
 }

@@ -2,19 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `data` of `/api/v1/cluster`.
+/// The `data` field of the response to `/api/v1/cluster`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterView {
     /// Whether the node runs with `--cluster.enabled`.
     pub enabled: bool,
-    /// `--cluster.name`.
+    /// The cluster's name (`--cluster.name`).
     pub name: String,
     /// The name of the responding node.
     pub this_node: String,
     /// The answering node's time, Unix ms.
     pub now_ms: i64,
-    /// When the cluster was founded; `None`: not joined yet.
+    /// When the cluster was founded, or `None` if this node has not joined one yet.
     pub founded_ms: Option<i64>,
     /// A random hexadecimal id that distinguishes clusters founded at the same time.
     pub founder_id: String,
@@ -29,11 +29,12 @@ pub struct ClusterView {
     /// A description of what this node is waiting for before it scrapes; empty if it is not
     /// waiting.
     pub waits_for: String,
-    /// `--cluster.wait-for-size`.
+    /// The number of members that this node waits for before it scrapes
+    /// (`--cluster.wait-for-size`).
     pub minimum_size: u32,
     /// The cluster's members, sorted by name.
     pub members: Vec<MemberView>,
-    /// Targets that this node's discovery knows.
+    /// The number of targets that this node has discovered.
     pub targets: u64,
     /// How many discovered targets have no owner.
     pub targets_unowned: u64,
@@ -49,16 +50,18 @@ pub struct ClusterView {
     pub warnings: Vec<String>,
 }
 
-/// The state of a member. The names `viewer`, `participant` and `terminating` come from Alloy.
+/// The state of a member. The names `viewer`, `participant` and `terminating` come from Grafana
+/// Alloy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// Owns no targets yet, because discovery has no results or its join is not agreed.
+    /// Owns no targets yet, because its service discovery has no results yet or the other members
+    /// have not yet agreed that it joins.
     #[default]
     Viewer,
     /// Owns targets.
     Participant,
-    /// Owns targets until an agreed time.
+    /// Is giving up its targets, and owns them until a time that the members have agreed on.
     Draining,
     /// Owns no targets any more, because it is shutting down or was drained.
     Terminating,
@@ -96,7 +99,7 @@ impl MemberState {
         }
     }
 
-    /// The nearest of Alloy's three states; `None`: Alloy does not list such a node.
+    /// The closest of Grafana Alloy's three states, or `None` if Alloy would not list such a node.
     pub fn alloy(self) -> Option<&'static str> {
         match self {
             Self::Viewer => Some("viewer"),
@@ -111,43 +114,46 @@ impl MemberState {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MemberView {
-    /// `--cluster.node-name`.
+    /// The member's name (`--cluster.node-name`).
     pub name: String,
     /// Whether this is the responding node.
     pub is_self: bool,
     /// The member's state.
     pub state: MemberState,
-    /// The address on which it accepts gossip packets and streams.
+    /// The address on which the member accepts gossip packets (UDP) and streams (TCP).
     pub gossip_address: String,
-    /// The address of its HTTP API.
+    /// The address of the member's HTTP API.
     pub http_address: String,
     /// Increases with each restart, and whenever the member was wrongly declared dead.
     pub incarnation: u64,
-    /// `--cluster.zone`.
+    /// The member's zone (`--cluster.zone`).
     pub zone: String,
-    /// `--cluster.weight`.
+    /// The member's capacity relative to the others (`--cluster.weight`).
     pub weight: u32,
-    /// `--cluster.samples-per-second-max`.
+    /// The most samples per second that the member is willing to scrape
+    /// (`--cluster.samples-per-second-max`).
     pub samples_per_second_max: Option<u32>,
-    /// The number of expensive targets whose cost it reports to the cluster.
+    /// The number of expensive targets whose cost the member reports to the cluster, so that the
+    /// cost is considered when they are assigned to nodes.
     pub heavy_targets: u64,
     /// The version of the program.
     pub software: String,
-    /// The fraction of the hash ring that it owns, 0 to 1.
+    /// The fraction of the hash ring that the member owns, 0 to 1.
     pub ring_share: f64,
-    /// How many of the targets discovered by this node it owns.
+    /// How many of the targets that this node has discovered are owned by the member.
     pub targets: u64,
-    /// The rate at which it logs samples; `None` if it was not asked or did not answer.
+    /// The rate at which the member writes samples to its write-ahead log; `None` if it was not
+    /// asked or did not answer.
     pub samples_per_second: Option<f64>,
-    /// The change that it plans.
+    /// The member's next scheduled change, such as joining or leaving.
     pub next_change: Option<NextChange>,
-    /// When this node last heard from it.
+    /// When this node last heard from the member.
     pub last_contact_ms: Option<i64>,
-    /// Its measured clock minus this node's; `None` if not measured.
+    /// The member's clock minus this node's clock, in ms; `None` if not measured.
     pub clock_skew_ms: Option<i64>,
-    /// The time from which it counts as dead, Unix ms.
+    /// The time from which the member counts as dead, in Unix ms.
     pub dead_since_ms: Option<i64>,
-    /// The node that declared it dead.
+    /// The node that declared the member dead.
     pub accused_by: String,
 }
 
@@ -155,11 +161,12 @@ pub struct MemberView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NextChange {
-    /// The slot time from which the change applies, Unix ms.
+    /// The change applies to scrapes scheduled at or after this time, in Unix ms.
     pub at_ms: i64,
-    /// `join`, `leave`, `weight`, `jobs` or `heavy`, joined by `, `.
+    /// What changes: `join`, `leave`, `weight`, `jobs` or `heavy` (the costs of expensive targets),
+    /// joined by `, `.
     pub what: String,
-    /// Whether all members have confirmed it in time; otherwise it does not take effect.
+    /// Whether all members have confirmed the change in time. Otherwise it does not take effect.
     pub is_agreed: bool,
 }
 
@@ -167,9 +174,10 @@ pub struct NextChange {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MoveView {
-    /// The slot time from which the change applied, Unix ms.
+    /// The change applied to scrapes scheduled at or after this time, in Unix ms.
     pub at_ms: i64,
-    /// `join`, `leave`, `crash`, `weight`, `jobs` or `heavy`, joined by `, `.
+    /// The causes: `join`, `leave`, `crash`, `weight`, `jobs` or `heavy` (the costs of expensive
+    /// targets changed), joined by `, `.
     pub cause: String,
     /// The nodes that changed.
     pub nodes: Vec<String>,
@@ -183,9 +191,9 @@ pub struct MoveView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Flow {
-    /// Owner before; `None`: nobody.
+    /// The previous owner, or `None` if the targets had none.
     pub from: Option<String>,
-    /// Owner after; `None`: nobody.
+    /// The new owner, or `None` if the targets now have none.
     pub to: Option<String>,
     /// The number of targets.
     pub targets: u64,
@@ -197,8 +205,8 @@ pub struct Flow {
 pub struct DriftView {
     /// The job's name, or its hexadecimal id if this node does not have the job.
     pub job: String,
-    /// The versions of the job's settings, the one in force first. Members with another version own
-    /// none of the job's targets.
+    /// The versions of the job's settings, starting with the one that the cluster has agreed on.
+    /// Members with another version own none of the job's targets.
     pub versions: Vec<DriftVersion>,
 }
 

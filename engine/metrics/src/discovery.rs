@@ -6,8 +6,8 @@ use ringscrape_discovery::Status;
 use ringscrape_discovery::metrics::MetricType;
 
 impl Exposition {
-    /// Adds the discovery metrics. They are not in the table, since each discovery kind defines its
-    /// own.
+    /// Adds the discovery metrics. They are not in the module `table`, since each discovery
+    /// mechanism defines its own.
     pub fn discovery(&mut self, status: &Status) {
         for sample in status.samples() {
             let metric = Metric {

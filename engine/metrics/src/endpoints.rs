@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 
 /// The fraction of its backlog that an endpoint should clear each second, as in Prometheus.
 const CATCH_UP_PER_S: f64 = 0.05;
-/// Minimum total request time over which an endpoint's speed is averaged.
+/// The minimum total duration of the requests over which an endpoint's request time per sample is
+/// averaged.
 const SPEED_WINDOW_US: u64 = 5_000_000;
 
 /// One endpoint's statistics, with an entry per shard. Never empty.
 #[derive(Debug, Default)]
 pub struct EndpointParts<'a>(pub Vec<&'a EndpointFigures>);
 
-/// Groups the shards' figures by the endpoints' identities.
+/// Groups the shards' statistics by endpoint, keyed by `EndpointFigures::identity`.
 pub fn by_identity(shards: &[ShardFigures]) -> BTreeMap<&str, EndpointParts<'_>> {
     let mut endpoints = BTreeMap::<_, EndpointParts<'_>>::new();
     for part in shards.iter().flat_map(|shard| &shard.endpoints) {
@@ -26,7 +27,7 @@ pub fn by_identity(shards: &[ShardFigures]) -> BTreeMap<&str, EndpointParts<'_>>
 }
 
 impl EndpointParts<'_> {
-    /// The sum of a figure over the shards.
+    /// Sums the statistic that `value` selects over all shards.
     pub fn sum(&self, value: &dyn Fn(&EndpointFigures) -> u64) -> u64 {
         self.0.iter().copied().map(value).sum()
     }
@@ -46,7 +47,8 @@ impl EndpointParts<'_> {
         )
     }
 
-    /// The latest of the answers that `pick` selects.
+    /// Returns the most recent of the responses that `pick` selects from each shard's statistics
+    /// for the endpoint.
     pub fn latest(&self, pick: fn(&EndpointFigures) -> &Option<LastAnswer>) -> Option<&LastAnswer> {
         self.0
             .iter()
@@ -55,11 +57,13 @@ impl EndpointParts<'_> {
     }
 }
 
-/// Earlier readings for each endpoint, used to compute its recent speed.
+/// Earlier counter values of each endpoint, from which its recent request time per sample is
+/// computed.
 #[derive(Debug, Default)]
 pub struct Speeds(BTreeMap<String, Speed>);
 
-/// Two readings of total request time and finished samples, the older one first.
+/// Two readings of the total request time and the total number of samples handled, the older one
+/// first.
 #[derive(Debug, Default)]
 struct Speed([(u64, u64); 2]);
 
@@ -67,7 +71,7 @@ impl Speed {
     fn seconds_per_sample(&mut self, busy_us: u64, samples: u64) -> f64 {
         let [_, newer] = self.0;
         if busy_us < newer.0 || samples < newer.1 {
-            // The endpoint was removed and added again.
+            // The counters went backwards, so the endpoint was removed and added again.
             *self = Self::default();
         } else if busy_us - newer.0 >= SPEED_WINDOW_US && samples > newer.1 {
             self.0 = [newer, (busy_us, samples)];
@@ -145,7 +149,7 @@ fn totals(out: &mut Exposition, labels: &[(&str, &str)], parts: &EndpointParts<'
     out.histogram(&RW_LATENCY, labels, &LATENCY_BUCKETS_S, &counts, sum_s);
 }
 
-/// The metrics that have a third label.
+/// Writes the endpoint's metrics that have a third label besides its name and URL.
 fn breakdowns(out: &mut Exposition, [name, url]: [(&str, &str); 2], parts: &EndpointParts<'_>) {
     let mut sum =
         |metric: &'static Metric, label: &str, value: &dyn Fn(&EndpointFigures) -> u64| {

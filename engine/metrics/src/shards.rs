@@ -8,7 +8,8 @@ use ringscrape_wal::caps::Cap;
 use ringscrape_wal::error::DamageKind;
 use std::collections::BTreeMap;
 
-/// A metric, the value of its only label if it has one, and the figure that is summed over shards.
+/// A metric, the value of its only label if it has one, and a function that reads the number to sum
+/// over all shards.
 type Sum = (&'static Metric, &'static str, fn(&ShardFigures) -> u64);
 
 #[rustfmt::skip]
@@ -115,7 +116,7 @@ fn scrapes_with(shard: &ShardFigures, result: &str) -> u64 {
     shard.scrapes.get(result).copied().unwrap_or(0)
 }
 
-/// Sums one map of each shard, key by key.
+/// Sums the counters that `map` selects from each shard, key by key.
 pub fn sum_by_name(
     shards: &[ShardFigures],
     map: fn(&ShardFigures) -> &BTreeMap<&'static str, u64>,
@@ -158,8 +159,8 @@ fn go_duration(ms: u64) -> String {
     }
 }
 
-/// Writes how close each endpoint's backlog is to each limit, taking the highest ratio of any
-/// shard.
+/// Writes each remote-write endpoint's backlog as a fraction of each size or age limit at which
+/// unsent samples are dropped. The highest fraction of any shard is used.
 fn caps(out: &mut Exposition, shards: &[ShardFigures]) {
     let mut nearest: BTreeMap<(&str, &str), f64> = BTreeMap::new();
     for used in shards.iter().flat_map(|shard| &shard.caps) {

@@ -7,15 +7,15 @@
 pub struct Metric {
     /// Family name.
     pub name: &'static str,
-    /// TYPE.
+    /// The metric type, for the `TYPE` line.
     pub kind: Kind,
     /// Label names.
     pub labels: &'static [&'static str],
-    /// HELP: what it counts, in which unit, what to do about it.
+    /// The text of the `HELP` line: what the metric counts, in which unit, and what to do about it.
     pub help: &'static str,
 }
 
-/// TYPE of a family.
+/// The type of a metric family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Only rises.
@@ -29,7 +29,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// As written in a TYPE line.
+    /// The type's name, as written in a `TYPE` line.
     pub fn as_str(self) -> &'static str {
         match self {
             Kind::Counter => "counter",

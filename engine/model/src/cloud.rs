@@ -35,9 +35,10 @@ pub struct AzureAd {
 /// An identity in Microsoft Entra ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AzureIdentity {
-    /// `managed_identity`, with its `client_id`.
+    /// An Azure managed identity (`managed_identity`), with its `client_id` if one is configured.
     Managed(Option<String>),
-    /// `oauth`, `workload_identity` or `certificate`.
+    /// An application that logs in with its own credential, as set by `oauth`, `workload_identity`
+    /// or `certificate`.
     Application {
         /// The application's client id.
         client_id: String,
@@ -46,7 +47,8 @@ pub enum AzureIdentity {
         /// The application's credential.
         proof: AzureProof,
     },
-    /// `sdk`, with its `tenant_id`. Environment variables select one of the other identities.
+    /// The `sdk` section, with its `tenant_id`. Environment variables decide whether a managed
+    /// identity or an application's credential is used.
     Sdk(Option<String>),
 }
 

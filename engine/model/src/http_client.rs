@@ -21,7 +21,8 @@ pub struct HttpClientConfig {
     pub enable_http2: bool,
     /// `round_robin_dns`, which only `remote_write` supports.
     pub round_robin_dns: bool,
-    /// A hash of these settings that is stable across releases. `None` if no setting is configured.
+    /// A hash of the HTTP client settings that is stable across releases. `None` if no setting is
+    /// configured.
     pub digest: Option<u64>,
 }
 
@@ -65,7 +66,7 @@ pub enum Auth {
     Authorization {
         /// `type`, default `Bearer`.
         kind: String,
-        /// The text after the type in the header.
+        /// The credentials, which follow the type (such as `Bearer`) in the `Authorization` header.
         credentials: Source,
     },
     /// A token from an OAuth 2.0 server.
@@ -93,7 +94,8 @@ pub struct Header {
     pub name: String,
     /// The header's value.
     pub value: Source,
-    /// Whether it comes from `secrets` or `files`, or its name suggests a credential.
+    /// Whether the value must be hidden: it comes from `secrets` or `files`, or the header's name
+    /// suggests a credential.
     pub is_secret: bool,
 }
 
@@ -106,7 +108,8 @@ pub fn is_secret_header(name: &str) -> bool {
 
 /// Removes the user name and password from a URL.
 pub fn without_user(mut url: url::Url) -> url::Url {
-    // These fail only for URLs without a host, which have no user either.
+    // The two setters fail only for URLs without a host, which have no user name or password to
+    // remove.
     let _ = (url.set_username(""), url.set_password(None));
     url
 }
@@ -133,18 +136,18 @@ pub struct OAuth2 {
 /// How an OAuth 2.0 client authenticates.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Grant {
-    /// With a shared `client_secret`.
+    /// The client authenticates with a shared `client_secret`.
     ClientCredentials(Source),
-    /// With a signed assertion (RFC 7523).
+    /// The client authenticates with a signed JWT assertion (RFC 7523).
     JwtBearer {
-        /// `client_certificate_key`: RSA, in PEM.
+        /// The RSA private key that signs the assertion, in PEM format (`client_certificate_key`).
         key: Source,
         /// The key's id, from `client_certificate_key_id`.
         key_id: Option<String>,
         /// How the assertion is signed, from `signature_algorithm`.
         algorithm: JwtAlgorithm,
-        /// `iss`, `audience` and `claims`, each with a JSON value. Later entries override earlier
-        /// ones.
+        /// The JWT's claims, from the settings `iss`, `audience` and `claims`, each with a JSON
+        /// value. Later entries override earlier ones.
         claims: Vec<(String, Secret)>,
     },
 }
@@ -152,7 +155,7 @@ pub enum Grant {
 /// The `grant_type` of [`Grant::JwtBearer`].
 pub const JWT_BEARER: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 
-/// How an assertion is signed.
+/// The algorithm that signs the JWT with which an OAuth 2.0 client authenticates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub enum JwtAlgorithm {

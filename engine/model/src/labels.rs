@@ -4,14 +4,15 @@ mod packed;
 
 pub use packed::Labels;
 
-/// A label value during relabelling. It can be a placeholder (a "hole") for one of the target's
-/// labels, so that many targets can share the result.
+/// A label value during relabelling. It can be a placeholder for one of the target's labels, so
+/// that many targets can share the result.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Value {
     /// Known text; empty means that the label is absent.
     Text(String),
-    /// An index into the target's sorted labels. Labels that a rule may read (`Rules::reads`) must
-    /// be passed as text instead.
+    /// A placeholder for the value of a target label, as an index into the target's sorted labels.
+    /// A label that a relabelling rule may read (see `Rules::reads`) must be passed as text
+    /// instead.
     Target(u16),
 }
 
@@ -67,14 +68,17 @@ impl LabelsBuilder {
         self.find(name).ok().map(|index| &self.entries[index].1)
     }
 
-    /// The text of `name`, or `""` if it is absent. It is a bug if the value is a
-    /// [`Value::Target`].
+    /// The value of label `name`, or `""` if it is absent. It is a bug if the value is still a
+    /// placeholder for a target label ([`Value::Target`]).
     pub fn text(&self, name: &str) -> &str {
         match self.get(name) {
             None => "",
             Some(Value::Text(text)) => text,
             Some(Value::Target(_)) => {
-                debug_assert!(false, "BUG: a rule reads {name}, which was given as a hole");
+                debug_assert!(
+                    false,
+                    "BUG: a rule reads {name}, whose value is a placeholder"
+                );
                 ""
             }
         }
@@ -95,7 +99,7 @@ impl LabelsBuilder {
         }
     }
 
-    /// Sets `name` to a text; an empty one removes it.
+    /// Sets `name` to a string; an empty one removes the label.
     pub fn set_text(&mut self, name: &str, text: &str) {
         let text = self.string(text);
         self.set(name, Value::Text(text));
@@ -148,13 +152,16 @@ impl LabelsBuilder {
         string
     }
 
-    /// Builds the final set. A remaining [`Value::Target`] is a bug, and is dropped in release
-    /// builds.
+    /// Builds the final label set. A remaining placeholder for a target label ([`Value::Target`])
+    /// is a bug, and is dropped in release builds.
     pub fn to_labels(&self) -> Labels {
         let pairs = self.entries.iter().filter_map(|(name, value)| match value {
             Value::Text(text) => Some((name.as_str(), text.as_str())),
             Value::Target(_) => {
-                debug_assert!(false, "BUG: hole {name} in a final label set");
+                debug_assert!(
+                    false,
+                    "BUG: label {name} is still a placeholder in the final set"
+                );
                 None
             }
         });

@@ -3,7 +3,7 @@
 /// The names that `metric_name_validation_scheme` allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Validation {
-    /// Any text that is not empty.
+    /// Any non-empty UTF-8 string.
     #[default]
     Utf8,
     /// ASCII letters, digits and `_`, not starting with a digit. Metric names may also contain `:`.
@@ -49,7 +49,7 @@ pub enum Escaping {
 }
 
 impl Escaping {
-    /// Its name in the configuration and in the `Accept` header.
+    /// The scheme's name in the configuration and in the `Accept` header.
     pub fn name(self) -> &'static str {
         match self {
             Self::AllowUtf8 => "allow-utf-8",

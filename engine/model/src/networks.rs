@@ -1,4 +1,5 @@
-//! Decides whether a stored configuration may connect to an address.
+//! Decides whether a scrape configuration submitted through the scraping service's API may connect
+//! to an address.
 
 use core::net::IpAddr;
 

@@ -57,15 +57,16 @@ pub struct ScrapeRules {
     pub start_timestamps: StartTimestamps,
     /// `native_histogram_bucket_limit`; 0 = none. Larger histograms have their resolution reduced.
     pub native_histogram_bucket_limit: u64,
-    /// The finest schema that `native_histogram_min_bucket_factor` allows, default 8.
+    /// The highest native histogram schema (resolution) that `native_histogram_min_bucket_factor`
+    /// allows, default 8.
     pub native_histogram_schema_max: i32,
     /// The networks that connections may reach. `None` allows all.
     pub networks: Option<Arc<Networks>>,
 }
 
 impl ScrapeRules {
-    /// Whether the job belongs to a stored configuration, whose author must not see response
-    /// contents.
+    /// Whether the job belongs to a stored configuration (one submitted through the API), whose
+    /// author must not see the contents of responses.
     pub fn is_stored(&self) -> bool {
         self.networks.is_some()
     }
@@ -94,7 +95,7 @@ pub const CUSTOM_BUCKETS_SCHEMA: i32 = -53;
 /// bucket are a factor of 2^(2^-n) apart.
 pub const NATIVE_SCHEMAS: RangeInclusive<i32> = -4..=8;
 
-/// The rules of a job that configures none of these keys.
+/// The rules of a job that leaves every setting at its default.
 impl Default for ScrapeRules {
     fn default() -> Self {
         Self {
@@ -145,11 +146,11 @@ pub enum ScrapeProtocol {
 /// The settings of one `remote_write` entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The key of the endpoint's cursor: `name` if set, else the URL without credentials plus the
-    /// tenant header (`X-Scope-OrgID`).
+    /// The key under which the endpoint's log position is saved: `name` if set, else the URL
+    /// without credentials plus the tenant header (`X-Scope-OrgID`).
     pub identity: String,
-    /// Other identities under which the endpoint may still have a cursor and log records:
-    /// `former_names`, and for a named endpoint the identity it would have without a name.
+    /// Other identities under which the endpoint may still have a saved log position and log
+    /// records: `former_names`, and for a named endpoint the identity it would have without a name.
     pub former_identities: Vec<String>,
     /// `start_at`, default now.
     pub start_at: StartAt,
@@ -168,7 +169,7 @@ pub struct Endpoint {
     /// `global.external_labels`. Each is added to series that lack that label, before write
     /// relabelling.
     pub external_labels: Labels,
-    /// `protobuf_message`, default 1.0.
+    /// The remote write protocol version (`protobuf_message`), default 1.0.
     pub protobuf_message: ProtobufMessage,
     /// `compression`, default auto.
     pub compression: CompressionChoice,
@@ -186,7 +187,7 @@ pub struct Endpoint {
     pub networks: Option<Arc<Networks>>,
 }
 
-/// `start_at`: where in the log an endpoint that has no cursor yet starts reading.
+/// `start_at`: where an endpoint that has no saved position yet starts reading the write-ahead log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum StartAt {
     /// Send only samples scraped from now on.
@@ -219,7 +220,8 @@ pub enum CompressionChoice {
     Zstd,
 }
 
-/// `queue_config`, with its keys adapted to a queue that is a log on disk.
+/// The `queue_config` section. Its keys are those of Prometheus, with their meanings adapted to a
+/// queue that is a log on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueConfig {
     /// `min_shards`, default 1: the number of concurrent requests that is always allowed, however

@@ -1,5 +1,5 @@
-//! Shared by all kinds of AWS discovery: common keys, and a signing client that pages through the
-//! AWS query and JSON APIs.
+//! Code shared by all kinds of AWS discovery: common configuration keys, and a client that signs
+//! requests and pages through the AWS query and JSON APIs.
 
 use crate::cloud::{Pages, copy_page_token, optional, post_pages, variable};
 use ringscrape_client::{Client, aws_region, xml};
@@ -47,7 +47,8 @@ pub(crate) fn check(check: &Check<'_>) {
 pub(crate) struct Service {
     /// The service's name in host names and signatures.
     pub(crate) name: &'static str,
-    /// `Version` of a query API, or the prefix of `X-Amz-Target` of a JSON API.
+    /// The `Version` parameter for a service with an AWS Query API, or the prefix of the
+    /// `X-Amz-Target` header for one with a JSON API.
     pub(crate) version: &'static str,
     pub(crate) list: for<'a> fn(&'a Aws) -> BoxFuture<'a, Result<Vec<Target>>>,
 }
@@ -122,8 +123,9 @@ impl Aws {
         }
     }
 
-    /// Returns the client for a second AWS service; a kind can use only one. The `endpoint` setting
-    /// does not apply to it.
+    /// Returns a client for a second AWS service, such as EC2 during ECS discovery. Only one extra
+    /// client is cached, so `service` must always be the same. The `endpoint` setting does not
+    /// apply to that client.
     pub(crate) fn other_service(&self, service: &Service) -> &Self {
         let make = || Box::new(Self::new(&self.source, service, self.region.clone(), None));
         self.other_service.get_or_init(make)
@@ -132,7 +134,8 @@ impl Aws {
     /// Runs calls with at most `request_concurrency` at once, and returns their results in order.
     pub(crate) async fn all(&self, calls: Calls<'_>) -> Result<Vec<Value>> {
         let limit = match self.source.count("request_concurrency") {
-            // `aws_sd_configs` has no such key.
+            // The count is 0 for `aws_sd_configs`, which has no `request_concurrency` key. Use a
+            // default.
             0 => 10,
             limit => limit as usize,
         };
@@ -178,7 +181,7 @@ impl Aws {
         }
     }
 
-    /// The items of all pages of a query API, as an array.
+    /// Calls an AWS Query API, and returns the items of all pages as one array.
     pub(crate) fn query(&self, action: &'static str, form: Value, items: &'static str) -> Call<'_> {
         Box::pin(async move {
             let mut all = Vec::new();
@@ -188,7 +191,7 @@ impl Aws {
         })
     }
 
-    /// The items of all pages of a JSON API, as an array.
+    /// Calls an AWS JSON API, and returns the items of all pages as one array.
     pub(crate) fn json(&self, action: &'static str, body: Value, items: &'static str) -> Call<'_> {
         Box::pin(async move {
             let target = format!("{}.{action}", self.version);
@@ -228,8 +231,9 @@ pub(crate) fn add_list(form: &mut Value, prefix: &str, values: &[String]) {
     }
 }
 
-/// Sets a label for each word in `table`. A word is `name=Path`, or just `Path` if the name is the
-/// path in snake case. The label is called `pattern` with its `*` replaced by the name.
+/// Copies fields of the API object `from` to labels. `table` lists the fields, separated by
+/// whitespace, each as `name=Path`, or as just `Path` if the name is the path in snake case. Each
+/// label's name is `pattern` with its `*` replaced by that name.
 pub(crate) fn copy_fields(target: &mut Target, pattern: &str, from: &Value, table: &str) {
     for word in table.split_ascii_whitespace() {
         let (name, path) = word.split_once('=').unwrap_or((word, word));

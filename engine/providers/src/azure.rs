@@ -169,7 +169,8 @@ async fn list(source: &Source, api: &Api, cache: &mut Cache) -> Result<Vec<Targe
             }
         }
     }
-    // Each batch is cached at once, so a refresh that fails still makes progress.
+    // Cache each batch of interfaces as soon as it is fetched, so that the refresh after a failed
+    // one need not fetch it again.
     for batch in missing.chunks(REQUESTS_AT_ONCE) {
         fetch_interfaces(source, api, batch, cache).await?;
     }
@@ -241,7 +242,8 @@ async fn fetch_interfaces(
     }
     for (answer, id) in concurrently(REQUESTS_AT_ONCE, calls).await?.iter().zip(ids) {
         let addresses = answer.at("properties.ipConfigurations.0.properties");
-        // Lifetimes differ so that the interfaces do not all expire in one refresh.
+        // Vary the number of refreshes for which an interface is cached, so that the interfaces do
+        // not all expire in the same refresh.
         let refreshes = 10 + cache.len() as u32 % 4;
         let interface = Interface {
             is_primary: answer.flag("properties.primary"),

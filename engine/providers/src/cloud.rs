@@ -7,19 +7,20 @@ const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_
 /// If `Retry-After` is longer than this, the refresh fails instead of waiting.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// The page tokens of ECS, Lightsail and Outscale, for [`copy_page_token`].
+/// The names of the page token fields in ECS, Lightsail and Outscale, for [`copy_page_token`].
 const JSON_PAGE_TOKENS: &[(&str, &str)] = &[
     ("nextToken", "nextToken"),
     ("nextPageToken", "pageToken"),
     ("NextPageToken", "NextPageToken"),
 ];
 
-/// The value of a key, unless it is empty.
+/// The value of the setting `key`, or `None` if it is empty.
 pub(crate) fn optional(settings: &Settings, key: &str) -> Option<String> {
     settings.has(key).then(|| settings.text(key).to_owned())
 }
 
-/// Reads an environment variable. Returns `None` if it is empty or this is a stored configuration.
+/// Reads an environment variable. Returns `None` if it is empty, or if the job is from a stored
+/// configuration (one submitted through the API).
 pub(crate) fn variable(source: &Source, name: &str) -> Option<String> {
     let value = std::env::var(name).ok();
     value.filter(|value| !value.is_empty() && !source.is_stored())
@@ -63,8 +64,8 @@ pub(crate) fn copy_tags(target: &mut Target, prefix: &str, tags: &[Value]) {
     target.copy_map(prefix, &sorted);
 }
 
-/// Sends a request, with up to two retries after temporary errors. A refresh of hundreds of
-/// requests would never finish if each throttled one made it start again.
+/// Sends a request, with up to two retries after temporary errors. Without retries, one throttled
+/// request would fail the whole refresh, and a refresh of hundreds of requests might never finish.
 pub(crate) async fn send_with_retries(api: &Api, request: Request) -> Result<Answer> {
     for pause in RETRY_PAUSES {
         match api.send(request.clone()).await {
@@ -85,7 +86,8 @@ pub(crate) fn null_if_gone(answer: Result<Answer>) -> Result<Value> {
     }
 }
 
-/// Counts the pages of a list that [`Api::pages`] cannot follow, and applies the same limits.
+/// Limits the number of pages and bytes of a listing, as [`Api::pages`] does, for APIs whose
+/// pagination that method does not support.
 #[derive(Default)]
 pub(crate) struct Pages {
     count: usize,

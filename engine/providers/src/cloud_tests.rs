@@ -24,7 +24,7 @@ use ringscrape_model::networks::{Network, Networks};
 use std::process::{Child, Command};
 use std::sync::Arc;
 
-/// Set in the process that runs one script.
+/// An environment variable that is set in the child process that runs one script.
 const ISOLATED: &str = "RINGSCRAPE_TEST_ISOLATED";
 /// Environment variables that point every credentials service at the test's server.
 const ENVIRONMENT: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT=$URL AWS_ENDPOINT_URL_STS=$URL/sts
@@ -102,12 +102,12 @@ fn a_throttled_request_is_sent_again_within_its_refresh() {
 #[derive(Default)]
 struct Case {
     server: Server,
-    /// Whether requests go to a real server instead of being diverted.
+    /// Whether requests go to a real server instead of being redirected to the mock server.
     is_real: bool,
     networks: Option<Arc<Networks>>,
     routes: Vec<(String, Reply)>,
-    /// The state of the last `run` step: its entry, its discovery, its targets and how many of
-    /// those have been checked.
+    /// The state of the last `run` step: its configuration entry, its running discovery, the
+    /// targets found and how many of those have been checked.
     entry: String,
     run: Option<Run>,
     targets: Vec<Labels>,

@@ -5,7 +5,7 @@ use ringscrape_config::{ScrapeConfig, read_instance, settings_hash};
 use ringscrape_discovery::prelude::*;
 use ringscrape_discovery::{State, register};
 
-/// A test kind that fetches a paginated list of host names.
+/// A kind of service discovery for tests, which fetches a paginated list of host names.
 static PAGED: Kind = Kind {
     schema: Schema {
         name: "paged",
@@ -121,15 +121,15 @@ fn equal_entries_share_a_source_across_jobs_and_reloads() {
     run.until(&|targets| {
         assert!(
             !targets.is_empty(),
-            "the old targets stay until the new source answers"
+            "the old targets must stay until the new discovery source answers"
         );
         addresses(targets) == ["c:1"]
     });
     assert_eq!(run.discovery.status().sources().len(), 1);
 }
 
-/// Builds a job for `entry` with the limits of a stored configuration: `network` only, and one
-/// target.
+/// Builds a job for the discovery settings `entry`, restricted like a configuration submitted
+/// through the API: it may reach only `network` and have only one target.
 pub(crate) fn stored(kind: &str, entry: &str, network: &str) -> Vec<Arc<ScrapeConfig>> {
     use ringscrape_model::networks::{Network, Networks};
     let mut jobs = jobs(&job_text(kind, entry));
@@ -222,7 +222,7 @@ fn the_hash_of_a_job_covers_what_decides_its_targets() {
     let plain = hash("consul", "{}");
     assert_eq!(
         plain, 10_010_247_343_658_747_230,
-        "nodes of different releases compare it"
+        "the hash must not change, because nodes of different releases compare it"
     );
     assert_eq!(
         plain,
@@ -277,7 +277,9 @@ fn a_source_that_never_answered_does_not_delay_reloads() {
     let config = |host| jobs(&format!("{job}  static_configs: [{{targets: [{host}]}}]"));
     let mut run = Run::start(&config("a"), None);
     run.until(&|targets| addresses(targets) == ["a"]);
-    // Repeated reloads must not keep restarting the wait for the source that never answers.
+    // After a reload, new targets are published once all discovery sources have answered or a
+    // timeout has passed. One source here never answers, and repeated reloads must not restart the
+    // timeout.
     let mut hosts = ["b", "c"].into_iter().cycle();
     wait_until(|| {
         run.reload(&config(hosts.next().unwrap()));

@@ -67,14 +67,16 @@ const LABELS: &[(&str, &str)] = &[
     ("service_id", "Service.ID"),
 ];
 
-/// The most blocking queries that all sources together may have open.
+/// The maximum number of blocking queries that all Consul discovery sources together may have open.
 const BLOCKING_MAX: usize = 100;
-/// The most non-blocking requests that one source may have open.
+/// The maximum number of non-blocking requests that one Consul discovery source may have open.
 const POLLING_MAX: usize = 8;
-/// The most services that a stored configuration may watch, since each costs a task.
+/// The most services that a stored configuration (one submitted through the API) may watch, since
+/// each needs its own task.
 const STORED_SERVICES_MAX: usize = 5_000;
 const WAIT: &str = "120s";
-/// The request timeout. It allows for the jitter of up to a sixteenth that Consul adds to [`WAIT`].
+/// The request timeout. It covers the wait time of a blocking query ([`WAIT`]) plus the jitter of
+/// up to a sixteenth that Consul adds.
 const TIMEOUT: Duration = Duration::from_secs(135);
 /// Changes of several services within this time are published together.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -135,7 +137,7 @@ enum ServiceState {
     Group(Arc<TargetGroup>),
 }
 
-/// State shared by all watches of one source.
+/// State shared by all service and catalog watches of one `consul_sd_configs` entry.
 struct Consul {
     source: Source,
     api: Api,
@@ -205,7 +207,7 @@ async fn datacenter(source: &Source, api: &Api) -> String {
         if name.is_empty() {
             let error = agent
                 .err()
-                .unwrap_or("the agent names no datacenter".into());
+                .unwrap_or("the Consul agent did not report its datacenter".into());
             source.add(&FAILURES);
             source.failed("", &error);
             backoff.wait(&error).await;
@@ -242,8 +244,9 @@ impl Consul {
         self.changed.notify_one();
     }
 
-    /// Publishes the groups of all services whenever they change. The first publication waits for
-    /// all services, since it replaces the targets from before a reload.
+    /// Publishes the target groups of all services whenever they change. The first publication
+    /// waits until every service has been queried, because it replaces all targets from before a
+    /// configuration reload.
     async fn publish(self: Arc<Self>) {
         let mut has_published = false;
         loop {

@@ -91,7 +91,7 @@ async fn databases(source: &Source, api: &Api) -> Result<Vec<Target>> {
         target.address(&host, source.port());
         target.copy(cluster, DATABASE);
         for tag in cluster.texts("tags") {
-            // Prometheus does not sanitise these names.
+            // Prometheus does not sanitise tag names in these labels, so they are used unchanged.
             target.set(&format!("db_tag_{tag}"), "true");
         }
         targets.push(target);

@@ -82,7 +82,8 @@ async fn look_up(source: &Source, resolver: &Resolver, name: &str) -> Result<Vec
         .iter()
         .filter_map(|record| target(name, record, source.port()))
         .collect();
-    // Servers rotate their records, which must not look like a change.
+    // DNS servers rotate the order of their records, so sort the targets to keep that from looking
+    // like a change.
     targets.sort_by(|a, b| a.get("__address__").cmp(b.get("__address__")));
     Ok(targets)
 }

@@ -30,7 +30,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
-/// The keys that Docker and Docker Swarm share.
+/// The configuration keys that Docker and Docker Swarm discovery share.
 pub(crate) const ENGINE_KEYS: &[Key] = &[
     key("host", Type::Text, REQUIRED).doc(
         "`unix://PATH`, or a URL with `tcp`, `http` or `https`. HTTP settings need the last two.",
@@ -56,8 +56,8 @@ const NETWORK: &[(&str, &str)] = &[
     ("network_ingress", "Ingress"),
 ];
 
-/// The longest chain of containers that share each other's network (`container:ID`) that is
-/// followed.
+/// A container can use another container's network (`container:ID`). At most this many such links
+/// are followed.
 const JOINS_MAX: usize = 16;
 
 pub(crate) fn check_host(entry: &Check<'_>) {

@@ -167,7 +167,8 @@ fn by_port(
     labels: Paths,
     fallback: Option<u64>,
 ) -> Vec<Target> {
-    // A service in the host's network has a virtual IP without an address.
+    // Skip an empty address: for a service in the host's network, Docker lists a virtual IP entry
+    // that has no address.
     let Some(ip) = address.split_terminator('/').next() else {
         return Vec::new();
     };

@@ -38,11 +38,13 @@ const LABELS: &[(&str, &str)] = &[
     ("vpc_id", "vpcId"),
 ];
 
-/// The limit for an interface's device index: far more than any instance type has.
+/// The exclusive upper limit on the device index of a network interface. It is far above the number
+/// of interfaces that any instance type has.
 const DEVICES_MAX: usize = 1024;
 
 async fn list(aws: &Aws) -> Result<Vec<Target>> {
-    // The permission for this call is optional: without it one label is missing.
+    // The credentials need not permit this call: if it fails, only the label with the availability
+    // zone's id is missing.
     let zones = aws.query(
         "DescribeAvailabilityZones",
         json!({}),

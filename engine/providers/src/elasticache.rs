@@ -23,7 +23,8 @@ pub(crate) static SERVICE: Service = Service {
     list: |aws| Box::pin(list(aws)),
 };
 
-// Label tables, in the format that `copy_fields` takes.
+// The API fields of a serverless cache that become labels. Like the following tables, it is in the
+// format that `copy_fields` takes.
 const SERVERLESS: &str = "
     name=ServerlessCacheName ARN CreateTime DailySnapshotTime Description Endpoint.Address
     Endpoint.Port Engine FullEngineVersion KmsKeyId MajorEngineVersion SnapshotRetentionLimit
@@ -61,8 +62,8 @@ const NODE: &str = "
     status=CacheNodeStatus CustomerOutpostArn Endpoint.Address Endpoint.Port ParameterGroupStatus
     SourceCacheNodeId";
 
-/// Lists whose items become numbered labels. Each row has the list's path, the pattern of the label
-/// names and a table for `copy_fields`.
+/// Lists in the API response whose items become numbered labels. Each row has the list's path, the
+/// pattern of the label names and the fields to copy with `copy_fields`.
 const NUMBERED: &[[&str; 3]] = &[
     [
         "SecurityGroupIds.SecurityGroupId",

@@ -67,7 +67,8 @@ async fn cloud(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let query = [size, ("label_selector", source.text("label_selector"))];
     let mut targets = Vec::new();
     for server in &api.pages("/servers", &query, "servers", NEXT).await? {
-        // Prometheus writes `<nil>` for a missing address, and relabel rules match that.
+        // Prometheus writes `<nil>` for a missing address. Do the same, because existing relabel
+        // rules may match that text.
         let public = |path| server["public_net"].at(path).as_str().unwrap_or("<nil>");
         let mut target = Target::new(PREFIX);
         target.address(public("ipv4.ip"), source.port());

@@ -11,7 +11,7 @@ impl Index {
         for object in objects {
             index.insert(object.text(id_path), object);
         }
-        // A missing reference must not match an object without an id.
+        // Drop objects without an id, so that looking up an empty id finds nothing.
         index.remove("");
         Self(index)
     }

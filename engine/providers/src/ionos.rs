@@ -61,7 +61,7 @@ fn target(server: &Value, list_id: &str, port: u64) -> Option<Target> {
         let name = nic.at("properties.name").as_str().unwrap_or("unnamed");
         let label = format!("nic_ip_{}", sanitize(name));
         let ips = nic.texts("properties.ips");
-        // Interfaces of the same name share a label.
+        // Network interfaces with the same name share one label, so append to its value.
         let joined = format!("{}{}", target.get(&label), ips.join(","));
         target.set(&label, &format!(",{},", joined.trim_matches(',')));
         all.extend(ips);

@@ -89,7 +89,7 @@ async fn fetch(
     source.observe(&DURATION, &[], began.elapsed());
     match result {
         Ok(answer) if field(&answer, "type_url", "typeUrl") == TYPE_URL => *last = answer,
-        Ok(_) => return Err("the answer holds no monitoring assignments".into()),
+        Ok(_) => return Err("the response contains no monitoring assignments".into()),
         Err(error) if error.status == Some(304) => source.add(&SKIPPED),
         Err(error) => return Err(error),
     }

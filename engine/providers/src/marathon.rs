@@ -55,7 +55,7 @@ fn targets(app: &Value) -> Vec<Target> {
         _ if has_own_ip => (mappings, "port_mapping_label_", "containerPort"),
         _ => (mappings, "port_mapping_label_", "hostPort"),
     };
-    // Port 0 stands for the one that Mesos has assigned to the task.
+    // In `ports`, 0 stands for the port that Mesos has assigned to the task.
     let is_assigned = mappings.is_empty() && !app.flag("requirePorts");
     let mut ports: Vec<u64> = declared
         .iter()

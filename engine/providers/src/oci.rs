@@ -55,7 +55,7 @@ const VNIC: &[(&str, &str)] = &[
     ("vnic_id", "id"),
 ];
 
-/// A refresh sends this many requests without a pause, and after that one per `REQUEST_GAP`.
+/// How many requests a refresh may send without a pause. After that it sends one per `REQUEST_GAP`.
 const BURST: u32 = 50;
 const REQUEST_GAP: Duration = Duration::from_millis(100);
 

@@ -191,7 +191,8 @@ impl Session<'_> {
             let page = pages.send(&api, request.clone()).await?.json()?;
             all.extend_from_slice(page.items(items));
             let next = find(page.items(&format!("{items}_links")), "rel", "next").text("href");
-            // Only the query of the link is used, so the token goes to no other host.
+            // Use only the query string of the next-page link, so that the token is never sent to
+            // another host.
             match next.split_once('?') {
                 Some((_, query)) if !page.items(items).is_empty() => {
                     request.url.set_query(Some(query))
@@ -267,7 +268,8 @@ impl Session<'_> {
         let list = |path, items| self.pages("load-balancer", path, &[], items);
         let mut listeners = list("/v2.0/lbaas/listeners", "listeners").await?;
         listeners.retain(|listener| listener["protocol"] == "PROMETHEUS");
-        // Reverse, because a load balancer's first listener is wanted and `Index` keeps the last.
+        // The first listener of each load balancer is wanted, but the lookup table (`Index`) keeps
+        // the last one with each id, so reverse the list.
         listeners.reverse();
         let listeners = Index::new(listeners, "loadbalancers.0.id");
         let floating = Index::new(self.floating_ips().await?, "port_id");

@@ -122,7 +122,7 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
                 tracing::warn!(
                     server = name,
                     status = error.status,
-                    "OVHcloud discovery skips a server"
+                    "OVHcloud discovery skips a server whose details cannot be read"
                 );
             }
             Err(error) => return Err(error),
@@ -150,8 +150,8 @@ fn target(is_vps: bool, server: &Value, ips: &Value) -> Option<Target> {
         target.set("datacenter", &format!("[{datacenters}]"));
     }
     for ip in ips.texts("") {
-        // The list also has whole networks, which are skipped because they do not parse as
-        // addresses.
+        // The list of IPs also contains whole networks, which are skipped because they do not parse
+        // as addresses.
         if let Ok(ip) = ip.trim_end_matches("/32").parse::<IpAddr>()
             && !ip.is_unspecified()
         {

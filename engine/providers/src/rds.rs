@@ -28,7 +28,8 @@ pub(crate) static SERVICE: Service = Service {
     list: |aws| Box::pin(list(aws)),
 };
 
-/// The fields that both clusters and instances have, as a table for [`copy_fields`].
+/// The API fields that become labels for both clusters and instances, in the format that
+/// [`copy_fields`] takes.
 const COMMON: &str = "
     ActivityStreamKinesisStreamName ActivityStreamKmsKeyId ActivityStreamMode
     ActivityStreamStatus AllocatedStorage AutoMinorVersionUpgrade AutomaticRestartTime

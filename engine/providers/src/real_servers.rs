@@ -5,7 +5,8 @@ use crate::testing::*;
 use std::process::Command;
 
 /// Re-runs the calling test in a temporary directory and in its own network, mount and PID
-/// namespaces. Servers that it starts can reach nothing else, and are killed when it ends.
+/// namespaces. Servers that the test starts cannot reach anything outside, and are killed when it
+/// ends.
 pub(crate) fn isolated(test: fn()) {
     const MARK: &str = "RINGSCRAPE_TEST_ISOLATED";
     if std::env::var_os(MARK).is_some() {
@@ -64,10 +65,11 @@ pub(crate) fn shell(script: &str) {
     try_shell(script).unwrap_or_else(|printed| panic!("{script}\n{printed}"));
 }
 
-/// Asserts that an entry finds `count` targets, with the same addresses and labels as `promtool`.
+/// Asserts that the discovery settings `entry` find `count` targets, with the same addresses and
+/// labels as `promtool` finds.
 #[track_caller]
 fn assert_as_promtool(kind: &str, entry: &str, count: usize) {
-    // Debian's promtool is older than these labels.
+    // Debian's promtool is too old to set labels with this prefix, so they are not compared.
     const NEWER: &str = "__meta_docker_container_image";
     let comparable = |labels: &Labels| {
         let is_compared = |name: &str| {
@@ -110,7 +112,8 @@ fn consul_with_more_services_than_connections_and_a_restart() {
         eventually(|| try_shell(&format!("for n in 1 2 3; do {REGISTER}; done")));
         shell("consul maint -enable -service=s2");
         let entry = |more| format!("{{server: '127.0.0.1:8500', refresh_interval: 1s, {more}}}");
-        // Debian's promtool is built without Consul and Nomad.
+        // The results are not compared with promtool here, because Debian builds it without Consul
+        // and Nomad discovery.
         let found = discover("consul", &entry("tags: [a, t2], node_meta: {rack: 1}"))
             .until(&|all| all.len() == 1 && all[0].get("__meta_consul_health") == "maintenance");
         let labels = "address=127.0.0.1 dc=dc1 node=n metadata_rack=1 service=s2 service_id=s2
@@ -181,7 +184,7 @@ fn nomad_with_a_running_job() {
 #[test]
 #[ignore = "runs with --deep"]
 fn docker_with_containers_and_a_swarm() {
-    // With an empty /run, the engine sees no socket of another engine.
+    // Mount an empty /run, so that this Docker daemon does not see the sockets of another one.
     const START: &str = r#"mount -t tmpfs none /run
         echo '{"deprecated-key-path": "/run/key.json"}' >daemon.json
         dockerd --config-file daemon.json --data-root /run/data -H unix:///run/test.sock \

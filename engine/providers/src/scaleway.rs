@@ -69,8 +69,8 @@ const BAREMETAL: &[(&str, &str)] = &[
 /// The JSON paths of an instance's addresses, in order of preference.
 const ADDRESSES: &[&str] = &["private_ip", "public_ip.address", "ipv6.address"];
 
-/// Pages until `total_count` is reached. The instance list has no such field, and ends with an
-/// empty page.
+/// Requests more pages until the response's `total_count` items are read. The list of instances has
+/// no `total_count`, so it is read until a page is empty.
 const NEXT: Next = Next::Page(|answer, _, count| {
     let total = answer["total_count"].as_u64();
     total.is_none_or(|total| (count as u64) < total)

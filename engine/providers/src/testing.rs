@@ -35,7 +35,7 @@ pub fn wait_until(mut condition: impl FnMut() -> bool) {
 /// A scripted HTTP response.
 #[derive(Clone)]
 pub struct Reply {
-    /// `None`: the request is never answered.
+    /// The HTTP status, or `None` if the request is never answered.
     status: Option<u16>,
     headers: String,
     body: String,
@@ -158,18 +158,18 @@ impl Server {
             .ok()
     }
 
-    /// Replaces `$URL` and `$ADDRESS`.
+    /// Replaces `$URL` and `$ADDRESS` in `text` with this server's URL and address.
     pub fn fill(&self, text: &str) -> String {
         text.replace("$URL", &self.url())
             .replace("$ADDRESS", &self.address)
     }
 
-    /// The server's `host:port`, which replaces `$ADDRESS` in entries and replies.
+    /// The server's `host:port`, which replaces `$ADDRESS` in discovery settings and replies.
     pub fn address(&self) -> String {
         self.address.clone()
     }
 
-    /// The server's origin, which replaces `$URL` in entries and replies.
+    /// The server's base URL, which replaces `$URL` in discovery settings and replies.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -190,17 +190,17 @@ impl Server {
     pub fn assert_asked(&self, pattern: &str) {
         eventually(|| match self.requests() {
             all if all.iter().any(|request| fits(pattern, request)) => Ok(()),
-            all => Err(format!("no request fits {pattern:?}: {all:#?}")),
+            all => Err(format!("no request matches {pattern:?}: {all:#?}")),
         });
     }
 
-    /// Runs discovery for one entry, with all its API requests diverted to this server.
+    /// Runs discovery with the settings `entry`, and redirects all its API requests to this server.
     pub fn discover(&self, kind: &str, entry: &str) -> Run {
         Run::start(&jobs(&job_text(kind, &self.fill(entry))), Some(self))
     }
 }
 
-/// Runs discovery for one entry, against the servers that the entry names.
+/// Runs discovery with the settings `entry`, without redirecting its requests to a mock server.
 pub fn discover(kind: &str, entry: &str) -> Run {
     Run::start(&jobs(&job_text(kind, entry)), None)
 }
@@ -229,7 +229,8 @@ pub fn problems(kind: &str, entry: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Returns the validation errors for an entry in a stored configuration; empty if it is valid.
+/// Returns the validation errors for discovery settings in a stored configuration (one submitted
+/// through the API); empty if they are valid.
 pub fn stored_problems(kind: &str, entry: &str) -> String {
     let defaults = parse_config("").unwrap().defaults;
     let read = read_instance(&job_text(kind, entry), &defaults, &Default::default());
@@ -245,7 +246,7 @@ pub struct Run {
     /// The discovery itself, for reading its status and metrics.
     pub discovery: Discovery,
     updates: mpsc::Receiver<JobUpdate>,
-    /// The last update that a test has looked at.
+    /// The most recent update of the job's targets that the test has read.
     pub last: Option<JobUpdate>,
     runtime: Background,
 }
@@ -275,16 +276,17 @@ impl Run {
         self.discovery.apply(jobs);
     }
 
-    /// The state of the first source.
+    /// The status of the first discovery source.
     pub fn status(&self) -> SourceStatus {
         self.discovery.status().sources().remove(0)
     }
 
-    /// The sum of the samples with this name.
+    /// The sum of all samples of the metric `name`, one of the metrics that discovery exposes about
+    /// itself.
     pub fn metric(&self, name: &str) -> f64 {
         let mut samples = self.discovery.status().samples();
         samples.retain(|sample| [sample.metric.name, sample.suffix].concat() == name);
-        assert!(!samples.is_empty(), "there is no {name}");
+        assert!(!samples.is_empty(), "there is no metric named {name}");
         samples.iter().map(|sample| sample.value).sum()
     }
 
@@ -352,7 +354,8 @@ pub fn addresses(targets: &[Labels]) -> Vec<&str> {
         .collect()
 }
 
-/// Asserts that a target has exactly these labels. All but `instance` and `__*` get the prefix.
+/// Asserts that a target has exactly the `expected` labels. `prefix` is prepended to every expected
+/// name except `instance` and those that start with `__`.
 #[track_caller]
 pub fn assert_labels(target: &Labels, prefix: &str, expected: &[(&str, &str)]) {
     let expected = Labels::from_pairs(expected.iter().map(|&(name, value)| {

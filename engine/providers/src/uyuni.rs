@@ -67,7 +67,7 @@ async fn refresh(
         }
     };
     if token.is_empty() {
-        return Err("auth.login gave no session".into());
+        return Err("auth.login returned no session key".into());
     }
     let targets = list(source, api, &token).await.map_err(|error| Error {
         message: error.message.replace(&token, HIDDEN),

@@ -24,12 +24,12 @@ pub(crate) static FAILURES: Metric = Metric::counter(
     "Sessions with ZooKeeper that failed.",
 );
 
-// Operations.
+// ZooKeeper's operation codes.
 const EXISTS: i32 = 3;
 const GET_DATA: i32 = 4;
 const GET_CHILDREN: i32 = 8;
 const PING: i32 = 11;
-// Reserved ids of messages.
+// Message ids that the protocol reserves for special messages.
 const EVENT_ID: i32 = -1;
 const PING_ID: i32 = -2;
 // Error codes.
@@ -41,7 +41,7 @@ const MESSAGE_BYTES_MAX: u32 = 16 << 20;
 const TREE_BYTES_MAX: usize = 256 << 20;
 const STORED_TREE_BYTES_MAX: usize = 16 << 20;
 const NODE_BYTES: usize = 256;
-/// Changes within this time are published together.
+/// Changes that occur within this time of each other are published as one update of the targets.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
 /// Builds a target from a node's JSON data.
@@ -101,7 +101,8 @@ async fn follow(
                 continue;
             }
             tree.remove(&path);
-            // A root has no watched parent to report its creation, so watch the root itself.
+            // The root of a tree does not exist yet, or no longer. No watch on a parent would
+            // report its creation, so watch the root itself.
             if roots.contains(&path) {
                 match session.call(EXISTS, &path).await? {
                     Some(_) => stale.push(path),
@@ -137,7 +138,7 @@ impl Tree {
         self.bytes += bytes;
         if self.bytes > self.bytes_max {
             return Err(io::Error::other(
-                "the trees are too large: give deeper `paths`",
+                "the watched ZooKeeper trees are too large: use more specific `paths`",
             ));
         }
         let mut target = parse(&serde_json::from_slice(data).unwrap_or_default());
@@ -162,7 +163,7 @@ impl Message {
     fn take(&mut self, count: usize) -> io::Result<&[u8]> {
         self.position += count;
         let field = self.bytes.get(self.position - count..self.position);
-        field.ok_or_else(|| io::Error::other("a message is cut short"))
+        field.ok_or_else(|| io::Error::other("a ZooKeeper message is truncated"))
     }
 
     fn int(&mut self) -> io::Result<i32> {
@@ -188,7 +189,7 @@ struct Session {
     timeout: Duration,
     /// The paths whose watches have fired.
     changed: BTreeSet<String>,
-    /// The total size of the watch events received since `changed` was last drained.
+    /// The total size of the watch events received since the set of changed paths was last emptied.
     event_bytes: usize,
     bytes_max: usize,
 }
@@ -218,7 +219,8 @@ impl Session {
             .as_millis()
             .try_into()
             .unwrap_or(i32::MAX);
-        // ConnectRequest: version, last zxid (2 words), timeout, session id (2 words), password.
+        // The fields of a ConnectRequest: version, last zxid (two 32-bit integers), timeout,
+        // session id (two 32-bit integers) and password.
         session
             .send(&[0, 0, 0, wanted_ms, 0, 0, 16], &[0; 16])
             .await?;

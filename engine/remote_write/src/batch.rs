@@ -1,5 +1,5 @@
-//! Batches of encoded samples, and their compressed payloads, which can be split without reading
-//! the log again.
+//! Batches of encoded samples, and their compressed request bodies (payloads), which can be split
+//! without reading the log again.
 //!
 //! A batch keeps only compressed payloads, so pending data takes a tenth or less of its encoded
 //! size. Splitting a payload decompresses and parses it.
@@ -12,7 +12,8 @@ use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
 use std::ops::Range;
 
-/// The samples of one record in a payload. They reach the receiver together or not at all.
+/// A record slice: those samples of one log record (a scrape) that are in one request body. They
+/// reach the receiver together or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct RecordSlice {
     /// The record's position in the log.
@@ -31,8 +32,9 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Whether two requests with these spans may be in flight at once. That is safe only if both
-    /// hold slices of the same single record, because such slices share no series.
+    /// Whether two requests that hold these ranges of one target's log records may be in flight at
+    /// once. That is safe only if both hold parts of the same single record, because different
+    /// parts of a record share no series.
     pub(super) fn may_overlap(self, other: Self) -> bool {
         self.first == self.last && self == other
     }
@@ -44,9 +46,11 @@ pub(super) struct Payload {
     pub(super) body: Bytes,
     pub(super) form: Form,
     pub(super) series: u32,
-    /// The record slices, in log order. Their series counts add up to `series`.
+    /// The parts of log records that the payload contains, in log order. Their series counts add up
+    /// to `series`.
     pub(super) slices: Vec<RecordSlice>,
-    /// Whether an attempt ended without a clear response, so the receiver may have the samples.
+    /// Whether an attempt to send the payload ended without a clear response, so the receiver may
+    /// already have the samples.
     pub(super) may_have_arrived: bool,
     /// Whether series that the receiver is known to reject have already been split off.
     pub(super) is_filtered: bool,
@@ -69,7 +73,8 @@ impl Payload {
         uncompress(&self.body, self.form.compression)
     }
 
-    /// Converts the payload to `form`, except that a 1.0 message is never upgraded to 2.0.
+    /// Converts the payload to the protocol version and compression in `form`, except that a 1.0
+    /// message is never upgraded to 2.0.
     pub(super) fn transform(&mut self, form: Form, compressor: &mut Compressor) {
         if self.form == form || self.form == Form::v1(form.compression) {
             return;
@@ -154,7 +159,7 @@ impl Payload {
         for slice in &self.slices {
             let series = start..start + slice.series;
             start = series.end;
-            // Removing the entry makes the loop skip the target's later slices.
+            // Remove the target from the map, so that the loop considers only its first record.
             if records
                 .remove(&slice.target)
                 .is_some_and(|records| records > 1)
@@ -191,7 +196,8 @@ impl Payload {
         self.split(compressor, |index, _| in_first(targets[index as usize]))
     }
 
-    /// Splits the payload by record slice: those for which `in_first` returns true, and the rest.
+    /// Splits the payload between log records: the record parts for which `in_first` returns true,
+    /// and the rest.
     pub(super) fn split_slices(
         &self,
         compressor: &mut Compressor,
@@ -209,8 +215,8 @@ impl Payload {
         self.split(compressor, |index, _| index < middle)
     }
 
-    /// Splits the payload at the middle slice boundary. The second half is `None` if there is only
-    /// one slice.
+    /// Splits the payload in half by number of log records, without cutting through a record. The
+    /// second half is `None` if the payload has samples of only one record.
     pub(super) fn halve_between_slices(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
         let first = &self.slices[..self.slices.len().div_ceil(2)];
         let middle: u32 = first.iter().map(|slice| slice.series).sum();
@@ -225,11 +231,11 @@ pub(super) struct OpenBatch {
     pub(super) request: OpenRequest,
     pub(super) slices: Vec<RecordSlice>,
     pub(super) samples: u32,
-    /// The span of each target's records, by target key.
+    /// The log positions of each target's first and last record in the batch, by target key.
     pub(super) targets: AHashMap<u64, Span>,
-    /// Nothing more may be added.
+    /// Whether the batch is full, so that no more samples may be added.
     pub(super) full: bool,
-    /// Whether the batch continues a record whose first samples are in an earlier batch.
+    /// Whether the batch continues a log record whose first samples are in an earlier batch.
     pub(super) has_rest: bool,
     /// When the first sample was added, in monotonic milliseconds.
     pub(super) opened_ms: u64,
@@ -243,14 +249,15 @@ pub(super) struct OpenBatch {
     pub(super) timestamp_ms_newest: i64,
 }
 
-/// The argument of `OpenBatch::add`: a record slice that has just been encoded into the request.
+/// The argument of `OpenBatch::add`. It describes the samples of one log record that have just been
+/// encoded into the request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Added {
     pub(super) target_key: u64,
     pub(super) position: Position,
     pub(super) end: Position,
     pub(super) samples: u32,
-    /// The record's first samples were in an earlier slice.
+    /// Whether these samples continue a log record whose first samples were added earlier.
     pub(super) is_rest: bool,
     pub(super) timestamp_ms: i64,
     pub(super) timestamp_ms_newest: i64,
@@ -262,7 +269,8 @@ impl OpenBatch {
         self.samples == 0
     }
 
-    /// Updates the batch's bookkeeping for a newly encoded slice of at least one sample.
+    /// Updates the batch's bookkeeping after samples of one log record, at least one, have been
+    /// encoded into the request.
     pub(super) fn add(&mut self, added: Added) {
         if self.is_empty() {
             self.opened_ms = added.now_ms;
@@ -270,7 +278,8 @@ impl OpenBatch {
             self.timestamp_ms_oldest = added.timestamp_ms;
             self.timestamp_ms_newest = added.timestamp_ms_newest;
         }
-        // Records held for a handover are added out of log order.
+        // Take the minimum, because records can be added out of log order: some are held back until
+        // their target's previous owner has finished sending.
         self.first = self.first.min(added.position);
         self.end = self.end.max(added.end);
         self.has_rest |= added.is_rest;

@@ -14,7 +14,7 @@ pub enum Message {
     V2,
 }
 
-/// The message and the compression of a request's body.
+/// The format of a request's body: its protocol version and compression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Form {
     /// The version of remote write.
@@ -24,7 +24,7 @@ pub struct Form {
 }
 
 impl Form {
-    /// The form of a remote write 1.0 body with this compression.
+    /// The format of a remote write 1.0 body with this compression.
     pub fn v1(compression: Compression) -> Self {
         Self {
             message: Message::V1,
@@ -32,7 +32,7 @@ impl Form {
         }
     }
 
-    /// The form of a remote write 2.0 body with this compression.
+    /// The format of a remote write 2.0 body with this compression.
     pub fn v2(compression: Compression) -> Self {
         Self {
             message: Message::V2,
@@ -85,7 +85,7 @@ impl Compressor {
         }
     }
 
-    /// Compresses `raw` with the library's match search. `raw` must be below snappy's 4 GiB limit.
+    /// Compresses `raw` with the snappy or zstd library. `raw` must be below snappy's 4 GiB limit.
     pub fn compress(&mut self, raw: &[u8], compression: Compression) -> Bytes {
         if compression == Compression::Zstd {
             let search = self.zstd_search.get_or_insert_with(ZstdSearch::new);
@@ -108,7 +108,7 @@ pub(super) fn uncompress(body: &[u8], compression: Compression) -> Vec<u8> {
     match compression {
         Compression::Snappy => snap::raw::Decoder::new()
             .decompress_vec(body)
-            .expect("BUG: own snappy output does not uncompress"),
+            .expect("BUG: a body that we compressed with snappy cannot be decompressed"),
         Compression::Zstd => decompress(body),
     }
 }

@@ -29,7 +29,8 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A sink that can be downcast to a zstd stream, the only sink that accepts precoded blocks.
+/// A `Sink` that can be downcast to a zstd stream, the only sink that accepts zstd blocks encoded
+/// in advance.
 pub(super) trait Output: Sink {
     fn as_zstd(&mut self) -> Option<&mut ZstdStream> {
         None
@@ -44,19 +45,24 @@ impl Output for ZstdStream {
     }
 }
 
-/// Encodes scrapes as literals and matches, tracking the open request's contents to match against.
+/// Encodes scrapes as LZ77 literals and matches. It tracks what the request already contains, so
+/// that matches can refer to it.
 #[derive(Debug, Default)]
 pub struct Constructor {
-    /// Temporary edits for a block whose edits are not cached.
+    /// Computes the differences between consecutive series' labels, for a block of series whose
+    /// differences are not cached.
     passing: EditsBuilder,
-    /// Temporary edits between two series that are not adjacent in one block.
+    /// Computes the differences between the labels of two series that are written one after the
+    /// other, but are not neighbours in the same block of series.
     single: EditsBuilder,
     state: State,
     rows: Rows,
-    /// The template of each run of the current scrape.
+    /// The relabelled labels and cached encodings for each `Run` (range of a block's series) in the
+    /// current scrape.
     templates: Vec<Template>,
     blocks: Vec<Arc<Block>>,
-    /// For each list of holes, the total encoded length of the target labels that fill it.
+    /// The encoded length, for the current target, of each list of target labels that is inserted
+    /// into series. Indexed like `HoleLists`.
     hole_lens: Vec<usize>,
     single_hole_lens: Vec<usize>,
     raw: Vec<u8>,
@@ -70,7 +76,8 @@ impl Constructor {
         self.rows.clear();
     }
 
-    /// Writes the samples at `range` (within `0..positions(scrape)`) to `sink`: see `encode`.
+    /// Writes the samples at `range` (within `0..positions(scrape)`) to `sink` in compressed form.
+    /// The output decompresses to the bytes that `encode::encode` produces.
     pub(super) fn encode<S: Output>(
         &mut self,
         sink: &mut S,
@@ -124,7 +131,7 @@ impl Constructor {
         counts
     }
 
-    /// Writes the runs of a scrape one after the other.
+    /// Writes each `Run` (range of a block's series) of a scrape in turn.
     fn runs<S: Output>(
         &mut self,
         sink: &mut S,
@@ -179,7 +186,8 @@ impl Constructor {
         counts
     }
 
-    /// Writes a run of series. Returns the position after it, or an earlier one if the sink reached
+    /// Writes a range of consecutive series from one block. Returns the position in the scrape
+    /// after the last series written, which is before the end of the range if the sink reached
     /// `sink_end` bytes.
     fn run<S: Sink>(
         &mut self,

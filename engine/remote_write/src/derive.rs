@@ -1,12 +1,15 @@
-//! Applies an endpoint's external labels and write relabelling to blocks, and caches the results.
+//! Applies an endpoint's external labels and write relabelling to blocks of series, and caches the
+//! results.
 //!
-//! The labels sent depend only on the block, the endpoint's settings and the target's shape. So the
-//! result, a *derived* block, is again a template: a hole for a target label stays a hole unless a
-//! rule reads its value. A series that write relabelling drops becomes an empty entry.
+//! A `Block` holds the encoded labels of many series, with placeholders ("holes") for the target's
+//! labels. The labels sent depend only on the block, the endpoint's settings and the target's shape
+//! (see below). So the relabelled (*derived*) block can be shared by targets too: a target label
+//! remains a placeholder unless a rule reads its value. A series that write relabelling drops is
+//! left without labels.
 //!
 //! **Shape**: the names of the target's labels, plus the values that write relabelling reads.
-//! **Invariant**: filling a derived block's holes gives the same labels as applying external labels
-//! and `Rules::apply` to the plain label set (property test in `tests/derive.rs`).
+//! **Invariant**: filling in a derived block's placeholders gives the same labels as applying
+//! external labels and `Rules::apply` to the plain label set (property test in `tests/derive.rs`).
 //!
 //! The order of the steps follows `StoreSeries` in prometheus/prometheus
 //! storage/remote/queue_manager.go: external labels are added before the rules run, and never
@@ -30,18 +33,22 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// Approximate size limit of the cache of derived blocks. The least recently used are evicted.
+/// Approximate size limit of the cache of relabelled blocks. The least recently used are evicted.
 const DERIVED_BYTES_MAX: usize = 256 << 20;
-/// Approximate size limit of the cache of label edits.
+/// Approximate size limit of the cache of `Edits`, the differences between consecutive series'
+/// labels.
 const EDITS_BYTES_MAX: usize = 64 << 20;
-/// Size limit of the cache of packs (precoded zstd blocks). It is large because rebuilding a pack
-/// for every scrape costs more than ordinary compression.
+/// Size limit of the cache of `Pack`s, which are series compressed with zstd in advance. It is
+/// large because rebuilding a pack for every scrape costs more than ordinary compression.
 const PACKS_BYTES_MAX: usize = 512 << 20;
-/// Approximate size limit of the cache of remote write 2.0 symbol references.
+/// Approximate size limit of the cache that holds, for remote write 2.0, each series' labels as
+/// references to interned strings.
 const REFERENCES_BYTES_MAX: usize = 64 << 20;
-/// A block with at least this many series counts as large for `Uses::large_packs`.
+/// The minimum number of series in a block for it to count as large. Large blocks are compressed
+/// with zstd in advance if `Uses::large_packs` is set.
 const LARGE_SERIES_MIN: u32 = 256;
-/// The cache of edits is emptied if fewer than one in this many runs can use it.
+/// The cache of differences between consecutive series' labels (`Edits`) is emptied if fewer than
+/// one in this many block lookups ask for them.
 const EDITS_SHARE: u64 = 8;
 /// Approximate memory used by one target's encoded labels.
 const TARGET_BYTES: usize = 224;
@@ -50,12 +57,13 @@ const SEEN_BLOCKS: usize = 1 << 12;
 /// Approximate limit on the number of targets whose encoded labels are cached.
 const TARGETS_MAX: usize = 1 << 17;
 
-/// The data that a `Deriver` caches for one target.
+/// The data that is cached for one target to encode and relabel its series.
 #[derive(Debug)]
 pub struct KnownTarget {
-    /// The target's protobuf-encoded labels, which fill the holes in blocks.
+    /// The target's protobuf-encoded labels, which are inserted into the labels of each series.
     pub labels: TargetLabels,
-    /// Index of the target's `Shape` in the deriver. Always 0 without external labels and rules.
+    /// The index of the target's `Shape`: its label names, plus the values that write relabelling
+    /// reads. Always 0 if the endpoint has no external labels and no write relabelling.
     shape: u32,
 }
 
@@ -72,22 +80,28 @@ pub struct Deriver {
     targets: Generations<Id, Arc<KnownTarget>>,
     blocks: Generations<(Id, u32), Arc<Block>>,
     edits: Generations<(Id, u32), Arc<Edits>>,
-    /// Cached packs. `None` marks a block for which a pack would save nothing.
+    /// Series compressed with zstd in advance, by block ID and the index of the target's `Shape`
+    /// (its label names and the values that relabelling reads). `None` marks a block for which this
+    /// would save nothing.
     packs: Generations<(Id, u32), Option<Arc<Pack>>>,
     references: Generations<(Id, u32), Arc<References>>,
-    /// Recently used blocks, in slots by hash. A block's edits are cached only if it is seen again
-    /// while it still has its slot, so that rarely used blocks do not evict frequently used ones.
+    /// Recently used blocks of series, in a table with one slot per hash value. A block's
+    /// precomputed encodings are cached only if it is used again before another block takes its
+    /// slot, so that rarely used blocks do not evict frequently used ones.
     seen: Box<[Option<(Id, u32)>]>,
-    /// The source blocks of cached entries. `sweep` evicts an entry once its source is dropped.
+    /// The original blocks from which cached values were computed. `sweep` evicts a value once its
+    /// original is dropped.
     sources: AHashMap<Id, Weak<Block>>,
-    /// Counts of runs since the last sweep: (runs that could use edits, all runs).
+    /// The numbers of block lookups since the caches were last swept: (lookups that asked for the
+    /// differences between consecutive series' labels, all lookups).
     runs: (u64, u64),
     edits_builder: EditsBuilder,
     malformed_blocks: u64,
 }
 
 impl Deriver {
-    /// Creates a deriver for the external labels and write relabelling rules of `endpoint`.
+    /// Creates an empty cache that applies the external labels and write relabelling rules of
+    /// `endpoint`.
     pub fn new(endpoint: &Endpoint) -> Self {
         Self {
             external_labels: endpoint.external_labels.clone(),
@@ -107,8 +121,9 @@ impl Deriver {
         }
     }
 
-    /// Returns the derived block for a scrape at `timestamp_ms`. Includes its edits or its pack if
-    /// `uses` asks for them and the block is used repeatedly.
+    /// Returns the relabelled version of a block of series, for a scrape at `timestamp_ms`. If
+    /// `uses` asks for them and the block is used repeatedly, it comes with the cached differences
+    /// between its series' labels (`Edits`) or its series compressed in advance (`Pack`).
     pub fn template(
         &mut self,
         block: &Arc<Block>,
@@ -117,7 +132,8 @@ impl Deriver {
         timestamp_ms: i64,
     ) -> Template {
         let is_large = block.labels.count() >= LARGE_SERIES_MIN && block.labels.is_compressed();
-        // Pack a large block only on its second use, because a first scrape is already expensive.
+        // Compress a large block in advance (as a `Pack`) only on its second use, because a
+        // target's first scrape is already expensive.
         let is_known = is_large
             && self
                 .sources
@@ -163,8 +179,8 @@ impl Deriver {
         }
     }
 
-    /// Returns the remote write 2.0 symbol references for the derived `block`, including metadata
-    /// if `known` is given. Returns `None` if the block is malformed.
+    /// Returns the remote write 2.0 symbol references for `block` after relabelling, including
+    /// metadata if `known` is given. Returns `None` if the block is malformed.
     pub fn references(
         &mut self,
         block: &Arc<Block>,
@@ -224,7 +240,8 @@ impl Deriver {
         self.malformed_blocks
     }
 
-    /// Returns the target's encoded labels and shape, from the cache if possible.
+    /// Returns the target's encoded labels and the index of its `Shape` (its label names and the
+    /// values that relabelling reads), from the cache if possible.
     pub fn target(&mut self, target: &Target) -> Arc<KnownTarget> {
         if let Some(known) = self.targets.get(&target.id) {
             return known;
@@ -277,8 +294,8 @@ impl Deriver {
         Some(derived)
     }
 
-    /// Evicts the cache entries of blocks that no longer exist, and all edits if they are rarely
-    /// used.
+    /// Evicts the cache entries of blocks that no longer exist. Also empties the cache of
+    /// differences between consecutive series' labels if it is rarely used.
     pub fn sweep(&mut self) {
         self.sources.retain(|_, block| block.strong_count() > 0);
         let room = 2 * self.sources.len();
@@ -306,8 +323,9 @@ impl Deriver {
             + self.references.cost()
     }
 
-    /// Frees the cache entries that only a finished backlog needed. Keeps the packs of live blocks,
-    /// because rebuilding them could make the endpoint fall behind again.
+    /// Frees the cached data that was needed only while sending a backlog. Keeps the `Pack`s
+    /// (series compressed in advance) of blocks that still exist, because rebuilding them could
+    /// make the endpoint fall behind again.
     pub(super) fn end_backlog(&mut self) {
         self.targets.clear();
         self.sweep();
@@ -331,8 +349,8 @@ impl Deriver {
         if let Some(index) = self.shapes.get(&shape) {
             return *index;
         }
-        // If a rule reads a label such as `instance`, each target has its own shape. Clearing the
-        // caches bounds their number.
+        // Targets share a `Shape` if relabelling cannot tell them apart. If a rule reads a label
+        // such as `instance`, each target has its own, so clear the caches to bound their number.
         if self.shapes_by_index.len() >= TARGETS_MAX {
             self.shapes.clear();
             self.shapes_by_index.clear();
@@ -347,7 +365,8 @@ impl Deriver {
     }
 }
 
-/// Derives all entries of `block` for targets of one shape.
+/// Applies external labels and write relabelling to all series of `block`. The result is valid for
+/// all targets that have the label names and values listed in `shape`.
 fn derive(
     block: &Block,
     shape: &Shape,
@@ -384,7 +403,8 @@ fn derive(
         });
     }
     Ok(Block {
-        // The id of the source block. Caches tell its derivations apart by the shape.
+        // Keep the original block's id. The caches tell relabelled versions of a block apart by the
+        // target labels (`Shape`) that they were made for.
         id,
         labels: BlockLabels {
             bytes: bytes.into(),
@@ -396,8 +416,8 @@ fn derive(
     })
 }
 
-/// Decodes entry `index` into `labels`. A target label becomes text if `shape` has its value, and
-/// otherwise stays a hole.
+/// Decodes the labels of series `index` into `labels`. A target label gets its value if `shape` has
+/// it, and otherwise stays a placeholder.
 fn read_entry(
     block: &BlockLabels,
     index: u32,
@@ -423,7 +443,7 @@ fn read_entry(
     Ok(())
 }
 
-/// Returns a block with as many entries as `block`, all marked as dropped.
+/// Returns a block with as many series as `block`, all marked as dropped.
 fn without_series(block: &Block) -> Block {
     let dropped = BlockEntry {
         bytes_end: 0,

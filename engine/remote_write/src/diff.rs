@@ -1,14 +1,18 @@
-//! Computes the edits that turn one series' encoded labels into another's.
+//! Computes the edits (byte range replacements) that turn one series' encoded labels into
+//! another's.
 
 use super::wire::{LabelParts, label_parts};
 
-/// The minimum match length. A shorter match would cost as much as its literals.
+/// The minimum length of an LZ77 match. A shorter match would take as much space as writing its
+/// bytes as literals.
 pub(super) const COPY_LEN_MIN: usize = 4;
 
-/// Replaces `replaced` bytes of the previous series' labels with the literal `start..end`.
+/// An edit that replaces `replaced` bytes of the previous series' labels with the bytes at
+/// `start..end` in the block's encoded labels.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Edit {
-    /// Start of the literal, as an offset into the block's bytes.
+    /// The start of the replacement bytes, as an offset into the encoded labels of the whole block
+    /// of series.
     pub(super) start: usize,
     pub(super) end: usize,
     pub(super) replaced: usize,
@@ -109,8 +113,8 @@ fn push(edits: &mut Vec<Edit>, start: usize, end: usize, replaced: usize) {
     }
 }
 
-/// Merges edits that are fewer than `COPY_LEN_MIN` bytes apart. Likewise extends an edit to the
-/// start (`first`) or end (`last`) of the entry, if given.
+/// Merges edits that are fewer than `COPY_LEN_MIN` bytes apart. An edit that close to the start
+/// (`first`) or end (`last`) of the series' labels, if given, is extended to it.
 pub(super) fn merge_near(edits: &mut Vec<Edit>, first: Option<usize>, last: Option<usize>) {
     if let (Some(first), Some(edit)) = (first, edits.first_mut())
         && edit.start - first < COPY_LEN_MIN

@@ -2,17 +2,19 @@
 //! its own.
 //!
 //! Consecutive series mostly share their labels, and which bytes they share depends only on the
-//! block. So the matches are found once, stored in about 10 bytes per series, and passed to the
-//! compressor, which then needs no match search (see `construct`).
+//! block. So the LZ77 matches are found once, stored in about 10 bytes per series, and passed to
+//! the compressor, which then needs no match search (see `construct`).
 //!
-//! **Format**: each entry is a header word (word count, list of holes, form) followed by one word
-//! per operation. An operation is a match against the previous entry, covering constant bytes and
-//! whole holes, then a literal that replaces some of that entry's bytes. A long literal is a
-//! **text**: it is interned, and its number follows in an extra word, so that it can be written as
-//! a match with its last occurrence. The first entry, and any entry whose holes differ from the
-//! previous entry's, is written **whole**, without matches against that entry.
+//! **Format**: each series (an *entry* of the block) has a `u32` header, followed by one `u32` word
+//! per operation. The header holds the word count, the series' list of *holes* (placeholders for
+//! target labels) and how the series is written (`Form`). An operation is a match against the
+//! previous series, covering constant bytes and whole target labels, then a literal that replaces
+//! some of that series' bytes. A long literal (a *text*) is interned, and its number follows in an
+//! extra word, so that it can be written as a match with its last occurrence. The first series, and
+//! any series whose placeholders differ from those of the previous one, is written *whole*: without
+//! matches against the previous series.
 //!
-//! **Invariant**: applying a block's `Edits` entry by entry reproduces its label bytes (tests in
+//! **Invariant**: applying a block's `Edits` series by series reproduces its label bytes (tests in
 //! `tests/construct.rs`). Every match is at least `COPY_LEN_MIN` bytes long.
 
 use super::diff::{Edit, diff, merge_near};
@@ -22,32 +24,35 @@ use ringscrape_wal::definition::{Block, BlockLabels, Hole, Id, next_id};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Literals at least this long are interned.
+/// Literals at least this long are interned, so that a repeat can be written as a match with the
+/// last occurrence.
 const TEXT_LEN_MIN: usize = 8;
-/// The maximum size of one entry's labels. A block with a longer entry gets no edits.
+/// The maximum size of one series' labels. No edits are computed for a block that has longer ones.
 const ENTRY_BYTES_MAX: usize = 1 << 16;
-/// The maximum number of distinct lists of holes in a block.
+/// The maximum number of distinct lists of target labels that the series of one block may use.
 const HOLE_LISTS_MAX: usize = 128;
-/// The seek index (`Edits::marks`) has one mark per this many entries.
+/// To allow seeking, the offset of a series' edits is stored once per this many series.
 const ENTRIES_PER_MARK: usize = 64;
 
-/// Error for a block that cannot have edits: its labels are too long or its holes too varied.
+/// Error for a block whose edits cannot be encoded: its labels are too long, or its series use too
+/// many distinct lists of target labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unfit;
 
-/// How an entry is written.
+/// How the labels of a series are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// As edits of the nearest earlier entry that is not dropped.
+    /// The labels are written as edits of the labels of the nearest earlier series that is not
+    /// dropped.
     Edited,
-    /// Without matches against the previous entry. Each operation fills its holes, then writes its
-    /// literal.
+    /// The labels are written in full, without matches against the previous series. Each operation
+    /// writes its target labels, then its literal.
     Whole,
-    /// Not at all: the series has no labels and is not sent.
+    /// Nothing is written: the series has no labels and is not sent.
     Dropped,
 }
 
-/// The header word of an entry's edits.
+/// The 32-bit header that precedes the edits of one series.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Head(u32);
 
@@ -58,13 +63,14 @@ impl Head {
         Ok(Self((form as u32) << 24 | holes << 16 | u32::from(words)))
     }
 
-    /// The number of words that follow this header in the entry.
+    /// The number of 32-bit words that follow this header and belong to the same series.
     #[inline]
     pub(super) fn words(self) -> usize {
         (self.0 & 0xffff) as usize
     }
 
-    /// The index in `HoleLists` of the list of all the entry's holes.
+    /// Identifies the list of target labels that are inserted into this series, as an index into
+    /// the block's table of such lists (`HoleLists`).
     #[inline]
     pub(super) fn holes(self) -> usize {
         (self.0 >> 16 & 0xff) as usize
@@ -80,8 +86,9 @@ impl Head {
     }
 }
 
-/// One edit: a match of `copied` constant bytes plus the holes in list `holes`, then a literal of
-/// `own` bytes that replaces `replaced` bytes of the previous entry.
+/// One edit, packed into 32 bits. It copies `copied` constant bytes and the target labels in list
+/// number `holes` from the previous series, then writes a literal of `own` bytes in place of the
+/// next `replaced` bytes of that series.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Operation(u32);
 
@@ -108,19 +115,20 @@ impl Operation {
         (self.0 >> 24 & 0x7f) as usize
     }
 
-    /// Whether the literal is interned, in which case the next word is its number.
+    /// Whether the operation's literal is interned. If so, the next 32-bit word holds the literal's
+    /// number.
     #[inline]
     pub(super) fn has_text(self) -> bool {
         self.0 & Self::TEXT != 0
     }
 }
 
-/// A cursor over the encoded edits of consecutive entries.
+/// A cursor over the encoded edits of consecutive series.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Words<'a>(pub(super) &'a [u32]);
 
 impl<'a> Words<'a> {
-    /// Returns the header and operations of the next entry, or `None` at the end.
+    /// Returns the header and operations of the next series, or `None` at the end.
     #[inline]
     pub(super) fn next_entry(&mut self) -> Option<(Head, Words<'a>)> {
         let (head, rest) = self.0.split_first()?;
@@ -130,7 +138,7 @@ impl<'a> Words<'a> {
         Some((head, Words(own)))
     }
 
-    /// Returns the entry's next operation, with its literal's number if that is interned.
+    /// Returns the series' next operation, with its literal's number if that is interned.
     #[inline]
     pub(super) fn next_operation(&mut self) -> Option<(Operation, Option<u32>)> {
         let (operation, mut rest) = self.0.split_first()?;
@@ -145,7 +153,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// Interned lists of target label indices, used to fill holes. List 0 is empty.
+/// Interned lists of the target labels (by index) that are inserted into series. List 0 is empty.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HoleLists(Vec<Box<[u16]>>);
 
@@ -164,8 +172,8 @@ impl HoleLists {
         Ok(self.0.len() as u32 - 1)
     }
 
-    /// Computes the encoded length of each list's labels for `target`. Returns false if the target
-    /// lacks one of the labels.
+    /// Computes, for each list of target labels, the total encoded length of those labels in
+    /// `target`. Returns false if the target lacks one of them.
     pub(super) fn lens(&self, target: &TargetLabels, lens: &mut Vec<usize>) -> bool {
         lens.clear();
         for labels in &self.0 {
@@ -191,16 +199,18 @@ impl HoleLists {
     }
 }
 
-/// The edits of one block.
+/// For each series of one block, the edits that turn the previous series' labels into its own.
 #[derive(Debug)]
 pub struct Edits {
     /// An ID that is unique in this process.
     pub(super) id: Id,
     words: Box<[u32]>,
-    /// Index in `words` of every `ENTRIES_PER_MARK`th entry.
+    /// A seek index: for every `ENTRIES_PER_MARK`th series, the index in `words` at which its edits
+    /// start.
     marks: Box<[u32]>,
     pub(super) hole_lists: HoleLists,
-    /// The number of interned literals.
+    /// The number of long literals that were interned so that their repeats can be written as
+    /// matches.
     pub(super) texts: u32,
 }
 
@@ -208,7 +218,8 @@ impl Edits {
     /// Computes the edits of `block`, reusing the buffers of `builder`.
     ///
     /// # Errors
-    /// `Unfit` if the labels are too long or the holes too varied; real exporters cause neither.
+    /// `Unfit` if the labels are too long or the series use too many distinct lists of target
+    /// labels; real exporters cause neither.
     pub fn new(block: &Block, builder: &mut EditsBuilder) -> Result<Self, Unfit> {
         builder.entries(&block.labels.get(), 0..block.labels.count())?;
         Ok(Self {
@@ -220,7 +231,7 @@ impl Edits {
         })
     }
 
-    /// Returns a cursor over the edits, starting at entry `index`.
+    /// Returns a cursor over the edits, starting at series `index`.
     pub(super) fn from(&self, index: u32) -> Words<'_> {
         let index = index as usize;
         let mark = self.marks.get(index / ENTRIES_PER_MARK).copied();
@@ -237,7 +248,8 @@ impl Edits {
     }
 }
 
-/// Computes edits, reusing its buffers between calls.
+/// Computes the edits that turn one series' labels into the next one's, reusing its buffers between
+/// calls.
 #[derive(Debug, Default)]
 pub struct EditsBuilder {
     words: Vec<u32>,
@@ -251,8 +263,8 @@ pub struct EditsBuilder {
 }
 
 impl EditsBuilder {
-    /// Computes the edits of a range of entries; `all` returns them. The first entry is written
-    /// whole.
+    /// Computes the edits of a range of series; `Self::all` returns them. The first series is
+    /// written without matches against an earlier one.
     pub(super) fn entries(
         &mut self,
         block: &BlockLabels,
@@ -273,8 +285,8 @@ impl EditsBuilder {
         Ok(())
     }
 
-    /// Computes the edits from `before` to `entry`; `all` returns them. Returns `None` if the two
-    /// entries have different holes or are too long.
+    /// Computes the edits that turn the series `before` into the series `entry`; `Self::all`
+    /// returns them. Returns `None` if the two use different target labels or are too long.
     pub(super) fn between(
         &mut self,
         before: (&BlockLabels, u32),
@@ -401,7 +413,8 @@ impl EditsBuilder {
         Ok(())
     }
 
-    /// Appends the operations for one match (including the pending holes) followed by one literal.
+    /// Appends the operations for one match followed by one literal. The match also covers the
+    /// target labels collected so far in `self.holes`.
     fn put(
         &mut self,
         block: &BlockLabels,
@@ -453,7 +466,8 @@ impl EditsBuilder {
     }
 }
 
-/// Splits an entry's constant bytes at its holes. Yields each range with the hole that follows it.
+/// Splits a series' label bytes where target labels are to be inserted. Yields each byte range with
+/// the index of the target label that follows it.
 pub(super) fn segments(
     bytes: Range<usize>,
     holes: &[Hole],

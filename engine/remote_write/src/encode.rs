@@ -1,8 +1,9 @@
 //! Encodes a scrape as the uncompressed `timeseries` fields of a remote write 1.0 request.
 //!
-//! Every sample becomes one `TimeSeries` message: the template's label bytes with the target's own
-//! labels inserted at the holes, then one sample (or native histogram), then exemplars. Labels come
-//! out sorted because templates are. A request is the concatenation of such fields.
+//! Every sample becomes one `TimeSeries` message: the series' encoded labels with the target's
+//! labels inserted at their placeholders, then one sample (or native histogram), then exemplars.
+//! Labels come out sorted because they are stored sorted. A request is the concatenation of such
+//! fields.
 //!
 //! Each sample costs a few short copies. The only allocation is the growth of `out`.
 
@@ -23,7 +24,7 @@ use std::sync::Arc;
 pub struct Options {
     /// Whether exemplars are written.
     pub exemplars: bool,
-    /// Native histograms are left out.
+    /// Whether native histograms are left out.
     pub without_histograms: bool,
     /// Samples older than this (Unix ms) are left out and counted.
     pub timestamp_ms_min: Option<i64>,
@@ -45,7 +46,8 @@ impl Options {
 /// Counts of the samples that an encoding call wrote or omitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// `TimeSeries` messages written: samples, staleness markers, histograms.
+    /// The number of `TimeSeries` messages written, one for each float sample, staleness marker or
+    /// histogram.
     pub samples: u32,
     /// How many of `samples` are native histograms.
     pub histograms: u32,
@@ -55,7 +57,7 @@ pub struct Counts {
     pub relabel_dropped: u32,
     /// Samples omitted because they are older than `Options::timestamp_ms_min`.
     pub too_old: u32,
-    /// Samples omitted because the record is inconsistent with its layout.
+    /// Samples omitted because the log record is inconsistent with its list of series (`Layout`).
     pub malformed: u32,
     /// Histograms left out because 1.0 has no custom buckets.
     pub custom_buckets: u32,
@@ -80,10 +82,11 @@ impl Counts {
     }
 }
 
-/// `Options::bytes_max` is checked once per this many entries.
+/// The size limit (`Options::bytes_max`) is checked once per this many series.
 pub(super) const ENTRIES_PER_CHECK: u32 = 256;
 
-/// The number of sample positions in a scrape: its values, followed by its staleness markers.
+/// The number of samples in a scrape: its scraped values plus its staleness markers. A sample's
+/// *position* is its index in that sequence.
 pub fn positions(scrape: &Scrape) -> u32 {
     let stale: u32 = scrape.stale.iter().map(|run| run.to - run.from).sum();
     scrape.layout.len + stale
@@ -91,8 +94,9 @@ pub fn positions(scrape: &Scrape) -> u32 {
 
 /// Appends the samples at `range` (within `0..positions(scrape)`) to `out`.
 ///
-/// `template` is called once per run. It returns the relabelled block to copy labels from, or
-/// `None` to use the scrape's own block. An empty entry in that block is a dropped series.
+/// `template` is called once per `Run` (range of a block's series). It returns the relabelled block
+/// to copy labels from, or `None` to use the scrape's own block. A series without labels in that
+/// block is dropped.
 pub fn encode(
     out: &mut Vec<u8>,
     scrape: &Scrape,
@@ -104,7 +108,8 @@ pub fn encode(
     encode_runs(out, scrape, target, range, options, &mut template)
 }
 
-/// Not generic, so that it is compiled once and with this crate's optimisation, not the caller's.
+/// This function is not generic, so that it is compiled only once, and at this crate's optimisation
+/// level rather than the caller's.
 fn encode_runs(
     out: &mut Vec<u8>,
     scrape: &Scrape,
@@ -161,8 +166,9 @@ fn encode_runs(
     counts
 }
 
-/// Intersects `range` with `run`, which starts at scrape position `*at`. Returns the first block
-/// entry and the start and end positions of the overlap. Advances `*at` to the end of the run.
+/// Finds which series of `run` are inside `range`. `run` is a range of a block's series, the first
+/// of which has index `*at` in the scrape. Returns the first such series' index in the block, and
+/// the start and end indices of these series in the scrape. Advances `*at` to the end of `run`.
 pub(super) fn clip(run: &Run, at: &mut u32, range: &Range<u32>) -> Option<(u32, u32, u32)> {
     let start = *at;
     *at += run.to - run.from;
@@ -180,7 +186,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes a range of a block's entries, the first of which is at `position` in the scrape.
+    /// Writes a range of a block's series, the first of which is at `position` in the scrape.
     fn part(
         &mut self,
         scrape: &Scrape,
@@ -190,7 +196,8 @@ impl Writer<'_> {
         stale_from: u32,
     ) {
         let len = entries.len();
-        // Whether the scrape as a whole is too old; samples with their own timestamp may not be.
+        // Whether the scrape's timestamp is older than the age limit. Samples that have their own
+        // timestamp may still be recent enough.
         let too_old = Some(scrape.timestamp_ms) < self.options.timestamp_ms_min;
         let stale = position >= stale_from;
         if entries.end > block.count() {
@@ -236,8 +243,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes samples that may have their own timestamps, histograms or exemplars. `first` is the
-    /// block entry of `values[0]`, and `from` is its position in the scrape.
+    /// Writes samples that may have their own timestamps, histograms or exemplars. `values[0]`
+    /// belongs to the series at index `first` in the block and at position `from` in the scrape.
     fn mixed(
         &mut self,
         scrape: &Scrape,
@@ -300,7 +307,8 @@ impl Writer<'_> {
     }
 }
 
-/// Appends a `timeseries` field: the labels of series `entry`, then `tail`.
+/// Appends a `timeseries` field: the labels of the series at index `entry`, then `tail`, the
+/// already encoded rest of the message.
 #[inline(always)]
 fn put_series(
     out: &mut Vec<u8>,
@@ -309,7 +317,8 @@ fn put_series(
     target: &TargetLabels,
     tail: &[u8],
 ) {
-    // Patching the length in afterwards saves a pass over the labels. It usually takes two bytes.
+    // Write the length after the labels have been copied, which saves a pass over them to measure
+    // it. Leave two bytes for it, the usual size.
     let at = out.len() + 1;
     out.extend_from_slice(&[TAG_FIELD_1, 0, 0]);
     block.put(entry, target, out);
@@ -347,12 +356,14 @@ pub(super) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {
     put_varint(out, exemplar.timestamp_ms as u64);
 }
 
-/// The elements of an optional column whose sample position is `from` or later.
+/// The elements of `column`, a sorted list of per-sample extras such as exemplars, whose sample
+/// position is `from` or later.
 pub(super) fn tail_from<T>(column: &[T], from: u32, index: impl Fn(&T) -> u32) -> &[T] {
     &column[column.partition_point(|side| index(side) < from)..]
 }
 
-/// Removes and returns the column's first element if it belongs to `position`.
+/// Removes and returns the first element of `column`, a sorted list of per-sample extras such as
+/// exemplars, if it belongs to the sample at `position`.
 pub(super) fn take<'a, T>(
     column: &mut &'a [T],
     position: u32,

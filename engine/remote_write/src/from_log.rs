@@ -1,8 +1,9 @@
 //! Reads an endpoint's records from one shard's log, from memory if possible and otherwise from the
 //! segment files.
 //!
-//! **Runs on**: shard. File reads block, but each is at most 256 KiB. A record that needs a
-//! definition may take several reads.
+//! **Runs on**: the shard's thread. File reads block, but each is at most 256 KiB. A record may
+//! take several reads if it refers to a definition (such as its series' labels) elsewhere in the
+//! file.
 
 use super::source::{LogSource, Next};
 use ringscrape_wal::definition::{Id, Route};
@@ -16,7 +17,8 @@ use ringscrape_wal::tail::TailRead;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Approximate size of each endpoint's cache of definitions and keyframes read from files.
+/// Approximate size of each endpoint's cache of what records in files refer to: definitions (such
+/// as series labels) and keyframes (scrapes that later ones are delta-encoded against).
 const CACHE_BYTES: usize = 16 << 20;
 /// How many bytes of an unreadable segment to skip before trying to read again.
 const PASSED_OVER_BYTES: u32 = 256 << 10;
@@ -26,19 +28,22 @@ const PASSED_OVER_BYTES: u32 = 256 << 10;
 pub struct EndpointReader {
     /// The endpoint's current identity, followed by its former ones.
     identities: Vec<Box<str>>,
-    /// Records before this position are sent to the endpoint regardless of their route.
+    /// Records before this position are sent to the endpoint even if they were logged for other
+    /// endpoints.
     all_until: Position,
     files: LogReader,
-    /// Whether the reader has fallen behind the in-memory tail and is reading files.
+    /// Whether the reader is reading segment files, because the records it needs are no longer
+    /// among the recent ones kept in memory.
     behind: bool,
     has_caught_up: bool,
-    /// The most recently checked route, and whether it includes the endpoint.
+    /// The ID of the most recently checked `Route` (the set of endpoints that a record is for), and
+    /// whether it includes this endpoint.
     route: Option<(Id, bool)>,
     segments_missing: u64,
     error: Option<ReadError>,
     /// The segment and position of the last failed read. Cleared once reading gets past it.
     stuck_at: Option<(u64, Position)>,
-    /// The segment whose unreadable parts are skipped.
+    /// The number of the segment whose unreadable parts are skipped instead of being retried.
     given_up: Option<u64>,
     passed_over: Vec<Damage>,
 }
@@ -68,18 +73,20 @@ impl EndpointReader {
         self.route = None;
     }
 
-    /// Makes the endpoint receive all records before `until`, regardless of their route.
+    /// Makes the endpoint receive all records before `until`, even those logged for other
+    /// endpoints.
     pub fn set_all_until(&mut self, until: Position) {
         self.all_until = until;
     }
 
-    /// Returns the source to pass to `ShardQueue::poll`. `log` must be the log in this reader's
-    /// directory.
+    /// Returns a view of `log` from which `ShardQueue::poll` can read this endpoint's records.
+    /// `log` must be the log in this reader's directory.
     pub fn over<'a>(&'a mut self, log: &'a ShardLog) -> FromLog<'a> {
         FromLog { reader: self, log }
     }
 
-    /// Like `over`, for a directory that is no longer written.
+    /// Returns a view from which `ShardQueue::poll` can read this endpoint's records, for a log
+    /// directory that is no longer written.
     pub fn over_files<'a>(&'a mut self, segments: &'a Segments) -> FromFiles<'a> {
         FromFiles {
             reader: self,
@@ -87,12 +94,14 @@ impl EndpointReader {
         }
     }
 
-    /// Whether the endpoint is reading files because it has fallen behind the in-memory tail.
+    /// Whether the endpoint is reading segment files, because the records it needs are no longer
+    /// among the recent ones kept in memory.
     pub fn is_behind(&self) -> bool {
         self.behind
     }
 
-    /// Whether the endpoint has caught up with the in-memory tail since the last call.
+    /// Whether, since the last call, the endpoint has gone from reading files back to reading the
+    /// recent records kept in memory.
     pub fn take_caught_up(&mut self) -> bool {
         std::mem::take(&mut self.has_caught_up)
     }
@@ -114,7 +123,8 @@ impl EndpointReader {
         self.stuck_at.map(|(_, from)| from)
     }
 
-    /// Skips the unreadable parts of the failing segment from now on, and returns its number.
+    /// Stops retrying the segment that cannot be read: its unreadable parts are skipped from now
+    /// on. Returns the segment's number.
     pub fn give_up(&mut self) -> Option<u64> {
         self.given_up = self.stuck_at.map(|(segment, _)| segment);
         self.given_up
@@ -127,7 +137,7 @@ impl EndpointReader {
     }
 }
 
-/// One endpoint's view of a live log, borrowed for one poll.
+/// One endpoint's view of the log that the shard is currently writing, borrowed for one poll.
 #[derive(Debug)]
 pub struct FromLog<'a> {
     reader: &'a mut EndpointReader,
@@ -156,7 +166,8 @@ impl LogSource for FromLog<'_> {
                     let next = next_of(&readable, self.log);
                     reader.read(&readable, from, next)
                 }
-                // Recovery has not yet determined the contents of this segment.
+                // The log's recovery after a restart has not yet checked this segment, so it cannot
+                // be read yet.
                 DiskRead::NotYet | DiskRead::Nothing => Next::Pending,
             },
         }
@@ -246,7 +257,7 @@ impl EndpointReader {
         next
     }
 
-    /// Marks the reader as caught up, closing its file and freeing the cached definitions.
+    /// Marks the reader as caught up, closing its file and freeing the data cached from files.
     fn caught_up(&mut self) {
         self.stuck_at = None;
         if std::mem::take(&mut self.behind) {

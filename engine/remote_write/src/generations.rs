@@ -56,7 +56,7 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
         self.young_cost = self.young.values().map(|(_, cost)| cost).sum();
     }
 
-    /// The sum of the costs of all values.
+    /// The total size of all cached values, as given when each was inserted.
     pub(super) fn cost(&self) -> usize {
         self.young_cost + self.old.values().map(|(_, cost)| cost).sum::<usize>()
     }

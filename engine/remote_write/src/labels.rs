@@ -1,4 +1,5 @@
-//! Encodes the labels of a series by filling the holes in its block entry with the target's labels.
+//! Encodes the labels of a series by inserting the target's labels at the placeholders (`Hole`s) in
+//! its stored labels.
 
 use super::wire::put_label;
 use ringscrape_wal::definition::{BlockLabels, Hole, LabelTable, Target};

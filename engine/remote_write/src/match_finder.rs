@@ -11,8 +11,8 @@ const MATCH_LEN_MIN: usize = 4;
 const HASH_BITS: u32 = 15;
 /// The maximum number of hash chain candidates compared at each position.
 const CANDIDATES_MAX: usize = 16;
-/// Only this many positions at each end of a match are indexed. The rest were indexed at the
-/// match's source.
+/// Only this many positions at each end of a match are added to the hash chains. The symbols in
+/// between can already be found at the earlier occurrence that the match copies.
 const EDGE_LEN: usize = 4;
 /// Symbols with this value or higher occur only once, so they never start a match.
 pub(super) const UNIQUE: u32 = 1 << 31;
@@ -41,7 +41,8 @@ impl<'a> MatchFinder<'a> {
         }
     }
 
-    /// The sequences and the literals of the next block. Matches may reach into earlier blocks.
+    /// Returns the zstd sequences and literals for `range`, the next zstd block. Matches may refer
+    /// to earlier blocks.
     pub(super) fn block(&mut self, range: Range<usize>) -> (Vec<Sequence>, Vec<u32>) {
         let (mut sequences, mut literals) = (Vec::new(), Vec::new());
         let (mut at, mut literal_len) = (range.start, 0);
@@ -88,7 +89,8 @@ impl<'a> MatchFinder<'a> {
         let (mut best, mut best_len, mut best_gain) = (None, MATCH_LEN_MIN - 1, 0);
         let mut consider = |distance: usize, distance_bits: usize| {
             let earlier = &self.symbols[at - distance..];
-            // Candidates come in the order of their cost, so only a longer one can be better.
+            // Candidates are tried in order of increasing cost of encoding their offset, so a later
+            // one can be better only if its match is longer.
             if best_len >= rest.len() || earlier[best_len] != rest[best_len] {
                 return;
             }

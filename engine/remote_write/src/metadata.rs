@@ -1,9 +1,9 @@
-//! Collects metric family metadata from records, to build metadata requests and to look up a
+//! Collects metric family metadata from log records, to build metadata requests and to look up a
 //! series' family.
 //!
 //! Families are collected as records are read, at the cost of one set lookup per record. They are
-//! sent in separate requests once per round, which lasts `metadata_interval_ms`. A family not seen
-//! for several rounds is forgotten. If two targets disagree about a family, the last one seen wins.
+//! sent in separate requests once per `metadata_interval_ms`. A family not seen for several of
+//! these intervals is forgotten. If two targets disagree about a family, the last one seen wins.
 
 use super::encode::put_metadata;
 use ahash::{AHashMap, AHashSet};
@@ -30,7 +30,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Collects the metric families in a record's layout.
+    /// Collects the metric families of all series that `layout` lists for a scrape.
     pub fn observe(&mut self, layout: &Layout) {
         if !self.layouts_seen.insert(layout.id) {
             return;
@@ -60,9 +60,9 @@ impl Metadata {
         }
     }
 
-    /// Finds a metric's family by name. Searches `own`, the families of the metric's block, and
-    /// then all recently seen ones, because only the first block of a large family has its
-    /// metadata.
+    /// Finds a metric's family by name. Searches `own`, the families stored with the metric's block
+    /// of series, and then all recently seen families. The second search is needed because a large
+    /// family spans several blocks, and only the first has its metadata.
     pub fn family<'a>(&'a self, own: &'a [Family], metric: &str) -> Option<&'a Family> {
         let named = |name: &str| {
             let found = own.iter().find(|family| *family.name == *name);
@@ -120,7 +120,7 @@ impl Metadata {
     }
 }
 
-/// The family of an automatic series.
+/// The metadata of a series that every scrape adds, such as `up`.
 fn automatic(metric: &str) -> Option<&'static Family> {
     static FAMILIES: OnceLock<Vec<Family>> = OnceLock::new();
     let families = FAMILIES.get_or_init(|| {
@@ -129,7 +129,8 @@ fn automatic(metric: &str) -> Option<&'static Family> {
             kind: FamilyKind::Gauge,
             ..Family::default()
         };
-        // No target exposes their metadata, and 2.0 receivers may refuse series without a type.
+        // No target exposes metadata for the series that the scraper adds, such as `up`. Declare
+        // them as gauges, because remote write 2.0 receivers may refuse series without a type.
         AUTOMATIC_NAMES.iter().map(gauge).collect()
     });
     families.iter().find(|family| *family.name == *metric)

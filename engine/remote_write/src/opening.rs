@@ -1,4 +1,5 @@
-//! Precoded zstd blocks for the first scrape of a request, for layouts that often come first.
+//! Zstd blocks encoded in advance for the first scrape of a request, for lists of series
+//! (`Layout`s) that often come first.
 //!
 //! The first scrape has no earlier scrape to match against. So the matches within it are found once
 //! and reused for later requests.
@@ -12,26 +13,27 @@ use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 
-/// An opening is used only if its size is at most this percentage of libzstd's output.
+/// Zstd blocks encoded in advance for a request's first scrape are used only if their size is at
+/// most this percentage of libzstd's output.
 const LARGER_PERCENT_MAX: usize = 115;
-/// The maximum uncompressed size of an opening, since the match search blocks the shard for several
-/// milliseconds.
+/// The maximum uncompressed size of a scrape for which zstd blocks are encoded in advance. It is
+/// limited because the match search blocks the shard's thread for several milliseconds.
 const LEN_MAX: usize = 512 << 10;
 
-/// Precoded zstd blocks for the first scrape in a request.
+/// Zstd blocks encoded in advance for the first scrape in a request.
 #[derive(Debug)]
 pub(super) struct Opening {
     ready: Ready,
     /// The uncompressed size of the scrape.
     pub(super) len: usize,
-    /// The number of series that write relabelling (kept, dropped).
+    /// The numbers of series that write relabelling kept and dropped, in that order.
     pub(super) counts: (u32, u32),
 }
 
 impl Opening {
-    /// Builds an opening for complete, float-only scrapes like this one, with labels from `blocks`.
-    /// Returns `None` if the scrape is too long to search, or if libzstd compresses it much better,
-    /// as it does when neighbouring values are similar.
+    /// Encodes zstd blocks in advance for complete, float-only scrapes like this one, with labels
+    /// from `blocks`. Returns `None` if the scrape is too long for the match search, or if libzstd
+    /// compresses it much better, as it does when neighbouring values are similar.
     pub(super) fn new(
         scrape: &Scrape,
         target: &TargetLabels,
@@ -58,7 +60,8 @@ impl Opening {
         (body.len() * 100 <= searched.len() * LARGER_PERCENT_MAX).then_some(opening)
     }
 
-    /// Writes a scrape with this opening's layout to an empty request.
+    /// Writes a scrape to an empty request. The scrape must have the same series as the one that
+    /// the zstd blocks were built for.
     pub(super) fn write(
         &self,
         sink: &mut ZstdStream,

@@ -13,7 +13,8 @@
 //! Sources: Chiu and Jain, "Analysis of the Increase and Decrease Algorithms for Congestion
 //! Avoidance"; RFC 6817, LEDBAT.
 
-/// Queueing delay that is always tolerated: it keeps the receiver busy between two ticks.
+/// The latency above the lowest one seen that never counts as slow. Allowing this much queueing
+/// keeps the receiver busy until the shards next wake up and send more requests.
 pub(super) const DELAY_US: u64 = 100_000;
 /// How long to stay below the concurrency that caused a 429, in microseconds.
 pub(super) const CEILING_US: u64 = 30_000_000;
@@ -54,11 +55,14 @@ pub struct Pace {
     min: u32,
     max: u32,
     bound: u32,
-    /// Failures of requests sent before this time do not halve the bound again.
+    /// Failures of requests sent before this time do not halve the limit on requests in flight
+    /// again.
     halved_at_us: u64,
-    /// The concurrency that caused a 429, and the time until which it is avoided.
+    /// The number of requests in flight that caused a 429, and the time until which the limit stays
+    /// below that number.
     ceiling: Option<(u32, u64)>,
-    /// The start time of the in-flight request, if any, that probes the ceiling.
+    /// The start time of the request in flight, if any, that tests whether the receiver again
+    /// accepts the concurrency that caused a 429.
     probe_us: Option<u64>,
     paused_until_us: u64,
     /// The lowest latency seen, indexed by log2 of the request size; 0 if not yet measured.
@@ -70,10 +74,11 @@ pub struct Pace {
 #[derive(Debug, Clone, Copy, Default)]
 struct Round {
     answers: u32,
-    /// The sum of latencies of accepted requests, each divided by the tolerated latency.
+    /// The sum, over the accepted requests, of each request's latency divided by the highest
+    /// latency that does not count as slow.
     shares: f64,
     taken: u32,
-    /// Whether as many requests were in flight as the bound allows.
+    /// Whether the number of requests in flight reached its limit.
     reached: bool,
     failed: bool,
 }

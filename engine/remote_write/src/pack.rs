@@ -1,5 +1,5 @@
-//! Packs: precoded zstd blocks for a block of series, which only need each scrape's values,
-//! timestamp and target labels filled in.
+//! A *pack* is a block of series compressed with zstd in advance, so that only each scrape's
+//! values, timestamp and target labels need filling in.
 //!
 //! The match search runs once. After that, requests need neither a search nor the block's labels.
 
@@ -11,10 +11,10 @@ use super::zstd::ZstdStream;
 use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::Scrape;
 
-/// The minimum number of series that is worth a zstd block of its own.
+/// The minimum number of series for which it pays to encode a separate zstd block in advance.
 pub(super) const SERIES_MIN: u32 = 64;
 
-/// The series of one block, precoded as zstd blocks.
+/// The series of one `Block`, encoded in advance as zstd blocks.
 #[derive(Debug)]
 pub struct Pack {
     ready: Ready,
@@ -23,14 +23,15 @@ pub struct Pack {
     samples: u32,
     /// The uncompressed size of all series.
     len: usize,
-    /// The pack fits targets whose labels end at these offsets.
+    /// The end offset of each encoded target label. These precompressed series can be used only for
+    /// targets with the same offsets.
     label_ends: Box<[u32]>,
     stamp_len: usize,
 }
 
 impl Pack {
-    /// Builds a pack for targets and timestamps with the same encoded lengths as `target` and
-    /// `timestamp_ms`. Returns `None` if a pack would save nothing.
+    /// Compresses the series of `block` in advance, for targets and timestamps with the same
+    /// encoded lengths as `target` and `timestamp_ms`. Returns `None` if that would save nothing.
     pub fn new(block: &Block, target: &TargetLabels, timestamp_ms: i64) -> Option<Self> {
         if block.labels.count() < SERIES_MIN {
             return None;
@@ -54,13 +55,13 @@ impl Pack {
         self.ready.cost()
     }
 
-    /// The uncompressed size of all series in the pack.
+    /// The uncompressed size of all the series.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Writes all series with the values from `position` on. Writes nothing and returns `None` if
-    /// the pack does not fit the target or the scrape.
+    /// Writes all the precompressed series, filling in the scrape's values from index `position`
+    /// on. Writes nothing and returns `None` if they cannot be used for this target or scrape.
     pub(super) fn write(
         &self,
         sink: &mut ZstdStream,

@@ -1,5 +1,5 @@
-//! Argument types that `construct` passes to `record`: a range of a block's entries and their
-//! edits.
+//! Argument types that the `construct` module passes to the `record` module: a range of a block's
+//! series, and the edits that turn each series' labels into the next one's.
 
 use super::edits::{EditsBuilder, HoleLists, Words};
 use super::encode::{Options, TargetLabels};
@@ -7,22 +7,24 @@ use ringscrape_wal::definition::{Block, BlockLabels};
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 
-/// The edits of a run of series, with the tables needed to apply them.
+/// The edits that turn each series' labels into the next one's, for a range of series, with the
+/// tables needed to apply them.
 pub(super) struct Source<'a> {
     pub(super) words: Words<'a>,
     pub(super) hole_lists: &'a HoleLists,
     pub(super) hole_lens: &'a [usize],
-    /// The index in `Places` of the first interned literal of these edits.
+    /// Where these edits' entries begin in the table (`Places`) that records where each interned
+    /// literal last occurred in the request.
     pub(super) texts: usize,
 }
 
-/// Scratch space for computing the edits between two individual entries.
+/// Scratch space for computing the edits between the labels of two individual series.
 pub(super) struct Single<'a> {
     pub(super) builder: &'a mut EditsBuilder,
     pub(super) hole_lens: &'a mut Vec<usize>,
 }
 
-/// A range of a block's entries to be written, with the scrape and target they belong to.
+/// A range of a block's series to be written, with the scrape and target they belong to.
 #[derive(Clone, Copy)]
 pub(super) struct Part<'a> {
     pub(super) scrape: &'a Scrape,
@@ -30,9 +32,9 @@ pub(super) struct Part<'a> {
     pub(super) options: Options,
     pub(super) block: &'a Arc<Block>,
     pub(super) labels: &'a Arc<BlockLabels>,
-    /// The index in the block of the first entry.
+    /// The index in the block of the first series.
     pub(super) entry: u32,
-    /// The position in the scrape of the first entry.
+    /// The position in the scrape of the first series.
     pub(super) position: u32,
     pub(super) len: u32,
 }

@@ -1,7 +1,7 @@
 //! Computes the byte offsets of the target's labels and of the values in an encoded scrape.
 //!
-//! These offsets are the same for all scrapes that have the same layout and whose target labels
-//! have the same lengths.
+//! These offsets are the same for all scrapes that have the same list of series (`Layout`) and
+//! whose target labels have the same lengths.
 
 use super::encode::TargetLabels;
 use super::wire::varint_len;
@@ -22,12 +22,13 @@ pub(super) struct PatchOffset {
     pub(super) label: u16,
 }
 
-/// The patch offsets shared by scrapes of one layout and equal label lengths, in ascending order.
+/// The offsets of target labels and series ends, in ascending order. They hold for all scrapes with
+/// the same series and equal target label lengths.
 #[derive(Debug, Default)]
 pub(super) struct PatchOffsets {
     patches: Vec<PatchOffset>,
-    /// For each target label, whether `patches` includes its offsets. Empty before the first
-    /// `find`.
+    /// For each target label, whether its offsets have been computed. Empty before the first call
+    /// of `find`.
     labels: Vec<bool>,
     samples: u32,
     dropped: u32,
@@ -73,7 +74,8 @@ impl PatchOffsets {
                 at = labels_at + body_len;
                 let mut offset = bytes.start;
                 for hole in holes {
-                    // A damaged log may have offsets out of order.
+                    // Clamp the offset at which the target label is inserted, because in a damaged
+                    // log these offsets may be out of order.
                     offset = (hole.offset as usize).clamp(offset, bytes.end);
                     let label = hole.target_label;
                     if self.labels.get(usize::from(label)) == Some(&true) {
@@ -96,7 +98,7 @@ impl PatchOffsets {
         &self.patches
     }
 
-    /// The number of series that write relabelling (kept, dropped).
+    /// The numbers of series that write relabelling kept and dropped, in that order.
     pub(super) fn counts(&self) -> (u32, u32) {
         (self.samples, self.dropped)
     }

@@ -1,5 +1,5 @@
-//! Precodes the zstd sequences that express a scrape as a match against an earlier one of the same
-//! layout, with literals where they differ.
+//! Encodes in advance the zstd sequences that express a scrape as matches against an earlier one
+//! with the same series, with literals where they differ. Such a set of sequences is a *pattern*.
 //!
 //! A byte that has differed once between two scrapes is a literal from then on. Everything between
 //! the literals is a match with the previous scrape, always at the same distance. So the sequences
@@ -18,15 +18,20 @@ use std::ops::Range;
 const VALUE_AT: usize = 3;
 const VALUE_END: usize = 11;
 const TIMESTAMP_AT: usize = 12;
-/// The supported numbers of leading timestamp bytes that may differ. Each has its own pattern.
+/// The possible numbers of leading bytes of the encoded timestamp that are written as literals,
+/// because they differ between two scrapes. Separate zstd sequences (a `Pattern`) are encoded for
+/// each number.
 const TIMESTAMP_LENS: [usize; 4] = [0, 2, 3, 10];
-/// The byte offsets at which a value's literal may start. Having few makes the pattern stabilise
-/// quickly.
+/// The byte offsets in a sample value from which it may be written as a literal. The zstd sequences
+/// must be re-encoded whenever such an offset changes, so allowing only a few makes them stabilise
+/// soon.
 const VALUE_STEPS: [u32; 6] = [6, 5, 4, 3, 2, 0];
-/// The shortest match before the first literal that can form a zstd block.
+/// The minimum length of the match that precedes a scrape's first literal. That match may have to
+/// form a zstd block of its own, for which a shorter one is too small.
 const HEAD_LEN_MIN: usize = 32;
 
-/// The bytes that have differed so far between scrapes that share a pattern.
+/// The bytes that have differed so far between scrapes with the same series and the same target
+/// label lengths. They are written as literals.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
     /// For each label of the target, the range of bytes that has differed.
@@ -36,7 +41,8 @@ pub(super) struct Differences {
 }
 
 impl Differences {
-    /// Records where two targets' labels, of equal lengths, differ. Returns whether a range grew.
+    /// Records where two targets' labels, of equal lengths, differ. Returns whether any label's
+    /// range of differing bytes grew.
     pub(super) fn add_labels(&mut self, before: &TargetLabels, target: &TargetLabels) -> bool {
         self.labels.resize(target.ends.len(), 0..0);
         let mut is_new = false;
@@ -95,9 +101,10 @@ impl Differences {
 struct Fragment {
     /// The position of the series in the scrape.
     number: u32,
-    /// The index of a target label, or `RECORD_END` for the sample.
+    /// The index of the target label that the literal is part of, or `RECORD_END` if it is part of
+    /// the sample.
     label: u16,
-    /// For a sample, the offset in its `Stamp` at which the literal starts.
+    /// If the literal is part of a sample, the offset in the encoded sample at which it starts.
     from: u8,
 }
 
@@ -135,7 +142,8 @@ impl Found {
                     range.end = stamp_at + TIMESTAMP_AT + timestamp_len;
                 }
                 if range.start < end + COPY_LEN_MIN {
-                    // The previous literal ends too close for a match, so start at the stamp.
+                    // The previous literal ends too close for a match in between, so start this one
+                    // at the beginning of the encoded sample.
                     (from, range.start) = (0, stamp_at);
                 }
             } else if let Some(place) = differences.labels.get(usize::from(patch.label)) {
@@ -173,7 +181,7 @@ impl Found {
     }
 }
 
-/// One zstd block of a pattern.
+/// One of the zstd blocks into which a scrape's precomputed sequences are split.
 #[derive(Debug)]
 struct Block {
     fragments_end: usize,
@@ -182,14 +190,14 @@ struct Block {
     len: usize,
 }
 
-/// Precoded sequences for writing a scrape as a match against an earlier one of the same layout,
-/// for a given number of differing timestamp bytes.
+/// Zstd sequences, encoded in advance, that write a scrape as matches against an earlier one with
+/// the same series, for a given number of differing timestamp bytes.
 #[derive(Debug)]
 pub(super) struct Pattern {
     fragments: Vec<Fragment>,
     blocks: Vec<Block>,
-    /// The coded sequences of each block, then a variant of block 0 that includes the leading
-    /// match.
+    /// The encoded sequences of each zstd block, followed by a second version of the first block
+    /// that also includes the match before the scrape's first literal.
     fixed: Fixed,
     head_len: usize,
     timestamp_len: usize,
@@ -261,8 +269,9 @@ impl Pattern {
     fn write(&self, sink: &mut ZstdStream, distance: usize, own: Own<'_>, literals: &mut Buffer) {
         let has_head = sink.is_at(distance);
         if !has_head {
-            // Give the leading match its own block. That block is certain to be compressed rather
-            // than stored raw, so its offset becomes zstd's most recent one.
+            // Write the match before the scrape's first literal as a separate zstd block. That
+            // block is certain to be compressed rather than stored raw, so `distance` becomes
+            // zstd's most recent offset, which the precomputed sequences repeat.
             sink.end_block();
             sink.copy(self.head_len, distance);
             sink.end_block();
@@ -292,7 +301,7 @@ impl Pattern {
     }
 }
 
-/// The sources of a scrape's literals.
+/// The data of the scrape being written, from which its literals are copied.
 #[derive(Clone, Copy)]
 pub(super) struct Own<'a> {
     pub(super) target: &'a TargetLabels,
@@ -332,7 +341,8 @@ impl Own<'_> {
     }
 }
 
-/// The patterns for one layout, one for each entry of `TIMESTAMP_LENS`.
+/// The precomputed zstd sequences for scrapes with the same series: one `Pattern` for each number
+/// of differing timestamp bytes in `TIMESTAMP_LENS`.
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
     patterns: [Option<Pattern>; TIMESTAMP_LENS.len()],
@@ -340,14 +350,15 @@ pub(super) struct Patterns {
 }
 
 impl Patterns {
-    /// Drops all patterns, because new differences were found.
+    /// Discards all precomputed sequences. Called when bytes that they treat as matches have been
+    /// found to differ between scrapes.
     pub(super) fn clear(&mut self) {
         self.patterns = Default::default();
     }
 
     /// Writes a scrape as literals and matches against the scrape `distance` bytes earlier, which
-    /// had the stamp `before` and the same length `len`. Returns false and writes nothing if there
-    /// is no usable pattern.
+    /// had the timestamp in `before` and the same length `len`. Returns false and writes nothing if
+    /// no usable zstd sequences can be precomputed for it.
     pub(super) fn write(
         &mut self,
         sink: &mut ZstdStream,

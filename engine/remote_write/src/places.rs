@@ -1,5 +1,5 @@
-//! Tracks where interned literals and target labels occur in the open request, so that repeats can
-//! be written as matches.
+//! Tracks where long, interned pieces of series labels and the target's labels occur in the request
+//! being built, so that repeats can be written as LZ77 matches.
 
 use super::diff::{COPY_LEN_MIN, common_prefix, common_suffix};
 use super::edits::Words;
@@ -8,7 +8,8 @@ use super::sink::Sink;
 use ahash::AHashMap;
 use ringscrape_wal::definition::Id;
 
-/// An offset in the uncompressed request plus 1, or 0 if the item has not been written.
+/// One more than the offset at which a literal or target label last occurred in the uncompressed
+/// request, or 0 if it has not been written.
 type Place = u32;
 
 /// A target's encoded labels, and where each was last written in the request.
@@ -38,7 +39,8 @@ impl Filled {
 /// The offsets at which interned literals ("texts") and target labels occur in the open request.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    /// For each `Edits` ID, the index in `texts` of its first interned literal.
+    /// For each block's label differences (`Edits`), by ID: the index in `texts` at which the
+    /// offsets of its interned literals begin.
     tables: AHashMap<Id, u32>,
     texts: Vec<Place>,
     target: Filled,
@@ -65,7 +67,8 @@ impl Places {
         target.places.resize(labels.ends.len(), 0);
     }
 
-    /// Returns the first of the `count` slots in `texts` for cached edits, allocating on first use.
+    /// Returns the index of the first of `count` slots that hold the offsets of the interned
+    /// literals of the cached `Edits` with this `id`. Allocates the slots on first use.
     pub(super) fn kept_texts(&mut self, id: Id, count: u32) -> usize {
         let texts = &mut self.texts;
         let first = self.tables.entry(id).or_insert_with(|| {
@@ -76,7 +79,8 @@ impl Places {
         *first as usize
     }
 
-    /// Allocates `count` slots for temporary edits and returns the first. `end_texts` frees them.
+    /// Allocates `count` slots for the offsets of the interned literals of edits that are not
+    /// cached, and returns the index of the first. `end_texts` frees them.
     pub(super) fn passing_texts(&mut self, count: u32) -> usize {
         let first = self.texts.len();
         self.texts.resize(first + count as usize, 0);
@@ -87,7 +91,8 @@ impl Places {
         self.texts.truncate(first);
     }
 
-    /// Writes an interned literal, as a match if it already occurs in the request.
+    /// Writes the interned literal with index `text`, as a match with its last occurrence if the
+    /// request has one, and records its new offset.
     #[inline]
     pub(super) fn write_text<S: Sink>(&mut self, sink: &mut S, text: usize, bytes: &[u8]) {
         let here = sink.len();
@@ -99,7 +104,8 @@ impl Places {
         }
     }
 
-    /// Whether the first interned literal in an entry's `words` already occurs in the request.
+    /// Whether the first interned literal in `words`, the encoded edits of one series, already
+    /// occurs in the request.
     pub(super) fn knows(&self, mut words: Words<'_>, texts: usize) -> bool {
         while let Some((_, text)) = words.next_operation() {
             if let Some(text) = text {
@@ -109,8 +115,9 @@ impl Places {
         false
     }
 
-    /// Records the offsets of the interned literals of a `Form::Whole` entry whose labels were
-    /// written at `start` without `write_text`.
+    /// Records the offsets of a series' interned literals, after its labels were written at offset
+    /// `start` without `write_text`. `words` must be edits that spell out the labels in full
+    /// (`Form::Whole`).
     pub(super) fn note(
         &mut self,
         mut words: Words<'_>,

@@ -1,9 +1,11 @@
 //! Posts the shards' requests to one endpoint and returns the responses to the shards.
 //!
-//! Each endpoint has one `Poster` on the network thread. Requests arrive through a bounded channel.
-//! The channels for responses need no bound, because each request has only one.
+//! Each endpoint has one sending task (`Poster`) on the network thread. Requests arrive through a
+//! bounded channel. The channels for responses need no bound, because each request has only one
+//! response.
 //!
-//! `pace` limits the requests in flight. A `Retry-After` pauses the requests of all shards.
+//! The `pace` module limits the requests in flight. A `Retry-After` pauses the requests of all
+//! shards.
 //!
 //! The headers follow remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>,
 //! and 2.0, <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>. With zstd, 1.0 uses the
@@ -54,7 +56,7 @@ pub struct ShardRequest {
     pub backlog_samples: u64,
 }
 
-/// A message from the poster to a shard.
+/// A message to a shard from the task that sends an endpoint's requests.
 #[derive(Debug)]
 pub enum PosterReply {
     /// A request has ended.
@@ -68,9 +70,10 @@ pub enum PosterReply {
     },
     /// How many requests may be in flight from now on.
     Allowance {
-        /// The shard's share; 1 until the first allowance arrives.
+        /// The shard's share of the limit on requests in flight. A shard assumes 1 until it first
+        /// receives this message.
         requests: u32,
-        /// The limit for all shards together.
+        /// The limit on requests in flight for all shards together.
         bound: u32,
     },
 }
@@ -94,12 +97,13 @@ pub enum PostError {
         /// The header's name.
         name: String,
     },
-    /// Never returned, because the client starts lazily. Kept for API compatibility.
+    /// The HTTP client could not be created. This error is never returned, because the client is
+    /// created on first use; it is kept for API compatibility.
     #[error("cannot start the HTTP client: {0}")]
     Client(#[source] std::io::Error),
 }
 
-/// The network side of one endpoint.
+/// Sends the requests of all shards to one endpoint, on the network thread.
 #[derive(Debug)]
 pub struct Poster {
     call: Arc<Call>,
@@ -111,7 +115,7 @@ pub struct Poster {
 /// Reports the negotiated protocol version and compression, so that they are saved across restarts.
 #[derive(Debug)]
 struct FormReporter {
-    /// The key under which the form is saved.
+    /// The key under which the protocol version and compression are saved.
     key: String,
     last: Option<Form>,
     to: mpsc::UnboundedSender<(String, Form)>,
@@ -129,7 +133,7 @@ struct Call {
 }
 
 impl Poster {
-    /// Creates the poster for `endpoint`. `version` goes into the User-Agent header.
+    /// Creates the sender of `endpoint`'s requests. `version` goes into the User-Agent header.
     ///
     /// # Errors
     /// A URL that is not http or https, or a header that HTTP does not allow. Neither error text
@@ -185,7 +189,8 @@ impl Poster {
         })
     }
 
-    /// Reports the negotiated form to `to`, under `key`, whenever it differs from `last`.
+    /// Reports the negotiated protocol version and compression to `to`, under `key`, whenever they
+    /// differ from `last`.
     pub fn tell_form(
         &mut self,
         key: String,
@@ -197,8 +202,9 @@ impl Poster {
 
     /// Posts requests until all senders of `requests` are dropped and every request has completed.
     ///
-    /// `shards[i]` receives the results of shard `i`. Requests beyond the limit of `pace` wait here
-    /// in order. After cancellation it is unknown whether the requests in flight arrived.
+    /// `shards[i]` receives the results of shard `i`. Requests that exceed the limit on requests in
+    /// flight wait here in order. If the future is cancelled, it is unknown whether the requests in
+    /// flight arrived.
     pub fn run(
         self,
         requests: mpsc::Receiver<ShardRequest>,
@@ -240,7 +246,8 @@ impl Poster {
                 Some(ended) = in_flight.join_next_with_id(), if !in_flight.is_empty() => {
                     let (task, result, elapsed_us) = match ended {
                         Ok((task, (result, elapsed_us))) => (task, result, elapsed_us),
-                        // Report a failed task too, or the shard would wait for ever.
+                        // If the task that sends the request panicked or was cancelled, report a
+                        // failed request. Otherwise the shard would wait for the result for ever.
                         Err(error) => (error.id(), SendResult::Failed(error.to_string()), 0),
                     };
                     if let Some(owner) = owners.remove(&task) {
@@ -249,7 +256,8 @@ impl Poster {
                             (load(&result), form, &mut reporter)
                             && reporter.last.replace(form) != Some(form)
                         {
-                            // The receiver is gone only at shutdown.
+                            // Ignore the error: sending fails only at shutdown, when the channel's
+                            // receiving end is closed.
                             let _ = reporter.to.send((reporter.key.clone(), form));
                         }
                         pace.ended(Ended {
@@ -306,7 +314,7 @@ struct InFlight {
     id: RequestId,
     started_us: u64,
     bytes: u64,
-    /// The request's form, if the negotiation has ended.
+    /// The request's protocol version and compression, if their negotiation has ended.
     form: Option<Form>,
 }
 
@@ -392,7 +400,8 @@ impl Call {
         let retry_after_ms = response
             .header("retry-after")
             .and_then(|value| retry_after_ms(value, unix_ms()));
-        // Ignore the `-Written` headers for 1.0, where the protocol does not define them.
+        // Ignore the `X-Prometheus-Remote-Write-*-Written` headers for remote write 1.0, which does
+        // not define them.
         let written = match form.message {
             Message::V1 => None,
             Message::V2 => written(&response.headers),
@@ -402,7 +411,8 @@ impl Call {
         let mut answer = Vec::new();
         let _ = timeout_at(deadline, response.read(&mut answer, ANSWER_BYTES_MAX)).await;
         let answer = String::from_utf8_lossy(&answer);
-        // A 400 caused by a TLS mismatch is not about the samples, so they must not be dropped.
+        // A 400 that complains about TLS, as when plain HTTP is sent to an HTTPS port, is not
+        // caused by the samples, so they must not be dropped.
         if let Some(advice) = explain::tls_complaint(code, &answer) {
             return SendResult::Unreached(advice.to_owned());
         }

@@ -18,7 +18,7 @@ const LAG_MS_FINE: u64 = 10_000;
 /// The part of a log that an endpoint has not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Left {
-    /// Log bytes, including definitions and other endpoints' records.
+    /// Bytes in the log, including label definitions and other endpoints' records.
     pub bytes: u64,
     /// Samples, including those in other endpoints' records.
     pub samples: u64,
@@ -34,7 +34,8 @@ impl Left {
     }
 }
 
-/// Estimates the bytes and samples in the log at or after `low_water`.
+/// Estimates the bytes and samples in the log at or after `low_water`, the position before which
+/// everything is acknowledged.
 pub fn left<'a>(segments: impl Iterator<Item = &'a SegmentInfo>, low_water: Position) -> Left {
     let mut left = Left::default();
     for info in segments {
@@ -44,7 +45,8 @@ pub fn left<'a>(segments: impl Iterator<Item = &'a SegmentInfo>, low_water: Posi
             std::cmp::Ordering::Equal => u64::from(low_water.offset).min(end),
             std::cmp::Ordering::Greater => 0,
         };
-        // Positions in a thinned segment exceed its size on disk.
+        // A segment that was rewritten without the records already sent keeps its original
+        // positions, so they can exceed its size on disk.
         let stored = u64::from(info.bytes).min(end);
         left.bytes += (end - begin) * stored / end.max(1);
         let samples = u128::from(info.samples) * u128::from(end - begin) / u128::from(end.max(1));
@@ -61,7 +63,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether it is time for a reading.
+    /// Whether it is time to record the size of the backlog again.
     pub fn is_due(&self, now_ms: u64) -> bool {
         let last = self.readings.back();
         last.is_none_or(|(last_ms, _)| now_ms >= last_ms + STEP_MS)
@@ -89,7 +91,8 @@ impl Progress {
     }
 }
 
-/// Seconds until the backlog is gone, or `None` if it does not shrink. A small lag counts as none.
+/// Seconds until the backlog is gone, or `None` if it does not shrink. Returns 0 if the lag is
+/// small.
 pub fn seconds_left(lag_ms: u64, samples_left: u64, samples_fewer_per_s: f64) -> Option<f64> {
     match samples_left {
         0 => Some(0.0),
@@ -141,7 +144,7 @@ mod tests {
     fn the_end_is_told_from_the_last_half_minute() {
         let mut progress = Progress::default();
         assert_eq!(progress.samples_fewer_per_s(), 0.0);
-        // It grows for a minute, then it shrinks.
+        // The backlog grows for a minute, then shrinks.
         for second in 0..60 {
             progress.read(second * 1_000, second * 100);
         }

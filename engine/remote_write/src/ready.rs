@@ -1,9 +1,9 @@
-//! Precodes zstd blocks for a list of series, with placeholders for the bytes that change between
-//! scrapes.
+//! Encodes zstd blocks in advance for a list of series, with placeholders for the bytes that change
+//! between scrapes.
 //!
-//! A value's placeholders match nothing, and those of the timestamp and the target's labels match
-//! only themselves. So the matches are valid for every scrape, and only the literals need filling
-//! in.
+//! In the match search, the placeholders for sample values match nothing, and those for the
+//! timestamp and the target's labels match only the same placeholders in other series. So the
+//! matches are valid for every scrape, and only the literals need filling in.
 
 use super::encode::TargetLabels;
 use super::match_finder::{MatchFinder, UNIQUE};
@@ -21,14 +21,17 @@ const TIMESTAMP_AT: usize = 12;
 const LABEL: u32 = 1 << 8;
 /// Placeholder symbols for the bytes of the timestamp start at this value.
 const TIMESTAMP: u32 = 1 << 30;
-/// Approximate memory used by the Huffman table and headers of a `Ready`.
+/// Approximate memory used by the Huffman table and headers of one set of zstd blocks encoded in
+/// advance.
 const OVERHEAD_BYTES: usize = 1_800;
-/// A sentinel in `ReadyBlock::gaps` for a dropped series, whose value is not written.
+/// A sentinel in `ReadyBlock::gaps`, the distances between values in the literals. It marks a
+/// series that relabelling dropped, whose value is not written.
 const DROPPED: u16 = u16::MAX;
 /// The approximate size of a zstd block excluding its literals and sequences.
 const HEAD_LEN: usize = 32;
 
-/// Encoded series as a string of bytes and placeholders.
+/// Encoded series as a string of symbols. Each symbol is a constant byte, or a placeholder for a
+/// byte of a value, the timestamp or a target label.
 #[derive(Debug, Default)]
 pub(super) struct Records {
     symbols: Vec<u32>,
@@ -39,7 +42,7 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// Appends a range of a block's entries, for targets whose labels are as long as `target`'s.
+    /// Appends a range of a block's series, for targets whose labels are as long as `target`'s.
     pub(super) fn add(
         &mut self,
         block: &Block,
@@ -73,7 +76,8 @@ impl Records {
         self.text(&head);
         let mut at = own.start;
         for hole in holes {
-            // A damaged log may have offsets out of order.
+            // Clamp the offset at which the target label is inserted, because in a damaged log
+            // these offsets may be out of order.
             let offset = (hole.offset as usize).clamp(at, own.end);
             self.text(&bytes[at..offset]);
             self.symbols
@@ -130,7 +134,8 @@ impl Records {
     }
 }
 
-/// Precoded zstd blocks that only need the values, timestamp and target labels filled in.
+/// Zstd blocks encoded in advance, which only need the values, timestamp and target labels filled
+/// in.
 #[derive(Debug)]
 pub(super) struct Ready {
     fixed: Fixed,
@@ -139,9 +144,10 @@ pub(super) struct Ready {
 
 #[derive(Debug)]
 struct ReadyBlock {
-    /// The literals without the values.
+    /// The zstd block's literal bytes, except for those of the sample values.
     literals: Box<[u8]>,
-    /// For each series, the number of literals since the previous value, or `DROPPED`.
+    /// For each series, the number of literal bytes between the previous sample value and its own,
+    /// or `DROPPED` if relabelling dropped the series.
     gaps: Box<[u16]>,
     /// For each literal byte of the timestamp or a target label: (offset in the literals,
     /// placeholder).
@@ -151,8 +157,8 @@ struct ReadyBlock {
 }
 
 impl Ready {
-    /// Precodes blocks that are valid anywhere in a frame. Returns `None` if that is impossible or
-    /// saves nothing.
+    /// Encodes zstd blocks that are valid anywhere in a frame. Returns `None` if that is impossible
+    /// or saves nothing.
     pub(super) fn new(records: &Records) -> Option<Self> {
         let mut search = MatchFinder::new(&records.symbols);
         let (mut sequences, mut blocks) = (Vec::new(), Vec::new());
@@ -239,7 +245,8 @@ impl Ready {
 }
 
 impl ReadyBlock {
-    /// Builds a block from its literal symbols. Returns `None` if too many lie between two values.
+    /// Builds a zstd block from the symbols that are its literals. Returns `None` if too many
+    /// literals lie between two sample values.
     fn new(symbols: &[u32], dropped: impl Iterator<Item = bool>, len: usize) -> Option<Self> {
         let (mut literals, mut own) = (Vec::new(), Vec::new());
         let mut values = Vec::new();
@@ -254,7 +261,7 @@ impl ReadyBlock {
             if *symbol >= LABEL {
                 own.push((at, *symbol));
             }
-            // Placeholders are overwritten for each scrape.
+            // Store 0 for a placeholder: it is overwritten with the real byte for each scrape.
             literals.push(u8::try_from(*symbol).unwrap_or(0));
             gap += 1;
         }

@@ -1,6 +1,7 @@
-//! Writes each series as literals and matches against the previous series.
+//! Writes each series as LZ77 literals and matches against the previous series.
 //!
-//! A *record* here is one encoded `timeseries` field. `construct` describes which parts match.
+//! A *record* here is one encoded `timeseries` field. The `construct` module describes which of its
+//! bytes are matches.
 
 use super::edits::{Form, Head, Words, segments};
 use super::encode::{Counts, Options, TargetLabels, encode, put_exemplar, tail_from, take};
@@ -9,7 +10,7 @@ use super::part::{Part, Single, Source};
 use super::places::{Places, write_like};
 use super::sink::Sink;
 use super::stamp::Stamp;
-use super::wire::{TAG_FIELD_1, varint_len};
+use super::wire::{TAG_FIELD_1, varint_len, varint_word};
 use ringscrape_wal::definition::{Block, BlockLabels};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS};
 use std::sync::Arc;
@@ -25,15 +26,19 @@ pub(super) struct State {
     block: Option<Arc<BlockLabels>>,
     /// The index of the last series in `block`.
     entry: u32,
-    /// The entry whose precomputed edits apply to the last series, or `u32::MAX` if there is none.
+    /// The index in the block of the series that can be written next from its precomputed label
+    /// differences, because they are relative to the last series written. `u32::MAX` if there is
+    /// none.
     entry_next: u32,
     /// The encoded size of the last series without its tag and length; `record_len` includes them.
     body_len: usize,
     record_len: usize,
     stamp: Stamp,
-    /// The last series' value, if its labels were followed by just `stamp` with that value.
+    /// The bits of the last series' value, if its labels were followed only by one float sample
+    /// with the scrape's timestamp.
     plain_bits: Option<u64>,
-    /// The bytes after the last series' labels, if `plain_bits` is `None`.
+    /// The encoded bytes after the last series' labels. Valid only if `plain_bits` is `None`;
+    /// otherwise they are rebuilt from the value when needed.
     tail: Vec<u8>,
     tail_new: Vec<u8>,
 }
@@ -69,7 +74,8 @@ impl State {
         }
     }
 
-    /// Writes a run that has no edits entirely as literals. Returns the position reached.
+    /// Writes a range of series entirely as literals, for when no edits between their labels are
+    /// available. Returns the position reached in the scrape.
     pub(super) fn unfit<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -98,7 +104,7 @@ impl State {
         written.end
     }
 
-    /// Writes some entries of a block.
+    /// Writes the range of a block's series that `part` describes.
     pub(super) fn part<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -109,7 +115,8 @@ impl State {
     ) {
         let scrape = part.scrape;
         let len = part.len as usize;
-        // Whether the scrape as a whole is too old; samples with their own timestamp may not be.
+        // Whether the scrape's timestamp is older than the age limit. Samples that have their own
+        // timestamp may still be recent enough.
         let too_old = Some(scrape.timestamp_ms) < part.options.timestamp_ms_min;
         let stale = part.position >= scrape.layout.len;
         let after = source.words;
@@ -136,7 +143,8 @@ impl State {
             }
         }
         if !stale || too_old {
-            // Not all entries' edits were consumed, so advance the cursor past them.
+            // Some of these series were not written, so their label edits were not consumed. Go
+            // back to the edits of the first series and skip those of the whole range.
             source.words = after;
             for _ in 0..len {
                 source.words.next_entry();
@@ -144,7 +152,8 @@ impl State {
         }
     }
 
-    /// Whether the precomputed edits of `part`'s first entry apply to the last series written.
+    /// Whether the first series of `part` directly follows the last series written, so that its
+    /// precomputed label edits apply.
     fn is_next(&self, part: &Part<'_>) -> bool {
         let same = |block: &Arc<BlockLabels>| Arc::ptr_eq(block, part.labels);
         self.entry_next == part.entry && self.block.as_ref().is_some_and(same)
@@ -291,13 +300,13 @@ impl State {
         };
     }
 
-    /// Writes the tag and length of a series that edits the last one. Returns the labels' match
-    /// offset.
+    /// Writes the tag and length of a series whose labels are written as edits of the previous
+    /// series. Returns the match offset for those labels.
     #[inline]
     fn begin_like<S: Sink>(&mut self, sink: &mut S, body_len: usize) -> usize {
         let distance = self.record_len;
         let len_before = distance - 1 - self.body_len;
-        let (varint, len) = varint(body_len);
+        let (varint, len) = varint_word(body_len);
         if sink.match_distance() == distance {
             if body_len == self.body_len {
                 sink.copy(1 + len, distance);
@@ -315,7 +324,7 @@ impl State {
 
     /// Writes the tag and length of a series as literals.
     fn begin_unlike<S: Sink>(&mut self, sink: &mut S, body_len: usize) {
-        let (varint, len) = varint(body_len);
+        let (varint, len) = varint_word(body_len);
         sink.literal_word(varint << 8 | u64::from(TAG_FIELD_1), 1 + len);
         self.body_len = body_len;
         self.record_len = 1 + len + body_len;
@@ -353,7 +362,8 @@ impl State {
         }
     }
 
-    /// Writes the length and labels of a series that has no precomputed edits against the last one.
+    /// Writes the length and labels of a series for which no differences from the last written
+    /// series' labels have been precomputed.
     #[cold]
     fn apart<S: Sink>(
         &mut self,
@@ -406,7 +416,7 @@ impl State {
         }
     }
 
-    /// Writes the labels of a `Form::Whole` entry, which has no matches against the previous one.
+    /// Writes the labels of a series that has no matches against the previous one (`Form::Whole`).
     fn whole<S: Sink>(
         &mut self,
         sink: &mut S,
@@ -458,7 +468,8 @@ impl State {
             sink.copy(3 + low, distance);
             sink.literal_word(bits >> (8 * low), 8 - low - high);
         } else {
-            // The three bytes before the value are too short for a match.
+            // The three bytes of tags and length before the value are too short for a match, so
+            // write them as literals.
             let head = u64::from(self.stamp.head());
             sink.literal_word(head, 3);
             sink.literal_word(bits, 8 - high);
@@ -466,34 +477,18 @@ impl State {
         sink.copy(high + self.stamp.len() - 11, distance);
     }
 
-    /// Ends a series with `tail`, matching against the previous series' tail where possible.
+    /// Ends a series with `tail`, the bytes after its labels, matching against those of the
+    /// previous series where possible.
     fn end<S: Sink>(&mut self, sink: &mut S, tail: Vec<u8>) {
         self.keep_tail();
         if self.tail.is_empty() {
             sink.literal(&tail);
         } else {
-            // The distance between the starts of the two tails.
+            // The distance from the end of the previous series' labels to the end of this series'
+            // labels.
             let distance = self.record_len + self.tail.len() - tail.len();
             write_like(sink, &tail, &self.tail, distance);
         }
         self.tail_new = std::mem::replace(&mut self.tail, tail);
-    }
-}
-
-/// Encodes `len` as a varint in the low bytes of a word. Returns the word and the byte count.
-#[inline]
-fn varint(len: usize) -> (u64, usize) {
-    match len {
-        0..0x80 => (len as u64, 1),
-        0x80..0x4000 => ((len & 0x7f | 0x80 | (len >> 7) << 8) as u64, 2),
-        _ => {
-            let (mut rest, mut word, mut count) = (len as u64, 0, 0);
-            while rest >= 0x80 {
-                word |= (rest & 0x7f | 0x80) << (8 * count);
-                rest >>= 7;
-                count += 1;
-            }
-            (word | rest << (8 * count), count + 1)
-        }
     }
 }

@@ -1,8 +1,8 @@
 //! Interns the strings of a block and lists each series' references to them, for remote write 2.0.
 //!
 //! This is done once per relabelled block and cached, so a request only has to assign symbol
-//! numbers to the strings ("texts"). Target labels remain holes. Each series also refers to its
-//! family's metadata, if known.
+//! numbers to the strings ("texts"). Target labels remain placeholders. Each series also refers to
+//! its family's metadata, if known.
 
 use crate::edits::segments;
 use crate::wire::{Malformed, get_label};
@@ -32,7 +32,7 @@ struct Text {
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// End (exclusive) in `references`.
+    /// The end (exclusive) of this series' label references in the block's list of all references.
     end: u32,
     family: u32,
 }
@@ -56,7 +56,7 @@ pub struct References {
     references: Box<[u32]>,
     entries: Box<[Entry]>,
     families: Box<[FamilyTexts]>,
-    /// The indices of the target labels that the block's holes refer to.
+    /// The indices of the target labels that the block's series use.
     pub(super) labels: Box<[u16]>,
     /// Where each series begins in the label bytes of the block, and where the last one ends.
     pub(super) label_offsets: Box<[u32]>,
@@ -146,7 +146,7 @@ impl References {
             + self.families.len() * size_of::<FamilyTexts>()
     }
 
-    /// Number of entries.
+    /// The number of series.
     pub(super) fn len(&self) -> u32 {
         self.entries.len() as u32
     }
@@ -167,7 +167,7 @@ impl References {
         (text.hash, &self.bytes[start as usize..text.end as usize])
     }
 
-    /// Returns an entry's label references (names and values alternating) and its family's index.
+    /// Returns a series' label references (names and values alternating) and its family's index.
     pub(super) fn entry(&self, index: u32) -> (impl Iterator<Item = Reference>, Option<u32>) {
         let index = index as usize;
         let start = match index {

@@ -20,32 +20,42 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// How many requests the library compresses before construction is tried again.
+/// How many requests the snappy or zstd library compresses before the encoder again tries writing
+/// requests directly in compressed form.
 const SEARCHED: u32 = 64;
-/// The library is used if its output is at most this percentage of the constructed size.
+/// The snappy or zstd library is used if its output is at most this percentage of the size of the
+/// same request written directly in compressed form.
 const SNAPPY_PERCENT: usize = 90;
 const ZSTD_PERCENT: usize = 82;
-/// The same threshold when packs (precoded blocks) are in use, which cost even less CPU.
+/// While series compressed in advance (`Pack`s) are in use, the zstd library replaces them only if
+/// its output is at most this percentage of their size. The threshold is stricter than usual
+/// because they cost even less CPU.
 const PACKED_PERCENT: usize = 75;
-/// Packs are judged over this many requests, because metric families compress differently.
+/// The output of series compressed in advance (`Pack`s) is compared with that of the zstd library
+/// over this many requests rather than one, because metric families compress differently.
 const PACKED_COMPARED: u32 = 8;
-/// Switch from the library to packs once this percentage of the series has a pack.
+/// Switch from the zstd library to series compressed in advance (`Pack`s) once this percentage of
+/// the series written is available in that form.
 const PACKED_PERCENT_USED: usize = 90;
-/// Switch back to the library if less than this percentage of the series has a pack.
+/// Switch back to the zstd library if less than this percentage of the series written is available
+/// compressed in advance (as `Pack`s).
 const PACKED_PERCENT_KEPT: usize = 50;
-/// The minimum number of series needed to compute the percentage that has a pack.
+/// The minimum number of series needed to compute the percentage that is compressed in advance in a
+/// `Pack`.
 const SERIES_LOOKED_AT: usize = 500;
-/// After packs have compressed poorly, wait this many comparisons before trying them again.
+/// After `Pack`s (series compressed in advance) have compressed poorly, wait for this many size
+/// comparisons before trying them again.
 const PACKS_REFUSED: u32 = 16;
 
-/// Which cached forms of a block the open request can use.
+/// Which cached encodings of a block of series the request being written can use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Uses {
-    /// The edits between consecutive series.
+    /// `Edits`: the differences between the labels of consecutive series.
     pub edits: bool,
-    /// Packs, which are precoded zstd blocks.
+    /// `Pack`s: series compressed with zstd in advance.
     pub packs: bool,
-    /// Packs only for large blocks whose labels are stored compressed, to avoid decompressing them.
+    /// Whether to compress series in advance (as `Pack`s) for large blocks whose labels are stored
+    /// compressed, even if `packs` is off. That avoids decompressing the labels for each request.
     pub large_packs: bool,
     /// Interned strings and references, for remote write 2.0.
     pub references: bool,
@@ -65,7 +75,8 @@ impl Uses {
         references: true,
     };
 
-    /// Leaves packs out if the runs of `layout` are too short for them to be used.
+    /// Turns off the use of series compressed in advance (`Pack`s) if the scrape's list of series,
+    /// `layout`, has on average too few consecutive series from each block to use them.
     pub(super) fn for_layout(self, layout: &Layout) -> Self {
         let packs = self.packs && layout.len / pack::SERIES_MIN >= layout.runs.len() as u32;
         Self { packs, ..self }
@@ -74,12 +85,14 @@ impl Uses {
 
 #[derive(Debug)]
 enum Stream {
-    /// Constructed directly in compressed form, as is `Zstd`. This uses less CPU, and compresses
-    /// better when series differ little from their predecessors or from another target's series.
+    /// The request is written directly in snappy's format; the `Zstd` variant does the same for
+    /// zstd. This uses less CPU than the compression library, and compresses better when series
+    /// differ little from their predecessors or from another target's series.
     Snappy(SnappyStream),
     Zstd(Box<ZstdStream>),
-    /// Buffered uncompressed for the library compressor. Used while that compresses much better, as
-    /// when the repeats are far apart (for example, object names shared by many families).
+    /// The request is buffered uncompressed, and then compressed by the snappy or zstd library.
+    /// Used while the library compresses much better than direct writing, as when the repeats are
+    /// far apart (for example, object names shared by many families).
     Searched(Vec<u8>, Compression),
     /// Remote write 2.0.
     Symbols(Box<SymbolRequest>, Compression),
@@ -91,13 +104,17 @@ pub struct OpenRequest {
     constructor: Constructor,
     stream: Stream,
     comparison: Comparison,
-    /// How many more requests the library compresses before construction is compared with it again.
+    /// How many more requests the snappy or zstd library compresses before its output is again
+    /// compared with requests written directly in compressed form.
     searched_left: u32,
-    /// Whether packs are used, because the library compressed much better than plain construction.
+    /// Whether requests are written from series compressed in advance (`Pack`s). They are tried
+    /// when the zstd library compresses much better than writing directly without them.
     uses_packs: bool,
-    /// How many more comparisons to wait before retrying packs, after they compressed poorly.
+    /// How many more size comparisons to wait before trying series compressed in advance (`Pack`s)
+    /// again, after they compressed poorly.
     packs_refused: u32,
-    /// Series written since the last `packed_percent` result: (those with a pack, all).
+    /// The numbers of series written since `packed_percent` last returned a result: (those that are
+    /// available compressed in advance, all).
     packed: (usize, usize),
 }
 
@@ -108,7 +125,7 @@ impl Default for OpenRequest {
 }
 
 impl OpenRequest {
-    /// An empty request of this form.
+    /// An empty request with this protocol version and compression.
     pub fn new(form: Form) -> Self {
         let mut constructor = Constructor::default();
         constructor.start();
@@ -123,7 +140,7 @@ impl OpenRequest {
         }
     }
 
-    /// The message and the compression of the body.
+    /// The protocol version and compression of the body.
     pub fn form(&self) -> Form {
         match &self.stream {
             Stream::Snappy(_) => Form::v1(Compression::Snappy),
@@ -143,7 +160,7 @@ impl OpenRequest {
         }
     }
 
-    /// Bytes of the buffer for uncompressed requests.
+    /// The capacity in bytes of the buffer for uncompressed requests.
     pub(super) fn buffer_bytes(&self) -> usize {
         match &self.stream {
             Stream::Searched(raw, _) => raw.capacity(),
@@ -155,13 +172,14 @@ impl OpenRequest {
     pub fn set_form(&mut self, form: Form) {
         if self.raw_len() == 0 && self.form() != form {
             self.stream = stream(form);
-            // Comparison results for the previous form do not apply to this one.
+            // Size comparisons made for the previous protocol version and compression no longer
+            // apply.
             self.comparison = Comparison::default();
             (self.uses_packs, self.packs_refused) = (false, 0);
         }
     }
 
-    /// Which cached forms of a block [`OpenRequest::encode`] can currently use.
+    /// Which cached encodings of a block of series [`OpenRequest::encode`] can currently use.
     pub fn uses(&self) -> Uses {
         match &self.stream {
             Stream::Snappy(_) => Uses::EDITS,
@@ -170,7 +188,8 @@ impl OpenRequest {
                 large_packs: self.packs_refused == 0,
                 ..Uses::EDITS
             },
-            // Build packs while the library is in use, so that they can take over later.
+            // Compress series in advance (as `Pack`s) while the zstd library is in use, so that
+            // requests can later be written from them instead.
             Stream::Searched(_, compression) => Uses {
                 packs: *compression == Compression::Zstd && self.packs_refused == 0,
                 ..Uses::default()
@@ -180,7 +199,7 @@ impl OpenRequest {
     }
 
     /// Writes the samples at `range` of a scrape, see `encode::encode`. `template` is called once
-    /// per run.
+    /// per `Run` (range of a block's series).
     pub fn encode(
         &mut self,
         scrape: &Scrape,
@@ -276,8 +295,8 @@ impl OpenRequest {
         body
     }
 
-    /// The percentage of recently written series that have a pack, or `None` if too few were
-    /// written.
+    /// The percentage of recently written series that are compressed in advance in a `Pack`, or
+    /// `None` if too few were written.
     fn packed_percent(&mut self) -> Option<usize> {
         let (packed, series) = self.packed;
         if series < SERIES_LOOKED_AT {

@@ -55,7 +55,7 @@ impl Written {
 pub enum Action {
     /// The receiver accepted the request.
     Done,
-    /// The receiver stored everything but the faulty samples.
+    /// The receiver stored all samples except those that it found faulty.
     PartlyStored,
     /// Resend the request after a pause.
     Retry {
@@ -80,7 +80,8 @@ pub const CONFIG_FAULT_PAUSE_MS: u64 = 30_000;
 /// Upper limit on `Retry-After`, so that a mistyped value cannot stop sending for a day.
 pub const RETRY_AFTER_MS_MAX: u64 = 10 * 60_000;
 
-/// Chooses the action for a response from its status code, body and `Written` headers.
+/// Chooses the action for a response from its status code, its body and its
+/// `X-Prometheus-Remote-Write-*-Written` headers.
 pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
     let SendResult::Status {
         code,

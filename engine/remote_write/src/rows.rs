@@ -1,10 +1,12 @@
-//! Writes a scrape as matches against an earlier scrape of the same layout.
+//! Writes a scrape as LZ77 matches against an earlier scrape with the same list of series
+//! (`Layout`).
 //!
-//! Two targets with the same layout and labels of equal lengths are of one *kind*: their encoded
-//! series differ only in a few bytes of target labels, values and timestamps. All matches then have
-//! the same offset, which is almost free in zstd but too costly in snappy.
+//! Two scrapes with the same series, whose targets' labels have equal lengths, are of one *kind*:
+//! their encoded series differ only in a few bytes of target labels, values and timestamps. All
+//! matches then have the same offset, which is almost free in zstd but too costly in snappy.
 //!
-//! The positions of the differing bytes are kept for later requests (`patch_offsets`, `pattern`).
+//! The positions of the differing bytes are kept for later requests (see the `patch_offsets` and
+//! `pattern` modules).
 
 use super::encode::{Counts, TargetLabels};
 use super::opening::Opening;
@@ -18,16 +20,19 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// How many kinds of scrape (same layout and label lengths) are remembered.
+/// How many kinds of scrape are remembered. Scrapes of one kind have the same series and the same
+/// target label lengths.
 const ROWS_MAX: usize = 4;
-/// An `Opening` is built once a kind of scrape has come first in this many requests.
+/// Once this many requests have begun with a scrape that has the same series and target label
+/// lengths, zstd blocks for such a first scrape are encoded in advance.
 const OPENINGS_MIN: u32 = 4;
 
-/// The latest scrape of one kind (same layout and label lengths), for later ones to match against.
+/// The latest scrape of one kind (same series and target label lengths), for later ones to match
+/// against.
 #[derive(Debug)]
 struct Row {
     layout: Arc<Layout>,
-    /// The relabelled block of each run in the layout.
+    /// The relabelled block of series for each range of series that makes up the scrape, in order.
     blocks: Vec<Arc<Block>>,
     target: TargetLabels,
     stamp: Stamp,
@@ -35,16 +40,18 @@ struct Row {
     patches: PatchOffsets,
     differences: Differences,
     patterns: Patterns,
-    /// The number of requests that began with a scrape of this kind.
+    /// The number of requests that began with a scrape with these series and target label lengths.
     openings: u32,
-    /// Precoded blocks for starting a request. `None` if not yet built or not worthwhile.
+    /// Zstd blocks encoded in advance for starting a request with a scrape that has these series
+    /// and target label lengths. `None` if not yet built or not worthwhile.
     opening: Option<Opening>,
     /// The scrape's byte range in the uncompressed open request, if it is in that request.
     bytes: Option<Range<usize>>,
 }
 
 impl Row {
-    /// Whether `scrape` is of this kind, so that each of its series has the same encoded length.
+    /// Whether `scrape` has the same series as the remembered scrape, each with the same encoded
+    /// length.
     fn is_like(
         &self,
         scrape: &Scrape,
@@ -61,8 +68,8 @@ impl Row {
             && self.blocks.iter().zip(blocks).all(same)
     }
 
-    /// Writes a scrape of this kind to an empty request. Returns `None` if there is no usable
-    /// opening.
+    /// Writes a scrape with the same series as the remembered one to an empty request, using zstd
+    /// blocks encoded in advance. Returns `None` if there are none that can be used.
     fn open(
         &mut self,
         sink: &mut ZstdStream,
@@ -86,7 +93,8 @@ impl Row {
         Some(all(scrape, counts))
     }
 
-    /// Stores `scrape` as the latest of this kind.
+    /// Replaces the remembered scrape with `scrape`, which has the same series and target label
+    /// lengths.
     fn set(&mut self, scrape: &Scrape, target: &TargetLabels, stamp: Stamp, bytes: Range<usize>) {
         self.stamp = stamp;
         self.values.copy_from_slice(&scrape.values[..]);
@@ -95,17 +103,17 @@ impl Row {
     }
 }
 
-/// The latest scrape of each recently seen kind (same layout and label lengths).
+/// The latest scrape of each recently seen kind (same series and target label lengths).
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     rows: Vec<Row>,
-    /// The index of the next row to evict.
+    /// The index of the remembered scrape to evict next.
     oldest: usize,
     literals: Buffer,
 }
 
 impl Rows {
-    /// Marks all rows as absent from the request, for when a new one starts.
+    /// Notes that none of the remembered scrapes is in the request, because a new request starts.
     pub(super) fn clear(&mut self) {
         for row in &mut self.rows {
             row.bytes = None;
@@ -150,8 +158,9 @@ impl Rows {
         }
     }
 
-    /// Writes a complete, float-only scrape using an earlier one of its kind. Returns `None` and
-    /// writes nothing if there is none, or if the scrape takes `len_max` bytes or more.
+    /// Writes a complete, float-only scrape using a remembered one with the same series and target
+    /// label lengths. Returns `None` and writes nothing if there is none, or if the scrape takes
+    /// `len_max` bytes or more.
     pub(super) fn write(
         &mut self,
         sink: &mut ZstdStream,

@@ -43,7 +43,7 @@ impl Buffer {
         &self.bytes[..self.len]
     }
 
-    /// The contents, followed by at least `ROOM` bytes of arbitrary slack.
+    /// Returns the contents, followed by at least `ROOM` unused bytes with arbitrary values.
     pub(super) fn with_room(&mut self) -> &[u8] {
         self.reserve(0);
         &self.bytes
@@ -65,7 +65,7 @@ impl Buffer {
         self.bytes[at] = byte;
     }
 
-    /// Makes room for `more` bytes and `ROOM`.
+    /// Makes room for `more` bytes, plus `ROOM` bytes of slack.
     #[inline]
     pub(super) fn reserve(&mut self, more: usize) {
         if self.bytes.len() < self.len + more + ROOM {

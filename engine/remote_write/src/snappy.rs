@@ -13,7 +13,8 @@ const COPY_LEN_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct SnappyStream {
     elements: Buffer,
-    /// The offset of the open literal's tag byte plus 1, or 0 if no literal is open.
+    /// One more than the offset of the tag byte of the literal being written, or 0 if no literal is
+    /// being written.
     literal: usize,
     match_len: usize,
     match_distance: usize,
@@ -54,7 +55,8 @@ impl SnappyStream {
         }
         if self.literal == 0 {
             self.elements.reserve(1);
-            // Room for the tag, which is written when the length is known.
+            // Reserve a byte for the literal's tag, which is filled in once the literal's length is
+            // known.
             self.elements.put_word(0, 1);
             self.literal = self.elements.len();
         }
@@ -95,7 +97,8 @@ impl SnappyStream {
         while len > 0 {
             self.elements.reserve(5);
             let mut part = len.min(COPY_LEN_MAX);
-            // Leave at least 4 bytes for the last element, the minimum for the two-byte form.
+            // When a long match is split, leave at least 4 bytes for the last copy element:
+            // snappy's two-byte copy encoding cannot express a shorter one.
             if len > COPY_LEN_MAX && len < COPY_LEN_MAX + 4 {
                 part = COPY_LEN_MAX - 4;
             }

@@ -6,7 +6,8 @@ use ringscrape_wal::tail::Entry;
 /// Reads one endpoint's records from one shard's log, from memory if possible and otherwise from
 /// disk.
 ///
-/// All calls return at once; a call that has to read a file reads a bounded window.
+/// No call waits for new records, and a call that has to read a file reads only a bounded number of
+/// bytes.
 pub trait LogSource {
     /// Reads the log at `from`. Reading the same position twice returns the same record.
     fn next(&mut self, from: Position) -> Next;
@@ -15,15 +16,16 @@ pub trait LogSource {
 /// The result of reading the log at a position.
 #[derive(Debug, Clone)]
 pub enum Next {
-    /// The first record at or after the position whose route includes the endpoint.
+    /// The first record at or after the position that was logged for this endpoint.
     Record(Entry),
-    /// There is nothing for this endpoint before `next`, only other endpoints' records, quarantined
-    /// frames, or segments deleted by a retention limit (which the log counts).
+    /// There is no record for this endpoint before `next`. The log there has only other endpoints'
+    /// records, damaged records, or segments deleted by a retention limit (whose lost samples the
+    /// log itself counts).
     Skip {
         /// The position to continue at, always after the one requested.
         next: Position,
     },
-    /// The end of what has been appended.
+    /// The position is at the end of the log: no more records have been appended.
     End,
     /// The data at this position cannot be read yet; try again later.
     Pending,

@@ -5,7 +5,7 @@ use super::wire::{TAG_SAMPLES, put_varint};
 /// An encoded `samples` field with a replaceable value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stamp {
-    /// Padded, so that eight bytes can be read from any offset.
+    /// The encoded field, padded so that eight bytes can be read from any offset in it.
     bytes: [u8; 32],
     len: usize,
     pub(super) timestamp_ms: i64,

@@ -9,7 +9,8 @@ use std::sync::Arc;
 pub enum DropCause {
     /// The receiver refused this particular series or sample, as found by bisecting the request.
     Refused = 0,
-    /// Part of a refused request that could not be bisected further because the budget ran out.
+    /// The samples were in a refused request that was not bisected further, because the search for
+    /// the offending series had reached its limits.
     BudgetSpent = 1,
     /// A 429 while `retry_on_http_429` is off.
     RateLimited = 2,
@@ -19,7 +20,7 @@ pub enum DropCause {
     TooOld = 4,
     /// Dropped by `write_relabel_configs`.
     Relabelled = 5,
-    /// The record in the log contradicts itself.
+    /// The log record is malformed: its samples do not match its list of series.
     Malformed = 6,
     /// The receiver accepted the request but reported that it did not write all samples.
     NotWritten = 7,
@@ -91,13 +92,14 @@ pub struct LastAnswer {
     pub status: u16,
     /// The first line of the response body, or why there was no response.
     pub text: Arc<str>,
-    /// Since when every response has had this status, Unix ms.
+    /// The time since which every response has had this status, in Unix milliseconds.
     pub since_ms: i64,
     /// The time of the latest response, Unix ms.
     pub at_ms: i64,
 }
 
-/// Upper bounds in seconds of the latency histogram's buckets; one more is unbounded.
+/// The upper bounds in seconds of the latency histogram's buckets. An additional last bucket has no
+/// upper bound.
 pub const LATENCY_BUCKETS_S: [f64; 15] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0,
 ];
@@ -107,7 +109,7 @@ pub const LATENCY_BUCKETS_S: [f64; 15] = [
 pub struct Latency {
     /// Requests per bucket (not cumulative); the last is beyond `LATENCY_BUCKETS_S`.
     pub counts: [u64; LATENCY_BUCKETS_S.len() + 1],
-    /// Sum of all times in microseconds.
+    /// The sum of all request durations in microseconds.
     pub sum_us: u64,
 }
 
@@ -140,7 +142,8 @@ pub struct QueueStats {
     pub requests_partly_stored: u64,
     /// Metric families acknowledged.
     pub metadata_sent: u64,
-    /// Metric families in requests that failed; they are sent again in the next round.
+    /// Metric families in metadata requests that failed. They are sent again in the next metadata
+    /// interval.
     pub metadata_failed: u64,
     /// Compressed bytes given to the network, retries included.
     pub bytes_sent: u64,
@@ -150,7 +153,7 @@ pub struct QueueStats {
     pub requests: [u64; 6],
     /// Responses that indicate a wrong configuration (401, 403, 404, ...).
     pub config_faults: u64,
-    /// Times the batch size was halved by a 413.
+    /// How many times a 413 response caused the batch size to be halved.
     pub batch_halvings: u64,
     /// Latency of all requests with samples.
     pub latency: Latency,
@@ -167,7 +170,7 @@ pub struct QueueStats {
     pub batches_pending: u32,
     /// Gauge: scrape time of the oldest record that was read and not acknowledged, Unix ms.
     pub timestamp_ms_oldest_pending: Option<i64>,
-    /// Gauge: samples in a full request, lowered by 413.
+    /// Gauge: the maximum number of samples per request, which 413 responses lower.
     pub samples_per_send: u32,
     /// Gauge: the protocol version and compression in use.
     pub form: Form,

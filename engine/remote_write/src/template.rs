@@ -1,4 +1,5 @@
-//! The cached forms of a block from which the encoders write its series.
+//! The relabelled labels and cached encodings of a block of series, from which the encoders write
+//! requests.
 
 use super::edits::Edits;
 use super::pack::Pack;
@@ -11,9 +12,10 @@ use std::sync::Arc;
 pub struct Template {
     /// The relabelled block to take labels from, or `None` to use the original block.
     pub block: Option<Arc<Block>>,
-    /// The cached edits between its series. If `None`, they are computed on the fly.
+    /// The cached differences between the labels of consecutive series. If `None`, they are
+    /// computed on the fly.
     pub edits: Option<Arc<Edits>>,
-    /// Precoded zstd blocks for the series, used if the whole block is written.
+    /// The series compressed with zstd in advance, used if the whole block is written.
     pub pack: Option<Arc<Pack>>,
     /// The block's interned strings and references, for remote write 2.0.
     pub references: Option<Arc<References>>,

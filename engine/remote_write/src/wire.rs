@@ -135,6 +135,24 @@ pub(super) fn labels_text(labels: &[u8], len_max: usize) -> String {
     text
 }
 
+/// Encodes `len` as a varint in the low bytes of a word. Returns the word and the byte count.
+#[inline]
+pub(super) fn varint_word(len: usize) -> (u64, usize) {
+    match len {
+        0..0x80 => (len as u64, 1),
+        0x80..0x4000 => ((len & 0x7f | 0x80 | (len >> 7) << 8) as u64, 2),
+        _ => {
+            let (mut rest, mut word, mut count) = (len as u64, 0, 0);
+            while rest >= 0x80 {
+                word |= (rest & 0x7f | 0x80) << (8 * count);
+                rest >>= 7;
+                count += 1;
+            }
+            (word | rest << (8 * count), count + 1)
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

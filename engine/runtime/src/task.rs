@@ -52,5 +52,5 @@ pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     let future = Box::pin(future);
     let mut output = None;
     erased(runtime, pin!(async { output = Some(future.await) }));
-    output.expect("BUG: block_on returns when its future has ended")
+    output.expect("BUG: block_on returned before its future finished")
 }

@@ -1,4 +1,4 @@
-//! Reads a scrape's body window by window and builds its log record.
+//! Reads a scrape's response body chunk by chunk and builds its record for the write-ahead log.
 
 use super::change::{Change, Tracking, known_apart};
 use super::limits;
@@ -19,9 +19,11 @@ use ringscrape_wal::scrape::OptionalColumns;
 use std::rc::Rc;
 use std::slice;
 
-/// A layout is rebuilt when its number of runs exceeds half its entries plus this slack.
+/// A layout (the cached lines of a body, stored as ranges of shared text blocks) is rebuilt when
+/// its number of ranges exceeds half its number of lines plus this slack.
 const RUNS_SPARE: usize = 64;
-/// A layout is rebuilt when its blocks hold more than twice its entries plus this slack.
+/// A layout (the cached lines of a body) is rebuilt when the shared text blocks that it refers to
+/// hold more than twice as many lines as it uses, plus this slack.
 const ENTRIES_SPARE: usize = 200;
 
 /// Reads the body of one scrape.
@@ -30,13 +32,15 @@ pub struct BodyReader {
     matcher: Matcher,
     /// Set if the body is protobuf.
     protobuf: Option<Box<Reader>>,
-    /// Set if histograms or `_created` series of a text body are converted before matching.
+    /// Set if a text body's histograms or `_created` series must be converted before its lines are
+    /// compared with those of the previous scrape.
     converter: Option<Box<TextConverter>>,
     error: Option<ScrapeError>,
 }
 
 impl BodyReader {
-    /// Begins a scrape of `state`'s target. Until `finish` no other scrape of it may begin.
+    /// Begins a scrape of the target that `state` belongs to. No other scrape of that target may
+    /// begin until `finish` is called.
     pub fn begin(tables: &mut Tables, state: &TargetState, dialect: Dialect) -> Self {
         let hasher = tables.hasher().clone();
         let scratch = tables.take_scratch();
@@ -53,8 +57,8 @@ impl BodyReader {
         }
     }
 
-    /// Like `begin`, but parses every line instead of matching a layout. Used as a baseline for
-    /// comparison.
+    /// Like `begin`, but parses every line instead of comparing it with the previous scrape's text.
+    /// Used as a baseline for comparison.
     pub fn begin_unmatched(tables: &mut Tables, dialect: Dialect) -> Self {
         let hasher = tables.hasher().clone();
         let scratch = tables.take_scratch();
@@ -66,9 +70,10 @@ impl BodyReader {
         }
     }
 
-    /// Reads samples from the start of `window` and returns the number of bytes consumed. The next
-    /// window must start with the unconsumed bytes and, unless it is the last, add at least as many
-    /// new ones. `last` marks the end of the body. An empty body is one empty last window.
+    /// Reads samples from the start of `window`, the next chunk of the body, and returns the number
+    /// of bytes consumed. The next window must start with the unconsumed bytes and, unless it is
+    /// the last, add at least as many new ones. `last` marks the end of the body. For an empty
+    /// body, pass one empty window with `last` set.
     ///
     /// # Errors
     /// The body has a syntax error. The rest need not be fed, and `finish` reports the error too.
@@ -137,7 +142,9 @@ impl BodyReader {
         outcome
     }
 
-    /// The target's layout, if the body matched it and the fast path applies.
+    /// The fast path: returns the target's cached lines (`Layout`) if the body differs from them
+    /// only in its values, has no explicit timestamps and exceeds no limit, and the target is in
+    /// its steady state.
     fn steady(&self, tables: &mut Tables, state: &mut TargetState) -> Option<Rc<Layout>> {
         let derivation = state.derivation(tables);
         let layout = state.layout.as_ref()?;
@@ -159,7 +166,8 @@ impl BodyReader {
         steady.then(|| layout.clone())
     }
 
-    /// For a new target, returns a layout if its body matched another target's and breaks no limit.
+    /// For a new target whose body has the same lines as another target's and exceeds no limit,
+    /// returns these lines as a `Layout`.
     fn guessed(
         &self,
         tables: &mut Tables,
@@ -270,7 +278,8 @@ impl BodyReader {
         ];
         let first = failing.into_iter().flatten().min_by_key(|(raw, _)| *raw);
         if let Some((raw, reason)) = first {
-            // This line comes before any syntax error, so its error wins.
+            // Reading stops at a syntax error, so this invalid line comes before any syntax error.
+            // Report the line's error instead.
             error = Some(reason);
             seen = raw;
             scraped = raw + 1;
@@ -327,8 +336,8 @@ impl BodyReader {
     }
 }
 
-/// Finishes a successful scrape off the fast path: its layout changed, or the previous scrape
-/// failed.
+/// Finishes a successful scrape that cannot take the fast path, for example because the body's
+/// lines changed or the previous scrape failed.
 fn commit(
     tables: &Tables,
     state: &mut TargetState,
@@ -368,8 +377,8 @@ fn commit(
     stats.out_of_bounds = judged.out_of_bounds;
     let mut times = std::mem::take(&mut judged.times);
     if !layout.stamped.is_empty() || !times.is_empty() {
-        // A series that continues with explicit timestamps was marked stale at the scrape's time,
-        // so that becomes its last timestamp.
+        // A series may get a staleness marker and still continue with explicit timestamps. The
+        // marker has the scrape's time, so that becomes the series' last timestamp.
         let canonical = |&raw: &u32| change.old.map(|old| (old.canonical(raw), ()));
         for series in change
             .carry(&stale.raw.iter().filter_map(canonical).collect())
@@ -447,7 +456,7 @@ fn success(
     }
 }
 
-/// Truncates `segments` to the first `len` entries.
+/// Truncates `segments` so that they cover only the first `len` sample lines.
 fn truncate(segments: &mut Vec<Segment>, len: u32) {
     segments.retain(|segment| segment.at < len);
     if let Some(last) = segments.last_mut() {
@@ -455,7 +464,8 @@ fn truncate(segments: &mut Vec<Segment>, len: u32) {
     }
 }
 
-/// Whether a layout has so many runs, or retains so much unused text, that it should be rebuilt.
+/// Whether a layout is split into so many runs of lines, or retains so much unused text, that it
+/// should be rebuilt.
 fn is_fragmented(runs: &[crate::matcher::TextRun], len: u32) -> bool {
     if runs.len() > RUNS_SPARE + len as usize / 2 {
         return true;

@@ -1,4 +1,5 @@
-//! Compares a target's old and new layout to find the series that occur in both.
+//! Compares the lines of a target's previous and current body (their `Layout`s) to find the series
+//! that occur in both.
 
 use crate::matcher::template::write_identity;
 use crate::matcher::{Derivation, Layout, Segment, Source};
@@ -8,21 +9,25 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The difference between a target's previous and current layout.
+/// The difference between the lines of a target's previous body and those of its current body, each
+/// stored as a `Layout`.
 pub(super) struct Change<'a> {
     pub(super) old: Option<&'a Layout>,
     pub(super) new: &'a Layout,
-    /// The origin, old or new, of every entry of `new`.
+    /// For each range of sample lines in `new`, whether it was matched in `old` or is new.
     pub(super) segments: &'a [Segment],
     pub(super) target: &'a Target,
     pub(super) hasher: &'a RandomState,
-    /// Whether the rules changed, in which case equal text may give different series.
+    /// Whether the scrape rules changed between the two bodies, in which case equal text may give
+    /// different series.
     pub(super) relabelled: bool,
-    /// Whether series must be compared by their labels, because their text is not conclusive.
+    /// Whether series must be compared by their labels after relabelling, because comparing the
+    /// text of their lines does not tell whether they are the same.
     pub(super) by_labels: bool,
-    /// The `Source::Old` segments, sorted by their position in `old`.
+    /// The ranges of lines that also occur in the previous body (`Source::Old`), sorted by their
+    /// position in that body.
     by_old: Vec<Segment>,
-    /// The old entries that were not matched by text, keyed by the hash of their labels.
+    /// The old sample lines that were not matched by text, keyed by the hash of their labels.
     index: OnceCell<HashMap<u64, Vec<u32>, RandomState>>,
 }
 
@@ -55,7 +60,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The index of the old entry that has the same text as new entry `raw`.
+    /// The index of the old sample line that has the same text as line `raw` of the new layout.
     pub(super) fn old_index_of(&self, raw: u32) -> Option<u32> {
         let next = self
             .segments
@@ -66,7 +71,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The index of the new entry that has the same text as old entry `raw`.
+    /// The index of the new sample line that has the same text as line `raw` of the old layout.
     pub(super) fn new_index_of(&self, raw: u32) -> Option<u32> {
         let next = self
             .by_old
@@ -76,7 +81,8 @@ impl<'a> Change<'a> {
         (from <= raw).then(|| segment.at + (raw - from))
     }
 
-    /// The ranges of old entries whose text is missing from the new layout, in ascending order.
+    /// The ranges of old sample lines whose text is missing from the new layout, in ascending
+    /// order.
     pub(super) fn removed(&self) -> Vec<(u32, u32)> {
         let len = self.old.map_or(0, Layout::len);
         let mut removed = Vec::new();
@@ -94,7 +100,8 @@ impl<'a> Change<'a> {
         removed
     }
 
-    /// The ranges of new entries whose text is missing from the old layout, in ascending order.
+    /// The ranges of new sample lines whose text is missing from the old layout, in ascending
+    /// order.
     pub(super) fn new_ranges(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
         self.segments.iter().filter_map(|segment| {
             let new = matches!(segment.source, Source::New(_));
@@ -102,7 +109,8 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// The ranges of new entries that must be compared with old ones by labels, in ascending order.
+    /// The ranges of lines in the new layout that must be compared with old ones by labels, in
+    /// ascending order.
     fn unclear(&self) -> Vec<(u32, u32)> {
         match self.by_labels {
             true => vec![(0, self.new.len())],
@@ -110,7 +118,8 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The index of the first old entry that is the same series as new entry `raw`, if any.
+    /// The index of the first old sample line that has the same series as line `raw` of the new
+    /// layout, if any.
     pub(super) fn old_series(&self, raw: u32) -> Option<u32> {
         let old = self.old?;
         if !self.by_labels
@@ -131,8 +140,8 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Re-keys per-series state from the old layout to the new one. Each key is the raw index of a
-    /// series' first line.
+    /// Converts the keys of a per-series map from line indices in the previous body to line indices
+    /// in the current one. Each key is the index of a series' first sample line.
     pub(super) fn carry<T: Copy>(&self, known: &HashMap<u32, T>) -> HashMap<u32, T> {
         let mut carried = HashMap::new();
         if known.is_empty() {
@@ -156,7 +165,8 @@ impl<'a> Change<'a> {
         carried
     }
 
-    /// Hashes the labels of entry `kept` of `block`, with the target's labels filled in.
+    /// Hashes the labels of the series at index `kept` in `block`, with the target's labels filled
+    /// in.
     pub(super) fn series_hash(&self, block: &Block, kept: u32, bytes: &mut Vec<u8>) -> u64 {
         bytes.clear();
         write_identity(block, kept, Some(self.target), bytes);
@@ -179,7 +189,7 @@ impl<'a> Change<'a> {
                     if let Some((block, kept)) = old.kept(raw) {
                         let hash = self.series_hash(block, kept, &mut bytes);
                         let entries = index.entry(hash).or_default();
-                        // Lookups only need the first entry of each series.
+                        // Lookups only need the first line of each series.
                         let first = old.canonical(raw) == raw;
                         if first {
                             entries.push(raw);
@@ -192,27 +202,27 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Start and end of a segment in the old layout.
+/// The start and end of the range of lines that `segment` covers in the old layout.
 fn old_range(segment: &Segment) -> (u32, u32) {
     match segment.source {
         Source::Old(from) | Source::New(from) => (from, from + segment.len),
     }
 }
 
-/// The entries of a layout that are tracked, meaning that they get a staleness marker when they
-/// disappear.
+/// The sample lines of a layout that are tracked, meaning that their series get a staleness marker
+/// when they disappear.
 pub(super) struct Tracking<'a> {
     pub(super) layout: &'a Layout,
-    /// Entries at or after this raw index are not tracked.
+    /// Sample lines at or after this index are not tracked for staleness.
     pub(super) to: u32,
-    /// The raw indices of further untracked entries, in ascending order.
+    /// The indices of further sample lines that are not tracked, in ascending order.
     pub(super) except: &'a [u32],
-    /// Whether entries with an explicit timestamp are tracked too.
+    /// Whether lines with an explicit timestamp are tracked for staleness too.
     pub(super) stamped: bool,
 }
 
 impl Tracking<'_> {
-    /// Whether entry `raw` is tracked.
+    /// Whether sample line `raw` is tracked for staleness.
     pub(super) fn contains(&self, raw: u32) -> bool {
         raw < self.to
             && self.except.binary_search(&raw).is_err()
@@ -221,7 +231,7 @@ impl Tracking<'_> {
             && self.layout.kept(raw).is_some()
     }
 
-    /// Whether every entry before `to` that relabelling kept is tracked.
+    /// Whether every sample line before `to` that relabelling kept is tracked for staleness.
     pub(super) fn tracks_all_before(&self, to: u32) -> bool {
         to <= self.to
             && self.except.is_empty()
@@ -229,14 +239,15 @@ impl Tracking<'_> {
             && self.layout.collisions.same.is_empty()
     }
 
-    /// The log block and entry of the series at `raw`, if it is tracked.
+    /// If sample line `raw` is tracked for staleness, returns the block of series (as stored in the
+    /// log) that holds the line's series, and the series' index in that block.
     pub(super) fn series(&self, raw: u32) -> Option<(&Arc<Block>, u32)> {
         self.contains(raw).then(|| self.layout.kept(raw)).flatten()
     }
 }
 
-/// Returns the ranges of new entries if only those need a collision check, because the old layout
-/// had no collisions under the same rules.
+/// Returns the ranges of new lines if only they need checking for duplicate series, which is the
+/// case if the previous body had no duplicates and the rules are unchanged.
 pub(super) fn known_apart(
     old: Option<&Layout>,
     derivation: &Derivation,

@@ -1,8 +1,9 @@
 //! Validates a body's exemplars and filters out those that were already logged.
 //!
 //! Source: Prometheus tsdb/agent/db.go `AppendExemplar`, model/exemplar/exemplar.go `Equals`.
-//! Prometheus remembers the last exemplar of each series. A native histogram exposes several in
-//! every scrape, so there the newest timestamp is remembered instead, and each is sent once.
+//! Prometheus remembers the last exemplar of each series. A native histogram exposes several
+//! exemplars in every scrape, so for it the newest exemplar timestamp is remembered instead, and
+//! each exemplar is sent once.
 
 use crate::matcher::{Layout, Scratch};
 use ahash::RandomState;
@@ -13,14 +14,15 @@ use std::collections::HashMap;
 /// The maximum length of a label set, in characters of names and values. Source: OpenMetrics 1.0.0,
 /// "Exemplars".
 const LABEL_SET_CHARS_MAX: usize = 128;
-/// This bit is set if the value remembered for a series is a timestamp rather than a hash.
+/// For each series, either the hash of its last exemplar or its newest exemplar timestamp is
+/// remembered. This bit is set if the remembered value is a timestamp.
 const IS_TIME: u64 = 1 << 63;
 
 /// The accepted and dropped exemplars of one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// The accepted exemplars, sorted by `index`, which is still a raw index and not a position in
-    /// the record.
+    /// The accepted exemplars, sorted by their `index` field. That field still counts the body's
+    /// sample lines here, and is later converted to an index into the log record's values.
     pub(super) exemplars: Vec<Exemplar>,
     /// The number of exemplars dropped because they are invalid or their sample was rejected.
     pub(super) dropped: u32,
@@ -29,8 +31,8 @@ pub(super) struct Taken {
 /// Selects the exemplars to log. Skips one that repeats the last exemplar of its series or, for a
 /// native histogram, is not newer than those seen before.
 ///
-/// `last` maps the first raw index of each series to its last exemplar's hash or newest timestamp,
-/// and is updated. `timestamp_ms` returns the timestamp of a sample.
+/// `last` maps the index of each series' first sample line to its last exemplar's hash or newest
+/// timestamp, and is updated. `timestamp_ms` returns the timestamp of a sample.
 pub(super) fn take(
     layout: &Layout,
     scratch: &Scratch,
@@ -40,7 +42,8 @@ pub(super) fn take(
     timestamp_ms: impl Fn(u32) -> i64,
 ) -> Taken {
     let mut taken = Taken::default();
-    // The current native histogram's raw index, and its newest exemplar time before this scrape.
+    // The line index of the current native histogram, and its newest exemplar time before this
+    // scrape.
     let mut native: Option<(u32, u64)> = None;
     for exemplar in &scratch.exemplars {
         if layout.kept(exemplar.raw).is_none() {
@@ -69,7 +72,8 @@ pub(super) fn take(
                 _ => last.get(&series).copied().unwrap_or(0),
             };
             native = Some((exemplar.raw, before));
-            // If `before` is a hash, it lacks `IS_TIME` and so is less than any time.
+            // The remembered value `before` may be a hash instead of a timestamp. A hash has the
+            // `IS_TIME` bit clear, so it is less than any timestamp.
             if time <= before {
                 continue;
             }

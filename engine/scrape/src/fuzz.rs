@@ -9,12 +9,12 @@ use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{Target, next_id};
 use std::sync::Arc;
 
-/// Scrapes `data` as a protobuf body twice in one piece and once in small windows. The first byte
-/// chooses the rules and the window size.
+/// Scrapes `data` as a protobuf body twice in one piece and once in small chunks. The first byte
+/// chooses the rules and the chunk size.
 ///
 /// # Panics
-/// If the window size changes the outcome, if the second scrape reports series of the first as new,
-/// or if the matcher rejects a generated line.
+/// If the chunk size changes the outcome, if the second scrape reports series of the first as new,
+/// or if a text line generated from the protobuf does not parse.
 #[inline]
 pub fn protobuf(data: &[u8]) {
     let Some((&choice, body)) = data.split_first() else {
@@ -42,9 +42,9 @@ pub fn protobuf(data: &[u8]) {
     let mut other = TargetState::new(target.clone(), rules);
     let step = 1 + usize::from(choice >> 5) * 7;
     let windowed = scrape(&mut Tables::new(), &mut other, body, step, 1);
-    let record = model::Record::of(&whole, &target).expect("BUG: a record that does not fit");
-    let same = model::Record::of(&windowed, &target).expect("BUG: a record that does not fit");
-    assert_eq!(record, same, "windows change the outcome");
+    let record = model::Record::of(&whole, &target).expect("BUG: the record is inconsistent");
+    let same = model::Record::of(&windowed, &target).expect("BUG: the record is inconsistent");
+    assert_eq!(record, same, "the outcome depends on the chunk size");
     assert_eq!(whole.error, windowed.error);
     let histograms = |outcome: &Outcome| {
         let sides = outcome.sides.as_deref().cloned();
@@ -58,10 +58,11 @@ pub fn protobuf(data: &[u8]) {
         Some(_) => {}
         None => {
             assert_eq!(again.error, None);
-            // A sample's timestamp may be rejected in one scrape and accepted in the next.
+            // If explicit timestamps are honoured, a sample may be rejected in the first scrape and
+            // accepted in the second, where it then counts as added.
             assert!(
                 honors || again.stats.series_added == 0,
-                "the series are known"
+                "the second scrape counted known series as added"
             );
         }
     }

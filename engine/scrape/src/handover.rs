@@ -1,9 +1,10 @@
-//! Hands a target's known series to its next owner, encoded as a scrape without values.
+//! Hands a target's known series to the node that scrapes it next, encoded as a scrape without
+//! values.
 //!
-//! This lets the next owner mark series stale that disappear during the move, and not count known
-//! series as added. As in the log, the layout's last run is the automatic series. The last explicit
-//! timestamp and exemplar of each series are not handed over, so one of each may be sent again, as
-//! after a restart.
+//! The new owner can then write staleness markers for series that disappear during the move, and
+//! does not count known series in `scrape_series_added`. As in the log, the automatic series (`up`,
+//! `scrape_*`) come last. The last explicit timestamp and the last exemplar of each series are not
+//! handed over, so one sample and one exemplar may be sent again, as after a restart.
 
 use super::change::Tracking;
 use super::target_state::TargetState;
@@ -12,7 +13,7 @@ use ringscrape_wal::definition::{self as wal, next_id};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape};
 use std::sync::Arc;
 
-/// Collects series, in order, for the layout of a handover.
+/// Collects, in order, the series to hand over to the target's next owner.
 #[derive(Default)]
 struct Series {
     runs: Vec<wal::Run>,
@@ -52,7 +53,7 @@ impl TargetState {
         };
         Some(Scrape {
             target: self.target.clone(),
-            // The route is empty, because each node has its own endpoints.
+            // List no remote write endpoints, because each node has its own.
             route: Arc::new(wal::Route {
                 id: next_id(),
                 endpoints: Box::default(),
@@ -76,7 +77,8 @@ impl TargetState {
         true
     }
 
-    /// Builds a layout of all known series. Also returns the positions of the untracked ones.
+    /// Lists all known series of the target as a `wal::Layout`. Also returns the positions of those
+    /// that are not tracked for staleness.
     fn irregular(&self, automatic: &Arc<wal::Block>) -> (Arc<wal::Layout>, Vec<u32>) {
         let mut series = Series::default();
         if let Some(layout) = self.layout.as_deref() {
@@ -87,7 +89,8 @@ impl TargetState {
                 Arc::ptr_eq(&have.block, &run.block) && (have.from..have.to).contains(&kept)
             })
         };
-        // After a takeover, `taken_over` is a superset of `restored`.
+        // After a handover from another node, `taken_over` holds all series that it knew, including
+        // the tracked ones in `restored`. After a restart, only `restored` is set.
         let known = match self.taken_over.is_empty() {
             true => &self.restored,
             false => &self.taken_over,

@@ -4,7 +4,7 @@ use super::outcome::ScrapeError;
 use super::target_state::TargetState;
 use crate::matcher::{HistogramFault, Layout, RawHistogram, Reject, TextRun};
 
-/// The raw index and error of the first sample line whose labels fail the scrape.
+/// The index of the first sample line whose labels fail the scrape, and the error.
 pub(super) fn first_failing(runs: &[TextRun], state: &TargetState) -> Option<(u32, ScrapeError)> {
     let mut raw = 0;
     for run in runs {
@@ -34,7 +34,8 @@ pub(super) fn has_no_fault(histograms: &[RawHistogram]) -> bool {
     histograms.iter().all(|histogram| histogram.form.is_ok())
 }
 
-/// The raw index and error of the first kept line with an inconsistent native histogram.
+/// The index of the first sample line that relabelling kept and whose native histogram is
+/// inconsistent, and the error.
 pub(super) fn first_invalid(
     runs: &[TextRun],
     histograms: &[RawHistogram],
@@ -59,7 +60,7 @@ pub(super) fn first_invalid(
     None
 }
 
-/// Whether a kept line has a native histogram with too many buckets.
+/// Whether a line that relabelling kept has a native histogram with too many buckets.
 pub(super) fn has_too_many_buckets(layout: &Layout, histograms: &[RawHistogram]) -> bool {
     histograms.iter().any(|histogram| {
         histogram.form == Err(HistogramFault::Buckets) && layout.kept(histogram.raw).is_some()
@@ -92,7 +93,8 @@ fn first_oversized(run: &TextRun, to: u32, state: &TargetState) -> Option<(u32, 
     None
 }
 
-/// The first sample beyond `sample_limit` (0 = none) among the first `seen` sample lines.
+/// Finds the first sample that exceeds `sample_limit` (0 means no limit) among the first `seen`
+/// sample lines.
 pub(super) fn first_beyond(layout: &Layout, seen: u32, sample_limit: u64) -> Option<u32> {
     if sample_limit == 0 || counted(layout, seen) as u64 <= sample_limit {
         return None;

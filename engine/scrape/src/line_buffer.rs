@@ -1,4 +1,5 @@
-//! Rewrites samples that the matcher cannot read directly (protobuf, converted text) as text lines.
+//! Rewrites samples from protobuf or converted text as text lines, because only text can be matched
+//! against the lines of the previous scrape.
 //!
 //! Every line ends in the value 0, so two scrapes give identical lines as long as their series are
 //! the same. The real values and all other data are stored separately, by line number.
@@ -7,7 +8,8 @@ use crate::matcher::{RawExemplar, RawHistogram, Scratch};
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_model::names::Validation;
 
-/// The lines and sample data read from a body. The fields correspond to those of `Scratch`.
+/// The text lines generated from a body, and the data of their samples. The fields correspond to
+/// those of `Scratch`, the matcher's buffers.
 #[derive(Debug, Default)]
 pub(crate) struct LineBuffer {
     /// Lines that the matcher has not consumed yet.
@@ -21,7 +23,7 @@ pub(crate) struct LineBuffer {
 }
 
 impl LineBuffer {
-    /// Ends the line whose series was just written, and returns its raw index.
+    /// Ends the line whose series was just written, and returns its index among the sample lines.
     pub(crate) fn end_line(&mut self, value: f64, timestamp_ms: Option<i64>) -> u32 {
         self.text.extend_from_slice(b" 0\n");
         let raw = self.values.len() as u32;
@@ -57,7 +59,7 @@ pub(crate) fn put_label(out: &mut Vec<u8>, name: &str, value: &str) {
     out.push(b'"');
 }
 
-/// Writes a name, in quotes unless it `is_plain`.
+/// Writes a metric or label name, in quotes unless `is_plain` is set.
 pub(crate) fn put_name(out: &mut Vec<u8>, name: &str, is_plain: bool) {
     if is_plain {
         out.extend_from_slice(name.as_bytes());

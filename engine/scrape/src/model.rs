@@ -28,9 +28,10 @@ type Shown = (Vec<(String, String)>, u64, Option<i64>);
 pub struct Model {
     target: Arc<Target>,
     rules: Arc<ScrapeRules>,
-    /// The series texts that do not count as added, each with its final labels.
+    /// The series that do not count towards `scrape_series_added`, each as its exposed name and
+    /// labels and its final labels.
     cache: HashSet<(Vec<u8>, Labels)>,
-    /// The TYPE under which each series text was first seen.
+    /// The TYPE under which each series was first seen, keyed by its exposed name and labels.
     kinds: HashMap<Vec<u8>, FamilyKind>,
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
@@ -38,7 +39,7 @@ pub struct Model {
     reported: bool,
 }
 
-/// One pass over a body.
+/// The state collected while reading one body.
 #[derive(Default)]
 struct Pass {
     total: u32,
@@ -48,7 +49,8 @@ struct Pass {
     over_limit: bool,
     error: Option<&'static str>,
     dropped: [u32; 3],
-    /// Every series text in the body with its final labels, even if its sample was dropped.
+    /// Every series in the body, as exposed and with its final labels, even if its sample was
+    /// dropped.
     lines: HashSet<(Vec<u8>, Labels)>,
     series: BTreeSet<Labels>,
     plain: BTreeSet<Labels>,
@@ -184,7 +186,8 @@ impl Model {
             self.rules.sample_limit as f64,
             report.body_bytes as f64,
         ];
-        // Deviation 4: skip an automatic series that the target itself exposes at this timestamp.
+        // Skip an automatic series (`up`, `scrape_*`) that the target itself exposes at this
+        // timestamp (deviation 4 in the crate's documentation).
         let exposed: BTreeSet<_> = record
             .samples
             .iter()
@@ -242,7 +245,8 @@ impl Model {
                 pass.dropped[2] += 1;
                 rejected = true;
             } else if !first_plain {
-                // Deviation 1: Prometheus appends it, but one sample of a series is enough.
+                // Prometheus appends this duplicate, but one sample of a series is enough
+                // (deviation 1 in the crate's documentation).
                 pass.dropped[0] += 1;
                 appended = true;
             } else if last_ms.is_some_and(|&last_ms| timestamp_ms <= last_ms - window_ms) {

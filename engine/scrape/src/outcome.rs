@@ -31,12 +31,13 @@ pub enum Failure {
         /// The limit in uncompressed bytes.
         limit_bytes: u64,
     },
-    /// Anything else: connection, status, timeout, Content-Type, target_limit.
+    /// Any other failure, such as a connection error, a bad status or Content-Type, a timeout or an
+    /// exceeded `target_limit`.
     #[error("{0}")]
     Other(String),
 }
 
-/// Why a scrape failed: `up` is 0.
+/// Why a scrape failed. The `up` series of a failed scrape is 0.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScrapeError {
     /// The body has a syntax error.
@@ -48,7 +49,7 @@ pub enum ScrapeError {
         column: u64,
         /// What was expected and what was found.
         reason: String,
-        /// Up to 40 bytes of the body.
+        /// Up to 40 bytes of the body at the position of the error.
         near: String,
     },
     /// The body is not a valid sequence of protobuf metric families.
@@ -82,7 +83,7 @@ pub enum ScrapeError {
         /// The configured number of samples.
         limit: u64,
     },
-    /// `BodyReader::finish` was called before the body's last window.
+    /// `BodyReader::finish` was called before the last chunk of the body was fed to it.
     #[error("the body was not read to its end")]
     Incomplete,
     /// There was no body.
@@ -109,7 +110,8 @@ pub struct Stats {
     pub exemplars_dropped: u32,
     /// Classic histograms that could not be converted because they are inconsistent.
     pub invalid_histograms: u32,
-    /// Sample lines that matched the expected layout and needed no parsing.
+    /// The number of sample lines that matched the cached lines of an earlier scrape and needed no
+    /// parsing.
     pub matched: u32,
     /// Sample lines that the parser had to read.
     pub parsed: u32,
@@ -117,14 +119,15 @@ pub struct Stats {
     pub stale_markers: u32,
 }
 
-/// The result of one scrape, ready for the log. Adding a target and a route makes it a
-/// `ringscrape_wal::scrape::Scrape`.
+/// The result of one scrape, ready for the log. Adding the target and its remote write endpoints
+/// makes it a `ringscrape_wal::scrape::Scrape`.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// The scrape's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// The series that `values` belong to. The automatic series are always the last run, except in
-    /// the outcomes of `end_of_run`, whose layout is empty, and of `TargetState::zero_samples`.
+    /// The series that `values` belong to. The automatic series (`up`, `scrape_*`) come last. They
+    /// are missing only from the record of a removed target (`end_of_run`), which lists no series,
+    /// and from the record of zeros at start timestamps (`TargetState::zero_samples`).
     pub layout: Arc<Layout>,
     /// One value for each series of `layout`.
     pub values: Vec<f64>,
@@ -134,6 +137,6 @@ pub struct Outcome {
     pub sides: Option<Box<OptionalColumns>>,
     /// Why the scrape failed, if it did.
     pub error: Option<ScrapeError>,
-    /// Counts for the automatic series and the agent's own metrics.
+    /// Counts for the automatic series (`up`, `scrape_*`) and this process's own metrics.
     pub stats: Stats,
 }

@@ -19,7 +19,8 @@ pub(super) struct AutomaticValues {
     pub(super) body_bytes: f64,
 }
 
-/// Adds the values of the automatic series, in their order.
+/// Appends the values of the automatic series (`up`, `scrape_*`), in the order in which a record
+/// lists these series.
 pub(super) fn push_automatic(
     values: &mut Vec<f64>,
     state: &TargetState,
@@ -73,10 +74,10 @@ pub(super) fn without_samples(
     }
 }
 
-/// Builds the record of a scrape that yielded no body: `up` is 0, and all tracked series are marked
-/// stale, once.
+/// Builds the record of a scrape that yielded no body: `up` is 0, and all series tracked for
+/// staleness get a staleness marker. Further failures do not repeat the markers.
 ///
-/// Drop any `BodyReader` that was begun for this scrape.
+/// The caller should drop any `BodyReader` that was begun for this scrape.
 pub fn fail(
     tables: &mut Tables,
     state: &mut TargetState,
@@ -99,8 +100,8 @@ pub fn fail(
     )
 }
 
-/// Builds the record of an empty or missing body. All tracked series go stale, but the layout is
-/// kept.
+/// Builds the record of an empty or missing body. All tracked series go stale, but the cached lines
+/// are kept for matching the next body.
 pub(super) fn nothing_seen(
     tables: &mut Tables,
     state: &mut TargetState,
@@ -163,10 +164,10 @@ fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) 
     stale
 }
 
-/// Builds the last record of a removed target: staleness markers for all tracked and automatic
-/// series, at the time of the next scrape. Returns `None` if the target was never scraped.
+/// Builds the last record of a removed target: staleness markers for all its series, including `up`
+/// and `scrape_*`, at the time of the next scrape. Returns `None` if the target was never scraped.
 ///
-/// The outcome's layout is empty. Drop `state` afterwards.
+/// The outcome holds no other samples. The caller should drop `state` afterwards.
 pub fn end_of_run(
     tables: &mut Tables,
     state: &mut TargetState,

@@ -16,16 +16,17 @@ use crate::matcher::{Derivation, Layout, Parts, Scratch, Segment, Source, Tables
 use ringscrape_exposition::Dialect;
 use std::rc::Rc;
 
-/// After a failure, unreached lines are forgotten if the total would exceed twice the lines of the
-/// last success plus this slack. Source: Prometheus scrape/scrape.go `iterDone`.
+/// After a failed scrape, cached lines that were not reached in the body normally stay cached. They
+/// are forgotten if the cache would then hold more than twice the lines of the last successful
+/// scrape, plus this slack. Source: Prometheus scrape/scrape.go `iterDone`.
 const KEPT_SPARE: u32 = 1000;
 
 /// The part of a body that was read before its scrape failed.
 pub(super) struct Partial {
-    /// The origin, old or new, of the entries before the failure.
+    /// For each range of sample lines before the failure, whether it was already known or is new.
     pub(super) segments: Vec<Segment>,
     pub(super) dialect: Dialect,
-    /// How many entries came before the failure.
+    /// How many sample lines came before the failure.
     pub(super) seen: u32,
     /// The value to report as `scrape_samples_scraped`.
     pub(super) scraped: u32,
@@ -136,8 +137,8 @@ pub(super) fn roll_back(
     outcome
 }
 
-/// Appends the old entries that the body did not reach, so that the next scrape can still match
-/// them.
+/// Appends the previous body's lines that were not reached before the scrape failed, so that the
+/// next scrape can still match them.
 fn keep_rest(state: &TargetState, old: Option<&Layout>, partial: &mut Partial) {
     let Some(old) = old.filter(|old| old.dialect == partial.dialect) else {
         return;
@@ -170,8 +171,8 @@ fn keep_rest(state: &TargetState, old: Option<&Layout>, partial: &mut Partial) {
     }
 }
 
-/// The last write time of each entry's series in the new layout. Only valid for a series' first
-/// entry.
+/// For each sample line of the new layout, when its series was last written. If a series has
+/// several lines, only the time of the first is valid.
 fn written(
     state: &TargetState,
     change: &Change<'_>,

@@ -1,8 +1,8 @@
-//! Computes `scrape_series_added` from the change between two layouts.
+//! Computes `scrape_series_added` by comparing the lines of a target's previous and current body.
 //!
-//! Prometheus counts by exposed series text, not by final labels. A text is known if its sample was
-//! appended in the last successful scrape or in a failed one since. A line whose HELP changed is
-//! not new.
+//! Prometheus identifies a series by its name and labels as exposed, not by its labels after
+//! relabelling. A series is known if its sample was appended in the last successful scrape or in a
+//! failed one since. A line whose HELP changed is not new.
 //!
 //! Source: Prometheus scrape/scrape.go `scrapeCache`.
 
@@ -18,14 +18,13 @@ use std::collections::HashSet;
 pub(super) struct Added {
     /// The value of `scrape_series_added`.
     pub(super) count: u32,
-    /// The ascending ranges of raw indices in the new layout that remain unknown, because their
-    /// samples were not appended.
+    /// The ascending ranges of lines in the new layout whose samples were not appended, so that
+    /// they can still count as added in a later scrape.
     pub(super) counts_as_added: Vec<(u32, u32)>,
 }
 
-/// Counts the added series. Samples from raw index `to` on were not appended, nor were those in
-/// `rejected`. Entries from `seen` on are not from this body, but retained from the previous
-/// layout.
+/// Counts the added series. Samples from line `to` on were not appended, nor were those in
+/// `rejected`. Lines from `seen` on are not from this body, but retained from the previous layout.
 pub(super) fn count(
     change: &Change<'_>,
     state: &TargetState,
@@ -101,7 +100,7 @@ fn identity(state: &TargetState, block: &Block, kept: u32) -> Vec<u8> {
     bytes
 }
 
-/// The ascending ranges of raw indices in the new layout whose text may be unknown.
+/// The ascending ranges of lines in the new layout that may count as added.
 fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
     let mut ranges = Vec::new();
     for segment in change.segments {
@@ -131,21 +130,24 @@ fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {
     Some((text, identity))
 }
 
-/// A hash that is the same for equal `Line`s of both layouts, if relabelling kept the line.
+/// A hash of sample line `raw` that is equal for lines with the same exposed text and final labels,
+/// whether in the previous or the current body. `None` if relabelling dropped the line.
 fn line_hash(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<u64> {
     let labels_hash = layout.labels_hash(raw)?;
     Some(match change.by_labels {
-        // Hash the text, because lines may share labels, or a line's labels may have changed.
+        // Hash the exposed text rather than the labels, because several lines may have the same
+        // labels, or a line's labels may have changed.
         true => change.hasher.hash_one(layout.series(raw, &mut Vec::new())),
-        // The stored hash avoids rebuilding a line whose text was dropped.
+        // Use the stored hash of the labels. Hashing the text would mean rebuilding it if it was
+        // dropped to save memory.
         false => labels_hash.into(),
     })
 }
 
-/// The known lines that a candidate could equal: old lines that were not matched, and lines of
-/// series that occur more than once in the body.
+/// The known lines to compare a seemingly new line with: lines of the previous body that were not
+/// matched, and lines of series that occur more than once in the body.
 struct KnownLines {
-    /// `line_hash` and raw index in the old layout, sorted.
+    /// Pairs of `line_hash` and line index in the old layout, sorted.
     lines: Vec<(u64, u32)>,
 }
 

@@ -58,7 +58,8 @@ pub(super) fn sides(
     (!empty).then(|| Box::new(sides))
 }
 
-/// Re-indexes all columns to match the regrouped order of the record's values.
+/// Re-indexes all columns after the record's values have been reordered. `order` holds the new
+/// position of each value.
 fn reorder(sides: &mut OptionalColumns, order: &[u32]) {
     // The automatic series come last and keep their positions.
     let place = |index: &mut u32| *index = *order.get(*index as usize).unwrap_or(index);

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 /// A tracked series that may need a staleness marker.
 struct Candidate<'a> {
-    /// The raw index in the old layout, or `None` if the series was restored from the log.
+    /// The index of the series' line in the old layout, or `None` if the series was restored from
+    /// the log.
     raw: Option<u32>,
     block: &'a Arc<Block>,
     kept: u32,
@@ -24,12 +25,15 @@ struct Candidate<'a> {
 pub(super) struct Stale {
     pub(super) runs: Vec<Run>,
     pub(super) count: u32,
-    /// The raw indices of those series that are in the old layout, in ascending order.
+    /// For the stale series that have a line in the previous body, the indices of these lines, in
+    /// ascending order.
     pub(super) raw: Vec<u32>,
 }
 
 impl Stale {
-    /// Sorts and merges the runs of regrouped series, which body order splits into single entries.
+    /// Sorts and merges the ranges of stale series (`runs`) if the log stores the series in a
+    /// different order from the body. The ranges were collected in body order, so in that case each
+    /// holds only a single series.
     fn in_block_order(mut self, before: Option<&Tracking<'_>>) -> Self {
         if before.is_some_and(|before| before.layout.is_regrouped()) {
             self.runs
@@ -53,9 +57,9 @@ impl Stale {
     }
 }
 
-/// Returns the series that were tracked before a scrape but not after it. `times` holds the last
-/// explicit timestamp of each old series. A marker that is not newer is omitted, because it would
-/// be rejected.
+/// Returns the series that were tracked for staleness before a scrape but not after it. `times`
+/// holds the last explicit timestamp of each old series. A series is left out if its staleness
+/// marker would not be newer than that timestamp, because the marker would be rejected.
 pub(super) fn ended_series(
     change: &Change<'_>,
     before: Option<&Tracking<'_>>,
@@ -91,7 +95,8 @@ pub(super) fn ended_series(
     stale.in_block_order(before)
 }
 
-/// The tracked lines of the new layout in which a candidate's series may continue.
+/// The tracked lines of the current body that may have the same labels as a series that seems to
+/// have disappeared. If one does, that series gets no staleness marker.
 fn successors(
     change: &Change<'_>,
     before: Option<&Tracking<'_>>,
@@ -115,9 +120,10 @@ fn successors(
     lines
 }
 
-/// Whether the stored hashes prove that no candidate continues, as is usual under churn. This
-/// avoids reading the labels, which may be compressed. Valid only if the rules are unchanged, no
-/// series collide and none was restored from the log.
+/// Whether the stored hashes prove that none of the `candidates` for a staleness marker is still
+/// exposed, as is usual under churn. This avoids reading the labels, which may be compressed. Valid
+/// only if the rules are unchanged, no two lines have the same labels and no series was restored
+/// from the log.
 fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: &[u32]) -> bool {
     let is_comparable = |old: &&Layout| old.has_holes_of(change.new) && !old.exposes_automatic();
     let Some(old) = change.old.filter(is_comparable) else {
@@ -130,8 +136,8 @@ fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: 
         .all(|&raw| !hashes.contains(&change.new.labels_hash(raw)))
 }
 
-/// For each candidate, whether it goes stale because no successor and no automatic series has its
-/// labels.
+/// For each candidate, whether it goes stale because neither a line in `successors` nor an
+/// automatic series has its labels.
 fn compare_labels(
     change: &Change<'_>,
     candidates: &[Candidate<'_>],
@@ -145,8 +151,8 @@ fn compare_labels(
     }
     by_hash.sort_unstable();
     let mut ends = vec![true; candidates.len()];
-    // Mark each series only once. It can be a candidate twice: from both the log and the layout, or
-    // through lines with different timestamps.
+    // Mark each series stale only once. It can be a candidate twice: if it was both restored from
+    // the log and seen in the previous body, or if it had several lines with different timestamps.
     for equal in by_hash.chunk_by(|a, b| a.0 == b.0) {
         for (place, &(_, number)) in equal.iter().enumerate().skip(1) {
             let candidate = &candidates[number];
@@ -182,8 +188,8 @@ fn compare_labels(
     ends
 }
 
-/// Marks all tracked series stale, except the automatic ones. As in `ended_series`, a marker that
-/// is not newer than the series' entry in `times` is omitted.
+/// Marks all tracked series stale, except the automatic ones (`up`, `scrape_*`). A series is left
+/// out if the marker would not be newer than its last explicit timestamp in `times`.
 pub(super) fn end_all_series(
     before: Option<&Tracking<'_>>,
     restored: &[Run],
@@ -220,7 +226,8 @@ pub(super) fn end_all_series(
             }
         }
     }
-    // Restored series exist only before the first scrape, so the layout cannot repeat them.
+    // Series restored from the log or a handover are held only until the first scrape, so they
+    // cannot duplicate the series of a previous body.
     for run in restored {
         for kept in run.from..run.to {
             if !automatic.contains(&identity(&run.block, kept)) {
@@ -232,7 +239,8 @@ pub(super) fn end_all_series(
     stale.in_block_order(before)
 }
 
-/// Collects the tracked lines that are now missing or untracked; all of them if the rules changed.
+/// Collects the previous body's lines that were tracked for staleness and are now missing or no
+/// longer tracked. If the rules changed, collects all lines that were tracked.
 fn gone<'a>(
     change: &Change<'_>,
     before: &'a Tracking<'_>,

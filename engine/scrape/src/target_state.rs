@@ -1,4 +1,5 @@
-//! The state that a target keeps between scrapes: its layout and its tracked series.
+//! The state that a target keeps between scrapes: the lines of its last body, and the series that
+//! get a staleness marker when they disappear.
 
 use crate::matcher::{Derivation, Layout, SeriesRules, Tables, push_run};
 use crate::outcome::{NEVER_MS, Outcome};
@@ -10,53 +11,60 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// One target's state: the layout that its next body is expected to follow, and the series tracked
-/// for staleness.
+/// One target's state: the lines that its next body is expected to have (`layout`), and the series
+/// tracked for staleness.
 ///
-/// All indices are raw indices of `layout`. Usually all its entries are tracked and the lists are
-/// empty. After a rolled-back scrape, the layout is the part of the body that was read, followed by
-/// the rest of the previous layout, and it is only partly tracked.
+/// All indices count the sample lines of `layout`. Usually all these lines are tracked and the
+/// lists are empty. After a scrape whose body was invalid or over a limit, the layout is the part
+/// of the body that was read, followed by the rest of the previous layout, and it is only partly
+/// tracked.
 #[derive(Debug)]
 pub struct TargetState {
     pub(super) target: Arc<wal::Target>,
     pub(super) rules: Arc<ScrapeRules>,
-    /// Fetched from the tables on first use, and reset to `None` when the rules change.
+    /// Relabels this target's lines. Fetched from `Tables` on first use, and reset to `None` when
+    /// the rules change.
     pub(super) derivation: Option<Rc<Derivation>>,
     pub(super) layout: Option<Rc<Layout>>,
-    /// Entries at or after this raw index are not tracked.
+    /// Sample lines at or after this index are not tracked for staleness.
     pub(super) tracked_to: u32,
-    /// Whether entries with an explicit timestamp are tracked too.
+    /// Whether lines with an explicit timestamp are tracked for staleness too.
     pub(super) tracked_stamped: bool,
-    /// The untracked entries before `tracked_to`, in ascending order.
+    /// The indices of further sample lines, before `tracked_to`, that are not tracked for
+    /// staleness. In ascending order.
     pub(super) untracked: Vec<u32>,
-    /// The ascending ranges of entries that `scrape_series_added` still treats as unknown.
+    /// The ascending ranges of lines whose series will count towards `scrape_series_added` when
+    /// their sample is next appended.
     pub(super) counts_as_added: Vec<(u32, u32)>,
-    /// Whether the layout comes from a rolled-back scrape.
+    /// Whether the layout comes from a scrape whose body was invalid or over a limit.
     pub(super) patched: bool,
     /// The tracked series restored from the log after a restart, or from the previous owner's
     /// handover.
     pub(super) restored: Vec<wal::Run>,
-    /// The series that the previous owner knew, which do not count as added. Cleared after the
-    /// first successful scrape, when the layout takes over.
+    /// The series that the target's previous owner knew, which do not count towards
+    /// `scrape_series_added`. Cleared after the first successful scrape, because `layout` then
+    /// holds the known series.
     pub(super) taken_over: Vec<wal::Run>,
-    /// The last timestamp of each series that has explicit ones, keyed by the raw index of its
-    /// first line.
+    /// The last timestamp of each series that has explicit ones, keyed by the index of its first
+    /// sample line.
     pub(super) times: HashMap<u32, i64>,
-    /// The hash or timestamp of each series' last exemplar, keyed by the raw index of its first
+    /// The hash or timestamp of each series' last exemplar, keyed by the index of its first sample
     /// line.
     pub(super) exemplars: HashMap<u32, u64>,
-    /// When a sample or staleness marker was last written for the entries without an explicit
+    /// When a sample or staleness marker was last written for the lines without an explicit
     /// timestamp.
     pub(super) written_ms: i64,
-    /// Replaces `written_ms` with one time per entry, if the times differ between entries.
+    /// The time of the last write for each sample line. Set only if the lines were last written at
+    /// different times, and then used instead of `written_ms`.
     pub(super) written_each_ms: Option<Box<[i64]>>,
-    /// The last write time of each series. Only kept if start timestamps become zero samples.
+    /// The last write time of each series. Only kept if the job writes a sample of 0 at each start
+    /// timestamp.
     pub(super) last_written: Option<Box<LastWritten>>,
     /// The indices of target labels whose values exceed `label_value_length_limit`.
     pub(super) oversized: Vec<u16>,
     /// The number of sample lines in the last successful scrape that had a body.
     pub(super) successful_len: u32,
-    /// Whether any scrape has been reported, so that the automatic series exist.
+    /// Whether any scrape has been recorded, so that the automatic series (`up`, `scrape_*`) exist.
     pub(super) reported: bool,
 }
 
@@ -113,7 +121,8 @@ impl TargetState {
             && self.rules.honor_timestamps == rules.honor_timestamps
             && self.rules.track_timestamps_staleness == rules.track_timestamps_staleness;
         if !keeps_cache {
-            // Prometheus starts a new cache: all series count as added once more.
+            // As in Prometheus, which starts a new scrape cache here, all series count towards
+            // `scrape_series_added` once more.
             let len = self.layout.as_ref().map_or(0, |layout| layout.len());
             self.counts_as_added = if len > 0 { vec![(0, len)] } else { Vec::new() };
             self.times.clear();
@@ -145,7 +154,7 @@ impl TargetState {
             hidden.sort_unstable();
         }
         self.restored.clear();
-        // The last run is the automatic series.
+        // Leave out the last run of series, which holds the automatic ones (`up`, `scrape_*`).
         let exposed = scrape
             .layout
             .runs
@@ -163,9 +172,10 @@ impl TargetState {
         true
     }
 
-    /// Returns a record of zero samples to log before `outcome`, if the rules enable them and a
-    /// series has just started. Call it for every scrape. If zero samples are enabled, it also
-    /// strips the start timestamps from `outcome` unless they are to be stored.
+    /// Returns a record to log before `outcome`, with a sample of 0 at the start timestamp of each
+    /// series that has just started, if the job enables these zero samples. Call it for every
+    /// scrape. If they are enabled, it also strips the start timestamps from `outcome`, unless the
+    /// job stores start timestamps.
     pub fn zero_samples(&mut self, outcome: &mut Outcome) -> Option<Outcome> {
         let wanted = self.rules.start_timestamps;
         if !wanted.as_zero_samples {
@@ -182,7 +192,8 @@ impl TargetState {
         zeros
     }
 
-    /// The derivation that relabels this target's text, looked up on first use.
+    /// The `Derivation`, which relabels this target's lines and caches the results. Looked up on
+    /// first use.
     pub(super) fn derivation(&mut self, tables: &mut Tables) -> Rc<Derivation> {
         let made = self
             .derivation
@@ -190,8 +201,9 @@ impl TargetState {
         made.clone()
     }
 
-    /// Whether all entries of the layout are tracked and known, with no special state left from
-    /// earlier scrapes.
+    /// Whether the target is in its steady state: every line is tracked for staleness, none is new
+    /// for `scrape_series_added`, and nothing is left over from a failed scrape, a restart or
+    /// explicit timestamps.
     pub(super) fn is_plain(&self) -> bool {
         let len = self.layout.as_ref().map_or(0, |layout| layout.len());
         self.tracked_to == len
@@ -203,8 +215,8 @@ impl TargetState {
             && self.written_each_ms.is_none()
     }
 
-    /// Records the marker's time as the last timestamp of stale series that have explicit
-    /// timestamps. `stale` holds raw indices.
+    /// For each stale series that has explicit timestamps, records the time of its staleness marker
+    /// as its last timestamp. `stale` holds indices of sample lines.
     pub(super) fn note_markers(&mut self, layout: &Layout, stale: &[u32], timestamp_ms: i64) {
         if layout.stamped.is_empty() && self.times.is_empty() {
             return;
@@ -217,7 +229,7 @@ impl TargetState {
         }
     }
 
-    /// When the series of an entry without an explicit timestamp was last written.
+    /// When the series of sample line `raw`, which has no explicit timestamp, was last written.
     pub(super) fn written_ms(&self, raw: u32) -> Option<i64> {
         let written = match &self.written_each_ms {
             Some(each) => each[raw as usize],

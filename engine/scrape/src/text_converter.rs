@@ -1,7 +1,7 @@
-//! Rewrites a text body before matching: converts classic histograms to native ones, and `_created`
-//! series to start timestamps.
+//! Rewrites a text body before its lines are compared with the previous scrape: converts classic
+//! histograms to native ones, and `_created` series to start timestamps.
 //!
-//! Only jobs that enable one of the two use this slower path, which parses every line.
+//! Only jobs that enable one of the two conversions use this slower path, which parses every line.
 //! Source of the semantics: Prometheus model/textparse, nhcbparse.go and openmetricsparse.go.
 
 use crate::line_buffer::{LineBuffer, put_label, put_name};
@@ -34,8 +34,8 @@ pub(crate) struct TextConverter {
     histogram: Option<OpenHistogram>,
     invalid_histograms: u32,
     hasher: RandomState,
-    /// The current family's lines as raw index and metric hash. `starts` maps that hash to a start
-    /// timestamp.
+    /// The current family's lines, as pairs of line index and hash of the labels that identify the
+    /// line's metric. `starts` maps that hash to a start timestamp.
     members: Vec<(u32, u64)>,
     starts: AHashMap<u64, i64>,
 }
@@ -57,7 +57,7 @@ enum Role {
     Sum,
     /// A `_created` series, and whether it belongs to this family.
     Created(bool),
-    /// Any other series of the family.
+    /// A series of this family that has none of the special roles.
     Member,
     Unrelated,
 }
@@ -112,8 +112,8 @@ impl TextConverter {
         };
         self.lines += memchr::memchr_iter(b'\n', &window[..at]).count() as u64;
         if matches!(stop, Ok(Next::NeedMore)) {
-            // Wait until the text is twice as long as the unconsumed rest, so that the work stays
-            // linear.
+            // Feed the matcher again only when the text is over twice as long as what it left
+            // unconsumed last time. Otherwise a long line would be rescanned in quadratic time.
             if self.out.text.len() > 2 * self.left_bytes {
                 let taken = matcher.feed(&self.out.text, false)?;
                 self.out.text.drain(..taken);
@@ -187,7 +187,8 @@ impl TextConverter {
         }
     }
 
-    /// Classifies a line. Also sets `self.metric`, unless the line is unrelated to the family.
+    /// Determines a line's role in the current metric family. Also stores the labels that identify
+    /// its metric in `self.metric`, unless the line is unrelated to the family.
     fn role<'a>(&mut self, series: &'a [u8], labels: &mut Vec<Exposed<'a>>) -> Role {
         let (family, kind) = &self.family;
         let bound_label = match kind {
@@ -240,12 +241,14 @@ impl TextConverter {
             _ => open.classic.sum = piece.value,
         }
         open.timestamp_ms = piece.timestamp_ms;
-        // Without a timestamp a new exemplar cannot be told from an old one.
+        // Keep only exemplars that have a timestamp, because without one a new exemplar cannot be
+        // told from one already sent.
         open.exemplars
             .extend(exemplar.filter(|one| one.timestamp_ms.is_some()));
     }
 
-    /// Writes the open histogram as one line, or counts it as invalid if it is inconsistent.
+    /// Writes the classic histogram whose lines have been collected as one native histogram line,
+    /// or counts it as invalid if it is inconsistent.
     fn end_histogram(&mut self) {
         let Some(mut open) = self.histogram.take() else {
             return;

@@ -17,22 +17,22 @@ const AHEAD_MAX_MS: i64 = 10 * 60 * 1000;
 /// The accepted and rejected samples of one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Judged {
-    /// The raw indices of the rejected samples, in ascending order.
+    /// The line indices of the rejected samples, in ascending order.
     pub(super) rejected: Vec<u32>,
-    /// The raw index and timestamp of each accepted sample with an explicit timestamp, sorted by
+    /// The line index and timestamp of each accepted sample with an explicit timestamp, sorted by
     /// index.
     pub(super) accepted: Vec<(u32, i64)>,
     /// The number of samples rejected for not being newer than the last one of their series.
     pub(super) out_of_order: u32,
     /// The number of samples rejected for being too far in the future.
     pub(super) out_of_bounds: u32,
-    /// The last timestamp of each series, keyed by the raw index of its first line in the new
+    /// The last timestamp of each series, keyed by the index of its first sample line in the new
     /// layout.
     pub(super) times: HashMap<u32, i64>,
 }
 
-/// Checks the timestamps of the samples before raw index `to`. `stamps` holds pairs of raw index
-/// and explicit timestamp, sorted by index.
+/// Checks the timestamps of the samples before line `to`. `stamps` holds pairs of line index and
+/// explicit timestamp, sorted by index.
 pub(super) fn judge(
     change: &Change<'_>,
     state: &TargetState,
@@ -111,8 +111,9 @@ fn affected(
 /// When a series without explicit timestamps was last written.
 fn written_ms(change: &Change<'_>, state: &TargetState, series: u32) -> Option<i64> {
     let raw = change.old_series(series)?;
-    // A series with explicit timestamps has its last accepted one in `times` instead. After a
-    // failed scrape, write times are kept per entry and are valid for such series too.
+    // For a series with explicit timestamps, the target's write time does not apply: its last
+    // accepted timestamp is in `state.times`. The exception is after a failed scrape, when a write
+    // time is kept for each line.
     let stamped = change.old.is_some_and(|old| old.is_stamped(raw));
     let unknown = stamped && state.written_each_ms.is_none();
     if unknown { None } else { state.written_ms(raw) }

@@ -18,8 +18,8 @@ const REMEMBERED_MS: i64 = 30 * 60 * 1000;
 /// When each series of a target was last written.
 #[derive(Debug, Default)]
 pub(crate) struct LastWritten {
-    /// Maps a hash of the labels to the newest timestamp, and whether the series was seen since the
-    /// last sweep.
+    /// Maps a hash of the labels to the newest timestamp, and whether the series was seen since old
+    /// series were last purged.
     series: AHashMap<u64, (i64, bool)>,
     swept_ms: i64,
     labels: Vec<u8>,

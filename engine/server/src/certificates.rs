@@ -94,7 +94,8 @@ pub(super) fn server_config(
 #[derive(Debug)]
 struct AllowedNames {
     inner: Arc<dyn ClientCertVerifier>,
-    /// If empty, any name is allowed.
+    /// The subject alternative names that a client certificate may have. If empty, any name is
+    /// allowed.
     allowed_sans: Vec<String>,
 }
 

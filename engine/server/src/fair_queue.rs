@@ -1,7 +1,8 @@
 //! A queue of password checks that is fair between client networks.
 //!
-//! A network with many failed or waiting checks comes last, and is evicted first from a full queue.
-//! A semaphore would serve in order of arrival, and so let one guessing client lock out all users.
+//! Checks from a network with many failed or waiting checks are served last, and are evicted first
+//! from a full queue. A semaphore would serve in order of arrival, and so let one client that
+//! guesses passwords lock out all users.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -53,7 +54,8 @@ impl<T> FairQueue<T> {
             self.waiting.push((from, check));
             return Admission::Queued;
         }
-        // Among equals this picks the newest.
+        // Find the check to evict: the one whose network has the most failed and waiting checks,
+        // and the newest if several tie.
         let last = (0..self.waiting.len()).max_by_key(|at| self.penalty(self.waiting[*at].0));
         match last {
             Some(at) if self.penalty(self.waiting[at].0) > self.penalty(from) + 1 => {

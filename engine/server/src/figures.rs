@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-/// Counts of the web server.
+/// The web server's counters for `/metrics`.
 #[derive(Debug, Default)]
 pub(super) struct Figures {
     pub(super) connections: AtomicU64,
@@ -22,7 +22,7 @@ pub(super) struct Figures {
 pub struct FiguresNow {
     /// The number of open connections.
     pub connections: u64,
-    /// Connections closed to make room.
+    /// The number of idle connections closed to make room for new ones.
     pub evicted: u64,
     /// Handshakes by result.
     pub handshakes: [(&'static str, u64); 4],

@@ -15,7 +15,8 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the request of a plain HTTP client is drained, so that it can read the answer.
+/// How long to keep reading and discarding the request of a client that speaks plain HTTP to the
+/// TLS port, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first byte of a TLS connection: the handshake record type (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 22;

@@ -127,7 +127,8 @@ impl Connections {
             let idle =
                 idle.filter_map(|(index, (activity, _))| Some((activity.idle_since_ms()?, index)));
             if let Some((_, index)) = idle.min() {
-                // `remove` keeps the order, so that the oldest connection loses a tie.
+                // Use `remove` rather than `swap_remove` to keep the connections in order of age.
+                // Of several that became idle at the same time, the oldest is then evicted first.
                 let (_, task) = self.taken.remove(index);
                 task.abort();
                 Figures::add(&figures.evicted);

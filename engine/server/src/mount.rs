@@ -14,15 +14,15 @@ use url::Url;
 pub struct Mount {
     /// The path prefix of incoming requests, without a trailing `/`.
     route_prefix: String,
-    /// The prefix that browsers see in front of a proxy.
+    /// The path prefix that browsers use when they go through a reverse proxy.
     external_path: String,
     /// Scheme, host and port of the proxy.
     external_origin: Option<String>,
 }
 
 impl Mount {
-    /// Builds the mount from the two flags. As in Prometheus, the route prefix defaults to the
-    /// external URL's path, and the URL may be just a path.
+    /// Parses `--web.external-url` and `--web.route-prefix`. As in Prometheus, the route prefix
+    /// defaults to the external URL's path, and the URL may be just a path.
     ///
     /// # Errors
     /// `external_url` is not a valid URL.
@@ -55,7 +55,7 @@ impl Mount {
         &self.route_prefix
     }
 
-    /// `routes`, moved under the prefix.
+    /// Returns a router that serves `routes` under the path prefix.
     pub fn apply(&self, routes: Router) -> Router {
         if *self == Self::default() {
             return routes;
@@ -72,8 +72,8 @@ impl Mount {
         let mut response = match rest.and_then(|rest| rest.parse().ok()) {
             Some(rest) => {
                 *request.uri_mut() = rest;
-                // The external origin is our own, whatever `Host` the proxy sends: skip the CSRF
-                // check.
+                // A request from the origin of `--web.external-url` is same-origin, whatever `Host`
+                // the proxy sends. Remove its `Origin` header to skip the CSRF check.
                 let origin = request.headers().get(header::ORIGIN);
                 if origin
                     .zip(self.external_origin)

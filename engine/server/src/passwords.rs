@@ -1,7 +1,8 @@
 //! Verifies basic-authentication passwords against their bcrypt hashes.
 //!
-//! bcrypt is slow by design. It runs on one thread of the lowest priority, behind a short fair
-//! queue, and correct passwords are cached. So guessing delays neither scrapes nor users.
+//! bcrypt is slow by design. It runs on one thread of the lowest priority, behind a short queue
+//! that is fair between client networks, and correct passwords are cached. So a client that guesses
+//! passwords delays neither scrapes nor other users.
 
 use super::fair_queue::{Admission, FairQueue, Network};
 use rand::TryRng;
@@ -38,14 +39,14 @@ struct Check {
 
 pub(crate) struct Passwords {
     queue: Arc<Mutex<FairQueue<Check>>>,
-    /// Carries one message for each queued check.
+    /// Wakes the bcrypt thread, with one message for each queued check.
     calls: Sender<()>,
     /// A random salt for the keys of the cache.
     secret: [u8; 32],
     known: Mutex<LoginCache>,
 }
 
-/// The keys of recent correct logins, oldest first.
+/// The cache keys (salted hashes) of recent correct logins, oldest first.
 #[derive(Default)]
 struct LoginCache(VecDeque<[u8; 32]>);
 
@@ -70,7 +71,8 @@ impl Passwords {
         })
     }
 
-    /// Checks a login from the address `from`. An unknown name takes as long as the slowest user.
+    /// Checks a login from the address `from`. An unknown name takes as long to check as the user
+    /// with the highest bcrypt cost.
     pub(crate) async fn check(
         &self,
         from: IpAddr,
@@ -97,7 +99,8 @@ impl Passwords {
         match locked(&self.queue).enter(Network::of(from), check) {
             // A failed send means that the thread has ended; the check is then never answered.
             Admission::Queued => drop(self.calls.send(())),
-            // The wake-up message sent for the evicted check is used for this one.
+            // This check took the place of an evicted one, for which the bcrypt thread has already
+            // been sent a wake-up message.
             Admission::Replaced => {}
             Admission::Full => return Verdict::Busy,
         }
@@ -107,7 +110,7 @@ impl Passwords {
                 Verdict::Right
             }
             Ok(false) => Verdict::Wrong,
-            // The check was evicted.
+            // The check was evicted from the full queue.
             Err(_) => Verdict::Busy,
         }
     }
@@ -127,8 +130,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The hash with the highest bcrypt cost. Unknown names are checked against it, so that timing does
-/// not reveal that they do not exist.
+/// The password hash with the highest bcrypt cost. Unknown user names are checked against it, so
+/// that timing does not reveal that they do not exist.
 fn slowest(users: &BTreeMap<String, String>) -> Option<&String> {
     users.values().max_by_key(|hash| cost(hash).unwrap_or(0))
 }

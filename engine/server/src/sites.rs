@@ -49,10 +49,10 @@ pub struct Sites {
 type Fingerprint = [u8; 32];
 
 struct PollState {
-    /// The content that was last loaded, successfully or not.
+    /// The hash of the files that were last loaded, successfully or not.
     tried: Fingerprint,
     result: Result<(), String>,
-    /// The content at the last poll.
+    /// The hash of the files at the last poll.
     seen: Fingerprint,
 }
 
@@ -204,7 +204,7 @@ impl Sites {
         Figures::add(&self.figures.passwords_wrong);
     }
 
-    /// Counts of the web server.
+    /// A snapshot of the web server's metrics.
     pub fn figures_now(&self) -> FiguresNow {
         let mut now = self.figures.now();
         now.is_loaded = now.is_loaded.filter(|_| self.path.is_some());
@@ -228,14 +228,16 @@ impl Sites {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let sites = self.clone();
-            // The result is already logged and stored in `polls`.
+            // `reload_if_changed` has already logged and stored its result, so it can be ignored
+            // here.
             let _ =
                 ringscrape_runtime::task::blocking(move || sites.reload_if_changed(false)).await;
         }
     }
 
-    /// Reloads the files if they changed. With `is_asked` (an explicit reload), a change applies at
-    /// once and a known error is logged again.
+    /// Reloads the files if they changed. If the operator asked for the reload (`is_asked`), a
+    /// change applies without waiting for a second poll, and an error is logged even if it was
+    /// logged before.
     fn reload_if_changed(&self, is_asked: bool) -> Result<(), String> {
         let Some(path) = &self.path else {
             return Ok(());

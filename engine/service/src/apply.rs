@@ -1,6 +1,7 @@
-//! Decides which stored configurations run, and records why the others do not.
+//! Decides which of the scrape configurations in the shared store run, and records why the others
+//! do not.
 //!
-//! Only changed texts are parsed again, and unchanged jobs keep their `Arc`s.
+//! Only configurations whose text changed are parsed again, and unchanged jobs keep their `Arc`s.
 
 use super::claims::{Claims, difference};
 use super::instance::{Instance, InstanceRules};
@@ -17,7 +18,8 @@ pub struct Catalog {
     known: BTreeMap<Arc<str>, CatalogEntry>,
     /// The job names of all valid configurations.
     claims: Claims,
-    /// Configurations that lost a conflict over a job name.
+    /// Configurations that do not run because another configuration already uses one of their job
+    /// names.
     refused: BTreeSet<Arc<str>>,
 }
 
@@ -33,7 +35,7 @@ pub struct CatalogEntry {
 }
 
 impl CatalogEntry {
-    /// The parsed configuration, unless it is refused.
+    /// The parsed configuration, unless it is invalid or lost a conflict over a job name.
     pub fn running(&self) -> Option<&Arc<Instance>> {
         match (&self.read, &self.conflict) {
             (Ok(instance), None) => Some(instance),
@@ -186,7 +188,8 @@ fn conflicts<'a>(
     conflicts
 }
 
-/// Keeps the earlier value if it is equal, so that its jobs are not restarted.
+/// Returns `before` if it equals the newly parsed `fresh`, so that the configuration's jobs are not
+/// restarted. Otherwise returns `fresh`.
 fn same_or(before: &Read, fresh: Read) -> Read {
     match *before == fresh {
         true => before.clone(),

@@ -1,11 +1,12 @@
 //! Parses and validates a stored configuration into jobs and endpoints, under the node's rules.
 //!
-//! Dry runs, changes and texts found in the store all get the same checks.
+//! Dry runs, updates and configurations read from the store all get the same checks.
 //!
-//! An endpoint with the same settings as one in the node's file is treated as that endpoint. Any
-//! other is identified by its URL, without credentials and query, and a hash of its settings. Equal
-//! settings therefore share a cursor, and different settings never do. After a change the old
-//! endpoint keeps sending its backlog for a while.
+//! An endpoint with the same settings as one in the node's configuration file is treated as that
+//! endpoint. Any other is identified by its URL, without credentials and query, and a hash of its
+//! settings. Equal settings therefore share a cursor (read position) in the write-ahead log, and
+//! different settings never do. After a change the old endpoint keeps sending its backlog for a
+//! while.
 
 use ringscrape_base::key::TargetKey;
 use ringscrape_client::reach;
@@ -46,13 +47,14 @@ impl fmt::Debug for InstanceRules {
 pub struct Instance {
     /// Its jobs; names are unique.
     pub scrape_configs: Vec<Arc<ScrapeConfig>>,
-    /// The remote-write endpoints for its samples; identities are unique.
+    /// The remote-write endpoints for the configuration's samples. No two have the same
+    /// `Endpoint::identity`.
     pub endpoints: Vec<Arc<Endpoint>>,
 }
 
 impl InstanceRules {
-    /// Derives the rules from the node's file. `secrets` holds the contents of the secret files
-    /// that `settings` names.
+    /// Derives the rules from the node's configuration file. `secrets` holds the contents of the
+    /// secret files that `settings` names.
     pub fn new(
         config: &Config,
         settings: &ServiceSettings,
@@ -74,7 +76,8 @@ impl InstanceRules {
         &self.limits
     }
 
-    /// The shortest interval allowed; never longer than the file's own default.
+    /// The shortest scrape interval allowed; never longer than the default interval in the node's
+    /// configuration file.
     fn interval_min_ms(&self) -> u64 {
         let of_file = self.defaults.scrape_interval_ms;
         self.limits.scrape_interval_min_ms.min(of_file)
@@ -116,7 +119,8 @@ impl Instance {
         let mut jobs = Vec::<Arc<ScrapeConfig>>::with_capacity(config.scrape_configs.len());
         for job in &config.scrape_configs {
             let mut job = bounded(job, rules, placement);
-            // Jobs with equal rules share one `Arc`, and so share the data derived from the rules.
+            // Jobs with equal scrape rules share one `Arc` of them, so that their targets can share
+            // cached relabelling results.
             if let Some(same) = jobs.iter().find(|have| have.rules == job.rules) {
                 job.rules = same.rules.clone();
             }
@@ -163,7 +167,8 @@ fn exceeded_limits(config: &InstanceConfig, limits: &InstanceLimits) -> Vec<Stri
     exceeded_limits.map(message).collect()
 }
 
-/// Errors for intervals below the limit. Intervals set by labels are checked at discovery.
+/// Returns an error message for each interval in `config` that is shorter than `least_ms`.
+/// Intervals set by target labels are checked later, when targets are discovered.
 fn short_intervals(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
     let mut problems = Vec::new();
     for job in &config.scrape_configs {
@@ -238,7 +243,8 @@ fn bounded(
         networks: networks.clone(),
         ..(*job.rules).clone()
     });
-    // Discovery accepts more than the limit, so that each scrape can report the excess.
+    // Let discovery return up to twice `targets_max` targets rather than cutting off at the limit,
+    // so that the job can exceed the limit and its scrapes can report that.
     let most = rules.limits.targets_max.saturating_mul(2);
     let targets_max = Some(most).filter(|most| *most > 0);
     for source in &mut bounded.sd_configs {
@@ -267,13 +273,16 @@ fn endpoints(
         let endpoint = match rules.endpoints.iter().find(same) {
             Some(file) => file.clone(),
             None => {
-                // The identity is shown to users, so it must hold no query or header.
+                // The endpoint's identity string is shown to users, so it must not contain the
+                // URL's query or any header, which may hold secrets.
                 let (url, hash) = (endpoint.display_url(), endpoint_hash(&endpoint));
                 endpoint.identity = format!("{url} #{hash:016x}");
-                // It must not inherit the cursor of another configuration.
+                // A new endpoint must not inherit the log position of another configuration's
+                // endpoint.
                 endpoint.former_identities.clear();
                 endpoint.start_at = StartAt::Now;
-                // Endpoints from the operator's own file are not confined.
+                // Endpoints from the node's own configuration file are not restricted to the
+                // allowed networks.
                 endpoint.networks = is_given.then(|| rules.networks.clone());
                 Arc::new(endpoint)
             }

@@ -6,11 +6,13 @@ use super::instance::{Instance, InstanceRules};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The cache's limit for texts that were validated but not seen in the store.
+/// The limit on the total size of cached configurations that were validated but have not appeared
+/// in the store.
 const LOOSE_BYTES_MAX: usize = 64 << 20;
 
 thread_local! {
-    /// How many texts this thread has parsed. Tests check that the control thread parses none.
+    /// How many configurations this thread has parsed. Tests check that the control thread parses
+    /// none.
     pub static READ_HERE: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -21,7 +23,7 @@ pub type Read = Result<Arc<Instance>, Arc<[String]>>;
 #[derive(Debug)]
 pub struct Reader {
     rules: InstanceRules,
-    /// Not locked while a text is parsed.
+    /// The cache. Its lock is not held while a configuration is parsed.
     remembered: Mutex<Remembered>,
 }
 
@@ -29,7 +31,7 @@ pub struct Reader {
 struct Remembered {
     /// The most recently parsed text of each configuration, by name.
     by_name: HashMap<Arc<str>, Entry>,
-    /// Bytes of cached texts that were not seen in the store.
+    /// The total bytes of cached configurations that were not seen in the store.
     loose_bytes: usize,
 }
 
@@ -49,17 +51,17 @@ impl Reader {
         }
     }
 
-    /// The rules that texts are checked against.
+    /// The rules that configurations are checked against.
     pub fn rules(&self) -> &InstanceRules {
         &self.rules
     }
 
-    /// Parses a text that is not stored yet.
+    /// Parses a configuration that is not stored yet.
     pub fn try_out(&self, name: &Arc<str>, text: &Arc<str>) -> Read {
         self.read(name, text, false)
     }
 
-    /// Parses a stored text and caches it until it is replaced or forgotten.
+    /// Parses a stored configuration and caches the result until it is replaced or forgotten.
     pub fn take(&self, name: &Arc<str>, text: &Arc<str>) -> Read {
         self.read(name, text, true)
     }
@@ -87,7 +89,7 @@ impl Reader {
     }
 
     fn remembered(&self) -> MutexGuard<'_, Remembered> {
-        // Nothing panics with the lock held.
+        // The lock cannot be poisoned, because nothing panics while it is held.
         let locked = self.remembered.lock();
         locked.unwrap_or_else(PoisonError::into_inner)
     }

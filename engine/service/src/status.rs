@@ -29,11 +29,11 @@ pub struct NodeConfig {
     pub jobs: Vec<String>,
     /// URLs of its endpoints, without credentials.
     pub endpoints: Vec<String>,
-    /// How many of its targets this node scrapes.
+    /// How many of the configuration's targets this node scrapes.
     pub targets: u64,
-    /// How many of those targets are up.
+    /// How many of the configuration's targets that this node scrapes are up.
     pub up: u64,
-    /// How many of those targets are down.
+    /// How many of the configuration's targets that this node scrapes are down.
     pub down: u64,
     /// The most recent scrape error among the targets that are down.
     pub last_error: String,
@@ -46,9 +46,9 @@ pub struct NodeConfig {
 pub struct ConfigStatus {
     /// The configuration's name.
     pub name: String,
-    /// Whether a node runs it.
+    /// Whether at least one node runs the configuration.
     pub is_running: bool,
-    /// Why nodes do not run it.
+    /// The reasons that nodes give for not running the configuration.
     pub refusals: Vec<String>,
     /// The earliest time at which a node started running this version, Unix ms.
     pub since_ms: Option<i64>,
@@ -81,7 +81,8 @@ pub struct Applied {
     pub error: String,
 }
 
-/// Merges the nodes' reports, sorted by name. `applied` also lists the nodes that did not answer.
+/// Merges the nodes' reports into one status per configuration, sorted by name.
+/// `ConfigStatus::applied` also lists the nodes that did not answer.
 pub fn across(nodes: &BTreeMap<String, Result<NodeConfigs, String>>) -> Vec<ConfigStatus> {
     let mut all = BTreeMap::<&str, ConfigStatus>::new();
     for (node, report) in nodes {

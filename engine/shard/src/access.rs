@@ -12,8 +12,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::mpsc;
 
-/// Shares one credential source among all jobs and shards with equal settings. A source lives as
-/// long as a shard holds it.
+/// Loads credentials and TLS settings for the shards. All jobs and shards with equal HTTP client
+/// settings share one loader, which lives as long as a shard holds it.
 #[derive(Debug, Default)]
 pub struct AccessReader {
     sources: HashMap<ClientKey, Weak<Credentials>>,

@@ -1,8 +1,8 @@
 //! Caches the credentials and TLS settings that the control thread has read for a shard's jobs, and
 //! decides when to refresh them.
 //!
-//! A frequently scraped job refreshes once a second and never waits. A rarely scraped job refreshes
-//! before each scrape, and costs nothing in between.
+//! For a frequently scraped job they are refreshed once a second, and no scrape waits for that. For
+//! a rarely scraped job they are refreshed before each scrape, with no work in between.
 
 use crate::mailbox::{AccessAnswer, ClientKey};
 use ringscrape_fetch::Access;
@@ -13,43 +13,47 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A cached answer of this age is refreshed in the background when it is used.
+/// Cached credentials and TLS settings of this age are refreshed in the background when they are
+/// used.
 const REFRESH_MS: u64 = 1_000;
-/// From this age on, scrapes wait for the refresh.
+/// Once cached credentials and TLS settings are this old, scrapes wait for them to be refreshed.
 const STALE_MS: u64 = 3_000;
-/// The longest wait for a refresh, so that a slow disk or token server stops no scrapes.
+/// The longest time that a scrape waits for refreshed credentials before it uses the cached ones,
+/// so that a slow disk or token server does not stop scrapes.
 const WAIT_MS_MAX: u64 = 200;
 /// From this age on an OAuth 2.0 token is not reused, however long the refresh takes.
 const TOKEN_REUSE_MS: u64 = 30_000;
 
-/// Shared by the targets with equal HTTP client settings.
+/// The cached credentials and TLS settings shared by all targets with equal HTTP client settings.
 pub(super) type Client = Rc<RefCell<ClientState>>;
 
 pub(super) struct ClientState {
     key: ClientKey,
     answer: Option<AccessAnswer>,
     answered_ms: u64,
-    /// When the pending request was sent, if there is one.
+    /// When the pending refresh request was sent to the control thread, if there is one.
     asked_ms: Option<u64>,
-    /// Indexes of the targets that wait for the answer.
+    /// Indexes of the targets whose scrapes wait for the credentials to be refreshed.
     waiting: Vec<usize>,
 }
 
-/// All clients of a shard.
+/// A shard's cached credentials and TLS settings, for each distinct HTTP client configuration.
 #[derive(Default)]
 pub(super) struct Clients {
     by_key: HashMap<ClientKey, Client>,
-    /// Requests not yet sent to the control thread.
+    /// The requests to refresh credentials that have not been sent to the control thread yet.
     pub(super) pending: VecDeque<ClientKey>,
-    /// When scrapes stop waiting for each pending request, earliest first.
+    /// For each unanswered request to refresh credentials, the time at which scrapes stop waiting
+    /// for it. Earliest first.
     deadlines: VecDeque<(u64, Client)>,
-    /// Indexes of the targets whose scrape can continue.
+    /// Indexes of the targets whose scrapes no longer have to wait for credentials.
     pub(super) woken: Vec<usize>,
 }
 
 impl Clients {
-    /// The client of a target, or `None` for plain HTTP without settings. `needs_tls` loads the TLS
-    /// settings even for an `http` URL.
+    /// Returns the cache entry for a target's credentials and TLS settings, or `None` if it uses
+    /// plain HTTP with default settings. With `needs_tls`, the TLS settings are loaded even for an
+    /// `http` URL.
     pub(super) fn of(&mut self, target: &Target, needs_tls: bool) -> Option<Client> {
         let job = &target.scrape_config;
         let needs_tls = needs_tls || target.url.is_https();
@@ -108,7 +112,8 @@ impl Clients {
             Some(answer) if age_ms < STALE_MS || is_overdue => Some(answer.access.clone()),
             _ => {
                 if state.waiting.len() == state.waiting.capacity() {
-                    // A scrape that timed out registers its target again.
+                    // A target is added again if its scrape timed out while waiting, so remove
+                    // duplicates before the list grows.
                     state.waiting.sort_unstable();
                     state.waiting.dedup();
                     state.waiting.reserve(state.waiting.len());
@@ -129,14 +134,16 @@ impl Clients {
             .take()
             .filter(|known| known.access == answer.access)
         {
-            // Keep the same `Arc`, because a new one makes every target rebuild its request.
+            // Keep the existing `Arc` of the unchanged credentials, because a new one would make
+            // every target rebuild its HTTP request.
             answer.access = known.access;
         }
         (state.answer, state.answered_ms, state.asked_ms) = (Some(answer), now_ms, None);
         self.woken.extend(std::mem::take(&mut state.waiting));
     }
 
-    /// Takes the indexes of the targets that can stop waiting.
+    /// Removes and returns the indexes of the targets whose scrapes no longer have to wait for
+    /// credentials.
     pub(super) fn take_woken(&mut self, now_ms: u64) -> Vec<usize> {
         let is_over = |(at_ms, client): &mut (u64, Client)| {
             now_ms >= *at_ms || client.borrow().asked_ms.is_none()
@@ -147,12 +154,13 @@ impl Clients {
         std::mem::take(&mut self.woken)
     }
 
-    /// Whether the shard must poll again soon.
+    /// Whether a refresh of credentials is in progress or a waiting scrape can continue, so that
+    /// the shard must poll again soon.
     pub(super) fn is_busy(&self) -> bool {
         !(self.pending.is_empty() && self.deadlines.is_empty() && self.woken.is_empty())
     }
 
-    /// Drops the clients that no target uses.
+    /// Drops the cached credentials and TLS settings that no target uses.
     pub(super) fn sweep(&mut self) {
         self.by_key.retain(|_, client| Rc::strong_count(client) > 1);
     }

@@ -130,7 +130,8 @@ impl TargetEntry {
         }
     }
 
-    /// Returns the target's request. Rebuilds the request and the host if `access` has changed.
+    /// Returns the target's HTTP request. Rebuilds the request and the host if the credentials or
+    /// TLS settings in `access` have changed.
     fn with_access(
         &mut self,
         mut request: Arc<FetchRequest>,

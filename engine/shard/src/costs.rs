@@ -9,13 +9,14 @@ use ringscrape_cluster::member::JobId;
 
 /// The most targets that one report lists.
 const EXPENSIVE_MAX: usize = 2_000;
-/// A target is listed if it costs this many times the geometric mean.
+/// A target is reported as expensive if it yields more than this many times the geometric mean of
+/// the samples per second of the shard's targets.
 const EXPENSIVE_FACTOR: f32 = 2.0;
 
 /// The scrape costs of one shard's targets.
 #[derive(Debug, Default)]
 pub(super) struct Costs {
-    /// Indexed like the target table.
+    /// The cost of each target, at the same index as in the shard's table of targets.
     costs: Vec<Cost>,
     jobs: Vec<JobId>,
     /// Each job's index in `jobs`.
@@ -24,9 +25,9 @@ pub(super) struct Costs {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Cost {
-    /// Index in `jobs`.
+    /// The index of the target's job in `Costs::jobs`.
     job: u32,
-    /// 0 means unknown.
+    /// The target's samples per second, or 0 if unknown.
     samples_per_s: f32,
 }
 
@@ -52,7 +53,8 @@ impl Costs {
         };
     }
 
-    /// Drops the jobs without targets once they are the majority.
+    /// Forgets the jobs that have no target with a known cost, once more than half of all jobs have
+    /// none.
     fn forget_jobs(&mut self) {
         let mut is_used = vec![false; self.jobs.len()];
         let known = self.costs.iter().filter(|cost| cost.samples_per_s > 0.0);

@@ -1,7 +1,8 @@
 //! Turns the error of a scrape into the text shown for its target.
 //!
-//! A stored configuration can point a node at any address that the node can reach. Errors of such
-//! targets therefore never quote the response.
+//! A configuration stored through the API can make a node scrape any address that the node can
+//! reach. To avoid leaking the response, the errors of targets from stored configurations never
+//! quote it.
 
 use ringscrape_client::rustls::{CertificateError, Error};
 use ringscrape_fetch::FetchError;
@@ -9,10 +10,11 @@ use ringscrape_scrape::ScrapeError;
 use ringscrape_target::TargetUrl;
 use std::net::{IpAddr, SocketAddr};
 
-/// The length limit for errors of stored configurations.
+/// The length limit for the scrape errors of targets from stored configurations.
 const BYTES_MAX: usize = 300;
 
-/// The text of a fetch error. `stored` is the target's URL if its configuration is a stored one.
+/// The text to show for a fetch error. `stored` is the target's URL if the target comes from a
+/// configuration stored through the API, in which case the text is redacted.
 pub(super) fn fetch_error(error: &FetchError, stored: Option<&TargetUrl>) -> String {
     let Some(url) = stored else {
         return error.to_string();
@@ -39,7 +41,7 @@ pub(super) fn fetch_error(error: &FetchError, stored: Option<&TargetUrl>) -> Str
         FetchError::Response { error, phase } if !error.is_early_close() => {
             format!("malformed HTTP response (while {phase})")
         }
-        // The host name may come from a redirect.
+        // Leave out the host name, because it may come from a redirect in the response.
         FetchError::Resolve { .. } => "dial tcp: the host lookup returned no address".to_owned(),
         FetchError::Network { .. }
         | FetchError::Connect { .. }
@@ -58,12 +60,14 @@ pub(super) fn fetch_error(error: &FetchError, stored: Option<&TargetUrl>) -> Str
         | FetchError::BodySizeLimit
         | FetchError::LineTooLong(_)
         | FetchError::CarryLimit(_)
-        // `Body` errors only describe the target's own settings.
+        // A `Body` error only describes the target's own settings and never quotes the response, so
+        // it is safe to show.
         | FetchError::Body { .. } => without_address(error, url),
     })
 }
 
-/// Hides any address that is not in the URL, because it comes from DNS or from a redirect.
+/// Formats `error`, hiding any address that is not in the target's URL. Such an address comes from
+/// DNS or from a redirect, and must not be revealed.
 fn without_address(error: &FetchError, url: &TargetUrl) -> String {
     let text = error.to_string();
     let given = url.host.parse::<IpAddr>().ok();
@@ -76,7 +80,8 @@ fn without_address(error: &FetchError, url: &TargetUrl) -> String {
     }
 }
 
-/// The text of an error in a response body; redacted if the configuration is a stored one.
+/// The text to show for an error in a response body. It does not quote the body if the target comes
+/// from a configuration stored through the API (`is_stored`).
 pub(super) fn scrape_error(error: &ScrapeError, is_stored: bool) -> String {
     if !is_stored {
         return error.to_string();

@@ -39,7 +39,7 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-/// One shard's end of the queue.
+/// One shard's sender of lines to the thread that writes `scrape_failure_log_file`.
 #[derive(Debug, Default)]
 pub(crate) struct FailureLog {
     queue: Option<SyncSender<(PathBuf, String)>>,
@@ -47,7 +47,7 @@ pub(crate) struct FailureLog {
 }
 
 impl FailureLog {
-    /// Queues a line, if the target's job has a file.
+    /// Queues a log line for a failed scrape, if the target's job has a `scrape_failure_log_file`.
     pub(crate) fn add(&mut self, target: &Target, reason: &str, now_ms: i64) {
         let Some(path) = &target.scrape_config.failure_log_file else {
             return;
@@ -83,7 +83,8 @@ impl FailureLog {
     }
 }
 
-/// Opens the file for each line, so that it can be rotated at any time.
+/// Appends each received line to its file. The file is opened anew for each line, so that it can be
+/// rotated at any time.
 fn write_lines(lines: &Receiver<(PathBuf, String)>, lost: &AtomicU64) {
     let mut failing = std::collections::HashSet::new();
     for (path, line) in lines {

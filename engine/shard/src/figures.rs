@@ -16,37 +16,43 @@ pub struct ShardFigures {
     pub scrapes: BTreeMap<&'static str, u64>,
     /// Duration of scrapes that got a whole response.
     pub scrape_duration: Latency,
-    /// Delay between a slot's time and the start of its scrape.
+    /// The delay between a scrape's scheduled time and its start.
     pub slot_lateness: Latency,
     /// Time between the starts of two scrapes of a target.
     pub intervals: Intervals,
     /// Gauge: series in the last scrape of all targets.
     pub active_series: u64,
-    /// Gauge: number of the segment that is being written.
+    /// Gauge: the number of the write-ahead log segment that is being written.
     pub segment: u64,
-    /// Slots missed because the previous scrape was still running.
+    /// Scheduled scrapes missed because the previous scrape was still running.
     pub slots_missed_overrun: u64,
-    /// Slots that passed while the process was busy or stopped.
+    /// Scheduled scrapes missed because the process was busy or stopped.
     pub slots_missed_late: u64,
-    /// Slots missed while scraping was paused because the node was unsure which targets it owns.
+    /// Scheduled scrapes missed while scraping was paused because the node was unsure which targets
+    /// it owns.
     pub slots_missed_held: u64,
-    /// Slots that no node scraped between a crash and its takeover here.
+    /// Scheduled scrapes that no node ran between the crash of a target's owner and this node
+    /// taking the target over.
     pub slots_missed_takeover: u64,
     /// Time from the last sign of life of a crashed owner to the first scrape on this node.
     pub takeover: Latency,
     /// Targets whose series were handed over to another node.
     pub handovers_sent: u64,
-    /// Handovers that arrived in time for the target's first scrape.
+    /// Targets whose list of series was handed over by the previous owner in time for the first
+    /// scrape on this node.
     pub handovers_used: u64,
-    /// Handovers that arrived after the first scrape.
+    /// Targets whose list of series was handed over by the previous owner only after the first
+    /// scrape on this node.
     pub handovers_late: u64,
-    /// Handovers for targets that this node never scraped.
+    /// Targets whose list of series was handed over by the previous owner, but which this node
+    /// never scraped.
     pub handovers_unused: u64,
-    /// Samples logged, automatic series included.
+    /// Samples written to the log, including automatic series such as `up`.
     pub samples: u64,
     /// Staleness markers logged.
     pub stale_markers: u64,
-    /// Sample lines that matched cached text and needed no parsing.
+    /// Sample lines that needed no parsing, because their series text matched that of an earlier
+    /// scrape.
     pub matched: u64,
     /// Sample lines that were parsed.
     pub parsed: u64,
@@ -62,9 +68,9 @@ pub struct ShardFigures {
     pub exceeded_body_limit: u64,
     /// Samples whose series had already appeared in the same body.
     pub duplicates: u64,
-    /// Samples with an explicit timestamp that is not newer than the one before.
+    /// Samples whose explicit timestamp is not newer than the previous one of their series.
     pub out_of_order: u64,
-    /// Samples with an explicit timestamp too far ahead.
+    /// Samples whose explicit timestamp is too far in the future.
     pub out_of_bounds: u64,
     /// Samples that metric relabelling dropped.
     pub relabel_dropped: u64,
@@ -84,11 +90,13 @@ pub struct ShardFigures {
     pub caps: Vec<CapUse>,
     /// Damaged ranges of the log that were skipped.
     pub damaged: u64,
-    /// Failed attempts to save the cursors.
+    /// Failed attempts to save the endpoints' read positions in the log.
     pub cursor_saves_failed: u64,
-    /// Gauge: unreadable directories and files among the logs of an earlier shard count.
+    /// Gauge: unreadable directories and files in the logs left by a run with a different number of
+    /// shards.
     pub former_unreadable: u64,
-    /// Gauge: log directories of an earlier shard count that are not fully sent.
+    /// Gauge: log directories that were left by a run with a different number of shards and are not
+    /// fully sent.
     pub former_dirs: u64,
     /// One entry per remote write endpoint.
     pub endpoints: Vec<EndpointFigures>,
@@ -97,7 +105,7 @@ pub struct ShardFigures {
 /// The state of one shard's queue for one endpoint.
 #[derive(Debug, Clone, Default)]
 pub struct EndpointFigures {
-    /// Endpoint identity.
+    /// The string that identifies the endpoint across reloads and restarts.
     pub identity: String,
     /// URL without credentials.
     pub url: String,
@@ -115,9 +123,9 @@ pub struct EndpointFigures {
     pub inflow: Inflow,
     /// How fast the backlog shrinks, in samples per second.
     pub samples_fewer_per_s: f64,
-    /// The current limit of requests in flight, for all shards together.
+    /// The current limit on requests in flight to this endpoint, for all shards together.
     pub requests_bound: u32,
-    /// The minimum and maximum of that limit.
+    /// The minimum and maximum of the adaptive limit on requests in flight.
     pub requests_bounds: (u32, u32),
     /// The receiver's latest response.
     pub answer: Option<LastAnswer>,

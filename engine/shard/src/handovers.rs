@@ -1,5 +1,5 @@
-//! Holds the series that this shard inherits from other nodes and previous runs, and queues the
-//! series that it hands over to other nodes.
+//! Holds the series that this shard inherits from other nodes and from before a restart, and queues
+//! the series that it hands over to other nodes.
 
 use crate::mailbox::{FromShard, HANDOVERS_PER_MESSAGE_MAX, ShardIndex};
 use ringscrape_scrape::TargetState;
@@ -8,21 +8,25 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The series of targets that are arriving at this shard or leaving it.
+/// The series of targets that are moving to this shard or away from it.
 pub(super) struct Handovers {
     shard: ShardIndex,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
-    /// Last scrapes of previous runs, by target key, kept until the target's first scrape.
+    /// Each target's last scrape from before a restart, by target key, kept until the target's
+    /// first scrape.
     restored: HashMap<u64, Arc<Scrape>>,
-    /// Handovers from other nodes with their arrival times, kept until the first scrape.
+    /// The series that targets' previous owners handed over, with their arrival times, by target
+    /// key. Kept until the target's first scrape.
     pub(super) received: HashMap<u64, (Arc<Scrape>, u64)>,
     /// Keys of the targets that wait to be handed over, oldest first.
     pub(super) leaving: VecDeque<u64>,
-    /// Handovers that wait for room in the control loop's mailbox, by receiving node.
+    /// Last scrapes of departing targets, grouped by new owner, that wait for room in the control
+    /// loop's mailbox.
     pub(super) outgoing: Vec<(Arc<str>, Vec<Arc<Scrape>>)>,
-    /// Whether a stall must still be reported to the control loop.
+    /// Whether the control loop must still be told that this shard stalled for so long that other
+    /// nodes may have taken its targets.
     pub(super) has_stalled: bool,
-    /// Whether targets have moved, so that their last samples should be sent soon.
+    /// Whether targets have moved to another node, so that their last samples should be sent soon.
     pub(super) needs_flush: bool,
 }
 
@@ -40,17 +44,19 @@ impl Handovers {
         }
     }
 
-    /// Adds last scrapes of previous runs.
+    /// Adds targets' last scrapes from before a restart.
     pub(super) fn add_restored(&mut self, restored: impl Iterator<Item = (u64, Arc<Scrape>)>) {
         self.restored.extend(restored);
     }
 
-    /// Drops the unclaimed last scrapes of previous runs. Receivers have expired their series.
+    /// Drops the scrapes from before a restart that no target has used. Remote write receivers
+    /// already treat their series as stale.
     pub(super) fn forget_restored(&mut self) {
         self.restored = HashMap::new();
     }
 
-    /// Restores a target's series before its first scrape. Returns whether a handover was used.
+    /// Restores a target's series before its first scrape. Returns whether they came from the
+    /// target's previous owner rather than from the log.
     pub(super) fn restore(&mut self, state: &mut TargetState) -> bool {
         let key = state.target().key;
         match (self.restored.remove(&key), self.received.remove(&key)) {
@@ -69,7 +75,8 @@ impl Handovers {
         }
     }
 
-    /// Takes the newest known series of a target that this shard never scraped.
+    /// Removes and returns the newest inherited scrape (from a previous owner or from before a
+    /// restart) of a target that this shard never scraped.
     pub(super) fn take(&mut self, key: u64) -> Option<Arc<Scrape>> {
         let received = self.received.remove(&key).map(|(scrape, _)| scrape);
         let restored = self.restored.remove(&key);
@@ -104,7 +111,8 @@ impl Handovers {
         }
     }
 
-    /// Whether targets have moved since the last call.
+    /// Whether targets have moved to another node since the last call, so that their last samples
+    /// should be sent soon.
     pub(super) fn take_needs_flush(&mut self) -> bool {
         std::mem::take(&mut self.needs_flush)
     }

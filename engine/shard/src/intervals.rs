@@ -3,7 +3,8 @@
 use crate::latency::Latency;
 use std::collections::BTreeMap;
 
-/// The most distinct intervals that are measured. Relabelling can give each target its own.
+/// The maximum number of distinct scrape intervals that are measured. A limit is needed because
+/// relabelling can give each target its own interval.
 const INTERVALS_MAX: usize = 32;
 
 /// Actual intervals, keyed by the configured interval in milliseconds.
@@ -15,8 +16,9 @@ pub struct Intervals(pub BTreeMap<u64, ActualIntervals>);
 pub struct ActualIntervals {
     /// The sum of the actual intervals, in microseconds.
     pub sum_us: u64,
-    /// How far each interval exceeded the configured one. The histogram keeps two significant
-    /// digits, so recording the whole interval would hide the jitter.
+    /// How far each actual interval exceeded the configured one. Only the excess is recorded,
+    /// because the histogram keeps two significant digits and would round the jitter of a whole
+    /// interval away.
     pub excess: Latency,
 }
 

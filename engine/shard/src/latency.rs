@@ -5,7 +5,7 @@ use hdrhistogram::Histogram;
 /// Longer durations are recorded as one hour.
 const MICROSECONDS_MAX: u64 = 3_600_000_000;
 
-/// A histogram with two significant digits, and the exact sum.
+/// A histogram of durations with a precision of two significant digits, and their exact sum.
 #[derive(Debug, Clone)]
 pub struct Latency {
     histogram: Histogram<u64>,
@@ -16,7 +16,7 @@ impl Latency {
     /// Creates an empty histogram.
     pub fn new() -> Self {
         let histogram = Histogram::new_with_bounds(1, MICROSECONDS_MAX, 2)
-            .expect("BUG: the bounds are constants that hdrhistogram accepts");
+            .expect("BUG: hdrhistogram rejected the constant histogram bounds");
         Self {
             histogram,
             sum_us: 0,
@@ -34,7 +34,7 @@ impl Latency {
         self.sum_us += other.sum_us;
         self.histogram
             .add(&other.histogram)
-            .expect("BUG: all histograms have equal bounds");
+            .expect("BUG: cannot add histograms because their bounds differ");
     }
 
     /// The histogram, in microseconds.

@@ -1,12 +1,13 @@
-//! Runs one core's share of the targets: schedules and fetches their scrapes, logs the samples and
-//! turns the log into remote write requests.
+//! Runs a shard, one core's share of the targets: schedules and fetches their scrapes, logs the
+//! samples and turns the log into remote write requests.
 //!
 //! Each shard has its own thread and executor. The event loop in this file does everything except
-//! waiting for the disk, which is the job of the log's driver.
+//! waiting for the disk, which is left to the tasks that write the log (`Driver`).
 //!
-//! Wake-ups are most of a scrape's cost, so the loop avoids them. While scrapes come due every few
-//! milliseconds, reading responses, sending and writing the log all share their wake-ups. Scrape
-//! durations stay exact, because the kernel timestamps the received bytes.
+//! Waking the thread up is most of a scrape's cost, so the loop avoids it. When scrapes come due
+//! every few milliseconds, the loop reads responses, sends requests and writes the log only when it
+//! wakes up for a scrape anyway. Scrape durations stay exact, because the kernel timestamps the
+//! received bytes.
 
 // Starting a shard, and its loop.
 pub mod executor;
@@ -79,22 +80,25 @@ use tracing::info;
 
 /// The poll interval for urgent work: a pending connection, a partly received response, shutdown.
 const TICK_MS: u64 = 4;
-/// How long polling stays urgent after progress on a socket. Dead hosts and slow responses are then
-/// polled together with the next scrapes.
+/// For how long after activity on a socket the loop keeps polling every `TICK_MS`. After that, dead
+/// hosts and slow responses are polled only when the loop wakes up for the next scrapes.
 const URGENT_MS: u64 = 3 * TICK_MS;
 /// How often the shard checks whether the log's recovery has finished.
 const RECOVERY_POLL_MS: u64 = 10;
 /// Series of previous runs that are older than this need no staleness marker, because receivers
 /// have expired them.
 const RESTORE_AGE_MS_MAX: i64 = 10 * 60_000;
-/// How long shutdown waits for last scrapes to be read. The reading thread logs an error if its
-/// result is dropped.
+/// How long shutdown waits for the background read of the targets' last scrapes from the log of
+/// previous runs. Without the wait, the reading thread would log an error because nobody takes its
+/// result.
 const RESTORE_END_MS_MAX: u64 = 1_000;
-/// How long the cursor of a removed endpoint is kept.
+/// How long the cursor (read position in the log) of a removed endpoint is kept.
 const CURSOR_KEEP_MS: i64 = 24 * 3_600_000;
-/// How often unused blocks and layouts are dropped.
+/// How often unused `Block`s (shared series definitions) and `Layout`s (series lists of scrapes)
+/// are dropped.
 const SWEEP_MS: u64 = 10_000;
-/// The least freed memory that justifies `memory::trim`, which takes milliseconds.
+/// How much memory must have been freed before it is returned to the operating system, which takes
+/// milliseconds.
 const FREED_BYTES_MIN: usize = 1 << 20;
 
 /// The state of one shard's event loop.
@@ -104,9 +108,10 @@ struct Shard {
     /// A message received just before sleeping, to be handled in the next iteration.
     message: Option<ToShard>,
     orders: mpsc::UnboundedReceiver<Order>,
-    /// Like `message`, for an order.
+    /// A cluster-only message (`Order`) received just before sleeping, to be handled in the next
+    /// iteration.
     order: Option<Order>,
-    /// Receives the figures when the shard stops.
+    /// Receives the shard's final counters and gauges when it stops.
     last_figures: Option<oneshot::Sender<figures::ShardFigures>>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     fetcher: Fetcher,
@@ -116,11 +121,13 @@ struct Shard {
     log: Rc<RefCell<ShardLog>>,
     driver: Driver,
     driving: Task,
-    /// Endpoints that wait for the log's recovery, which loads their cursors.
+    /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
+    /// positions.
     links: Option<Vec<EndpointLink>>,
-    /// Last scrapes read from previous runs, by target key, until `sweep` passes them on.
+    /// The targets' last scrapes read from the log of previous runs, by target key. `sweep` moves
+    /// them to where a target's first scrape looks for its earlier series.
     restored: Rc<RefCell<HashMap<u64, Arc<Scrape>>>>,
-    /// Whether last scrapes are still being read.
+    /// Whether the targets' last scrapes are still being read from the log of previous runs.
     restoring: Rc<Cell<bool>>,
     /// Ends the loop's sleep.
     waker: Waker,
@@ -128,9 +135,11 @@ struct Shard {
     tick_ms: u64,
     /// Until this time responses are polled every `TICK_MS`.
     urgent_until_ms: u64,
-    /// `Fetcher::flow_bytes` before the last sleep.
+    /// The fetcher's count of received bytes (`Fetcher::flow_bytes`) before the last sleep, to tell
+    /// how much has arrived since.
     flow_bytes: u64,
-    /// The pause before the next yield to the executor, or 0 if it is idle.
+    /// The longest that the loop may sleep while background tasks on its executor need to run, or 0
+    /// if they are idle.
     busy_ms: u64,
     stop_deadline_ms: Option<i64>,
     sweep_at_ms: u64,
@@ -236,14 +245,16 @@ impl Shard {
             let now = scrapes::now();
             let (in_flight, activity) = (self.fetcher.in_flight(), self.fetcher.activity());
             if !ready {
-                // Never waits: the control loop may be waiting for this shard.
+                // Do not wait for room in the channel: the control loop may be waiting for this
+                // shard.
                 let message = (self.options.shard, FromShard::Ready);
                 ready = self.reports.try_send(message).is_ok();
             }
             self.turn_began_ms = now.monotonic_ns / 1_000_000;
             self.take_messages();
             self.take_orders();
-            // Check after the messages, because a queued `Resume` predates the stall.
+            // Check for a stall only after handling the messages: a queued `Resume` was sent before
+            // the stall, and must not end the pause that the stall causes.
             self.detect_stall(self.turn_began_ms, self.turn_at_ms);
             self.set_endpoints();
             if self.stop_deadline_ms.is_none() {
@@ -277,7 +288,7 @@ impl Shard {
             self.wait(more, send_at_ms).await?;
         }
         if let Some(answer) = self.last_figures.take() {
-            // The requester may be gone.
+            // Ignore the error: the requester may have stopped waiting.
             let _ = answer.send(self.figures());
         }
         self.driver.stop();
@@ -289,7 +300,8 @@ impl Shard {
             executor::yield_now().await;
             self.sleep(Duration::from_millis(1))?;
         }
-        // Usually only the current batch is left to read.
+        // Wait for the background read of the targets' last scrapes to end. Usually it only has to
+        // finish its current batch.
         let deadline_ms = clock::monotonic_ms() + RESTORE_END_MS_MAX;
         while self.restoring.get() && clock::monotonic_ms() < deadline_ms {
             executor::yield_now().await;
@@ -317,7 +329,7 @@ impl Shard {
             self.scrapes.names.sweep(now_ms);
             self.scrapes.expire_handovers(now_ms);
             if self.scrapes.targets.shrink_if_sparse() {
-                // Many targets were removed, so their memory is worth a few milliseconds.
+                // Many targets were removed, so returning their memory is worth a few milliseconds.
                 self.scrapes.tables.trim();
                 self.log.borrow_mut().trim();
                 memory::trim();
@@ -361,7 +373,7 @@ fn sockets(io: Io) -> Result<Sockets, String> {
     Ok(Sockets::Epoll(epoll))
 }
 
-/// Reads each target's last scrape of previous runs in the background.
+/// Reads each target's last scrape from the log of previous runs, in the background.
 async fn read_last_scrapes(
     log: Rc<RefCell<ShardLog>>,
     dir: PathBuf,

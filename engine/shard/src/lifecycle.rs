@@ -1,5 +1,5 @@
 //! Moves targets between [`Lifecycle`] states when they are removed, their assignment ends or
-//! scraping pauses. Handovers to other nodes start here.
+//! scraping pauses. Also starts handovers to other nodes. A slot is one scheduled scrape time.
 
 use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal};
 use crate::scrapes::Scrapes;
@@ -10,12 +10,13 @@ use ringscrape_wal::scrape::Scrape;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// How long a handover is kept for a target that is not assigned to this shard.
+/// How long a last scrape received from a previous owner is kept if its target is not assigned to
+/// this shard.
 const UNCLAIMED_MS_MAX: u64 = 10 * 60_000;
 
 impl Scrapes {
-    /// Handles a target whose last owned slot is over. Its replacement continues its series, or
-    /// they become stale, or they are handed to the next owner.
+    /// Handles a target after the last scrape of its assignment. Its series are continued by the
+    /// next assignment, marked stale, or handed to the next owner.
     pub(super) fn end_assignment(&mut self, index: usize) {
         let entry = &mut self.targets.slab[index];
         let Lifecycle::Ending { until, replacement } = &mut entry.lifecycle else {
@@ -66,8 +67,8 @@ impl Scrapes {
         self.leave(index);
     }
 
-    /// Schedules a target's removal. Staleness markers are written unless it comes back or a
-    /// successor continues its series.
+    /// Schedules a target's removal. Staleness markers are written unless the target comes back, or
+    /// another target with the same labels continues its series.
     fn mark_removed(&mut self, index: usize, has_successor: bool) {
         let entry = &mut self.targets.slab[index];
         let interval_ms = entry.slots.interval_ms() as i64;
@@ -78,8 +79,8 @@ impl Scrapes {
         entry.lifecycle = Lifecycle::Removed {
             stale_at_ms: (!has_successor).then_some(end_ms),
         };
-        // Wait 1.1 more intervals, as Prometheus does. A target that came back or moved to another
-        // job then logs its new samples first.
+        // Wait another 1.1 scrape intervals before writing staleness markers, as Prometheus does.
+        // If the target comes back or moves to another job, its new samples are then logged first.
         self.set_timer(index, end_ms + interval_ms + interval_ms / 10);
     }
 
@@ -115,7 +116,8 @@ impl Scrapes {
         !self.handovers.leaving.is_empty() && !self.handovers.is_waiting()
     }
 
-    /// Counts the targets with an ending assignment, and the unsent handovers.
+    /// The number of targets whose assignment to this shard is about to end, plus the handovers not
+    /// yet sent.
     pub(super) fn remaining(&self) -> usize {
         let slots = self.targets.slab.iter();
         let ending = slots
@@ -146,16 +148,16 @@ impl Scrapes {
         {
             return;
         }
+        // The new owner needs the route if it has to end the series.
+        let route = entry.route.clone();
         let known = match entry.last_scrape_ms {
-            Some(at_ms) => entry.state().hand_over(&mut self.tables, at_ms),
-            None => (self.handovers.take(entry.target.key.0)).map(Arc::unwrap_or_clone),
+            Some(at_ms) => (entry.state().hand_over(&mut self.tables, at_ms))
+                .map(|scrape| Arc::new(Scrape { route, ..scrape })),
+            None => self.handovers.take(entry.target.key.0),
         };
         if let Some(scrape) = known {
             self.figures.handovers_sent += 1;
-            // The new owner needs the route if it has to end the series.
-            let route = entry.route.clone();
-            self.handovers
-                .push(to, Arc::new(Scrape { route, ..scrape }));
+            self.handovers.push(to, scrape);
         }
     }
 
@@ -197,7 +199,8 @@ impl Scrapes {
                 .map(|index| &mut self.targets.slab[index])
                 .filter(|entry| entry.last_scrape_ms.is_some());
             match entry {
-                // The handover is still in time while the first scrape is running.
+                // A handover that arrives while the target's first scrape is still running is in
+                // time.
                 Some(entry) => match entry.state().take_over(&scrape) {
                     true => self.figures.handovers_used += 1,
                     false => self.figures.handovers_late += 1,
@@ -215,13 +218,14 @@ impl Scrapes {
         let targets = &self.targets;
         let before = self.handovers.received.len();
         self.handovers.received.retain(|key, (_, came_ms)| {
-            // An assigned target needs its handover however late its first slot is.
+            // Keep the previous owner's last scrape for a target that is assigned here, however
+            // late its first scrape on this node is.
             now_ms.saturating_sub(*came_ms) < UNCLAIMED_MS_MAX || targets.find(*key).is_some()
         });
         self.figures.handovers_unused += (before - self.handovers.received.len()) as u64;
     }
 
-    /// Counts a target's missed slots under their cause.
+    /// Counts a target's missed scrapes, by the cause of the miss.
     pub(super) fn count_missed(&mut self, index: usize, missed: u64) {
         let entry = &mut self.targets.slab[index];
         let was_paused = std::mem::take(&mut entry.was_paused);
@@ -255,7 +259,8 @@ impl Scrapes {
     }
 }
 
-/// The series of a handover that get staleness markers: all but those with explicit timestamps.
+/// The index ranges of the series in a handed-over scrape that get staleness markers: all except
+/// those with explicit timestamps.
 fn tracked_runs(last: &Scrape) -> Vec<Run> {
     let sides = last.sides.iter();
     let untracked: HashSet<u32> = sides.flat_map(|sides| &sides.skipped).copied().collect();

@@ -1,7 +1,9 @@
-//! Defines the messages that the control thread and the shards exchange through bounded channels.
+//! Defines the messages that the control thread and the shards exchange through bounded channels
+//! (mailboxes).
 //!
-//! Control to shard: when a mailbox is full the control loop waits; a shard empties its mailbox at
-//! every tick. Shard to control: when it is full the shard tries again at its next tick.
+//! When a shard's mailbox is full, the control loop waits; a shard reads its mailbox in every
+//! iteration of its loop. When the control loop's mailbox is full, the shard tries again in its
+//! next iteration.
 
 use crate::figures::ShardFigures;
 use crate::status::{TargetMetadata, TargetStatus};
@@ -27,7 +29,8 @@ pub type Addresses = Arc<[SocketAddr]>;
 /// The capacity of a mailbox, in messages.
 pub const MAILBOX_MESSAGES_MAX: usize = 256;
 
-/// The most targets in one message, so that a large change is spread over several ticks.
+/// The maximum number of targets in one message, so that a large change is spread over several
+/// iterations of the shard's loop.
 pub const TARGETS_PER_MESSAGE_MAX: usize = 500;
 
 /// The most targets in one `FromShard::HandOver`, and in one iteration of the shard's loop.
@@ -39,21 +42,24 @@ pub type ShardIndex = usize;
 /// A message from the control loop to a shard.
 #[derive(Debug)]
 pub enum ToShard {
-    /// Scrape these targets in the slots that this node owns. An assignment with a known key
-    /// replaces the old one and keeps its series. If it begins exactly where the old one ends, it
-    /// takes effect at that time, otherwise at once.
+    /// Scrape these targets at the scheduled times (slots) that this node owns. An assignment for a
+    /// target key that the shard already has replaces the old one and keeps its series. If the new
+    /// assignment begins exactly where the old one ends, it takes effect at that time, otherwise at
+    /// once.
     Add(Vec<Assignment>),
     /// Stop scraping these targets.
     Remove(Vec<Removal>),
     /// The series of targets, as handed over by their previous owners.
     TakeOver(Vec<Arc<Scrape>>),
-    /// The last scrapes of this shard's targets, from the logs of an earlier shard count.
+    /// The last scrapes of this shard's targets, read from logs written with a different number of
+    /// shards.
     OldLogScrapes(Vec<Arc<Scrape>>),
-    /// All shards have sent one generation of old logs to an endpoint.
+    /// All shards have sent one generation of old logs (those written before one change of the
+    /// shard count) to an endpoint.
     OldLogsSent {
         /// The endpoint's identity.
         endpoint: String,
-        /// The generation of the logs.
+        /// Identifies the old logs by the change of the shard count that left them behind.
         generation: u64,
     },
     /// Hold back the samples of these targets until their previous owner has sent its own.
@@ -71,7 +77,8 @@ pub enum ToShard {
     Release {
         /// The id of the handover.
         handover: u64,
-        /// The endpoints for which the previous owner still has samples. Empty ends the handover.
+        /// The endpoints for which the previous owner still has unsent samples. An empty list ends
+        /// the handover.
         lacking: Arc<[String]>,
     },
     /// Asks where the log ends.
@@ -81,7 +88,8 @@ pub enum ToShard {
     Lacking(Arc<[Vec<Position>]>, oneshot::Sender<Vec<Vec<String>>>),
     /// Pause: start no scrape until `Resume`.
     Pause,
-    /// Resume after `Pause` or `FromShard::Stalled`. Slots that are still current are scraped.
+    /// Resume after `Pause` or `FromShard::Stalled`. A scrape that came due during the pause is
+    /// still made if its interval has not ended yet.
     Resume,
     /// The configured endpoints, with their channels to the network thread.
     Endpoints(Vec<EndpointLink>),
@@ -97,9 +105,11 @@ pub enum ToShard {
     Metadata(oneshot::Sender<Vec<TargetMetadata>>),
     /// Asks for the state of the targets with these keys.
     StatusesOf(Vec<u64>, oneshot::Sender<Vec<TargetStatus>>),
-    /// Asks for the costs of the targets with these placement keys and of the expensive targets.
+    /// Asks for the costs (samples per second) of the targets with these placement keys (the hashes
+    /// that decide their owner), and of all unusually expensive targets.
     Costs(Arc<[u64]>, oneshot::Sender<CostReport>),
-    /// Asks how many targets with an ending assignment are still being scraped or handed over.
+    /// Asks how many targets whose assignment is about to end are still being scraped or handed
+    /// over.
     Remaining(oneshot::Sender<usize>),
     /// Shut down: send pending samples until the deadline (milliseconds since the Unix epoch), then
     /// exit.
@@ -109,7 +119,7 @@ pub enum ToShard {
     },
 }
 
-/// The cost of a shard's targets, measured at their last successful scrapes.
+/// The cost of a shard's targets in samples per second, measured at their last successful scrapes.
 #[derive(Debug, Default)]
 pub struct CostReport {
     /// One entry per job.
@@ -129,7 +139,7 @@ pub struct JobCost {
     pub job: JobId,
     /// The number of its targets with a known cost.
     pub targets: u64,
-    /// The total sample rate of those targets.
+    /// The total sample rate of the job's targets whose cost is known.
     pub samples_per_s: f64,
 }
 
@@ -140,7 +150,7 @@ pub struct EndpointLink {
     pub endpoint: Arc<Endpoint>,
     /// New channels, or `None` to keep the current ones.
     pub channel: Option<EndpointChannel>,
-    /// The request format that the receiver accepted in the previous run.
+    /// The protocol version and compression that the receiver accepted in the previous run.
     pub form: Option<Form>,
 }
 
@@ -149,7 +159,8 @@ pub struct EndpointLink {
 pub struct EndpointChannel {
     /// Requests to send. The shard keeps those that do not fit.
     pub requests: mpsc::Sender<ShardRequest>,
-    /// At most one response per request, and updates of the concurrency allowance.
+    /// At most one response per request, and updates of how many requests the shard may have in
+    /// flight.
     pub answers: mpsc::UnboundedReceiver<post::PosterReply>,
 }
 
@@ -158,11 +169,11 @@ pub struct EndpointChannel {
 pub struct Assignment {
     /// The target to scrape.
     pub target: Arc<Target>,
-    /// The endpoints of its configuration.
+    /// The endpoints that receive its samples: those of the configuration that defines it.
     pub route: Arc<Route>,
     /// An error that fails every scrape without a request (`target_limit` exceeded).
     pub forced_error: Option<ForcedError>,
-    /// The slots that this node owns.
+    /// The period in which this node scrapes the target.
     pub slots: OwnSlots,
 }
 
@@ -178,7 +189,7 @@ pub struct ForcedError {
 /// A target that is no longer to be scraped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
-    /// The target's key.
+    /// The target's key: the hash that identifies it.
     pub key: u64,
     /// Whether the target's series become stale or are continued elsewhere.
     pub series: Ending,
@@ -198,17 +209,18 @@ pub enum FromShard {
     HandOver {
         /// The node's name.
         to: Arc<str>,
-        /// One record per target.
+        /// The last scrape of each target.
         scrapes: Vec<Arc<Scrape>>,
     },
-    /// Last scrapes from the logs of an earlier shard count, to be forwarded to their targets'
-    /// shards. Holds at most `HANDOVERS_PER_MESSAGE_MAX`.
+    /// Last scrapes from logs written with a different number of shards, to be forwarded to the
+    /// shards that now have their targets. Holds at most `HANDOVERS_PER_MESSAGE_MAX` scrapes.
     OldLogScrapes(Vec<Arc<Scrape>>),
-    /// This shard has sent its part of one generation of old logs to an endpoint.
+    /// This shard has sent its part of one generation of old logs (those written before one change
+    /// of the shard count) to an endpoint.
     OldLogsSent {
         /// The endpoint's identity.
         endpoint: String,
-        /// The generation of the logs.
+        /// Identifies the old logs by the change of the shard count that left them behind.
         generation: u64,
     },
     /// The shard stalled for longer than `standstill_ms`, so other nodes may have taken its
@@ -223,7 +235,7 @@ pub enum FromShard {
 pub struct ClientKey {
     /// The client's settings.
     pub config: Arc<HttpClientConfig>,
-    /// The networks that token requests may reach. `None` allows all.
+    /// The networks that requests for authentication tokens may connect to. `None` allows all.
     pub networks: Option<Arc<Networks>>,
     /// Whether certificates must be loaded.
     pub needs_tls: bool,
@@ -238,8 +250,8 @@ pub struct AccessAnswer {
     pub access: Result<Arc<Access>, String>,
     /// Whether the answer can never change, so that it needs no refresh.
     pub is_final: bool,
-    /// The shard only keeps this alive, so that cached tokens and TLS settings last as long as
-    /// their targets.
+    /// Never read by the shard. Holding this reference keeps the cached tokens and TLS settings
+    /// alive for as long as targets use them.
     pub source: Arc<Credentials>,
 }
 

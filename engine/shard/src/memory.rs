@@ -2,15 +2,16 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// A trim is worthwhile once the heap has grown by `GROWTH_PAGES_MIN` pages and by 1/`GROWTH_SHARE`
-/// of its size.
+/// Returning free memory to the system is worthwhile once the heap has grown by `GROWTH_PAGES_MIN`
+/// pages and by 1/`GROWTH_SHARE` of its size.
 const GROWTH_PAGES_MIN: u64 = 256;
 const GROWTH_SHARE: u64 = 16;
-/// The process's anonymous pages after the last trim.
+/// The number of the process's anonymous pages after free memory was last returned to the system.
 static TRIMMED_PAGES: AtomicU64 = AtomicU64::new(0);
 
-/// Allocations of this size use `mmap` and are returned as soon as they are freed. By default glibc
-/// raises the threshold up to 32 MiB, and the buffers of large bodies then fragment the heap.
+/// Allocations of at least this size use `mmap` and are returned as soon as they are freed. By
+/// default glibc raises the threshold up to 32 MiB, and the buffers of large bodies then fragment
+/// the heap.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const MMAP_THRESHOLD_BYTES: i32 = 512 << 10;
 /// The free memory that may stay at the top of a heap.
@@ -54,8 +55,9 @@ pub fn heap_bytes() -> Option<usize> {
     None
 }
 
-/// Whether resident memory has grown significantly since the last trim. Short-lived buffers land in
-/// free gaps of the heap and make those pages resident again, even if nothing large was freed.
+/// Whether resident memory has grown significantly since free memory was last returned to the
+/// system. It can grow although nothing large was freed: short-lived buffers land in free gaps of
+/// the heap and make those pages resident again.
 pub(crate) fn has_grown() -> bool {
     let before = TRIMMED_PAGES.load(Relaxed);
     let bound = before + GROWTH_PAGES_MIN.max(before / GROWTH_SHARE);

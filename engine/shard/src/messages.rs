@@ -61,23 +61,26 @@ impl Shard {
             } => {
                 let from = from.unwrap_or_else(|| self.log.borrow().end());
                 self.sending.hold_back(handover, targets, from);
-                // The requester may be gone.
+                // Ignore the error: the requester may have stopped waiting.
                 let _ = at.send(from);
             }
             ToShard::Release { handover, lacking } => {
                 self.sending.let_go(handover, &lacking);
-                // The released samples are already late.
+                // Send sooner than usual, because the released samples have already been delayed.
                 self.sending.hurry();
             }
             ToShard::LogEnd(answer) => {
-                // The requester waits until everything logged so far is sent.
+                // Send sooner than usual, because the requester will wait until everything logged
+                // so far is sent.
                 self.sending.hurry();
                 let _ = answer.send(self.log.borrow().end());
             }
-            // Without its endpoints, the shard would report that nothing is lacking.
+            // Do not answer before the endpoints are applied: the shard would report that nothing
+            // is unsent.
             ToShard::Lacking(..) if self.links.is_some() => {}
             ToShard::Lacking(ends, answer) => {
-                // Another node holds samples back until these are sent.
+                // Send sooner than usual, because another node holds its samples back until this
+                // shard's older ones are sent.
                 self.sending.hurry();
                 let log = self.log.borrow();
                 let ends = ends.get(self.options.shard).map_or(&[][..], Vec::as_slice);
@@ -102,7 +105,7 @@ impl Shard {
             ToShard::Resolved(name, result) => {
                 self.scrapes.resolved(&mut self.fetcher, &name, result);
             }
-            // The requester may be gone.
+            // Errors from sending replies are ignored: the requester may have stopped waiting.
             ToShard::Figures(answer) => {
                 let _ = answer.send(self.figures());
             }
@@ -128,8 +131,9 @@ impl Shard {
         }
     }
 
-    /// Stores new endpoints until the log is recovered. A channel is sent only once, so channels of
-    /// an update that is still pending are carried over.
+    /// Stores a new list of endpoints until the log is recovered. The control loop sends an
+    /// endpoint's channels only once, so the channels in a list that is replaced before it was
+    /// applied are carried over.
     fn queue_endpoints(&mut self, mut links: Vec<EndpointLink>) {
         for before in self.links.take().into_iter().flatten() {
             let same =

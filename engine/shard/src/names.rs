@@ -114,7 +114,8 @@ impl HostCache {
                 known.addresses = Some(addresses.clone());
                 known.known_at_ms = now_ms;
             }
-            // By now the old addresses may belong to another host.
+            // Lookups have failed for so long that the cached addresses may now belong to another
+            // host.
             Err(_) if now_ms.saturating_sub(known.known_at_ms) > ADDRESS_KEPT_MS_MAX => {
                 known.addresses = None;
             }

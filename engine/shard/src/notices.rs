@@ -1,4 +1,5 @@
-//! Logs the remote write notices of all shards, rate-limited by endpoint and cause.
+//! Logs the remote write events of all shards (outages, rejections, dropped samples), rate-limited
+//! by endpoint and cause.
 
 use crate::clock;
 use ringscrape_config::Endpoint;
@@ -7,15 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tracing::{info, warn};
 
-/// The interval at which a persistent cause is logged again.
+/// How long to wait before logging the same cause again for an endpoint.
 const REPEAT_MS: u64 = 10 * 60_000;
 /// A new outage within this time after a recovery is not logged, so that a flapping receiver does
 /// not flood the log.
 const FLAPPING_MS: u64 = 60_000;
 const OUTAGE: &str = "outage";
 
-/// Shared by all shards, because they send to the same receivers. Locked only when there is a
-/// notice.
+/// What has been logged recently. Shared by all shards, because they send to the same receivers.
+/// Locked only when there is an event to log.
 static LOGGED: Mutex<Logged> = Mutex::new(Logged(BTreeMap::new()));
 
 /// The rate-limiting state, keyed by endpoint identity.
@@ -33,7 +34,8 @@ impl Logged {
     /// Whether `notice` should be logged. If so, records it as logged.
     fn admit(&mut self, identity: &str, notice: &Notice, now_ms: u64) -> bool {
         if !self.0.contains_key(identity) {
-            // Drop stale entries, because endpoints of stored configurations come and go.
+            // Drop old entries, so that the map does not grow as configurations are added and
+            // deleted through the API.
             let is_recent = |until_ms: &u64| now_ms < until_ms + REPEAT_MS;
             self.0
                 .retain(|_, logged| logged.quiet_until_ms.values().any(is_recent));
@@ -62,7 +64,7 @@ impl Logged {
     }
 }
 
-/// Logs a queue's notice, unless its cause was logged recently.
+/// Logs an event of an endpoint's queue, unless the same cause was logged recently.
 pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
     if !logged.admit(&endpoint.identity, notice, clock::monotonic_ms()) {

@@ -1,17 +1,18 @@
-//! Manages the logs written with an earlier shard count: they are sent before this run's log, then
-//! deleted.
+//! Manages the logs written with an earlier shard count: they are sent before this run's log (the
+//! live log), then deleted.
 //!
 //! When the shard count changes, targets move between shards, and their old samples must arrive
 //! before their new ones. Each old directory is sent by one shard. An endpoint gets no live samples
 //! until every shard has reported, through the control loop, that the endpoint has all old ones.
-//! Generations of old directories are ordered in the same way.
+//! Each change of the shard count leaves one generation of old directories, and each generation is
+//! likewise sent by all shards before the next begins.
 //!
 //! An unreadable directory delays live samples for at most `UNREADABLE_WAIT_MS`. After that its
 //! readable files are sent and the others stay on disk. A directory that cannot even be listed is
 //! skipped, and sent later if it becomes readable.
 //!
-//! Opening, deleting and saving cursors run on the blocking thread. The directory is not read
-//! during that time.
+//! Opening a directory, deleting its segments and saving its cursors run on the blocking thread.
+//! The directory is not read during that time.
 
 mod dir;
 mod maintenance;
@@ -44,11 +45,12 @@ const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
 /// An endpoint's progress through the sequence of old logs, which ends at the live log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Waits for this directory to be opened.
+    /// Waits for the old log directory with this index to be opened.
     Opening(usize),
-    /// Reads this directory.
+    /// Reads the old log directory with this index.
     Reading(usize),
-    /// Waits until all shards have sent this generation.
+    /// Waits until all shards have sent this generation of old logs (those left by one change of
+    /// the shard count).
     Waiting(u64),
     /// Reads this run's log.
     Live,
@@ -63,7 +65,7 @@ struct Caps {
     age_ms_max: u64,
 }
 
-/// One shard's view of the old logs.
+/// One shard's state for sending the logs written with an earlier shard count.
 #[derive(Debug)]
 pub(super) struct OldShardLogs {
     shard: ShardIndex,
@@ -72,27 +74,28 @@ pub(super) struct OldShardLogs {
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     /// The number of old directories of all shards at startup.
     dirs_count: usize,
-    /// The generations of all old directories, oldest first.
+    /// The generation numbers of all old directories, oldest first. Each change of the shard count
+    /// leaves one generation.
     generations: Vec<u64>,
     /// The directories that this shard sends, oldest first.
     dirs: Vec<Dir>,
     /// The configured endpoints.
     endpoints: Vec<Identities>,
-    /// The (endpoint, generation) pairs that all shards have finished.
+    /// The (endpoint, generation of old logs) pairs that all shards have finished sending.
     sent: BTreeSet<(String, u64)>,
-    /// The pairs that this shard has reported as finished.
+    /// The (endpoint, generation of old logs) pairs that this shard has reported as sent.
     reported: BTreeSet<(String, u64)>,
     /// The last scrapes of targets, waiting to be forwarded to the targets' new shards.
     last: Vec<Arc<Scrape>>,
     /// The number of jobs running on the blocking thread.
     working: u32,
     maintain_at_ms: u64,
-    /// The (directory, endpoint) pairs for which a skipped directory became readable and was sent
-    /// late.
+    /// The (directory, endpoint) pairs for which a directory that was skipped as unreadable has
+    /// become readable and was sent late.
     read_late: BTreeSet<(usize, String)>,
 }
 
-/// An endpoint's current and previous identities.
+/// An endpoint's identity, and the identities that it had before a change of its configuration.
 #[derive(Debug)]
 pub(super) struct Identities {
     pub(super) identity: String,
@@ -160,7 +163,8 @@ impl OldShardLogs {
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<Identities>) {
         self.endpoints = endpoints;
         for named in &self.endpoints {
-            // Generations sent under a previous identity need not be sent again.
+            // Old logs that were sent to an endpoint under its previous identity need not be sent
+            // again.
             let of_former =
                 |(name, _): &&(String, u64)| named.former.iter().any(|former| **former == **name);
             let sent: Vec<u64> = self
@@ -179,7 +183,8 @@ impl OldShardLogs {
         }
     }
 
-    /// Records that all shards have sent this generation to this endpoint.
+    /// Records that all shards have sent this generation of old logs (those left by one change of
+    /// the shard count) to this endpoint.
     pub(super) fn mark_sent_by_all(&mut self, endpoint: String, generation: u64) {
         self.sent.insert((endpoint, generation));
     }
@@ -188,7 +193,8 @@ impl OldShardLogs {
         self.stage_of(0, 0)
     }
 
-    /// The next stage of an endpoint that has finished `stage`, or `stage` if it must keep waiting.
+    /// Returns what an endpoint reads or waits for after it has finished `stage`, or `stage` itself
+    /// if it must keep waiting.
     pub(super) fn next_stage(&mut self, stage: Stage, endpoint: &str) -> Stage {
         match stage {
             Stage::Opening(dir) if self.cursor(dir, endpoint).is_some() => Stage::Reading(dir),
@@ -215,7 +221,8 @@ impl OldShardLogs {
                     return self.stage_of(at, dir);
                 }
                 if !self.reported.contains(&what) {
-                    // Never waits: the control loop may be waiting for this shard.
+                    // Do not wait for room in the channel: the control loop may be waiting for this
+                    // shard.
                     let message = FromShard::OldLogsSent {
                         endpoint: endpoint.to_owned(),
                         generation,
@@ -229,7 +236,8 @@ impl OldShardLogs {
         }
     }
 
-    /// Finds a skipped directory that is readable now and has unsent records for the endpoint.
+    /// Finds a directory that was skipped as unreadable, but is readable now and has unsent records
+    /// for the endpoint.
     fn late(&self, endpoint: &str) -> Option<usize> {
         let is_late = |(index, dir): &(usize, &Dir)| {
             let cursor = dir.log.as_ref().filter(|_| dir.is_skipped);
@@ -249,8 +257,9 @@ impl OldShardLogs {
         }
     }
 
-    /// The first stage of the generation with index `at`. `dir` is this shard's first directory of
-    /// that generation or a later one.
+    /// What an endpoint does first for the generation of old logs with index `at`: open a
+    /// directory, wait for the other shards, or read the live log if no generation is left. `dir`
+    /// is this shard's first directory of that generation or a later one.
     fn stage_of(&self, at: usize, dir: usize) -> Stage {
         match (self.generations.get(at), self.dirs.get(dir)) {
             (None, _) => Stage::Live,
@@ -279,14 +288,17 @@ impl OldShardLogs {
         self.dirs[dir].log.as_ref().map(Backlog::segments)
     }
 
-    /// An endpoint's low-water mark and highest sent position in an open directory.
+    /// For an open directory, the position before which an endpoint has acknowledged everything,
+    /// and the highest position sent to it.
     pub(super) fn cursor(&self, dir: usize, endpoint: &str) -> Option<(Position, Position)> {
         let log = self.dirs[dir].log.as_ref()?;
         let cursor = log.cursors().get(endpoint)?;
         Some((cursor.low_water, cursor.highest_sent))
     }
 
-    /// An endpoint's previous identities in a directory, and the end of its backfill there.
+    /// Returns two things that a directory stores for an endpoint: its previous identities, and the
+    /// position before which it gets all records, even those logged for other endpoints (`start_at:
+    /// oldest`).
     pub(super) fn marks(&self, dir: usize, endpoint: &str) -> (Vec<Box<str>>, Option<Position>) {
         self.dirs[dir]
             .marks
@@ -295,7 +307,8 @@ impl OldShardLogs {
             .unwrap_or_default()
     }
 
-    /// Marks a partly unreadable segment for quarantine once the rest is sent.
+    /// Marks a partly unreadable segment, so that it is moved to the quarantine directory once its
+    /// readable records are sent.
     pub(super) fn set_aside(&mut self, dir: usize, segment: u64) {
         if let Some(log) = &mut self.dirs[dir].log {
             log.set_aside(segment);
@@ -371,8 +384,9 @@ impl OldShardLogs {
     }
 }
 
-/// Starts the maintenance that is due: opens directories, saves cursors and deletes acknowledged
-/// segments. The live `log` shares the byte cap and counts the samples that caps delete.
+/// Starts the maintenance of old logs that is due: opens directories, saves cursors and deletes
+/// acknowledged segments. The live `log` shares one size limit with the old logs, and its
+/// statistics count the samples that the limits delete from them.
 pub(super) fn maintain(
     old_logs: &Rc<RefCell<OldShardLogs>>,
     log: &Rc<RefCell<ringscrape_wal::log::ShardLog>>,
@@ -428,8 +442,8 @@ pub(super) fn maintain(
     }
 }
 
-/// Configures the endpoints' cursors in `log`. Returns each endpoint's previous identities and the
-/// end of its backfill.
+/// Configures the endpoints' cursors in `log`. Returns each endpoint's previous identities, and the
+/// position before which it gets all records (`start_at: oldest`).
 fn configure(log: &mut Backlog, endpoints: &[Identities]) -> HashMap<String, Marks> {
     // Until the endpoints are known, nothing may be deleted.
     if !endpoints.is_empty() {

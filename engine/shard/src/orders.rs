@@ -1,7 +1,7 @@
 //! Defines and handles the messages that a shard gets only in a cluster.
 //!
-//! They have a mailbox of their own, because `ToShard` is a released type and cannot grow. A shard
-//! takes its orders before it applies new endpoints or stops.
+//! They have a mailbox of their own, because `ToShard` is public API and cannot get new variants. A
+//! shard handles them before it applies new endpoints or stops.
 
 use crate::Shard;
 use crate::figures::ShardFigures;
@@ -17,21 +17,23 @@ pub enum Order {
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
-    /// These endpoints were down when the previous run ended. Must precede `ToShard::Endpoints`.
+    /// The endpoints that were down when the previous run ended. Must be sent before
+    /// `ToShard::Endpoints`.
     WereDown(Arc<[String]>),
-    /// Asks how the shard fares.
+    /// Asks for the shard's health: how many targets are up and down, and whether the log can be
+    /// written.
     Condition(oneshot::Sender<Condition>),
-    /// Asks for the shard's figures at the moment that it stops.
+    /// Asks for the shard's counters and gauges at the moment that it stops.
     LastFigures(oneshot::Sender<ShardFigures>),
 }
 
-/// The figures by which a node compares itself with its peers.
+/// A shard's health counters, by which a node compares itself with its peers.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct Condition {
-    /// Targets of clustered jobs whose last scrape succeeded.
+    /// Targets whose last scrape succeeded, among the jobs that the cluster shares.
     pub targets_up: u64,
-    /// Targets of clustered jobs whose last scrape failed.
+    /// Targets whose last scrape failed, among the jobs that the cluster shares.
     pub targets_down: u64,
     /// Counts the failed writes to the log.
     pub write_failures: u64,
@@ -49,7 +51,7 @@ impl Shard {
                         .for_each(|one| self.scrapes.end_unclaimed(one));
                 }
                 Order::WereDown(endpoints) => self.sending.were_down = endpoints,
-                // The requester may be gone.
+                // Ignore the error: the requester may have stopped waiting.
                 Order::Condition(answer) => drop(answer.send(self.condition())),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),
             }

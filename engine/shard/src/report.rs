@@ -22,7 +22,8 @@ impl Shard {
         figures
     }
 
-    /// Sums up the targets' last scrapes, for the shard and for each endpoint.
+    /// Adds the number of active series, and each endpoint's incoming sample rate, from the
+    /// targets' last scrapes.
     fn add_inflow(&self, figures: &mut ShardFigures) {
         let mut by_route = AHashMap::new();
         for (_, entry) in &self.scrapes.targets.slab {

@@ -38,11 +38,12 @@ pub(super) struct Scrapes {
     pub(super) reports: mpsc::Sender<(ShardIndex, FromShard)>,
     /// Whether scraping is paused.
     pub(super) is_paused: bool,
-    /// See `ShardOptions::standstill_ms`.
+    /// How late the shard's loop may run before scraping pauses, because other nodes may have taken
+    /// the targets. 0 turns the check off.
     standstill_ms: u64,
     due: Vec<Due>,
     pub(super) now: Now,
-    /// No clock error is logged before this time.
+    /// No error about a clock that was set back is logged before this time.
     clock_quiet_until_ns: u64,
 }
 
@@ -93,7 +94,7 @@ impl Scrapes {
                 }) => self.finish(index, Err(FetchError::Timeout(phase))),
                 Some(_) => {
                     fetcher.timeout(due.id, self);
-                    // End the scrape even if the fetcher no longer knows it.
+                    // Record the timeout even if the fetcher has no request for this scrape.
                     self.finish(index, Err(FetchError::Timeout(Phase::Wait)));
                 }
                 None => match entry.lifecycle {
@@ -109,7 +110,7 @@ impl Scrapes {
         self.poll_clients(fetcher);
     }
 
-    /// Schedules a target's next slot, or ends its assignment if it has none left.
+    /// Schedules a target's next scrape, or ends its assignment if no scrape is left in it.
     pub(super) fn schedule(&mut self, index: usize) {
         let now_ms = self.now.unix_ns / 1_000_000;
         let entry = &mut self.targets.slab[index];
@@ -136,9 +137,9 @@ impl Scrapes {
 
     /// Sets the target's timer to the wall-clock time `at_ms`.
     pub(super) fn set_timer(&mut self, index: usize, at_ms: i64) {
-        // The wheel uses the monotonic clock, so that a wall clock step cannot stop it. Converting
-        // in nanoseconds and rounding up gives all targets of one grid point the same wake-up, and
-        // none fires early.
+        // The timer wheel uses the monotonic clock, so that a wall clock step cannot stop it.
+        // Converting in nanoseconds and rounding up gives all targets that are due at the same time
+        // the same wake-up, and none fires early.
         let ahead_ns = at_ms
             .saturating_mul(1_000_000)
             .saturating_sub(self.now.unix_ns)
@@ -171,7 +172,8 @@ impl Scrapes {
             else {
                 return None;
             };
-            // A marker in the future would collide with a scrape if the target came back.
+            // Keep the marker's timestamp after the last scrape, but avoid the future: there it
+            // would collide with a scrape if the target came back.
             let earliest_ms = entry.last_scrape_ms.map_or(i64::MIN, |ms| ms + 1);
             Some((index, at_ms.min(now_ms).max(earliest_ms)))
         });
@@ -200,7 +202,7 @@ impl Scrapes {
         self.targets.remove(index);
     }
 
-    /// Starts the scrape of a slot that is due.
+    /// Starts a target's scrape that has come due.
     fn begin(&mut self, fetcher: &mut Fetcher, index: usize) {
         let now_ms = self.now.unix_ns / 1_000_000;
         let started_us = clock::monotonic_us();
@@ -250,7 +252,7 @@ impl Scrapes {
         self.connect(fetcher, index);
     }
 
-    /// Logs the outcome of a scrape and schedules the next slot.
+    /// Logs the outcome of a scrape and schedules the target's next one.
     pub(super) fn finish(&mut self, index: usize, result: Result<FetchStats, FetchError>) {
         let Some(entry) = self.targets.slab.get_mut(index) else {
             return;
@@ -403,7 +405,7 @@ fn outcome(
     let outcome = match (result, reader) {
         (Ok(_), Some(reader)) => reader.finish(tables, entry.state(), &report),
         (Ok(_), None) => {
-            let failure = Failure::Other("BUG: a body without a head".to_owned());
+            let failure = Failure::Other("BUG: the response ended before its headers".to_owned());
             fail(tables, entry.state(), failure, &report)
         }
         (Err(error), _) => {

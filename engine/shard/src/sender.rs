@@ -1,5 +1,6 @@
-//! Feeds one endpoint's queue from the old logs and then the live log, and exchanges its requests
-//! and responses with the network thread.
+//! Feeds one endpoint's queue, first from the logs written with an earlier shard count and then
+//! from this run's (live) log. Exchanges the queue's requests and responses with the network
+//! thread.
 
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
 use crate::mailbox::EndpointChannel;
@@ -25,7 +26,8 @@ pub(super) struct Sender {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) queue: ShardQueue,
     pub(super) reader: EndpointReader,
-    /// The log that `reader` reads.
+    /// Which log the endpoint is reading or waiting for: one written with an earlier shard count,
+    /// or this run's.
     pub(super) stage: Stage,
     pub(super) requests: mpsc::Sender<ShardRequest>,
     /// The current response channel, followed by replaced ones that still have requests in flight.
@@ -41,9 +43,11 @@ pub(super) struct Sender {
     pub(super) progress: Progress,
     /// Whether the last poll reached the end of the log.
     pub(super) at_end: bool,
-    /// Live records before this position are sent whatever their route says.
+    /// Before this position in the live log, records are sent even if they were logged for other
+    /// endpoints (`start_at: oldest`).
     pub(super) backfill_until: Option<Position>,
-    /// The endpoint's previous identities.
+    /// The identities that the endpoint had before a change of its configuration. Records logged
+    /// for them are sent too.
     pub(super) former: Vec<Box<str>>,
 }
 
@@ -77,7 +81,8 @@ impl Sender {
     /// The endpoint's backlog in all logs.
     pub(super) fn left(&self, log: &ShardLog, old_logs: &OldShardLogs) -> Left {
         let endpoint = &self.endpoint.identity;
-        // The saved cursor is ahead of the queue's if a cap has deleted unsent records.
+        // The saved cursor is ahead of the queue's if a size or age limit has deleted unsent
+        // records.
         let saved = log.cursors().get(endpoint).map(|cursor| cursor.low_water);
         let saved = saved.unwrap_or_default();
         let low_water = match self.stage {
@@ -87,8 +92,9 @@ impl Sender {
         progress::left(log.segments().iter(), low_water).and(old_logs.left(endpoint))
     }
 
-    /// Tells the reader which records belong to this endpoint. Each old log stores its own previous
-    /// identities and backfill end.
+    /// Tells the log reader which records belong to this endpoint. That differs by log: each stores
+    /// its own list of the endpoint's previous identities, and its own position before which the
+    /// endpoint gets all records.
     pub(super) fn set_wanted(&mut self, old_logs: &OldShardLogs) {
         let mut identities = self.former.clone();
         let mut until = self.backfill_until;
@@ -106,7 +112,7 @@ impl Sender {
         self.stage == Stage::Live && self.at_end && self.queue.is_drained()
     }
 
-    /// Polls the queue with the log of the current stage.
+    /// Polls the queue with the log that is being sent: an old one or the live one.
     pub(super) fn read(
         &mut self,
         log: &ShardLog,
@@ -118,7 +124,8 @@ impl Sender {
         match self.stage {
             Stage::Live => {
                 if self.backfill_until.is_some() {
-                    // The position changes when records are rewritten after a disk failure.
+                    // Read `backfill_until` again, because log positions change when records are
+                    // rewritten after a disk failure.
                     self.backfill_until = log.cursors().backfill_until(&self.endpoint.identity);
                     self.set_wanted(old_logs);
                 }
@@ -155,7 +162,8 @@ impl Sender {
         }
     }
 
-    /// Moves to the next stage if the current one is finished, and returns whether it did.
+    /// Moves on if the endpoint has finished its current log or wait: to the next log, or to
+    /// waiting for the other shards. Returns whether it moved on.
     pub(super) fn advance_stage(
         &mut self,
         log: &ShardLog,
@@ -178,7 +186,7 @@ impl Sender {
             return false;
         }
         let (cursor, run_start, dir) = match stage {
-            // The run that wrote an old log may have sent any of its records.
+            // Treat all records of an old log as possibly sent already by the run that wrote it.
             Stage::Reading(dir) => (
                 old_logs.cursor(dir, endpoint),
                 Position::new(u64::MAX, 0),
@@ -210,7 +218,8 @@ impl Sender {
         old_logs: &mut OldShardLogs,
         now: Now,
     ) {
-        // A poll without a read, as during maintenance, must not restart the wait.
+        // Keep the time at which reading began to fail, even if this poll read nothing, as happens
+        // while the directory is being maintained.
         let stuck_at = self.reader.stuck_at();
         if self.stuck.map(|(at, _)| at) != stuck_at {
             self.stuck = stuck_at.map(|at| (at, now.monotonic_ms));
@@ -234,7 +243,7 @@ impl Sender {
         }
     }
 
-    /// Logs at most once in ten seconds, because reading is retried constantly.
+    /// Logs a read error, at most once in ten seconds, because reading is retried constantly.
     pub(super) fn report_read_error(&mut self, error: &ReadError, now: Now) {
         if now.monotonic_ms >= self.read_error_quiet_until_ms {
             self.read_error_quiet_until_ms = now.monotonic_ms + 10_000;

@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tracing::{error, info, warn};
 
-/// The request rate, per endpoint and for all shards, at which rejected batches are bisected.
+/// The limit on requests per second for splitting rejected batches to find the bad series. It
+/// applies per endpoint, to all shards together.
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 
 /// The pause before requests that did not fit into the channel are offered again.
@@ -34,18 +35,20 @@ pub(crate) struct Sending {
     run_start: Position,
     dir: PathBuf,
     old_logs: Rc<RefCell<OldShardLogs>>,
-    /// Missing segments skipped by readers that no longer exist.
+    /// The number of missing segments that were skipped by log readers that have since been
+    /// dropped.
     skipped: u64,
     queues: Vec<Sender>,
     polled: Vec<Request>,
-    /// For each handover, the targets that are held back and the position where that starts.
+    /// For each handover id: the targets whose samples are held back, and the log position from
+    /// which they are held back.
     held_back: BTreeMap<u64, (Arc<[u64]>, Position)>,
     /// The endpoints that were down when the previous run ended.
     pub(crate) were_down: Arc<[String]>,
 }
 
 impl Sending {
-    /// `run_start` is the position of this run's first record.
+    /// Creates an empty set of queues. `run_start` is the log position of this run's first record.
     pub(crate) fn new(
         shard: usize,
         shard_count: usize,
@@ -125,7 +128,10 @@ impl Sending {
                 }
                 None => {
                     let Some(channel) = link.channel else {
-                        error!(endpoint = identity, "BUG: a new endpoint without a channel");
+                        error!(
+                            endpoint = identity,
+                            "BUG: a new endpoint has no request channel"
+                        );
                         continue;
                     };
                     let Some(cursor) = log.cursors().get(identity) else {
@@ -146,7 +152,8 @@ impl Sending {
                     if self.were_down.contains(&link.endpoint.identity) {
                         queue.trust_cursor();
                     }
-                    // Apply the holds now, while the queue is still at its cursor in the live log.
+                    // Tell the queue now which targets' samples to hold back, while it is still at
+                    // its cursor in this run's log and has not switched to an old log.
                     for (handover, (targets, from)) in &self.held_back {
                         queue.hold(*handover, targets, *from);
                     }
@@ -209,7 +216,9 @@ impl Sending {
             if let Some(sender) = sender {
                 let until = match sender.stage {
                     Stage::Live => log.place_of(loss.until),
-                    // The queue reads an old log, and its live cursor has already moved.
+                    // The queue is reading a log of an earlier shard count, so it has nothing to
+                    // skip. The endpoint's cursor in this run's log has already moved past the
+                    // deleted samples.
                     _ => Position::default(),
                 };
                 sender.queue.lose(until, cause, loss.samples);
@@ -281,8 +290,8 @@ impl Sending {
         wake_at_ms
     }
 
-    /// Ready when a response arrives that a queue needs to continue. Other responses wait for
-    /// `poll`.
+    /// Ready when a response has arrived without which a queue cannot go on sending. Other
+    /// responses are left for the next call of `poll`.
     pub(crate) fn poll_answers(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let mut ready = Poll::Pending;
         let now = now();
@@ -302,7 +311,8 @@ impl Sending {
         }
     }
 
-    /// Shortens the batch deadline for a while, because targets have moved to another node.
+    /// For a while, sends partly filled batches sooner than usual, because targets have moved
+    /// between nodes.
     pub(crate) fn hurry(&mut self) {
         let now = now();
         for sender in &mut self.queues {
@@ -310,7 +320,8 @@ impl Sending {
         }
     }
 
-    /// Holds back the records of these targets from `from` on, until `let_go`.
+    /// Holds back the records of these targets, starting at log position `from`, until `let_go` is
+    /// called for this handover.
     pub(crate) fn hold_back(&mut self, handover: u64, targets: Arc<[u64]>, from: Position) {
         for sender in &mut self.queues {
             sender.queue.hold(handover, &targets, from);
@@ -318,7 +329,8 @@ impl Sending {
         self.held_back.insert(handover, (targets, from));
     }
 
-    /// Releases the records of a handover for all endpoints except `lacking`.
+    /// Releases the records held back for a handover, for all endpoints except those in `lacking`,
+    /// which still lack the previous owner's samples.
     pub(crate) fn let_go(&mut self, handover: u64, lacking: &[String]) {
         for sender in &mut self.queues {
             if !lacking.contains(&sender.endpoint.identity) {
@@ -379,7 +391,8 @@ impl Sending {
         self.queues.iter().map(figures).collect()
     }
 
-    /// Whether an endpoint has caught up from disk to memory since the last call.
+    /// Whether an endpoint has finished its backlog on disk and gone back to reading from memory
+    /// since the last call.
     pub(crate) fn take_caught_up(&mut self) -> bool {
         let mut any = false;
         for sender in &mut self.queues {
@@ -391,14 +404,14 @@ impl Sending {
         any
     }
 
-    /// Frees the queues' cached data for blocks that no longer exist.
+    /// Frees the queues' cached data for `Block`s (shared series definitions) that no longer exist.
     pub(crate) fn sweep(&mut self) {
         for sender in &mut self.queues {
             sender.queue.sweep_derived();
         }
     }
 
-    /// The memory, in bytes, of the data that the queues cache for blocks and targets.
+    /// The memory, in bytes, of the data that the queues cache for series definitions and targets.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.queues
             .iter()
@@ -416,8 +429,8 @@ impl Sending {
     }
 }
 
-/// Each endpoint's previous identities, without those that are in use or claimed by an earlier
-/// endpoint.
+/// The previous identities of each endpoint, leaving out any that is a configured endpoint's
+/// current identity, or that an endpoint earlier in the list also had.
 fn former_identities(links: &[EndpointLink], configured: &[&str]) -> Vec<Vec<Box<str>>> {
     let mut claimed: Vec<Box<str>> = Vec::new();
     let mut all = Vec::with_capacity(links.len());
@@ -434,8 +447,8 @@ fn former_identities(links: &[EndpointLink], configured: &[&str]) -> Vec<Vec<Box
     all
 }
 
-/// Gives each endpoint without a cursor the cursor of a previous identity, and returns that
-/// identity.
+/// If an endpoint has no cursor but one of its previous identities has, renames that cursor.
+/// Returns the previous identities that were used.
 fn rename_cursors(
     links: &[EndpointLink],
     former: &[Vec<Box<str>>],

@@ -37,8 +37,9 @@ pub enum Health {
 /// The metric metadata in a target's last body.
 #[derive(Debug)]
 pub struct TargetMetadata {
-    /// The target that exposed it.
+    /// The target that exposed the metadata.
     pub target: Arc<Target>,
-    /// Each block lists its families. Targets with the same body share blocks.
+    /// The series definitions, in blocks that each list their metric families. Targets with the
+    /// same body share blocks.
     pub blocks: Vec<Arc<ringscrape_wal::definition::Block>>,
 }

@@ -22,24 +22,24 @@ pub(super) struct TargetEntry {
     pub(super) target: Arc<Target>,
     pub(super) route: Arc<Route>,
     pub(super) forced_error: Option<ForcedError>,
-    /// Created on first use, like `request` and `host`, so that adding many targets delays no
-    /// scrape.
+    /// The state kept between scrapes. Like `request` and `host`, it is created on first use, so
+    /// that adding many targets delays no scrape.
     state: Option<Box<TargetState>>,
     pub(super) slots: Slots,
     pub(super) progress: SlotProgress,
-    /// The time from which this shard owns the target's slots.
+    /// This shard runs the target's scrapes that are scheduled from this time on.
     pub(super) from_ms: i64,
     pub(super) lifecycle: Lifecycle,
-    /// The last sign of life of a crashed previous owner. Cleared at the first scrape.
+    /// When a crashed previous owner was last known to be alive. Cleared at the first scrape.
     pub(super) owner_crashed_ms: Option<i64>,
-    /// Whether a slot came due while scraping was paused.
+    /// Whether a scrape came due while scraping was paused.
     pub(super) was_paused: bool,
-    /// The timeout of the running scrape, or else the next step of the lifecycle. `None` while
-    /// paused.
+    /// The target's timer: the timeout of its running scrape, or else the time of its next scrape,
+    /// handover or removal. `None` while scraping is paused.
     pub(super) timer: Option<Timer>,
     pub(super) request: Option<Arc<FetchRequest>>,
     pub(super) host: Option<Host>,
-    /// `None` for plain HTTP without settings.
+    /// The HTTP client (credentials, TLS, proxy); `None` for plain HTTP without such settings.
     pub(super) client: Option<Client>,
     pub(super) running: Option<Box<RunningScrape>>,
     pub(super) health: Health,
@@ -48,7 +48,7 @@ pub(super) struct TargetEntry {
     pub(super) last_duration_s: f64,
     /// Start of the last scrape on the monotonic clock; 0 before the first.
     pub(super) last_start_us: u64,
-    /// The number of series in the last scrape, including the automatic ones.
+    /// The number of series in the last scrape, including automatic ones such as `up`.
     pub(super) series: u32,
 }
 
@@ -65,14 +65,15 @@ pub(super) struct TargetEntry {
 /// state to `Removed`, or drops the target at once if it moves. `lifecycle.rs` has the transitions.
 #[derive(Debug)]
 pub(super) enum Lifecycle {
-    /// Scraped in every slot, with no end planned.
+    /// Scraped at every scheduled time, with no end planned.
     Assigned,
-    /// Scraped in the slots before `until`. A `replacement` takes effect after the last of them.
+    /// Scraped at the scheduled times before `until`. After the last of these scrapes,
+    /// `replacement`, if set, becomes the target's assignment.
     Ending {
         until: Until,
         replacement: Option<Box<Assignment>>,
     },
-    /// Past its last slot on this node. Another node owns it from `until_ms` on.
+    /// The target's last scrape on this node is over. Another node owns it from `until_ms` on.
     Leaving {
         until_ms: i64,
         next_owner: Option<Arc<str>>,
@@ -91,7 +92,8 @@ impl Lifecycle {
         })
     }
 
-    /// The planned end of the assignment. Slots from this time on are not scraped here.
+    /// The planned end of the assignment. This shard does not run scrapes that are scheduled from
+    /// this time on.
     pub(super) fn until_ms(&self) -> Option<i64> {
         match self {
             Self::Ending { until, .. } => Some(until.at_ms),
@@ -130,8 +132,8 @@ pub(super) struct RunningScrape {
 }
 
 impl TargetEntry {
-    /// Whether no other node has the target now. One that is assigned from a later time may have
-    /// been here before, and be on its way back.
+    /// Whether this node, and no other, scrapes the target now. This is false for an assignment
+    /// that has not begun: the target may have moved away from this node and be about to move back.
     pub(super) fn is_scraped_here(&self, now_ms: i64) -> bool {
         self.from_ms <= now_ms && !self.lifecycle.is_past_last_slot()
     }
@@ -160,7 +162,8 @@ impl TargetEntry {
 pub(super) struct Targets {
     pub(super) slab: slab::Slab<TargetEntry>,
     by_key: HashMap<u64, usize>,
-    /// For each placement key, one target whose own key differs from it.
+    /// Finds targets by placement key (the hash that decides a target's owner). Has only targets
+    /// whose placement key differs from their own key, and one target per placement key.
     by_placement_key: HashMap<u64, usize>,
     costs: Costs,
     pub(super) clients: Clients,
@@ -175,7 +178,7 @@ impl Targets {
         self.by_key.get(&key).copied()
     }
 
-    /// The index of a target with this placement key.
+    /// The index of a target with this placement key (the hash that decides a target's owner).
     fn find_by_placement_key(&self, placement_key: u64) -> Option<usize> {
         let known = self
             .by_placement_key
@@ -196,7 +199,7 @@ impl Targets {
     }
 
     /// Adds a target, or updates the one with the same key and keeps its series. Returns its index,
-    /// and whether it must be rescheduled if idle.
+    /// and whether its next scrape must be scheduled anew (unless one is running).
     pub(super) fn add(&mut self, assignment: Assignment, now_ms: i64) -> (usize, bool) {
         let Some(index) = self.find(assignment.target.key.0) else {
             return (self.insert(assignment), true);
@@ -204,8 +207,8 @@ impl Targets {
         if let Lifecycle::Ending { replacement, .. } = &mut self.slab[index].lifecycle
             && let Some(due) = replacement.take_if(|next| next.slots.from_ms <= now_ms)
         {
-            // The pending replacement is overdue, because the previous assignment's last scrape is
-            // still running.
+            // The queued assignment should have begun already, but the previous assignment's last
+            // scrape is still running. Apply it now, so that the new one does not overwrite it.
             let from_ms = due.slots.from_ms;
             self.replace(index, *due, from_ms);
         }
@@ -215,7 +218,8 @@ impl Targets {
                 *replacement = Some(Box::new(assignment));
                 return (index, false);
             }
-            // A replacement is applied after the last slot, which is already over, so apply it now.
+            // The new assignment directly follows the old one, whose last scrape is already over,
+            // so apply it now instead of queueing it.
             Lifecycle::Leaving { until_ms, .. } if *until_ms == from_ms => {
                 self.replace(index, assignment, from_ms)
             }
@@ -224,7 +228,8 @@ impl Targets {
         (index, true)
     }
 
-    /// Applies a new assignment to a target. If its slot times change, it starts at `now_ms`.
+    /// Applies a new assignment to a target. If its scheduled scrape times change, the new schedule
+    /// starts at `now_ms`.
     pub(super) fn replace(&mut self, index: usize, assignment: Assignment, now_ms: i64) {
         let (target, own) = (assignment.target, assignment.slots);
         let entry = &mut self.slab[index];
@@ -232,8 +237,8 @@ impl Targets {
         let rescheduled = entry.slots != slots;
         entry.slots = slots;
         let back = entry.lifecycle.is_removed();
-        // Slots that passed while a target was removed are not missed, unless a crashed node owned
-        // them.
+        // Scrapes scheduled while a target was removed do not count as missed, unless a crashed
+        // node should have made them.
         let first_ms = match (rescheduled || back) && !own.after_crash {
             true => own.from_ms.max(now_ms),
             false => own.from_ms,
@@ -312,8 +317,8 @@ impl Targets {
         shrunk
     }
 
-    /// The metric metadata of all targets, except those of stored configurations, whose responses
-    /// the API never quotes.
+    /// The metric metadata of all targets, except those of configurations stored through the API:
+    /// the API never reveals anything from these targets' responses.
     pub(super) fn metadata(&self) -> Vec<TargetMetadata> {
         let shown = self.slab.iter().filter_map(|(_, entry)| {
             let target = entry.status()?.target;
@@ -337,14 +342,14 @@ impl Targets {
             .collect()
     }
 
-    /// Records the cost of a successful scrape.
+    /// Records a target's cost (samples per second) after a successful scrape.
     pub(super) fn record_cost(&mut self, index: usize, samples: u32) {
         let target = &self.slab[index].target;
         self.costs
             .set(index, target.job, samples, target.interval_ms);
     }
 
-    /// The cost report. Removed targets are not listed.
+    /// Reports the targets' costs in samples per second. Removed targets are not listed.
     pub(super) fn costs(&mut self, placement_keys: &[u64]) -> CostReport {
         let (mut report, mut expensive) = self.costs.report();
         let asked = placement_keys
@@ -371,7 +376,8 @@ impl Targets {
         self.slab.capacity() * of_one + self.by_key.capacity() * size_of::<(u64, usize)>()
     }
 
-    /// Returns a target's request, built on first use. Equal settings are shared.
+    /// Returns a target's HTTP request, built on first use. Targets with equal request settings
+    /// share one copy of them.
     pub(super) fn request(&mut self, index: usize) -> Result<Arc<FetchRequest>, String> {
         let TargetEntry {
             target, request, ..

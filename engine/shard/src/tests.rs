@@ -74,7 +74,8 @@ impl Shard {
         self.at(self.now_ms());
     }
 
-    /// Assigns an hourly target for the current slot only, and returns the end of that slot.
+    /// Assigns a target that is scraped hourly, for the current scheduled scrape only. Returns the
+    /// time at which the assignment ends.
     fn assign_last_slot(&mut self, ending: Ending) -> i64 {
         let current_ms = current_ms(self);
         let until_ms = current_ms + HOUR_MS;
@@ -139,7 +140,7 @@ fn assignment(interval: &str, slots: OwnSlots) -> Assignment {
     }
 }
 
-/// The current slot time of a target that is scraped once an hour.
+/// The latest scheduled scrape time, up to now, of a target that is scraped once an hour.
 fn current_ms(shard: &Shard) -> i64 {
     let target = assignment("1h", slots(0, None)).target;
     let slots = target.slots();
@@ -235,7 +236,7 @@ fn a_replacement_goes_on_with_the_series_at_its_time() {
     shard.assign("10m", slots(until_ms, None));
     assert!(shard.replacement().is_some());
     shard.at_once();
-    // The previous assignment has no slots left.
+    // The previous assignment has no scrapes left, so the new one has been applied.
     assert_eq!(shard.entry().target.interval_ms, 600_000);
     assert_eq!(shard.scraped(), 1);
     let id = shard.scrapes.targets.slab[0].state().target().id;
@@ -253,7 +254,8 @@ fn a_replacement_of_a_target_without_another_slot_goes_on_at_its_time() {
     let mut shard = Shard::new(0);
     let now_ms = shard.now_ms();
     let until_ms = now_ms + 1_000;
-    // Its next slot lies beyond the end, so it starts leaving at once.
+    // The target's next scrape is scheduled after the end of this assignment, so it starts leaving
+    // at once.
     let ending = slots(now_ms, Some((until_ms, Ending::ContinuedElsewhere)));
     shard.assign("1h", ending);
     assert!(shard.entry().lifecycle.is_past_last_slot());
@@ -269,7 +271,8 @@ fn a_replacement_that_is_due_is_not_lost_to_the_one_after_it() {
     let (now_ms, current_ms) = (shard.now_ms(), current_ms(&shard));
     let until = |at_ms| Some((at_ms, Ending::ContinuedElsewhere));
     shard.assign("1h", slots(current_ms, until(now_ms)));
-    // This is the state while a scrape is still running.
+    // Queue an assignment that is already due, as happens while the previous assignment's last
+    // scrape is still running.
     shard.assign("10m", slots(now_ms, until(now_ms + HOUR_MS)));
     assert!(shard.replacement().is_some());
     shard.assign("20m", slots(now_ms + HOUR_MS, None));
@@ -377,13 +380,13 @@ fn a_handover_is_used_if_in_time_and_counted_if_late() {
     shard.assign("1h", slots(current_ms, None));
     let figures = &shard.scrapes.figures;
     assert_eq!((figures.handovers_used, figures.handovers_late), (0, 0));
-    // The handover is kept until the first slot.
+    // The handover is kept until the target's first scrape.
     shard.scrapes.expire_handovers(u64::MAX);
     shard.at_once();
     assert_eq!(shard.scrapes.figures.handovers_used, 1);
     shard.scrapes.receive_handovers(vec![scrape.clone()]);
     assert_eq!(shard.scrapes.figures.handovers_late, 1);
-    // Without its target, a handover is kept for ten minutes.
+    // If its target is not assigned to the shard, a handover is kept for ten minutes.
     let mut idle = Shard::new(0);
     idle.scrapes.receive_handovers(vec![scrape]);
     let came_ms = idle.scrapes.now.monotonic_ns / 1_000_000;

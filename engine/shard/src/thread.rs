@@ -23,13 +23,14 @@ impl ShardThread {
     /// `FromShard::Stopped`.
     ///
     /// # Errors
-    /// The thread or its ring cannot be created.
+    /// The thread or its io_uring instance cannot be created.
     pub fn start(
         options: ShardOptions,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let (mailbox, messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
-        // Orders are rare, and the shard takes all of them in each iteration.
+        // `Order` messages are rare, and the shard takes all of them in each iteration, so the
+        // channel needs no bound.
         let (orders, ordered) = mpsc::unbounded_channel();
         let shard = options.shard;
         let exit_reporter = ExitReporter {
@@ -82,7 +83,7 @@ struct ExitReporter {
 impl ExitReporter {
     fn report(&mut self, result: Result<(), String>) {
         self.reported = true;
-        // This terminates, because the control loop keeps reading until it has this message.
+        // The loop below ends, because the control loop keeps reading until it has this message.
         let mut message = (self.shard, FromShard::Stopped(result));
         while let Err(mpsc::error::TrySendError::Full(back)) = self.reports.try_send(message) {
             message = back;

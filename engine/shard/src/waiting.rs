@@ -6,24 +6,27 @@ use crate::{clock, executor};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// The poll interval while a large response arrives, because its sender stalls between polls.
+/// The poll interval while a large response arrives. It is short because the target cannot send
+/// more once the socket's receive buffer is full.
 const FLOW_TICK_MS: u64 = 1;
 /// A response counts as large if this much arrives between two polls: about half a receive buffer.
 const FLOW_BYTES_MIN: u64 = 32 << 10;
 /// While no response arrives, the poll interval doubles from `TICK_MS` up to this.
 const TICK_MS_MAX: u64 = 32;
-/// Work that can wait shares the wake-up of the next scrapes if they are due within this time.
+/// If the next scrapes are due within this time, work that can wait is put off until then, which
+/// saves a wake-up.
 const COALESCE_MS: u64 = 50;
 const SLEEP_MS_MAX: u64 = 1_000;
 
 impl Shard {
-    /// Sleeps until the next deadline or tick, or until a message or an awaited response arrives.
+    /// Sleeps until the next deadline or poll of the sockets, or until a message or an awaited
+    /// response arrives.
     pub(super) async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
         let write_at = self.driver.poll(Instant::now());
         if self.driver.is_busy() || self.restoring.get() || self.old_logs.borrow().is_working() {
-            // Let the other tasks run and collect their completions. This task stays ready, so the
-            // executor never sleeps in its rings. Such a sleep is expensive, and under load glommio
-            // 0.9 may never wake from it.
+            // Yield, so that the other tasks run and their finished I/O is collected. This task
+            // stays ready, so the executor never sleeps in io_uring. Such a sleep is expensive, and
+            // under load glommio 0.9 may never wake from it.
             executor::yield_now().await;
             self.busy_ms = (self.busy_ms * 2).clamp(1, TICK_MS);
         } else {
@@ -57,7 +60,8 @@ impl Shard {
         }
     }
 
-    /// Blocks the whole thread. Data from targets does not end the sleep.
+    /// Sleeps for at most `time`, blocking the whole thread. Data from targets does not end the
+    /// sleep.
     pub(super) fn sleep(&mut self, time: Duration) -> Result<(), String> {
         self.fetcher
             .wait(Some(time), false)

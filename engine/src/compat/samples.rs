@@ -1,4 +1,4 @@
-//! Lists the released names for scraping, logging and sending.
+//! Re-exports the items for scraping, logging and sending that earlier releases made public.
 
 /// The released items of `ringscrape_exposition`.
 pub mod parse {
@@ -129,7 +129,8 @@ pub mod log {
     pub mod files {
         pub use ringscrape_shard::log::files::{File, FileSystem};
 
-        // A type alias could not be used as the value of this unit struct.
+        // Re-exported under its former name, because a type alias could not be used to construct
+        // this unit struct.
         #[deprecated = "renamed to `FileSystem`"]
         pub use ringscrape_shard::log::files::FileSystem as GlommioDisk;
     }

@@ -1,4 +1,5 @@
-//! Lists the released names for the scraping service, metrics and API.
+//! Re-exports the items for the scraping service, metrics and API that earlier releases made
+//! public.
 
 /// The released items of `ringscrape_service`.
 pub mod service {

@@ -1,4 +1,4 @@
-//! Lists the released names for configuration, discovery and targets.
+//! Re-exports the items for configuration, discovery and targets that earlier releases made public.
 
 /// The released items of `ringscrape_model::labels`.
 pub mod labels {

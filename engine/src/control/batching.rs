@@ -1,7 +1,7 @@
 //! Merges the assignment changes of many jobs into a few messages for the shards.
 //!
-//! A shard's mailbox is small and is read once per tick. One message for each of 10,000 jobs would
-//! block the control loop for a second.
+//! A shard's mailbox is small and is read once per iteration of its loop. One message for each of
+//! 10,000 jobs would block the control loop for a second.
 
 use super::jobs::Change;
 use std::collections::HashSet;

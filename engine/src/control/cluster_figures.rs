@@ -89,7 +89,7 @@ pub(super) fn render(out: &mut Exposition, figures: &ClusterFigures) {
         if let Some(skew_ms) = member.clock_skew_ms {
             out.sample(&CLUSTER_SKEW, &node, skew_ms as f64 / 1e3);
         }
-        // The age would rise for ever for a node that is gone.
+        // Do not report when a node that is gone was last heard from: that age would rise for ever.
         let is_expected = member.state.is_alive() || member.state == MemberState::Suspect;
         if let Some(contact_ms) = member.last_contact_ms.filter(|_| is_expected) {
             let age_ms = view.now_ms.saturating_sub(contact_ms).max(0);
@@ -155,7 +155,7 @@ mod tests {
             !text.contains("last_contact_seconds{node=\"d\"}"),
             "d is dead"
         );
-        // Each family is contiguous, so each HELP line appears once.
+        // The samples of each metric family are written together, so each HELP line appears once.
         let heads: Vec<&str> = text
             .lines()
             .filter(|line| line.starts_with("# HELP"))

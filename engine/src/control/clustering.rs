@@ -1,5 +1,6 @@
-//! Connects the control loop to the cluster: applies the gossip thread's timelines to the jobs, and
-//! proposes this node's desired state.
+//! Connects the control loop to the cluster: applies each `Timeline` (who owns which targets, now
+//! and after agreed changes) from the gossip thread to the jobs, and proposes this node's desired
+//! state.
 
 mod adopted;
 mod answers;
@@ -61,19 +62,21 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// The default of `--cluster.forget-after`, chosen so that a surviving node has all targets within
-/// a minute.
+/// The default of `--cluster.forget-after`: how long a minority waits before it takes over the
+/// targets of unresponsive members. Chosen so that a surviving node has all targets within a
+/// minute.
 const FORGET_AFTER_MS: u64 = 45_000;
 
 /// The control loop's state for this node's cluster membership.
 pub(super) struct Clustering {
     pub(super) gossip: Gossip,
-    /// The ownership timeline. It has no members until this node has found its cluster.
+    /// Who owns which targets, now and after agreed changes. It has no members until this node has
+    /// found its cluster.
     timeline: Arc<Timeline>,
-    /// The timeline that the jobs have.
+    /// The target ownership (`timeline`) that was last applied to the jobs.
     applied: Arc<Timeline>,
-    /// When to apply the timeline to the jobs next: at once if it is new, else when its next view
-    /// begins.
+    /// When to apply the target ownership (`timeline`) to the jobs next: at once if it is new, else
+    /// when its next change takes effect.
     apply_at_ms: Option<i64>,
     /// The desired state that was last sent to the gossip thread.
     proposed: Option<DesiredState>,
@@ -87,7 +90,8 @@ pub(super) struct Clustering {
     serving: Serving,
     fitness: Fitness,
     runs: Runs,
-    /// When the previous run crashed, if this one has kept its targets and not counted the gap yet.
+    /// The time of the previous run's crash. Set only if this run has kept that run's targets, and
+    /// until the scrapes missed since the crash are counted.
     gap_from_ms: Option<i64>,
     slots_missed_by_restart: u64,
     storage_path: PathBuf,
@@ -100,7 +104,7 @@ pub(super) enum ClusterEvent {
     Gossip(FromGossip),
     Costs(Vec<CostReport>),
     Fitness(Round),
-    /// A view begins, or a component's timer is due.
+    /// A change of ownership takes effect, or a component's timer is due.
     Timer,
 }
 
@@ -144,7 +148,8 @@ impl Clustering {
         }
     }
 
-    /// The links through which all posters are to be routed.
+    /// The paths to the receivers, which all remote write requests must use. Each `Link` sends to
+    /// its receiver directly or through a peer.
     pub(super) fn links(&self) -> Links {
         self.serving.links.clone()
     }
@@ -154,8 +159,9 @@ impl Clustering {
         self.serving.adopted.set_endpoints(endpoints);
     }
 
-    /// Configures gossip and resumes saved handover waits. Call before the shards get their
-    /// endpoints.
+    /// Configures gossip, and goes on holding back the samples that, before the restart, were
+    /// waiting for their targets' previous owners to send older ones. Call it before the shards get
+    /// their endpoints.
     pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
@@ -251,7 +257,8 @@ impl Clustering {
                         (self.serving.all_predecessors().iter()).for_each(|one| one.died(name));
                     }
                     Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
-                    // The nodes that take over count the gap.
+                    // This node was declared dead, so the scrapes missed since its crash are
+                    // counted by the nodes that take over its targets.
                     Event::Died { .. } => self.gap_from_ms = None,
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
@@ -277,14 +284,16 @@ impl Clustering {
 
     pub(super) async fn handle_shard(&mut self, report: ForCluster) {
         match report {
-            // If the whole process was paused, other nodes may own its targets by now. The gossip
-            // thread decides, and allows resuming only after it has sent the new timeline.
+            // A shard has stalled. If the whole process did, other nodes may own its targets by
+            // now. The gossip thread decides when the shard may resume, and sends any new target
+            // ownership first.
             ForCluster::Paused(shard) => self.gossip.send(ToGossip::ShardPaused(shard)).await,
             ForCluster::HandOver(to, scrapes) => self.outgoing.send(to, scrapes),
         }
     }
 
-    /// Reassigns all targets if the timeline is new or another of its views has begun.
+    /// Reassigns all targets if there is a new `Timeline` of ownership, or if a change in the
+    /// current one has taken effect.
     pub(super) async fn apply_timeline(&mut self, jobs: &mut Jobs, shards: &Shards) -> Vec<Change> {
         let now_ms = clock::now_ms();
         if self.apply_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
@@ -299,7 +308,8 @@ impl Clustering {
         changes
     }
 
-    /// Returns a discovery update, unless the peers have to confirm it first.
+    /// Returns a discovery update that may be applied now. An update that removes most of a job's
+    /// targets is held back until the peers confirm it.
     pub(super) fn admit(&mut self, update: JobUpdate, jobs: &Jobs) -> Option<JobUpdate> {
         let has_cluster = !self.timeline.view_at(clock::now_ms()).members().is_empty();
         let job = jobs.found_for(&update).filter(|_| has_cluster);
@@ -311,13 +321,15 @@ impl Clustering {
         self.fitness.take_confirmed()
     }
 
-    /// Keeps the samples of replaced targets in order. Call it before assigning their successors.
+    /// Keeps samples in order when discovery has replaced targets by others with the same labels.
+    /// Call it before assigning the new targets.
     pub(super) async fn hold_replacements(&self, jobs: &mut Jobs, shards: &Shards) {
         let view = self.timeline.view_at(clock::now_ms());
         self.arrivals.hold_replacements(jobs, view, shards).await;
     }
 
-    /// Notes whether this node scrapes, and counts the slots that it missed by a crash.
+    /// Records whether this node is scraping, and counts the scrapes that it missed because of a
+    /// crash.
     pub(super) fn note_progress(&mut self, jobs: &Jobs) {
         let is_scraping =
             self.joining.due().is_none() && !matches!(self.readiness(), Readiness::Starting);
@@ -329,7 +341,9 @@ impl Clustering {
 
     /// Sends this node's desired state to the gossip thread, if it has changed.
     pub(super) async fn propose(&mut self, jobs: &Jobs, knows_stored: bool) {
-        // After a crash the node still has its share, which nobody scrapes while it waits.
+        // After a crash, join without waiting for jobs whose discovery is silent and which this
+        // node has given up. The node still owns its targets, and nobody scrapes them while it
+        // waits to join.
         let may_join = self.joining.is_over(jobs, knows_stored)
             || knows_stored
                 && self.runs.crashed_ms().is_some()
@@ -376,8 +390,8 @@ impl Clustering {
         leaving.has_ended
     }
 
-    /// Stops the shards and the gossip thread. After a complete leave, the peers get what is
-    /// unsent, unless `signal` completes first.
+    /// Stops the shards and the gossip thread. If the node has finished leaving the cluster, its
+    /// unsent logs are moved to its peers, unless `signal` completes first.
     ///
     /// # Errors
     /// A shard did not stop cleanly.
@@ -422,7 +436,7 @@ impl Clustering {
         }
     }
 
-    /// All targets and their owners.
+    /// A snapshot of all targets and their owners.
     pub(super) fn fleet(&self, jobs: &Jobs) -> Fleet {
         Fleet {
             me: self.timeline.me().clone(),

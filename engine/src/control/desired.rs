@@ -15,7 +15,7 @@ pub(super) struct Desired {
     pub(super) scrape_configs: Vec<Arc<ScrapeConfig>>,
     /// The endpoints of stored configurations.
     pub(super) endpoints: Vec<Arc<Endpoint>>,
-    /// The route of each configuration, including the file.
+    /// The route (set of endpoints) of each configuration, including the file.
     pub(super) routes: Vec<Arc<Route>>,
 }
 
@@ -86,7 +86,7 @@ mod tests {
         /// Stores a configuration with these jobs, interval and tenant; without jobs, deletes it.
         Put(usize, Vec<usize>, u64, u64),
         Discovered(usize, usize),
-        /// The cluster changes to this many nodes, shortly afterwards.
+        /// Announces that the cluster will shortly have this many nodes.
         Nodes(usize),
     }
 

@@ -1,4 +1,5 @@
-//! Starts a poster task for each remote-write endpoint, and builds each shard's channels to them.
+//! Starts a `Poster`, the task that sends the HTTP requests, for each remote-write endpoint, and
+//! builds each shard's channels to these tasks.
 
 use super::forms::Forms;
 use crate::config::Endpoint;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::error;
 
-/// The capacity of the channel from all shards to one endpoint's poster.
+/// The capacity of the channel from all shards to the task that sends one endpoint's requests.
 const REQUESTS_WAITING_MAX: usize = 16;
 
 /// How long an endpoint keeps sending its backlog and staleness markers after the last stored
@@ -20,13 +21,14 @@ const LINGER_MS: i64 = 10 * 60_000;
 
 type Prepare = Box<dyn Fn(&Endpoint, &mut Poster) + Send>;
 
-/// The endpoints that have a running poster.
+/// The endpoints that have a running task that sends their requests.
 #[derive(Default)]
 pub(super) struct Endpoints {
     in_force: Vec<Arc<Endpoint>>,
-    /// The endpoints of stored configurations by identity, with an expiry if they are unused.
+    /// The endpoints of stored configurations, by identity. One that no configuration uses any more
+    /// also has the time at which it is dropped.
     stored: HashMap<String, (Arc<Endpoint>, Option<i64>)>,
-    /// Whether links have been sent to the shards at least once.
+    /// Whether the endpoints and their channels have been sent to the shards at least once.
     has_sent_links: bool,
     forms: Forms,
     prepare: Option<Prepare>,
@@ -41,12 +43,13 @@ impl Endpoints {
         }
     }
 
-    /// The endpoints that have a poster.
+    /// The endpoints that have a running task that sends their requests.
     pub(super) fn in_force(&self) -> &[Arc<Endpoint>] {
         &self.in_force
     }
 
-    /// Calls `prepare` with each new poster before it starts.
+    /// Calls `prepare` with each new `Poster` (the task that sends an endpoint's requests) before
+    /// it starts.
     pub(super) fn prepare_with(
         &mut self,
         prepare: impl Fn(&Endpoint, &mut Poster) + Send + 'static,
@@ -54,9 +57,9 @@ impl Endpoints {
         self.prepare = Some(Box::new(prepare));
     }
 
-    /// Starts a poster for each new or changed endpoint; a replaced one finishes its requests.
-    /// Returns each shard's links, or `None` if nothing has changed. An unusable endpoint in
-    /// `stored` is logged and skipped.
+    /// Starts a sending task for each new or changed endpoint; a replaced task finishes its
+    /// requests. Returns each shard's endpoints and channels, or `None` if nothing has changed. An
+    /// unusable endpoint in `stored` is logged and skipped.
     ///
     /// # Errors
     /// An endpoint in `file` is unusable. Nothing has changed.
@@ -119,7 +122,9 @@ impl Endpoints {
         Ok(Some(links))
     }
 
-    /// Adds the `wanted` endpoints to `stored`, and lets the others expire.
+    /// Records `wanted` as the endpoints that stored configurations use. Other recorded endpoints
+    /// are dropped after `LINGER_MS`, or at once if the configuration file has them too
+    /// (`of_file`).
     fn keep(&mut self, wanted: &[Arc<Endpoint>], of_file: &HashSet<&str>, now_ms: i64) {
         for (_, until_ms) in self.stored.values_mut() {
             until_ms.get_or_insert(now_ms + LINGER_MS);
@@ -134,7 +139,8 @@ impl Endpoints {
     }
 }
 
-/// Runs a poster, which ends when all shards have dropped their sender.
+/// Spawns the task that sends an endpoint's requests. It ends when all shards have dropped their
+/// channel to it.
 fn start(poster: Poster, shard_count: usize) -> Vec<EndpointChannel> {
     let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
     let mut answer_senders = Vec::with_capacity(shard_count);

@@ -56,7 +56,7 @@ impl ControlFigures {
 }
 
 impl Control {
-    /// Answers with the text of `/metrics`, once the shards have sent their figures.
+    /// Answers with the text of `/metrics`, once the shards have sent their counters and gauges.
     pub(super) async fn metrics(&self, answer: oneshot::Sender<String>) {
         let mut out = Exposition::new();
         self.write_process(&mut out);

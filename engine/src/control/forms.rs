@@ -29,7 +29,8 @@ struct Accepted {
     since_ms: i64,
 }
 
-/// The content of the file, by [`key`].
+/// The content of `endpoints.json`: each endpoint's accepted protocol, under the string that
+/// [`key`] makes from its settings.
 type Saved = BTreeMap<String, Accepted>;
 
 /// The negotiated protocol of every endpoint.
@@ -69,7 +70,8 @@ impl Forms {
         })
     }
 
-    /// Subscribes to the results of the poster's negotiation.
+    /// Subscribes to the protocol that `poster`, the endpoint's sending task, negotiates with the
+    /// receiver.
     pub(super) fn subscribe(&self, endpoint: &Endpoint, poster: &mut Poster) {
         if let Some(updates) = &self.updates {
             poster.tell_form(key(endpoint), self.of(endpoint), updates.clone());

@@ -16,18 +16,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// Per shard: keys to remove, targets to add (or to replace, by key).
+/// For each shard: the targets to remove, and those to add or to replace (by key).
 pub(super) type Change = Vec<(Vec<Removal>, Vec<Assignment>)>;
 
-/// A job with its route and origin.
+/// A job with its endpoints and the configuration that defines it.
 #[derive(Debug, Clone)]
 pub(super) struct Configured {
     pub(super) config: Arc<ScrapeConfig>,
-    /// The endpoints for its samples. It stays the same `Arc` as long as they do not change.
+    /// The endpoints that receive the job's samples; the same `Arc` while they do not change.
     pub(super) route: Arc<Route>,
     /// The stored configuration that defines the job; `None` if the file does.
     pub(super) stored_in: Option<Arc<str>>,
-    /// Its position in its stored configuration or in the file; jobs are shown in this order.
+    /// The job's position in its stored configuration or in the file; jobs are shown in this order.
     pub(super) nth: usize,
 }
 
@@ -46,24 +46,26 @@ pub(super) struct Job {
     pub(super) sent: AHashMap<u64, SentAssignment>,
     /// The stored configuration that defines the job; `None` if the file does.
     pub(super) stored_in: Option<Arc<str>>,
-    /// Its position in its stored configuration or in the file.
+    /// The job's position in its stored configuration or in the file.
     pub(super) nth: usize,
-    /// Set while its stored configuration has too many targets; every scrape then fails.
+    /// The error with which every scrape fails while its stored configuration has too many targets.
     pub(super) limit_error: Option<ForcedError>,
-    /// The route or `limit_error` has changed, so all assignments must be sent again.
+    /// Whether the job's endpoints or `limit_error` have changed, so that all assignments must be
+    /// sent again.
     pub(super) resends_all: bool,
     pub(super) route: Arc<Route>,
     /// Targets relabelled in advance for a reload that has not been applied yet.
     upcoming: TargetCache,
-    /// Counts the calls of `reconcile`.
+    /// Counts the calls of `reconcile`. Each call stamps the assignments that it wants with this
+    /// number, and removes the others.
     pass: u64,
     has_warned_loopback: bool,
-    /// The targets have not been checked for loopback addresses since they changed.
+    /// Whether the targets have changed since they were last checked for loopback addresses.
     may_be_loopback: bool,
     pub(super) syncs: Syncs,
 }
 
-/// Totals over all builds of a job's targets.
+/// Totals over all the times that a job's targets were built from discovery results.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Syncs {
     pub(super) count: u64,
@@ -76,12 +78,13 @@ pub(super) struct Syncs {
 /// The last assignment of a target that was sent to its shard.
 pub(super) struct SentAssignment {
     pub(super) target: Arc<Target>,
-    /// Together with `until`, a compact form of [`OwnSlots`]; most assignments have no end.
+    /// The start of the period in which this node scrapes the target; `until` is its end. The two
+    /// fields take less memory than an [`OwnSlots`], because most assignments have no end.
     pub(super) from_ms: i64,
     until: Option<Box<Until>>,
-    /// The assignment that follows when these slots end.
+    /// The assignment that follows when this one ends.
     next: Option<Box<(Arc<Target>, OwnSlots)>>,
-    /// The last pass of `reconcile` that wanted this target.
+    /// The number of the last `reconcile` call that assigned this target to this node.
     pass: u64,
 }
 
@@ -135,7 +138,7 @@ impl Job {
         })
     }
 
-    /// Updates the job's route, origin and position.
+    /// Updates the job's endpoints, the configuration that defines it, and its position there.
     pub(super) fn configure(&mut self, wanted: &Configured) {
         self.nth = wanted.nth;
         self.resends_all |= !Arc::ptr_eq(&self.route, &wanted.route);
@@ -146,7 +149,8 @@ impl Job {
         }
     }
 
-    /// Relabels the targets of a coming update while `has_time`. Returns whether all are done.
+    /// Relabels the targets of a discovery update in advance, for as long as `has_time` returns
+    /// true. Returns whether all are done.
     pub(super) fn prepare_groups(
         &mut self,
         groups: &[Arc<TargetGroup>],
@@ -164,7 +168,8 @@ impl Job {
         is_done
     }
 
-    /// Relabels the targets for a coming reload while `has_time`. Returns whether all are done.
+    /// Relabels the targets for a reload in advance, for as long as `has_time` returns true.
+    /// Returns whether all are done.
     pub(super) fn prepare_config(
         &mut self,
         config: &Arc<ScrapeConfig>,
@@ -185,7 +190,7 @@ impl Job {
         caches.find(|known| known.holds_for(config))
     }
 
-    /// Makes `fresh` the job's newest version, reusing cached targets where possible.
+    /// Makes `fresh` the newest version of the job's settings, reusing cached targets.
     pub(super) fn take(&mut self, mut fresh: Version) {
         let upcoming = std::mem::take(&mut self.upcoming);
         let same = |version: &Version| version.hash == fresh.hash;
@@ -195,7 +200,7 @@ impl Job {
         };
         let mut known = self.versions.remove(index);
         if index < self.versions.len() {
-            // A reload has returned to earlier settings.
+            // A reload has gone back to earlier settings, so they count as new from now on.
             known.since_ms = fresh.since_ms;
         }
         if upcoming.holds_for(&fresh.config) {
@@ -218,8 +223,7 @@ impl Job {
         self.may_be_loopback = !self.has_warned_loopback;
     }
 
-    /// Appends to `change` the additions and removals that bring the shards in line with
-    /// `ownership`.
+    /// Appends to `change` what the shards must add and remove to match `ownership`.
     pub(super) fn reconcile(&mut self, ownership: Ownership<'_>, change: &mut Change) {
         let id = self.id;
         let timeline = ownership.timeline.map(|timeline| timeline.of_job(id));
@@ -235,7 +239,8 @@ impl Job {
         let mut assigned = 0;
         for (index, version) in self.versions.iter().enumerate() {
             for key in version.found.keys() {
-                // Each key is handled once, with the first version that has it.
+                // A target may be in several versions of the job's settings. Handle it only once,
+                // with the first version that has it.
                 let mut earlier = self.versions[..index].iter();
                 if earlier.any(|version| version.found.contains_key(key)) {
                     continue;
@@ -261,7 +266,8 @@ impl Job {
         self.sent = sent;
     }
 
-    /// Bundles the job's versions with `of_job`: its current timeline and its previous one.
+    /// Bundles the versions of the job's settings with `of_job`: the job's current and previous
+    /// schedule of target ownership.
     fn versions<'a>(
         &'a self,
         of_job: [Option<&'a JobTimeline<'a>>; 2],
@@ -296,7 +302,8 @@ impl Job {
         })
     }
 
-    /// How the series of a replaced target end. In a cluster they go to the successor's owner.
+    /// Decides what happens to the series of a target that is replaced by one with the same labels.
+    /// In a cluster they are handed over to the new target's owner.
     fn replacement(&self, target: &Target, ownership: Ownership<'_>, at_ms: i64) -> Ending {
         let owner = ownership.timeline.and_then(|timeline| {
             let view = timeline.view_at(at_ms);
@@ -317,7 +324,8 @@ impl Job {
         }
     }
 
-    /// Adds the assignments of one target that differ from those sent.
+    /// Appends to `added` a target's current and next assignment, as far as they differ from those
+    /// already sent to its shard.
     fn assign(
         &self,
         first: DesiredAssignment<'_>,
@@ -332,7 +340,9 @@ impl Job {
         };
         let known = sent.get_mut(&first.target.key.0);
         let known_next = known.as_ref().and_then(|known| known.next.as_deref());
-        // A shard drops a target's second assignment when it gets a new first one.
+        // When the shard gets a new current assignment, it drops the queued next one. So the
+        // current one is also sent to cancel the next, and a next one that is still wanted must be
+        // sent again.
         let sends_first = known.as_ref().is_none_or(|known| {
             !unchanged(&first, &known.target, &known.slots())
                 || (second.is_none() && known_next.is_some())
@@ -367,7 +377,8 @@ impl Job {
         sent.insert(kept.target.key.0, kept);
     }
 
-    /// Removes the targets that the current pass has not assigned.
+    /// Removes from the shards the targets that the running `reconcile` call has not assigned to
+    /// this node.
     fn remove_unassigned(
         &self,
         ownership: Ownership<'_>,
@@ -468,7 +479,8 @@ impl SentAssignment {
         }
     }
 
-    /// Moves on to `next` once the slots have ended. Returns false if the assignment is over.
+    /// Switches to the queued next assignment once the current one has ended. Returns false if no
+    /// assignment is left.
     fn settle(&mut self, now_ms: i64) -> bool {
         while self
             .until

@@ -1,5 +1,5 @@
-//! The set of all jobs: turns discovered groups and the cluster's timeline into the targets that
-//! each shard must add and remove.
+//! The set of all jobs: turns discovered groups and the cluster's target ownership into the targets
+//! that each shard must add and remove.
 
 mod lookup;
 
@@ -29,17 +29,20 @@ pub(super) struct Jobs {
     of_config: HashMap<Arc<str>, BTreeSet<usize>>,
     /// Maximum number of targets per stored configuration; 0 means no limit.
     targets_max: u64,
-    /// The cluster's timeline; `None` if this node scrapes everything.
+    /// Who owns which targets, now and after agreed changes; `None` if this node scrapes
+    /// everything.
     timeline: Option<Arc<Timeline>>,
-    /// The cached result of `job_versions`.
+    /// The cached result of `job_versions`: the id and settings hash of each job that the cluster
+    /// shares.
     versions: Arc<[JobVersion]>,
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     pub(super) awaits_monitors: bool,
-    /// The targets that discovery has replaced since `take_replaced`, with their successors.
+    /// The targets that discovery has replaced by others with the same labels, as (old, new) pairs.
+    /// Emptied by `take_replaced`.
     replaced: Vec<(Arc<Target>, Arc<Target>)>,
 }
 
-/// Figures of one job for `/metrics`.
+/// The metrics of one job, for `/metrics`.
 #[derive(Debug, Clone)]
 pub(super) struct JobFigures {
     pub(super) name: String,
@@ -68,7 +71,8 @@ impl Jobs {
 
     /// Replaces all jobs; names are unique. Jobs with the same `Arc`s as before are skipped.
     /// Changed jobs are rebuilt from their known groups. Changes take effect at once, or in a
-    /// cluster when it switches. `targets_max` is the limit of each stored configuration.
+    /// cluster at the time that the nodes agree on. `targets_max` is the target limit of each
+    /// stored configuration.
     pub(super) fn apply(
         &mut self,
         configured: &[Configured],
@@ -98,8 +102,8 @@ impl Jobs {
         self.replace(before, configured, BTreeSet::new(), now_ms)
     }
 
-    /// Replaces the jobs `before` by `configured`. The target limit is checked for their stored
-    /// configurations and for `configs`.
+    /// Replaces the jobs with the indexes in `before` by `configured`. Checks the target limit of
+    /// the stored configurations that define these jobs, and of those named in `configs`.
     fn replace(
         &mut self,
         mut before: BTreeSet<usize>,
@@ -221,7 +225,8 @@ impl Jobs {
         let mut changed = Vec::new();
         for index in of_config {
             let job = &mut self.jobs[*index];
-            // A new count in the message is not worth sending all assignments again.
+            // If only the target count in the error message has changed, do not send all
+            // assignments again.
             if job.limit_error.is_some() != limit_error.is_some() {
                 job.limit_error.clone_from(&limit_error);
                 job.resends_all = true;
@@ -239,7 +244,7 @@ impl Jobs {
         changed
     }
 
-    /// Removes the job from `of_config`.
+    /// Removes the job from the index of jobs by stored configuration.
     fn leave_config(&mut self, index: usize) {
         let job = &self.jobs[index];
         let Some(config) = job.stored_in.as_ref().filter(|_| !job.is_removed) else {
@@ -262,7 +267,8 @@ impl Jobs {
             }
             self.index.remove(&job.name);
             self.jobs.swap_remove(index);
-            // The last job has moved to `index`.
+            // The last job of the list has filled the gap at `index`, so update the maps that refer
+            // to it.
             let (Some(moved), last) = (self.jobs.get(index), self.jobs.len()) else {
                 continue;
             };
@@ -277,8 +283,8 @@ impl Jobs {
         }
     }
 
-    /// Applies the cluster's timeline; call it again when `Timeline::next_change_ms` has passed.
-    /// With `None` this node owns all targets.
+    /// Applies the cluster's current and upcoming target ownership; call it again when
+    /// `Timeline::next_change_ms` has passed. With `None` this node owns all targets.
     pub(super) fn set_timeline(
         &mut self,
         timeline: Option<Arc<Timeline>>,
@@ -291,12 +297,12 @@ impl Jobs {
         changes
     }
 
-    /// The versions of this node's clustered jobs, sorted by job.
+    /// The id and settings hash of each job that this node shares with the cluster, sorted by job.
     pub(super) fn job_versions(&self) -> Arc<[JobVersion]> {
         self.versions.clone()
     }
 
-    /// Updates the versions that this node announces for these jobs.
+    /// Updates the settings hashes that this node announces to the cluster for the `touched` jobs.
     fn note_versions(&mut self, touched: &[usize]) {
         let jobs = || touched.iter().map(|index| &self.jobs[*index]);
         let ids: HashSet<JobId> = jobs().map(|job| job.id).collect();
@@ -318,7 +324,8 @@ impl Jobs {
         names
     }
 
-    /// Whether [`Jobs::unanswered`] is empty.
+    /// Whether every discovery source of the clustered jobs has answered. Jobs of stored
+    /// configurations count only if `with_stored`.
     pub(super) fn have_answered(&self, with_stored: bool) -> bool {
         !self.awaits_monitors && self.open(with_stored).next().is_none()
     }
@@ -367,7 +374,7 @@ impl Jobs {
         counts.collect()
     }
 
-    /// Whether the job `id` has a target at ring position `place`.
+    /// Whether the job `id` has a target at position `place` on the hash ring.
     pub(super) fn has_place(&self, id: JobId, place: u64) -> bool {
         let mut jobs = self.configured().filter(|job| job.id == id);
         jobs.any(|job| {
@@ -450,7 +457,8 @@ impl Jobs {
         self.reconcile_after(None, touched, now_ms)
     }
 
-    /// Reconciles the `touched` jobs. `before` is the timeline that has just been replaced, if any.
+    /// Computes the changes that the shards need for the `touched` jobs. `before` is the target
+    /// ownership that has just been replaced, if any.
     fn reconcile_after(
         &mut self,
         before: Option<&Timeline>,

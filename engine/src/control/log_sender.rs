@@ -1,4 +1,5 @@
-//! Sends the log in a storage directory that no node runs on, with shards that have no targets.
+//! Sends the log in a storage directory that no running node uses. It starts shards without targets
+//! to do so.
 
 use super::endpoints::Endpoints;
 use super::shards::{Shards, collect};
@@ -21,7 +22,7 @@ use tokio::sync::mpsc;
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// The shards and posters of one log.
+/// The shards that read one log, and the tasks that send its requests.
 pub(crate) struct LogSender {
     pub(super) shards: Shards,
     pub(super) endpoints: Endpoints,
@@ -64,7 +65,7 @@ impl LogSender {
         })
     }
 
-    /// Sends to these endpoints from now on. Their requests are posted on `network`.
+    /// Sends to these endpoints from now on. Their HTTP requests run on the `network` runtime.
     ///
     /// # Errors
     /// An endpoint cannot be used.
@@ -84,7 +85,8 @@ impl LogSender {
         Ok(())
     }
 
-    /// Serves the shards for a moment. Returns their figures once all are sending.
+    /// Handles the shards' requests for a moment. Returns the endpoints' counters and backlogs once
+    /// all shards are sending.
     ///
     /// # Errors
     /// A shard has ended.
@@ -101,7 +103,7 @@ impl LogSender {
         Ok(figures.filter(are_sending).map(of_endpoints))
     }
 
-    /// Saves the cursors and ends the shards. Returns their last figures.
+    /// Saves the cursors and ends the shards. Returns the endpoints' final counters and backlogs.
     ///
     /// # Errors
     /// A shard did not stop cleanly.
@@ -110,7 +112,7 @@ impl LogSender {
     }
 }
 
-/// Like [`Shards::stop`], and returns what each endpoint had by then.
+/// Like [`Shards::stop`], and returns each endpoint's final counters and backlog.
 pub(super) async fn stop_with_figures(
     shards: Shards,
     flush_ms: u64,

@@ -116,7 +116,8 @@ enum Event {
     Shards(ShardEvent),
     Cluster(ClusterEvent),
     Discovered(JobUpdate),
-    /// Targets wait to be relabelled, and other tasks have had their turn.
+    /// Targets are waiting to be relabelled, and the loop has yielded to other tasks, so
+    /// relabelling may continue.
     Relabel,
     Stored(StoreUpdate),
     /// The jobs found by `kubernetes_monitors` have changed.
@@ -225,7 +226,8 @@ impl Control {
             }
         };
         servers.iter().for_each(|task| task.abort());
-        // Pending queries now get the answer that the process is stopping.
+        // Close the query channel, so that pending API queries are told that the process is
+        // stopping.
         drop(asked);
         drop(self.discovery);
         let flush = Flush {
@@ -267,7 +269,8 @@ impl Control {
         applied.map_err(|error| RunError::start("remote write", &error))
     }
 
-    /// Queues a discovery update, unless the cluster has to confirm it first.
+    /// Queues a discovery update, unless it removes so many targets that the peers have to confirm
+    /// it first.
     fn admit(&mut self, update: JobUpdate) {
         let admitted = match &mut self.clustering {
             Some(clustering) => clustering.admit(update, &self.jobs),
@@ -317,7 +320,8 @@ impl Control {
             Event::Relabel => return Ok(Continue(Changed::Relabelling)),
             Event::Stored(stored) => {
                 let names = self.service.as_mut().map(|service| service.take(&stored));
-                // After a periodic listing, even a failed one, rebuild to drop unused endpoints.
+                // After a periodic listing of the store, even a failed one, apply everything again
+                // to drop unused endpoints.
                 return Ok(Continue(match stored.is_of_listing {
                     true => Changed::Everything,
                     false => Changed::Stored(names.unwrap_or_default()),

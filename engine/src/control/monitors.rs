@@ -5,10 +5,10 @@ use super::jobs::Configured;
 use crate::config::Config;
 use ringscrape_kubernetes::MonitorJobs;
 
-/// Adds the monitors' jobs to `desired`; they send to the file's endpoints. A job of the same name
-/// in the file or the store takes precedence.
+/// Adds the jobs found by `kubernetes_monitors` to `desired`; they send to the configuration file's
+/// endpoints. A job of the same name in the file or in a stored configuration takes precedence.
 ///
-/// Returns whether the Kubernetes objects have yet to be read.
+/// Returns true if the Kubernetes objects have not been read yet.
 pub(super) fn add_jobs(desired: &mut Desired, config: &Config, monitors: &MonitorJobs) -> bool {
     let found = monitors.configure(config);
     let is_pending = found.is_none() && config.kubernetes_monitors.is_some();

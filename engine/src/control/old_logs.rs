@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The progress of sending the logs of earlier shard counts.
 #[derive(Debug, Default)]
 pub(super) struct OldLogProgress {
-    /// The shards that have finished, by endpoint and generation of the log.
+    /// The shards that have finished sending, by endpoint and by generation of old logs. Each
+    /// change of the shard count leaves one generation.
     sent: BTreeMap<(String, u64), BTreeSet<ShardIndex>>,
 }
 

@@ -1,5 +1,5 @@
-//! Finds out from the shards which receivers are down, and cuts the final flush short if only those
-//! lack samples.
+//! Finds out from the shards which receivers are down, and cuts the final flush short if all unsent
+//! samples are for those receivers.
 
 use crate::metrics::ShardFigures;
 use crate::metrics::endpoints::by_identity;
@@ -33,7 +33,7 @@ pub(super) async fn is_waiting_futile(shards: &[mpsc::Sender<ToShard>]) -> bool 
         let (answer, answered) = oneshot::channel();
         let _ = shard.send(ToShard::Figures(answer)).await;
         match timeout(ANSWER_TIMEOUT, answered).await {
-            // A shard that has ended gives no figures, and has nothing to send.
+            // A shard that has ended does not answer, and has nothing to send.
             Ok(answered) => figures.extend(answered),
             Err(_) => return false,
         }

@@ -59,8 +59,8 @@ impl Control {
         }
     }
 
-    /// Replies with the members, without target counts, and the snapshot to compute those counts
-    /// from.
+    /// Replies with the cluster's members, whose target counts are not filled in, and with a
+    /// snapshot of all targets and owners from which the caller can compute them.
     pub(super) fn cluster(&self, answer: oneshot::Sender<(ClusterView, Fleet)>) {
         let fleet = self.fleet();
         let Some(clustering) = &self.clustering else {

@@ -10,7 +10,8 @@ const STEP_MS: i64 = 1_000;
 /// The last minute of readings of one counter.
 #[derive(Debug)]
 pub(super) struct Rate {
-    /// Times and values, oldest first. The first may predate the window, as its baseline.
+    /// Times and values, oldest first. The first reading may be older than the one-minute window,
+    /// and serves as the baseline.
     readings: VecDeque<(i64, u64)>,
 }
 

@@ -1,5 +1,5 @@
-//! Compares the desired state (configurations, discovered targets, the cluster's timeline) with the
-//! present one, and sends the differences to the shards, discovery and the cluster.
+//! Compares the desired state (configurations, discovered targets, the cluster's target ownership)
+//! with the present one, and sends the differences to the shards, discovery and the cluster.
 //!
 //! [`Control::reconcile`] runs after every event. No other code assigns targets or proposes
 //! changes.
@@ -22,7 +22,8 @@ use tracing::warn;
 /// The part of the desired state that an event has changed. Only that part is compared, since a
 /// node may have 10,000 jobs and a million targets.
 pub(super) enum Changed {
-    /// Nothing, except perhaps the timeline or this node's role, which are always checked.
+    /// Nothing, except perhaps the cluster's target ownership or this node's role, which are always
+    /// checked.
     Nothing,
     /// Discovery updates or reloads wait to be relabelled and applied.
     Relabelling,

@@ -11,7 +11,8 @@ use crate::target::Progress;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// How long to relabel for updates, and again for a reload, before other events get their turn.
+/// How long to relabel before other events get their turn. The waiting discovery updates get this
+/// much time, and a waiting reload gets as much again.
 const SLICE: Duration = Duration::from_millis(5);
 
 /// The discovery updates and reloads that are waiting to be relabelled.
@@ -26,8 +27,9 @@ pub(super) struct Relabelling {
 struct Update {
     update: JobUpdate,
     progress: Progress,
-    /// The latest update that arrived in the meantime. If it replaced `update`, a job that changes
-    /// faster than it is relabelled would never get its targets.
+    /// The job's latest update that arrived while `update` was being relabelled. It must not
+    /// replace `update`: a job that changes faster than it is relabelled would never get its
+    /// targets.
     next: Option<JobUpdate>,
 }
 
@@ -66,7 +68,8 @@ impl Relabelling {
         }
     }
 
-    /// Works while `has_time`; returns the updates that are ready to be applied.
+    /// Relabels the targets of waiting discovery updates for as long as `has_time` returns true.
+    /// Returns the updates that are ready to be applied.
     pub(super) fn advance_updates(
         &mut self,
         jobs: &mut Jobs,
@@ -83,15 +86,16 @@ impl Relabelling {
             ready.push(one.update);
             if let Some(next) = one.next {
                 self.add_update(next);
-                // Stop here: applying the older update would evict work done for the newer from the
-                // cache.
+                // Do not start on the job's newer update yet: applying the older one would evict
+                // the newer one's relabelled targets from the cache.
                 break;
             }
         }
         ready
     }
 
-    /// Works while `has_time`; returns the oldest reload if it is ready to be applied.
+    /// Relabels the targets of the oldest waiting reload for as long as `has_time` returns true.
+    /// Returns the reload if it is ready to be applied.
     pub(super) fn advance_reload(
         &mut self,
         jobs: &mut Jobs,

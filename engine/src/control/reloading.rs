@@ -24,7 +24,8 @@ struct ReloadRequest {
 
 /// The control loop's handle to the task that reads the files.
 pub(super) struct Reloader {
-    /// Unbounded, because the loop must not wait for a task that waits for the loop.
+    /// The channel for reload requests. It is unbounded because the reading task may be waiting for
+    /// the control loop, which would deadlock if it waited for room here.
     requests: mpsc::UnboundedSender<ReloadRequest>,
     loaded: mpsc::Receiver<Loaded>,
 }
@@ -119,7 +120,8 @@ impl Reloader {
     /// Requests a reload of all configuration files.
     pub(super) fn request(&self, service: Option<&Service>, answer: Option<Answer>) {
         let texts = service.map(Service::texts);
-        // The task is gone only while the process stops; the dropped answer tells the caller.
+        // Ignore the error: the reading task is gone only while the process stops, and the
+        // requester then sees its reply channel close.
         let _ = self.requests.send(ReloadRequest { texts, answer });
     }
 

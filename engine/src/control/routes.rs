@@ -1,4 +1,5 @@
-//! Interns routes, so that configurations with the same set of endpoints share one route.
+//! Interns routes (sets of endpoints), so that configurations with the same endpoints share one
+//! `Route`.
 
 use crate::config::Endpoint;
 use ringscrape_wal::definition::{Id, Route, next_id};

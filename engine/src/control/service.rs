@@ -1,5 +1,6 @@
-//! The control loop's side of the scraping service: applies the store's changes and reports the
-//! status of stored configurations.
+//! Connects the control loop to the scraping service, which runs configurations that are stored
+//! through the API. Applies the store's changes, and reports the status of the stored
+//! configurations.
 
 use super::Control;
 use super::shards::reply_with;
@@ -32,7 +33,8 @@ pub(super) use watcher::StoreUpdate;
 /// counted.
 const REFUSED_LOGGED_MAX: usize = 5;
 
-/// The scraping service, as the control loop sees it.
+/// The control loop's state for the scraping service, which runs configurations that are stored
+/// through the API.
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(super) settings: Arc<ServiceSettings>,
@@ -85,7 +87,7 @@ impl Service {
         self.has_answered
     }
 
-    /// The view of the service that the API uses.
+    /// The service's state in the form that the API needs.
     pub(super) fn for_api(&self) -> configs::Service {
         configs::Service {
             store: self.store.clone(),
@@ -101,7 +103,8 @@ impl Service {
         }
     }
 
-    /// Resets `since_ms` of the changed configurations, and logs any that are refused.
+    /// Records that the changed configurations were applied just now, and logs any that are
+    /// refused.
     fn note(&mut self, changed: &[Arc<str>]) {
         for name in changed {
             self.since_ms.remove(name);

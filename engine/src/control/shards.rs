@@ -44,7 +44,7 @@ pub(super) enum ShardEvent {
 
 /// A shard's report that concerns the cluster.
 pub(super) enum ForCluster {
-    /// The shard was paused, and waits for permission to resume.
+    /// The shard has stalled, and waits for permission to resume scraping.
     Paused(ShardIndex),
     /// The last scrapes of targets that move to the named node.
     HandOver(Arc<str>, Vec<Arc<Scrape>>),
@@ -145,7 +145,7 @@ impl Shards {
         }
     }
 
-    /// Sends each shard an order.
+    /// Sends each shard an `Order`, a message that exists only in a cluster.
     pub(super) fn order(&self, order: impl Fn() -> Order) {
         for shard in &self.threads {
             // Ignore the error: a shard that has ended reports that itself.
@@ -153,7 +153,8 @@ impl Shards {
         }
     }
 
-    /// Like [`Shards::ask`], for a question that is an order.
+    /// Sends a question to all shards, like [`Shards::ask`], but through their channel for
+    /// cluster-only messages (`Order`).
     pub(super) fn ask_by_order<T>(
         &self,
         question: impl Fn(oneshot::Sender<T>) -> Order,
@@ -225,8 +226,8 @@ impl Shards {
         groups.filter(|(_, group)| !group.is_empty())
     }
 
-    /// Records that a shard has sent its part of an old log. Once all have, lets them send newer
-    /// samples.
+    /// Records that a shard has sent its part of the logs written with an earlier shard count. Once
+    /// all have, lets them send newer samples.
     async fn old_log_sent(&mut self, shard: ShardIndex, endpoint: String, generation: u64) {
         let log = (endpoint.clone(), generation);
         if self.old_logs.sent(log, shard, self.threads.len()) {
@@ -278,7 +279,8 @@ impl Shards {
                         result = Err(RunError::Shard { shard, reason });
                     }
                 }
-                // Otherwise a shard would wait for the others until its deadline.
+                // Keep handling `OldLogsSent` during shutdown. Otherwise a shard would never learn
+                // that the others have sent their old logs, and would wait until its deadline.
                 FromShard::OldLogsSent {
                     endpoint,
                     generation,
@@ -300,7 +302,8 @@ pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T
     Some(answers)
 }
 
-/// Like [`Shards::ask`], for tasks that have only the mailboxes.
+/// Sends a question to all shards, like [`Shards::ask`], for tasks that have only the shards'
+/// mailboxes.
 pub(super) async fn ask_each<T>(
     mailboxes: &[mpsc::Sender<ToShard>],
     question: impl Fn(oneshot::Sender<T>) -> ToShard,

@@ -1,4 +1,5 @@
-//! Tests which assignments the shards get as timelines and settings change.
+//! Tests which assignments the shards get as the cluster's target ownership and the settings
+//! change.
 
 use super::jobs::tests::{found, new_route};
 use super::jobs::{Change, Configured, Jobs};
@@ -19,13 +20,13 @@ mod replicas;
 
 const SHARDS: usize = 2;
 const TARGETS: usize = 30;
-/// How long in advance a change is known.
+/// How long before it takes effect a change of target ownership is announced.
 const LEAD_MS: i64 = 3_000;
-/// How long after a change takes effect the nodes apply the timeline again.
+/// How long after a change takes effect the nodes recompute their assignments.
 const LATE_MS: i64 = 7;
 
-/// Versions of the only job. 0: defaults; 1: another interval and fewer targets; 2: an extra label;
-/// 3: not clustered; 4: two replicas.
+/// The configuration with one version of the test's only job. 0: defaults; 1: another interval and
+/// fewer targets; 2: an extra label; 3: not clustered; 4: two replicas.
 fn config(version: usize) -> Config {
     let more = [
         "",
@@ -153,7 +154,8 @@ impl Node {
         }
     }
 
-    /// The settings hashes of this node's assignments that cover the target's slot at `slot_ms`.
+    /// The settings hash of each assignment under which this node would make the target's scrape
+    /// that is scheduled at `slot_ms`.
     fn scrapes(&self, key: u64, slot_ms: i64) -> Vec<u64> {
         let Some((first, second)) = self.assigned.get(&key) else {
             return Vec::new();
@@ -168,7 +170,8 @@ impl Node {
             .collect()
     }
 
-    /// The slots of each message, all of which must be assignments.
+    /// For each message sent to the shards, the period in which it tells them to scrape. All
+    /// messages must be assignments.
     fn sent_slots(&self) -> impl Iterator<Item = &OwnSlots> {
         let messages = self.messages.iter();
         messages.map(|(_, message, _)| &message.as_ref().unwrap().slots)
@@ -190,14 +193,15 @@ fn keys(version: usize) -> BTreeSet<u64> {
     built.targets.iter().map(|target| target.key.0).collect()
 }
 
-/// One node's part in a change: whether it is active, and its version of the settings from then on.
+/// What one node does in a cluster change: whether it is active, and which version of the job's
+/// settings it has from then on.
 type Act = (bool, usize);
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
-    /// Nodes join, leave and change the job's settings at agreed times. In each slot, only the
-    /// owner in the view scrapes a target, with the agreed settings.
+    /// Nodes join, leave and change the job's settings at agreed times. Each scheduled scrape is
+    /// made only by the target's owner at that time, with the agreed settings.
     #[test]
     fn each_slot_is_scraped_once_by_the_settings_agreed_on(
         acts in prop::collection::vec(
@@ -212,7 +216,7 @@ proptest! {
         }
         let mut now_ms = start_ms;
         for acts in acts {
-            // Nodes reload, agree on a switch time, and apply the timeline again after it.
+            // Nodes reload, agree on a switch time, and recompute their assignments after it.
             now_ms += 4_000;
             let acts: [Act; 3] = acts;
             for (node, (_, version)) in nodes.iter_mut().zip(acts) {
@@ -268,7 +272,8 @@ proptest! {
     }
 }
 
-/// Two nodes that share the job, and the views that they were given.
+/// Two nodes that share the job, and the ownership `View`s that they were given, each with its
+/// start time.
 fn two_nodes() -> (Node, Node, Vec<(i64, Arc<View>)>) {
     let (mut a, mut b) = (Node::new("a", 0, 1_000), Node::new("b", 0, 1_000));
     let views = vec![(0, view(&[("a", &a.versions()), ("b", &b.versions())]))];
@@ -326,7 +331,7 @@ fn a_crash_is_taken_over_from_where_it_was() {
     for slots in a.sent_slots() {
         assert_eq!((slots.from_ms, slots.after_crash), (50_000, true));
     }
-    // A later change does not count the missed slots again.
+    // A later change does not count the scrapes missed through the crash a second time.
     a.messages.clear();
     a.route = new_route();
     a.configure(0, 54_000);
@@ -427,7 +432,8 @@ fn a_job_that_is_not_shared_is_each_nodes_own() {
     let mut a = Node::new("a", 3, 1_000);
     assert!(a.versions().is_empty());
     assert_eq!(a.assigned.len(), TARGETS);
-    // The job becomes clustered when the cluster has agreed, without a gap in scraping.
+    // The job becomes shared among the nodes once the cluster has agreed to that, without a gap in
+    // scraping.
     a.configure(0, 2_000);
     let views = vec![(0, view(&[])), (6_000, view(&[("a", &a.versions())]))];
     assert_eq!(a.assigned.len(), TARGETS);

@@ -1,8 +1,8 @@
 //! Benchmark harness that applies many stored configurations as the control loop does.
 //!
-//! A put covers everything from validation to the shards' messages, except HTTP and the store's
-//! I/O. A change of members covers the control loop's work when it is agreed and when it takes
-//! effect.
+//! The measurement of storing a configuration (`put`) covers everything from validation to the
+//! shards' messages, except HTTP and the store's I/O. The measurement of a membership change covers
+//! the control loop's work when the change is agreed and when it takes effect.
 
 use super::batching::merged;
 use super::desired::Desired;
@@ -31,7 +31,7 @@ const FILE: &str = "scraping_service: {enabled: true, kvstore: {store: local}}
 remote_write: [{url: 'http://receiver/'}]
 ";
 const SHARDS: usize = 4;
-/// How long before it takes effect a membership change is agreed.
+/// The time between agreeing on a membership change and its taking effect.
 const AHEAD_MS: i64 = 700;
 /// The number of tenants; each has its own endpoint.
 const TENANTS: usize = 100;
@@ -59,7 +59,8 @@ impl std::fmt::Debug for ConfigTrial {
 }
 
 impl ConfigTrial {
-    /// One of `nodes` nodes, with all configurations applied and their targets discovered.
+    /// Creates one node of a cluster of `nodes` nodes, with all configurations applied and their
+    /// targets discovered.
     pub fn new(configs: usize, targets_of_each: usize, nodes: usize) -> Self {
         let mut trial = Self::stored(configs);
         trial.rebuild();
@@ -88,14 +89,19 @@ impl ConfigTrial {
     /// Only on a bug: the built-in configuration is invalid, or the runtime cannot be built.
     #[allow(clippy::expect_used)]
     pub fn stored(configs: usize) -> Self {
-        let config = Config::parse(Path::new("/r.yml"), FILE, &|_| None).expect("BUG: the file");
-        let settings = config.scraping_service.clone().expect("BUG: no service");
+        let config = Config::parse(Path::new("/r.yml"), FILE, &|_| None).expect("BUG: bad FILE");
+        let settings = config
+            .scraping_service
+            .clone()
+            .expect("BUG: FILE has no service");
         let rules = InstanceRules::new(&config, &settings, BTreeMap::new());
         let catalog = Catalog::new(rules);
         let runtime = tokio::runtime::Builder::new_current_thread();
         let stored = (0..configs).map(|index| StoredConfig::new(&name(index), &text(index, 0), 1));
         let trial = Self {
-            runtime: { runtime }.build().expect("BUG: no runtime"),
+            runtime: { runtime }
+                .build()
+                .expect("BUG: cannot build the Tokio runtime"),
             config,
             configs: Arc::new(Configs::new(1, stored.collect())),
             requests: Requests::new(catalog.reader().clone()),
@@ -111,7 +117,7 @@ impl ConfigTrial {
         trial
     }
 
-    /// Parses all texts without the cache. Returns how many are valid.
+    /// Parses all configurations without the cache. Returns how many are valid.
     pub fn read(&self) -> usize {
         let reader = Reader::new(self.catalog.reader().rules().clone());
         read(&reader, &self.configs)
@@ -141,13 +147,18 @@ impl ConfigTrial {
         self.now_ms += 1;
         let text = text(index, self.configs.revision);
         let changes = self.requests.put(&self.configs, &name(index), text);
-        let changes = changes.expect("BUG: a good text is refused");
+        let changes = changes.expect("BUG: a generated configuration was rejected");
         let mut stored = Configs::clone(&self.configs);
-        stored.apply(&changes).expect("BUG: no condition");
+        stored
+            .apply(&changes)
+            .expect("BUG: an unconditional write failed");
         self.configs = Arc::new(stored);
         let changed = self.catalog.take(&self.configs);
         let desired = Desired::of_stored(&self.catalog, &changed, &mut self.routes);
-        assert!(self.routes.are_linked(&desired.routes), "BUG: an endpoint");
+        assert!(
+            self.routes.are_linked(&desired.routes),
+            "BUG: unknown endpoint"
+        );
         let stays = desired.scrape_configs.iter();
         let stays: HashSet<&str> = stays.map(|config| config.job_name.as_str()).collect();
         let gone = self.jobs.names_of(&changed);
@@ -164,7 +175,8 @@ impl ConfigTrial {
         trial::list(&self.configs)
     }
 
-    /// Builds a detailed page of the first `limit` configurations, and returns its size in bytes.
+    /// Builds the API response that describes the first `limit` configurations in detail, and
+    /// returns its size in bytes.
     pub fn page(&self, limit: usize, has_contents: bool) -> u64 {
         trial::page(&self.configs, limit, has_contents)
     }
@@ -205,7 +217,7 @@ pub(super) fn view_of(nodes: usize, jobs: &Jobs) -> Arc<View> {
     Arc::new(View::new((0..nodes).map(active).collect()))
 }
 
-/// Parses all texts, and returns how many are valid.
+/// Parses all configurations, and returns how many are valid.
 fn read(reader: &Reader, configs: &Configs) -> usize {
     let all = configs.by_name.iter();
     all.filter(|(name, stored)| reader.take(name, &stored.text).is_ok())

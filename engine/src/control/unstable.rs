@@ -1,6 +1,6 @@
 //! Detects a target label whose value keeps changing between discovery updates.
 //!
-//! In a cluster, each such change can move the target to another owner. Pure.
+//! In a cluster, each such change can move the target to another owner. This module does no I/O.
 
 use crate::target::Target;
 use ahash::AHashMap;
@@ -126,7 +126,7 @@ mod tests {
         assert!(reported("", &steps[..3]).is_empty());
         assert!(reported("exclude_labels: [revision]", &steps).is_empty());
         assert!(reported("key_labels: [instance, zone]", &steps).is_empty());
-        // If two labels change at once, it counts as a different target.
+        // If two labels change at once, the target counts as a new one, and no label is reported.
         let both = [("1", "a"), ("2", "b"), ("3", "c"), ("4", "d"), ("5", "e")];
         assert!(reported("", &both).is_empty());
     }

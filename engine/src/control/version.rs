@@ -34,13 +34,15 @@ pub(super) struct Version {
     pub(super) limit_exceeded: bool,
     /// Target counts by zone and replica index.
     pub(super) zones: BTreeMap<(ZoneId, u8), u64>,
-    /// Target counts by ring position, for targets whose position differs from their key.
+    /// The number of targets at each position on the hash ring, counting only targets whose
+    /// position is not their own key.
     places: AHashMap<u64, u32>,
     /// The number of targets that share their ring position with another.
     merged: u64,
     unstable: Unstable,
     by_labels: OnceCell<AHashMap<Labels, Arc<Target>>>,
-    /// The targets that the last build replaced, each with its successor of the same labels.
+    /// The targets that the last rebuild replaced by others with the same labels, as (old, new)
+    /// pairs.
     pub(super) replaced: Vec<(Arc<Target>, Arc<Target>)>,
     /// The sum of the targets' keys. It is equal on nodes that have found the same targets.
     pub(super) digest: u64,
@@ -160,7 +162,8 @@ impl Version {
         self.forced.clone().or(blocked)
     }
 
-    /// Stores the dropped and failed counts of a build, and logs changes if `is_newest`.
+    /// Stores how many targets relabelling dropped and how many were invalid. Logs changes if this
+    /// is the newest version of the job's settings (`is_newest`).
     fn report(&mut self, built: &JobTargets, is_newest: bool) {
         let name = &self.config.job_name;
         if is_newest && built.failed_count > self.failed_count {

@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::{error, warn};
 
-/// Pause between two writes.
+/// The pause between two writes of the cache file.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The cache file of one store.
 #[derive(Debug, Clone)]
 pub(super) struct Cache {
     path: PathBuf,
-    /// Identifies the store, so that the cache of another one is ignored.
+    /// Identifies the store, so that a cache file written for a different store is ignored.
     store: String,
 }
 

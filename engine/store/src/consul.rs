@@ -26,8 +26,8 @@ const LIMITS: Limits = Limits {
 };
 /// How long Consul holds a blocking query open while nothing changes.
 const WAIT: Duration = Duration::from_secs(5);
-/// The pause between watch queries. Each change makes a node list all keys, so this coalesces
-/// bursts.
+/// The pause between watch queries. Each change makes a node list all keys, so the pause lets one
+/// listing cover a burst of changes.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 3;
@@ -42,7 +42,7 @@ pub(super) struct Consul {
 }
 
 struct Answer {
-    /// The header `X-Consul-Index`, which transactions lack.
+    /// The value of the header `X-Consul-Index`; responses to transactions do not have it.
     index: Option<u64>,
     json: Value,
 }
@@ -142,7 +142,7 @@ impl Consul {
             ))
         };
         let json = match status {
-            // 409 is a transaction that was rolled back.
+            // Status 409 means that the transaction was rolled back.
             200 | 409 => serde_json::from_slice(&body).map_err(|_| self.not_consul())?,
             404 => Value::Null,
             403 => {
@@ -237,8 +237,9 @@ impl Server for Consul {
     }
 
     fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<Versioned>>)> {
-        // Use `get-tree`, because `get` fails the transaction on a missing key. The key `changed`
-        // supplies the revision.
+        // Use Consul's `get-tree` operation, because `get` fails the transaction on a missing key.
+        // Also read the key named `changed`: every write by a node updates it, so its index is the
+        // store's revision.
         let changed = self.keys.changed();
         let steps = keys
             .iter()
@@ -283,8 +284,9 @@ fn check_step(check: &Check) -> Option<Value> {
     match check {
         Check::At(key, 0) => Some(json!({"Verb": "check-not-exists", "Key": key})),
         Check::At(key, index) => Some(json!({"Verb": "check-index", "Key": key, "Index": index})),
-        // Consul cannot check a range. The key `changed` covers the writes of all nodes, but not
-        // those of other programs.
+        // Consul cannot check a range of keys. Instead, the transaction checks the key named
+        // `changed`, which every node updates when it writes. Writes by other programs go
+        // undetected.
         Check::NoPutSince(_) => None,
     }
 }

@@ -22,7 +22,7 @@ const READ_OWN_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A storage backend. It publishes its content through its own [`Publisher`].
 pub(super) trait Backend: Send + Sync + 'static {
-    /// The name of this kind in metrics.
+    /// The name of this kind of backend, as shown in metrics.
     fn kind(&self) -> &'static str;
 
     /// Reads the current configurations.
@@ -38,7 +38,7 @@ pub(super) trait Backend: Send + Sync + 'static {
     fn watch(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// The sending side of a store's state.
+/// Publishes a store's content and connection state to the holders of its handles.
 #[derive(Debug, Clone)]
 pub(super) struct Publisher {
     state: Arc<watch::Sender<StoreState>>,
@@ -69,8 +69,8 @@ impl Publisher {
 
     /// Publishes the content of a connected store.
     ///
-    /// A store that has become empty at a lower revision has lost its data. Then the last known
-    /// configurations stay until something is stored.
+    /// If the store is now empty and its revision has gone down, it has lost its data. The last
+    /// known configurations then stay in use until something is stored again.
     pub(super) fn configs(&self, configs: Arc<Configs>) {
         self.state.send_if_modified(|state| {
             let known = state.configs.by_name.len();
@@ -118,7 +118,8 @@ impl Publisher {
         });
     }
 
-    /// Records that a gossip store has no members yet, which is normal while a cluster forms.
+    /// Records that the store replicated by gossip has no members yet, which is normal while a
+    /// cluster forms.
     pub(super) fn waiting_for_members(&self) {
         self.state.send_if_modified(|state| {
             let was_connected = std::mem::take(&mut state.is_connected);

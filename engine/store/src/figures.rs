@@ -24,7 +24,7 @@ const RESULTS: [&str; 6] = [
 #[derive(Debug, Default)]
 pub struct StoreCounters {
     operations: [[AtomicU64; RESULTS.len()]; OPERATIONS.len()],
-    /// When the store answered last, in ms since the Unix epoch; 0: not yet.
+    /// When the store last answered successfully, in ms since the Unix epoch; 0 if it has not yet.
     succeeded_ms: AtomicI64,
     is_from_disk: AtomicBool,
 }
@@ -64,13 +64,13 @@ pub struct StoreFigures {
     pub kind: &'static str,
     /// Whether the store is reachable.
     pub is_connected: bool,
-    /// Whether the configurations in use came from this node's disk at the start.
+    /// Whether the configurations in use were loaded from this node's disk at startup.
     pub is_from_disk: bool,
     /// The time of the last successful response in Unix ms, or `None` if there has been none.
     pub succeeded_ms: Option<i64>,
     /// The number of configurations.
     pub entries: usize,
-    /// The total size of the configurations' names and texts.
+    /// The total size of the configurations' names and YAML text.
     pub bytes: usize,
     /// The last known revision of the store.
     pub revision: u64,

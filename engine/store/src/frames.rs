@@ -1,8 +1,9 @@
 //! The format of the store's files: writes payloads as checksummed frames and reads back the intact
 //! ones.
 //!
-//! A file begins with [`MAGIC`], whose last byte is the version. Each frame consists of [`MARK`],
-//! the payload's length, a CRC-32 of length and payload (both little-endian u32), and the payload.
+//! A file begins with [`MAGIC`], whose last byte is the format version. Each frame consists of four
+//! fixed bytes ([`MARK`]), the payload's length, a CRC-32 of length and payload (both little-endian
+//! u32), and the payload.
 
 /// The first bytes of each file.
 pub(super) const MAGIC: [u8; 8] = *b"rs-conf\x01";
@@ -33,7 +34,10 @@ pub(super) enum End {
 }
 
 pub(super) fn push(bytes: &mut Vec<u8>, payload: &[u8]) {
-    debug_assert!(payload.len() <= PAYLOAD_BYTES_MAX, "BUG: a huge payload");
+    debug_assert!(
+        payload.len() <= PAYLOAD_BYTES_MAX,
+        "BUG: payload too large for a frame"
+    );
     let len = (payload.len() as u32).to_le_bytes();
     bytes.extend_from_slice(&MARK);
     bytes.extend_from_slice(&len);

@@ -71,11 +71,13 @@ impl StoredConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Origin {
-    /// The owner's label, or empty. `config-sync` deletes only configurations with its own label.
+    /// The label that names the configuration's owner, or empty. `config-sync` deletes only
+    /// configurations with its own label.
     pub managed_by: String,
-    /// Who changed it last: the name of a token, a certificate's subject, or an address.
+    /// Who last changed the configuration: the name of a token, a certificate's subject, or an
+    /// address.
     pub changed_by: String,
-    /// When it was changed last, in ms since the Unix epoch.
+    /// When the configuration was last changed, in ms since the Unix epoch.
     pub changed_ms: i64,
 }
 
@@ -105,11 +107,11 @@ impl Configs {
 /// One change of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Create or replace.
+    /// Create or replace a configuration.
     Put {
         /// The name of the configuration.
         name: Arc<str>,
-        /// The new YAML text.
+        /// The configuration's new YAML text.
         text: Arc<str>,
         /// The owner and the author of the change.
         origin: Origin,
@@ -170,7 +172,7 @@ pub enum StoreError {
     /// The store did not confirm the change, which may or may not take effect.
     #[error("the configuration store did not confirm the change, it may still appear: {0}")]
     Unconfirmed(String),
-    /// A condition does not hold.
+    /// The precondition of a change does not hold.
     #[error("configuration {name} was changed meanwhile: its revision is {revision:?}")]
     Conflict {
         /// The name of the configuration.
@@ -209,8 +211,8 @@ pub struct StoreState {
     pub is_connected: bool,
     /// Why the store is not connected.
     pub last_error: String,
-    /// Whether the store cannot answer before a node joins the cluster. Then no node should wait
-    /// for the store before it joins.
+    /// Whether the store cannot answer until a node has joined the cluster. If so, nodes must not
+    /// wait for the store before joining.
     pub is_waiting_for_members: bool,
 }
 
@@ -277,7 +279,8 @@ pub fn start(settings: &StoreSettings, place: &StorePlace) -> Result<StoreHandle
     start_in_cluster(settings, place, None)
 }
 
-/// Like [`start`], with links to the other nodes for a gossip store.
+/// Starts a store like [`start`], and also takes the connection to the other nodes that a gossip
+/// store needs.
 ///
 /// # Errors
 /// The settings cannot be used.
@@ -304,7 +307,7 @@ pub fn start_in_cluster(
     Ok(driver::start(gossip, publisher, None))
 }
 
-/// The client of the store's server, if it has one.
+/// The client for the store's etcd or Consul server; `None` for the other backends.
 fn server(settings: &StoreSettings) -> Result<Option<Box<dyn Server>>, String> {
     Ok(match &settings.kind {
         StoreKind::Etcd(etcd) => Some(Box::new(etcd::Etcd::new(etcd, &settings.prefix)?)),
@@ -313,9 +316,9 @@ fn server(settings: &StoreSettings) -> Result<Option<Box<dyn Server>>, String> {
     })
 }
 
-/// Returns a future that lets an unclustered node detect others on the same store. It completes
-/// when it finds a node that started earlier. Returns `None` if the store has no usable etcd or
-/// Consul server.
+/// Returns a future that lets a node without clustering detect other nodes that use the same store.
+/// It completes when it finds a node that started earlier. Returns `None` if the store has no
+/// usable etcd or Consul server.
 pub fn earlier_unclustered_node(
     settings: &StoreSettings,
 ) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
@@ -324,7 +327,7 @@ pub fn earlier_unclustered_node(
     )))
 }
 
-/// Starts the store of one node without a server. To be called on the network thread's runtime.
+/// Starts the file-based store of a single node. Call it on the network thread's runtime.
 pub fn start_local(place: &StorePlace) -> StoreHandle {
     let publisher = Publisher::new();
     let local = local::Local::open(place.file("local"), publisher.clone());

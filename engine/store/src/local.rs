@@ -30,7 +30,7 @@ impl Local {
             log: None,
             configs: Arc::default(),
         };
-        // An error shows in the published state.
+        // The error can be ignored here, because it is reported in the published store state.
         let _ = inner.log();
         Self(Arc::new(Mutex::new(inner)))
     }
@@ -65,7 +65,7 @@ impl Backend for Local {
     }
 
     async fn watch(&self) {
-        // Only this process changes the file.
+        // There is nothing to watch, because only this process changes the file.
         std::future::pending().await
     }
 }

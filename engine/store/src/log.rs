@@ -1,6 +1,7 @@
 //! Appends batches to a file atomically, and reads them back.
 //!
-//! A batch is one synced frame. The file is compacted when more than half of it is obsolete.
+//! Each batch is written as one checksummed frame and synced to disk. The file is compacted when
+//! more than half of it is obsolete.
 
 use super::frames::{self, End, Frames, MAGIC};
 use super::{StoreError, files};
@@ -17,7 +18,8 @@ const SPARE_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Log {
     path: PathBuf,
-    /// `None` if the end of the file is unknown, so that it must be rewritten.
+    /// The open file. `None` if it is unknown where its valid data ends; the file must then be
+    /// rewritten.
     file: Option<File>,
     bytes: u64,
     /// The size after the last compaction.
@@ -53,8 +55,8 @@ impl From<WriteError> for StoreError {
 }
 
 impl Log {
-    /// Opens the file, and truncates a torn batch at its end. A missing file is created by the
-    /// first batch.
+    /// Opens the file, and truncates a partly written batch at its end. A missing file is created
+    /// when the first batch is written.
     pub(super) fn open<T: DeserializeOwned>(path: PathBuf) -> Result<(Self, Vec<T>), OpenError<T>> {
         let nothing = |reason: String| OpenError {
             batches: Vec::new(),
@@ -135,7 +137,7 @@ impl Log {
             return Err(WriteError::NotWritten("the file is not open".to_owned()));
         };
         if let Err(error) = file.write_all(&frame).and_then(|()| file.sync_data()) {
-            // After a failed sync nobody knows what is on the disk.
+            // After a failed sync the file's content is unknown, so stop appending to it.
             self.file = None;
             let reason = format!("{}: {error}", self.path.display());
             return Err(WriteError::MaybeWritten(reason));

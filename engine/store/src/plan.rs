@@ -33,7 +33,7 @@ pub(super) fn plan<'a>(
         let name = change.name();
         if name.is_empty() {
             return Err(StoreError::Refused(
-                "a configuration without a name".to_owned(),
+                "a configuration has an empty name".to_owned(),
             ));
         }
         if !names.insert(name) {
@@ -50,7 +50,8 @@ fn outcome(stored: Option<&StoredConfig>, change: &Change) -> Result<Outcome, St
     let holds = match (condition, stored) {
         (Condition::None, _) => true,
         (Condition::Absent, stored) => stored.is_none(),
-        // A deletion is reported as `Missing` below.
+        // Let the deletion of a missing configuration pass here, so that it fails later with
+        // `Missing` and not with `Conflict`.
         (Condition::Present, None) => matches!(change, Change::Delete { .. }),
         (Condition::Present, Some(_)) => true,
         (Condition::Revision(_), None) => false,

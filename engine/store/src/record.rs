@@ -21,7 +21,7 @@ pub(super) enum Record {
 }
 
 impl Batch {
-    /// The records of planned changes.
+    /// Builds the batch that records `changes`, given their `outcomes`.
     pub(super) fn of_changes(changes: &[Change], outcomes: &[Outcome], revision: u64) -> Self {
         let made = changes.iter().zip(outcomes);
         let made = made.filter(|(_, outcome)| **outcome != Outcome::Unchanged);

@@ -23,7 +23,7 @@ fn open(kind: StoreKind, folder: &TempDir) -> StoreHandle {
     start(&settings(kind), &place(folder)).unwrap()
 }
 
-/// Texts by name.
+/// The text of each configuration, by name.
 fn texts(configs: &Configs) -> BTreeMap<String, String> {
     let all = configs.by_name.values();
     all.map(|one| (one.name.to_string(), one.text.to_string()))
@@ -151,7 +151,7 @@ async fn a_truncated_file_keeps_its_whole_batches() {
         vec![put("a", "2"), delete("b"), put("c", "2")],
         vec![delete("a"), put("b", "3")],
     ];
-    // After each batch: the length of the file, and what is stored.
+    // For each batch, the length of the file and the stored configurations after it.
     let mut steps = vec![(0, BTreeMap::new())];
     for batch in batches {
         store.apply(batch).await.unwrap();
@@ -264,7 +264,8 @@ async fn figures_count_requests_and_content() {
         ("apply", "missing", 1),
     ];
     assert_eq!(counted, expected);
-    // The content of a damaged file counts as read from disk.
+    // Configurations recovered from a damaged file are reported as coming from disk
+    // (`is_from_disk`).
     let file = place(&folder).file("local");
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[30] ^= 1;

@@ -15,19 +15,21 @@ use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
 use std::sync::Arc;
 
-/// How many dropped targets of an [`crate::ObjectList`] are kept for display, unless
-/// `keep_dropped_targets` is set. Keeping all for a large cluster would make gigabytes of JSON.
+/// How many dropped targets of an [`crate::ObjectList`] (a source's discovered objects, such as
+/// pods) are kept for display, unless `keep_dropped_targets` is set. Keeping all for a large
+/// cluster would make gigabytes of JSON.
 const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
 
 /// The results of relabelling a job's discovered targets.
 #[derive(Debug, Default, Clone)]
 pub struct TargetCache {
-    /// The job's settings as last given, and a copy without discovery sources that the targets
-    /// share.
+    /// The job's settings as last given, and a copy of them without the discovery sources. The
+    /// targets share that copy.
     configs: Option<(Arc<ScrapeConfig>, Arc<ScrapeConfig>)>,
     /// Relabelling results, keyed by the target's own labels and its group's labels.
     outcomes: AHashMap<(Labels, Labels), Outcome>,
-    /// Relabelling results of object lists, keyed by list id.
+    /// Relabelling results for each `ObjectList` (a source's discovered objects, such as pods),
+    /// keyed by its id.
     lists: AHashMap<u64, ListCache>,
 }
 
@@ -40,7 +42,7 @@ pub struct Progress {
 
 impl Progress {
     /// Fills the caches ahead of [`TargetCache::targets`]: relabels at least one target, and
-    /// continues while `has_time`. Returns whether all are done.
+    /// continues while `has_time` returns true. Returns whether all targets are done.
     pub fn advance(
         &mut self,
         groups: &[Arc<TargetGroup>],
@@ -98,7 +100,8 @@ impl TargetCache {
         })
     }
 
-    /// Clears the cache if the settings have changed. Returns them without their sources.
+    /// Clears the cache if the job's settings have changed. Returns the settings without their
+    /// discovery sources.
     fn configure(&mut self, config: &Arc<ScrapeConfig>) -> Arc<ScrapeConfig> {
         let of_targets = match &self.configs {
             Some((_, of_targets)) if self.holds_for(config) => of_targets.clone(),
@@ -146,7 +149,8 @@ impl TargetCache {
             for own in &group.targets {
                 let discovered = Discovered::of_group(own, &group.labels);
                 let key = (own.clone(), group.labels.clone());
-                // The same target may be listed twice.
+                // Also look among the results of this pass, because the same target may be listed
+                // twice.
                 let cached = before.remove(&key).or_else(|| self.outcomes.remove(&key));
                 let outcome = cached.unwrap_or_else(|| populate(config, &discovered));
                 collector.add(group, &discovered, &outcome);
@@ -181,7 +185,7 @@ impl TargetCache {
     }
 }
 
-/// Sorts the outcomes of one job into targets, duplicates, dropped and failed ones.
+/// Sorts one job's relabelling results into valid, duplicate, dropped and invalid targets.
 struct Collector<'a> {
     config: &'a ScrapeConfig,
     dropped_max: usize,
@@ -193,7 +197,8 @@ impl Collector<'_> {
     fn add(&mut self, group: &TargetGroup, discovered: &Discovered, outcome: &Outcome) {
         let result = &mut self.result;
         match outcome {
-            // Equal keys mean equal labels and URL, except for one pair in 2^64.
+            // Targets with equal keys have equal labels and URL, barring a collision of the 64-bit
+            // hash.
             Outcome::Target(target) if self.keys.insert(target.common_key) => {
                 result.targets.push(target.clone());
             }
@@ -258,7 +263,8 @@ mod tests {
         assert!(!Arc::ptr_eq(&before, &first("  sample_limit: 1\n")));
     }
 
-    /// A fake pod: its id, which is a label common to all its targets, and its number of ports.
+    /// A fake pod: its id and its number of ports. Each port is a target, and all of them have the
+    /// id as a label.
     struct Pod(u8, usize);
 
     impl Object for Pod {
@@ -288,7 +294,8 @@ mod tests {
         "{source_labels: [__meta_port], regex: '2', target_label: __address__}",
     ];
 
-    /// The same targets as objects and as label sets.
+    /// Builds the same targets twice: as a group that refers to `list`, and as a group of plain
+    /// label sets.
     fn both_forms(list: &ObjectList, config: &ScrapeConfig) -> [[Arc<TargetGroup>; 1]; 2] {
         let (mut lazy, mut plain) = (TargetGroup::default(), TargetGroup::default());
         lazy.objects = Some(Arc::new(list.clone()));

@@ -14,7 +14,8 @@ pub struct Discovered {
     pub own: Labels,
     /// The group's labels; the target's own labels take precedence.
     pub group: Labels,
-    /// Set for a target of one of the group's `objects`; the two label sets are then empty.
+    /// Set if the target comes from a discovered object (such as a pod) that builds its labels on
+    /// demand; `own` and `group` are then empty.
     pub object: Option<Arc<ObjectTarget>>,
 }
 

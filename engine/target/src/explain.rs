@@ -33,7 +33,8 @@ impl Discovered {
         steps
     }
 
-    /// The `common_key` of the relabelled target, or `None` if it is dropped.
+    /// The key that identifies the relabelled target and is shared by all its replicas, or `None`
+    /// if the target is dropped.
     ///
     /// # Errors
     /// The relabelled target is invalid.
@@ -48,7 +49,7 @@ impl Discovered {
 }
 
 impl TargetGroup {
-    /// All of its targets, before relabelling.
+    /// All targets of the group, before relabelling.
     pub fn discovered(&self) -> impl Iterator<Item = Discovered> {
         let listed = self
             .targets

@@ -22,28 +22,30 @@ pub struct TargetGroup {
     pub targets: Vec<Labels>,
     /// Labels for all of `targets`; a target's own labels take precedence.
     pub labels: Labels,
-    /// More targets, whose labels are made on demand. `labels` does not apply to them.
+    /// Discovered objects (such as pods) that yield further targets, whose labels are built on
+    /// demand. `labels` does not apply to them.
     pub objects: Option<Arc<ObjectList>>,
 }
 
 impl TargetGroup {
-    /// How many targets it has before relabelling.
+    /// How many targets the group has before relabelling.
     pub fn target_count(&self) -> usize {
         self.targets.len() + self.objects.as_ref().map_or(0, |list| list.target_count())
     }
 }
 
-/// The groups of a text, with a hash by which an unchanged text is recognised.
+/// The target groups parsed from a file or response, with a hash of that text to detect that it is
+/// unchanged.
 #[derive(Debug, Clone)]
 pub struct ParsedGroups {
     text_hash: u128,
-    /// The groups in the order of the text.
+    /// The groups, in the order in which the file or response lists them.
     pub groups: Vec<Arc<TargetGroup>>,
 }
 
 impl ParsedGroups {
-    /// Parses a text with `read`, unless it is the same as for `before`. Label sets that `before`
-    /// also has are shared with it, to save memory.
+    /// Parses `text` with the function `read`, unless the previous result, `before`, came from
+    /// identical text. Label sets that `before` also has are shared with it, to save memory.
     ///
     /// # Errors
     /// The error returned by `read`.
@@ -145,7 +147,7 @@ fn json_error(error: &serde_json::Error) -> String {
     format!("not a list of target groups in JSON: line {line}, column {column}: {cause}")
 }
 
-/// Parses target groups from YAML; otherwise like [`from_json`].
+/// Parses target groups from YAML. The arguments and errors are those of [`from_json`].
 pub fn from_yaml(
     text: &str,
     origin: &str,
@@ -184,7 +186,7 @@ fn yaml_group(item: &Node) -> Result<Option<Group>, YamlError> {
             }
             ("labels", Value::Map(entries)) => {
                 for Entry { key, node, .. } in entries {
-                    labels.insert(key.clone(), yaml_text(node, "a text is needed")?);
+                    labels.insert(key.clone(), yaml_text(node, "a string is needed")?);
                 }
             }
             ("targets", _) => return Err(wrong_type(node, "`targets` must be a list")),
@@ -291,12 +293,13 @@ mod tests {
             r#"[{"targets": ["a:1"], "labels": {"x": null, "y": "z"}}]"#,
             Ok("o:0 [a:1] {__meta_x=o y=z}"),
         );
-        // As in Prometheus, an empty entry fails alone, as a target without an address.
+        // As in Prometheus, an empty entry becomes an invalid target without an address, and does
+        // not affect the other targets.
         both(
             r#"[{"targets": [null, "a:1"]}]"#,
             Ok("o:0 [ a:1] {__meta_x=o}"),
         );
-        // A group cannot override the extra label.
+        // A group cannot override the label that the caller sets on all groups.
         both(
             r#"[{"labels": {"__meta_x": "mine"}}]"#,
             Ok("o:0 [] {__meta_x=o}"),

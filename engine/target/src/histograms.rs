@@ -25,7 +25,7 @@ impl Histograms {
         }
     }
 
-    /// The settings as the labels that `relabel_configs` see.
+    /// The histogram settings, expressed as the labels that `relabel_configs` see.
     pub(super) fn labels(self) -> [(&'static str, &'static str); 3] {
         [
             (CONVERT, self.convert),
@@ -52,7 +52,7 @@ impl Histograms {
         })
     }
 
-    /// The job's rules with these settings.
+    /// The job's scrape rules, with their histogram settings replaced by those in `self`.
     pub(super) fn apply(self, rules: &Arc<ScrapeRules>) -> Arc<ScrapeRules> {
         if self == Self::of_job(rules) {
             return rules.clone();

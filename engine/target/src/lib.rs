@@ -30,17 +30,19 @@ use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::Verdict;
 use std::sync::Arc;
 
-/// Something to scrape. Immutable: a change of labels or settings is another target.
+/// A scrape target. It is immutable: changing its labels or settings creates a new target.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// Stable hash of job, final labels and URL; unique among the targets of a job.
     pub key: TargetKey,
-    /// The key without the replica label. All replicas share it, and it determines their slots.
+    /// Stable hash of job, URL and final labels without the replica label. All replicas of the
+    /// target share it, and it determines their scrape times.
     pub common_key: TargetKey,
-    /// The id of its job in the cluster.
+    /// The id by which the cluster knows the target's job.
     pub job: JobId,
-    /// The placement key, which decides the owner in a cluster. It is based on `common_key`, on the
-    /// labels that the job selects, or on [`ScrapeConfig::unit`].
+    /// The key that decides which node of a cluster scrapes the target. It is derived from the hash
+    /// that the target's replicas share, from the labels that the job selects for this purpose, or,
+    /// if one node scrapes the whole configuration, from [`ScrapeConfig::unit`].
     pub spot: PlacementKey,
     /// The name of the target's zone; empty if it has none.
     pub zone_name: Box<str>,
@@ -54,7 +56,7 @@ pub struct Target {
     pub url: TargetUrl,
     /// The URL as Prometheus shows it.
     pub scrape_url: String,
-    /// How its histograms are scraped.
+    /// How the target's histograms are scraped.
     pub histograms: Histograms,
     /// Time between two scrapes; at least 1.
     pub interval_ms: u64,
@@ -66,12 +68,13 @@ pub struct Target {
 }
 
 impl Target {
-    /// Whether one node scrapes all targets of its configuration (`distribute_by: config`).
+    /// Whether the target belongs to a configuration whose targets are all scraped by one node
+    /// (`distribute_by: config`).
     pub fn is_of_unit(&self) -> bool {
         self.scrape_config.unit.is_some()
     }
 
-    /// Its labels before `relabel_configs`.
+    /// The target's labels before `relabel_configs`.
     pub fn discovered_labels(&self) -> Labels {
         self.discovered.labels(&self.scrape_config)
     }
@@ -107,18 +110,19 @@ impl Target {
 /// The result of relabelling all groups of a job.
 #[derive(Debug, Default)]
 pub struct JobTargets {
-    /// In the order of the groups, all replicas of a target together; keys are unique.
+    /// The valid targets, in the order of their groups. The replicas of a target are adjacent, and
+    /// keys are unique.
     pub targets: Vec<Arc<Target>>,
     /// The targets that `relabel_configs` dropped, at most `keep_dropped_targets` of them (0 =
     /// all).
     pub dropped: Vec<Discovered>,
-    /// How many were dropped.
+    /// How many targets `relabel_configs` dropped.
     pub dropped_count: u64,
     /// Invalid targets, at most [`FAILED_KEPT_MAX`] of them.
     pub failed: Vec<FailedTarget>,
     /// How many targets are invalid.
     pub failed_count: u64,
-    /// How many were left out because another one has the same final labels and URL.
+    /// How many targets were left out because another target has the same final labels and URL.
     pub duplicate_count: u64,
     /// There are more targets than `target_limit` allows: each scrape must fail.
     pub target_limit_exceeded: bool,
@@ -127,7 +131,7 @@ pub struct JobTargets {
 /// A target that can't be built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedTarget {
-    /// The group that it came from.
+    /// The source of the target group that the target came from.
     pub source: String,
     /// Labels before `relabel_configs`.
     pub discovered: Labels,
@@ -155,14 +159,15 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
     TargetCache::default().build(config, groups, usize::MAX)
 }
 
-/// The result of relabelling one target. There are millions, so it holds thin pointers.
+/// The result of relabelling one target. There can be millions of these, so each variant holds at
+/// most one thin pointer.
 #[derive(Debug, Clone)]
 enum Outcome {
     /// A target without replicas.
     Target(Arc<Target>),
     /// All replicas of a target; at least one.
     Replicas(Arc<Vec<Arc<Target>>>),
-    /// `relabel_configs` dropped it.
+    /// `relabel_configs` dropped the target.
     Dropped,
     /// The relabelled target is invalid, for this reason.
     Failed(Arc<String>),
@@ -244,7 +249,7 @@ fn build(
         spot: PlacementKey::new(
             place(config, &scrape_url, &labels, key),
             match config.unit {
-                // These targets have one owner, whatever their zones.
+                // One node scrapes all targets of this configuration, so their zones are ignored.
                 Some(_) => ZoneId::NONE,
                 None => ZoneId::new(&zone_name),
             },
@@ -291,7 +296,8 @@ fn duration(labels: &LabelsBuilder, name: &str) -> Result<u64, String> {
     }
 }
 
-/// The job's `params`, the first value of each replaced by the label `__param_NAME`.
+/// The URL parameters: the job's `params`, where a label `__param_NAME` replaces the first value of
+/// the parameter NAME.
 fn query(config: &ScrapeConfig, labels: &LabelsBuilder) -> Vec<(String, Vec<String>)> {
     let mut params = config.params.clone();
     for (label, _) in labels.iter() {

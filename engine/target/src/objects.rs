@@ -13,13 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// An immutable discovery object that yields targets, such as one version of a pod.
 pub trait Object: Any + Send + Sync {
-    /// How many targets it has.
+    /// How many targets the object yields.
     fn target_count(&self) -> usize;
 
     /// Writes the labels of one target.
     fn write_labels(&self, target: usize, out: &mut LabelWriter<'_>);
 
-    /// Whether this label is the same for all its targets. `false` is always correct, but slower.
+    /// Whether `label` has the same value for all targets of the object. Returning `false` is
+    /// always correct, but slower.
     fn is_common(&self, label: &str) -> bool;
 }
 
@@ -51,7 +52,8 @@ impl<'a> LabelWriter<'a> {
     }
 }
 
-/// The objects of one source. The source edits its list and publishes clones of it.
+/// The objects (such as pods) found by one discovery source. The source edits its list and
+/// publishes clones of it.
 ///
 /// Objects get serial numbers as they are added, so a job can find the new ones without remembering
 /// the ones it has dropped.
@@ -59,7 +61,7 @@ impl<'a> LabelWriter<'a> {
 pub struct ObjectList {
     /// The list's id, unique in the process and shared by its clones.
     pub(crate) id: u64,
-    /// Sorted by serial number.
+    /// The objects with their serial numbers, in ascending order.
     pub(crate) entries: Vec<(u64, Arc<dyn Object>)>,
     pub(crate) next_serial: u64,
     target_count: usize,
@@ -101,7 +103,7 @@ impl ObjectList {
         self.target_count
     }
 
-    /// A value that differs after each edit.
+    /// A value that changes with each edit of the list.
     pub fn revision(&self) -> (u64, usize) {
         (self.next_serial, self.entries.len())
     }
@@ -121,7 +123,8 @@ impl fmt::Debug for ObjectList {
     }
 }
 
-/// One target of an object. Equality compares the object's address and the index.
+/// One target of a discovered object (such as a pod). Equality compares the object's memory address
+/// and the target's index.
 pub struct ObjectTarget {
     pub(crate) object: Arc<dyn Object>,
     pub(crate) index: usize,

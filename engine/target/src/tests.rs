@@ -308,7 +308,7 @@ fn parameters_may_come_from_labels() {
   - {target_label: __param_b, replacement: ''}
   - {target_label: __param_c, replacement: y}\n";
     let target = one(yaml, &[], "h:1");
-    // Removing a `__param_` label leaves the configured value in place.
+    // Removing a `__param_` label leaves the value from the job's `params` in the URL.
     assert_eq!(target.scrape_url, "http://h:1/metrics?a=x&a=2&b=3&c=y");
 }
 

@@ -18,7 +18,7 @@ pub struct TargetUrl {
     pub port: u16,
     /// The value of the `Host` header: the address as given, without an IPv6 zone.
     pub authority: String,
-    /// For the request line: begins with `/`, percent-encoded, ASCII only.
+    /// The path and query for the request line: begins with `/`, percent-encoded, ASCII only.
     pub path_and_query: String,
     /// The Unix socket to connect to instead of the host, from `__unix_socket__`.
     pub unix_socket: Option<Arc<Path>>,
@@ -28,7 +28,7 @@ const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
 impl TargetUrl {
-    /// Whether it is scraped over TLS.
+    /// Whether the target is scraped over TLS.
     pub fn is_https(&self) -> bool {
         self.scheme == "https"
     }
@@ -69,7 +69,8 @@ impl TargetUrl {
             path_and_query.push_str(query);
         }
         let authority = match (address.find('%'), address.find(']')) {
-            // The address may contain anything, and a blocked target never needs it.
+            // A target that cannot be scraped sends no request, so it needs no `Host` header, and
+            // its address may be malformed.
             _ if blocked.is_some() => String::new(),
             (Some(zone), Some(end)) if zone < end => {
                 format!("{}{}", &address[..zone], &address[end..])

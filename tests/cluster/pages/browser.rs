@@ -122,7 +122,8 @@ impl Browser {
         self.call("Input.insertText", &json!({"text": text}));
     }
 
-    /// Waits until the page is live, shows all `texts` and is no wider than the window.
+    /// Waits until the page's status indicator reads "live", and the page shows all `texts` and is
+    /// no wider than the window.
     pub(super) fn expect(&mut self, texts: &[&str]) {
         self.wait_for(&format!(
             "document.getElementById('live').textContent === 'live'

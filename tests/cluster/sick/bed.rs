@@ -26,11 +26,12 @@ pub(super) const LIMIT: Duration = Duration::from_secs(90);
 pub(super) struct Bed {
     pub(super) nodes: Vec<Node>,
     pub(super) prometheus: Prometheus,
-    /// Every scrape gets a number of its own as the value of `x`.
+    /// The count of all scrapes so far. Each scrape gets a unique number as the value of the metric
+    /// `x`.
     scrapes: Arc<AtomicU64>,
     exporter: Exporter,
     proxy: Server,
-    /// The nodes whose requests get 503.
+    /// The nodes whose remote-write requests are answered with 503.
     cut: Arc<Mutex<BTreeSet<&'static str>>>,
     dir: tempfile::TempDir,
     _lock: CpuLock,
@@ -77,7 +78,7 @@ impl Bed {
         Some(bed)
     }
 
-    /// Like `new`, and waits until the nodes share the targets and their samples arrive.
+    /// Starts the nodes, and waits until they share the targets and their samples arrive.
     pub(super) fn running() -> Option<Self> {
         let mut bed = Self::new()?;
         (0..NAMES.len()).for_each(|index| bed.start(index));
@@ -116,7 +117,7 @@ impl Bed {
         Value::from_iter(targets.map(group)).to_string()
     }
 
-    /// Replaces what these nodes discover.
+    /// Replaces the target files of these nodes, so that they discover `targets`.
     pub(super) fn discover(&self, nodes: &[&str], targets: std::ops::Range<usize>, folder: &str) {
         for name in nodes {
             write_file(self.file(name, "new"), self.groups(targets.clone(), folder));
@@ -168,7 +169,7 @@ impl Bed {
         };
         let state = || format!("missing of {scrapes:?}: {:?}", missing());
         wait::until("all scrapes have arrived", LIMIT, state, || {
-            // The query is too costly for the usual pace.
+            // Poll more slowly than usual, because the query is expensive.
             std::thread::sleep(Duration::from_millis(300));
             missing().is_empty().then_some(())
         });

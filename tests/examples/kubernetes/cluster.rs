@@ -12,7 +12,7 @@ const PODS_PER_SERVICE: usize = 15;
 const PODS_PER_NODE: usize = 30;
 
 pub(crate) struct Cluster {
-    /// The ID of the current pod at each position; a replacement pod gets a new ID.
+    /// For each pod of the cluster, its current ID; a pod gets a new ID when it is replaced.
     pods: Vec<usize>,
     replaced: usize,
     /// The pod JSON split at `@`, so that literal text and variable names alternate.
@@ -82,7 +82,8 @@ impl Cluster {
         cluster
     }
 
-    /// The number of targets that `usual_jobs` discovers, and the number kept after relabelling.
+    /// The number of targets that the benchmark's scrape jobs discover, and the number kept after
+    /// relabelling.
     pub(crate) fn targets(&self) -> (usize, usize) {
         let (pods, nodes) = (self.pods.len(), self.pods.len() / PODS_PER_NODE);
         (2 * nodes + 6 * pods, 2 * nodes + pods / 5)

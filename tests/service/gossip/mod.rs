@@ -15,7 +15,8 @@ use ringscrape_tests::wait;
 
 use super::LIMIT;
 
-/// A packet size limit that lets version checks through, but not the replication of a write.
+/// A packet size limit that lets nodes compare their replicas, but blocks the replication of a
+/// write.
 const SMALL_PACKET_BYTES: usize = 900;
 
 /// A job without targets, with `padding` random digits so that the text stays large when
@@ -54,7 +55,7 @@ fn start() -> Option<Net> {
     Some(net)
 }
 
-/// Asserts that no slot was missed or doubled since `before`.
+/// Asserts that no scrape was missed or doubled since `before`.
 fn assert_same(before: &Slots, net: &Net, when: &str) {
     let after = net.slots();
     assert_eq!(after.missed, before.missed, "{when}: slots missed");
@@ -140,7 +141,8 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
     let [one, other] = [(minor + 1) % 3, (minor + 2) % 3];
     let mut own = net.nodes[minor].instances();
 
-    // The node can still confirm that it is up to date, but its write reaches nobody.
+    // Let only the node's small packets through: it can still confirm that it is up to date, but
+    // its write reaches nobody.
     net.narrow(minor, SMALL_PACKET_BYTES);
     let rivals = [
         ("x", "x-of-minor"),
@@ -199,7 +201,8 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
     net.fleet.wait_rounds(2);
     assert_same(&before, &net, "healed");
     assert!(before.missed.is_empty(), "missed: {:?}", before.missed);
-    // While partitioned, the node cannot know that others scrape its targets too.
+    // Only the isolated node's targets may be scraped twice: it cannot know that the other nodes
+    // have taken them over.
     let foreign = before.doubled.keys().find(|one| !own.contains(*one));
     assert_eq!(foreign, None, "doubled though nobody was cut off from it");
     assert!(before.doubled.len() < TARGETS);

@@ -23,7 +23,7 @@ pub(super) struct Net {
     _dir: tempfile::TempDir,
 }
 
-/// Missed and doubled slots, by `instance`.
+/// The numbers of missed and doubled scrapes, by `instance`.
 pub(super) struct Slots {
     pub(super) missed: BTreeMap<String, u64>,
     pub(super) doubled: BTreeMap<String, u64>,
@@ -84,7 +84,7 @@ impl Net {
         node::wait_shared(nodes.iter().map(|node| &self.nodes[*node]), TARGETS);
     }
 
-    /// The missed and doubled slots since the fleet started.
+    /// The missed and doubled scrapes since the fleet started.
     pub(super) fn slots(&self) -> Slots {
         let report = self.fleet.report();
         let off = report["off_grid"].as_array().cloned().unwrap_or_default();

@@ -38,13 +38,13 @@ pub(crate) enum Action {
 const LINGER_MS: i64 = 1_000;
 
 impl Simulation {
-    /// How long a node's slots may be missed after it is gone.
+    /// How long after a node fails its scrapes may still be missed.
     fn bound_ms(&self) -> i64 {
         self.shape.detection_ms as i64 * 3 / 2 + 2_000
     }
 
-    /// Tolerates missed or doubled slots of a node until others have had time to take over; during
-    /// chaos, until all nodes agree again.
+    /// Tolerates missed or doubled scrapes of a node's targets until others have had time to take
+    /// over; in a round of random faults, until all nodes agree again.
     fn excuse_node(&mut self, id: NodeId, cause: &'static str, for_ms: i64) {
         let process = &self.processes[id];
         let Some(running) = &process.running else {
@@ -67,8 +67,8 @@ impl Simulation {
         self.judge.add(excuse, self.now);
     }
 
-    /// During a chaos round, tolerates faults in the slots of a node that `cause` keeps from
-    /// scraping.
+    /// In a round of random faults, records that the fault `cause` keeps a node from scraping, so
+    /// that missed or doubled scrapes of its targets are tolerated.
     pub(crate) fn note_harm(&mut self, id: NodeId, cause: &'static str) {
         if self.director.is_unstable {
             self.excuse_node(id, cause, 0);
@@ -107,7 +107,8 @@ impl Simulation {
             }
             Action::Kill(id) => {
                 self.settle_slots();
-                // Within this bound, either the process is back or others have taken over.
+                // Within `bound_ms()` of the kill, either the process is back or other nodes have
+                // taken over its targets.
                 self.excuse_node(id, "killed", self.bound_ms());
                 if self.processes[id].is_up() {
                     self.agreement.killed(id, self.now);
@@ -161,7 +162,8 @@ impl Simulation {
         }
     }
 
-    /// Resumes a paused process. Its timer and its waiting input come in random order.
+    /// Resumes a paused process. Whether its timer fires before its queued input is delivered is
+    /// chosen at random.
     pub(crate) fn resume(&mut self, id: NodeId) {
         let moment = self.processes[id].moment(self.now);
         let Some(running) = &mut self.processes[id].running else {
@@ -211,7 +213,8 @@ impl Simulation {
                 continue;
             }
             self.drive(id, |node, now, out| node.leave(now, out));
-            // If it was cut off after the confirmations, the others may not know of the agreement.
+            // Tolerate missed or doubled scrapes of the node's targets: if it was cut off after its
+            // peers confirmed its leave, they may not know that the leave was agreed.
             self.note_harm(id, "had left");
             self.stop(id, "has left");
         }

@@ -1,4 +1,5 @@
-//! Polls all nodes, and measures whether they agree, since when, and what a change has moved.
+//! Polls all nodes, and measures whether they agree on the targets' owners, since when, and how
+//! many targets a change has moved.
 
 use crate::director::STEP_MS;
 use crate::network::NodeId;
@@ -12,19 +13,20 @@ use std::sync::Arc;
 /// The result of the last poll of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Agreement {
-    /// Whether all nodes agree on a view with exactly the wanted nodes, and no change is pending.
+    /// Whether all nodes agree on a target assignment (`View`) whose members are exactly the nodes
+    /// meant to run, and no change is pending.
     pub(crate) is_settled: bool,
     /// Whether there is a node that scrapes.
     pub(crate) is_anybody_active: bool,
-    /// The reason why the cluster is not settled.
+    /// Why the nodes do not yet agree, or which change is still pending.
     pub(crate) why_not: String,
     /// The nodes that disagree.
     pub(crate) odd: Vec<NodeId>,
-    /// When the nodes' tables began to differ.
+    /// When the nodes' membership tables began to differ.
     differ_since: Option<Micros>,
-    /// The last view that all nodes agreed on.
+    /// The last target assignment (`View`) that all nodes agreed on.
     pub(crate) last: Option<(ViewId, Arc<View>)>,
-    /// Killed nodes that may still be in some node's view, with the time of the kill.
+    /// Killed nodes to which some node may still assign targets, with the time of the kill.
     killed: Vec<(NodeId, Micros)>,
 }
 
@@ -32,11 +34,11 @@ pub(crate) struct Agreement {
 const EVERY: Micros = 50 * MILLI;
 const EVERY_OF_MANY: Micros = 200 * MILLI;
 const MANY: usize = 100;
-/// The number of joins and leaves for which all targets are checked for moves. Later ones check
-/// only the followed targets.
+/// The number of joins and leaves for which all targets are checked for a change of owner. For
+/// later joins and leaves, only a subset of the targets is checked.
 const MOVES_MEASURED_FULLY: u32 = 12;
-/// The largest fraction of targets that a join or leave may move, as a multiple of 1/N. It exceeds
-/// 1 because ring shares are uneven.
+/// The largest fraction of targets that a join or leave may move, as a multiple of 1/N for N nodes.
+/// It exceeds 1 because the nodes' shares of the hash ring are uneven.
 const MOVED_MAX: f64 = 1.5;
 
 impl Agreement {
@@ -47,7 +49,8 @@ impl Agreement {
 }
 
 impl Simulation {
-    /// Checks all nodes, advances the rounds, and schedules the next poll.
+    /// Checks whether all nodes agree, starts the next round of faults if it is due, and schedules
+    /// the next poll.
     pub(crate) fn poll(&mut self) {
         let is_many = self.processes.len() > MANY;
         let every = if is_many { EVERY_OF_MANY } else { EVERY };
@@ -64,12 +67,13 @@ impl Simulation {
         let mut of_digest = BTreeMap::<u64, (ViewId, NodeId)>::new();
         let mut pending = None;
         let mut conflict = None;
-        // Only present and future views follow from the table alone; past views depend on what a
-        // node has seen. So compare the views at a time that is in no node's past.
+        // Only present and future target assignments (views) follow from the membership table
+        // alone; past ones depend on what a node has seen. So compare the views at a time that is
+        // in no node's past.
         let up = self.processes.iter().filter(|process| process.is_up());
         let latest_ms = up.map(|process| process.moment(self.now).unix_ms).max();
-        // A node whose clock was ahead has dated entries in the future, and they stay there after
-        // the clock is corrected.
+        // A node whose clock was ahead has given its membership changes future timestamps, which
+        // remain after the clock is corrected.
         let ahead_ms = if self.director.is_chaotic() || self.was_clock_set() {
             2 * STEP_MS as i64
         } else {
@@ -85,7 +89,7 @@ impl Simulation {
             let view = running.scraper.view_at(latest_ms);
             digests.entry(digest).or_default().push(process.id);
             views.entry(view).or_default().push(process.id);
-            // A node that has not joined yet has the table but no view.
+            // A node that has not joined yet has the membership table but no target assignment.
             let has_entered = !self.views.members(view).is_empty();
             let is_stale = running.node.state().is_timeline_stale();
             if digest != 0 && has_entered && !running.is_isolated && !is_stale {
@@ -95,7 +99,8 @@ impl Simulation {
                 }
             }
             let last = running.scraper.views().last();
-            // Once no change is pending, the view at `latest_ms` is also the current one.
+            // A target assignment that starts in the future is a pending change. Without one, the
+            // assignment at `latest_ms` is also the current one.
             if last.is_some_and(|(from_ms, _)| *from_ms > now_ms) {
                 pending = Some(process.id);
             }

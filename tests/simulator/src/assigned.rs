@@ -1,5 +1,5 @@
-//! Computes a node's slots of the followed targets from its timeline, using the engine's own
-//! assignment code.
+//! Computes which scrapes of the checked targets a node performs, from its `Timeline` (the owners
+//! of all targets over time), using the engine's own assignment code.
 
 use crate::views::{ViewId, Views};
 use crate::world::World;
@@ -7,8 +7,9 @@ use ringscrape_assignment::{JobVersions, OwnSlots, Ownership, SettingsVersion};
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{PlacementKey, Timeline};
 
-/// A view is given to the assignment code only this long before it begins. Most planned views of a
-/// large cluster are replaced earlier, and building their rings would dominate the run time.
+/// A `View` (an assignment of targets to nodes) is passed to the assignment code only this long
+/// before it takes effect. Most planned views of a large cluster are replaced earlier, and building
+/// their hash rings would dominate the run time.
 const LOOKAHEAD_MS: i64 = 250;
 
 /// A job's settings. All versions yield the same targets, whose keys are their indexes.
@@ -35,27 +36,29 @@ impl SettingsVersion for Settings<'_> {
     }
 }
 
-/// The assignments that a node's shards would have.
+/// The scrapes that the engine would assign to the shards of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Assigned {
-    /// The ranges of slots of each followed target, earliest first.
+    /// For each checked target, the time ranges in which this node scrapes it, earliest first.
     slots: Vec<Vec<OwnSlots>>,
-    /// The part of the timeline that they were computed from.
+    /// The part of the node's `Timeline` (target owners over time) from which its scrapes were last
+    /// computed.
     applied: Option<Timeline>,
     applied_ms: i64,
-    /// When to call `apply` again, even without a new timeline.
+    /// When to recompute the node's scrapes, even if no ownership change arrives.
     pub(crate) due_ms: i64,
 }
 
 impl Assigned {
-    /// Whether the node scrapes this slot.
+    /// Whether the node performs the scrape of `target` that is scheduled at `slot_ms`.
     pub(crate) fn has(&self, target: usize, slot_ms: i64) -> bool {
         let mut ranges = self.slots.get(target).into_iter().flatten();
         ranges.any(|range| range.from_ms <= slot_ms && !is_over(range, slot_ms))
     }
 
-    /// Recomputes the assignments; `ids` numbers the timeline's views. Returns the targets that
-    /// were taken over from a crashed node.
+    /// Recomputes which scrapes the node performs. `ids` holds the start time and ID of each target
+    /// assignment in `timeline`, the owners of all targets over time. Returns the targets that were
+    /// taken over from a crashed node.
     pub(crate) fn apply(
         &mut self,
         timeline: &Timeline,
@@ -69,7 +72,8 @@ impl Assigned {
             .flat_map(|(from_ms, _)| [from_ms.saturating_sub(LOOKAHEAD_MS), *from_ms]);
         self.due_ms = times.filter(|ms| *ms > now_ms).min().unwrap_or(i64::MAX);
         let begun = |at_ms: i64| ids.partition_point(|(from_ms, _)| *from_ms <= at_ms);
-        // Start one view before that of the oldest slot that could still be caught up.
+        // Find the view (target assignment) of the oldest scrape that could still run late, and
+        // start one view earlier.
         let first = begun(now_ms - world.interval_ms_max as i64).saturating_sub(2);
         let near = (first..begun(now_ms + LOOKAHEAD_MS).max(1)).map(|index| {
             let (from_ms, view) = &timeline.views()[index];
@@ -128,7 +132,8 @@ impl Assigned {
     }
 }
 
-/// The settings of a job that the node has published in any view.
+/// The versions of a job's settings that this node has announced in any of the target assignments
+/// in `timeline`.
 fn versions<'a>(
     timeline: &Timeline,
     job: JobId,

@@ -1,4 +1,5 @@
-//! A node's simulated clocks, which have an offset and a drift from true time.
+//! A node's simulated clocks, which have an offset and a drift from true time (the simulation's
+//! exact time).
 
 use crate::time::{EPOCH_MS, Micros};
 use ringscrape_cluster::Now;
@@ -6,7 +7,7 @@ use ringscrape_cluster::Now;
 /// The clocks of one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
-    /// By how much the Unix clock is ahead, on top of the drift.
+    /// How far the wall clock is ahead of true time, in addition to the drift.
     offset_us: i64,
     /// How much faster than true time both clocks run, in millionths.
     drift_ppm: i64,
@@ -55,7 +56,7 @@ impl Clock {
         self.offset_us += by_ms * 1_000;
     }
 
-    /// Unix time minus true time, at a true time.
+    /// The wall clock's error at the true time `at`: its reading minus the true time.
     pub(crate) fn error_ms(&self, at: Micros) -> i64 {
         self.now(at).unix_ms - EPOCH_MS - (at / 1_000) as i64
     }

@@ -7,12 +7,13 @@ use ringscrape_cluster::{Replica, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A target is heavy if it costs more than the mean load of a node divided by this.
+/// A target counts as heavy, and is listed individually in cost reports, if its sample rate exceeds
+/// the mean load of a node divided by this.
 const HEAVY_PART: f64 = 300.0;
 
 impl Simulation {
-    /// A node's cost report: its own heavy targets, and the total of all light ones. `None` until
-    /// it is in an agreed view.
+    /// A node's cost report: the sample rate of each large target that it owns, and the total rate
+    /// of all small targets. `None` until all nodes agree that the node is a member.
     pub(crate) fn costs_of(&mut self, id: NodeId) -> Option<Arc<[HeavyTarget]>> {
         let (number, view) = self.agreement.last.clone()?;
         if self
@@ -51,7 +52,7 @@ impl Simulation {
         Some(heavy.into())
     }
 
-    /// For each target, the index of its owner in `view`.
+    /// For each target, the index of its owner among the members of the target assignment `view`.
     fn owners_by(&self, view: &View) -> Vec<u32> {
         let targets = self.world.targets.iter();
         let owner = |target: &crate::world::Target| {

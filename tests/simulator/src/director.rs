@@ -1,4 +1,5 @@
-//! Steps a run through its rounds: decides when each begins, and schedules its changes and faults.
+//! Steps a simulation through its rounds (episodes of changes or faults): decides when each begins,
+//! and schedules its changes and faults.
 
 use crate::actions::Action;
 use crate::faults::{CHANGES, MOVES};
@@ -10,7 +11,7 @@ use crate::simulation::{Happening, Simulation};
 use crate::time::{MILLI, Micros, SECOND};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A run's progress through its rounds.
+/// A simulation's progress through its rounds of changes and faults.
 #[derive(Debug)]
 pub(crate) struct Director {
     rounds: VecDeque<Round>,
@@ -20,9 +21,9 @@ pub(crate) struct Director {
     pub(crate) config_hash: u64,
     /// The newest settings of each job, which starting nodes get.
     pub(crate) config_hashes: BTreeMap<usize, u64>,
-    /// Whether a chaos round has begun and the nodes have not yet agreed again.
+    /// Whether a round of random faults has begun and the nodes have not yet agreed again.
     pub(crate) is_unstable: bool,
-    /// When a clock was last set.
+    /// When a node's wall clock was last made to jump.
     pub(crate) clock_set: Option<Micros>,
     /// Whether the run is over.
     pub(crate) is_done: bool,
@@ -34,11 +35,11 @@ enum Phase {
     Starting,
     /// The pause between two rounds.
     Calm { until: Micros },
-    /// A round's actions happen.
+    /// A round's changes and faults are being applied.
     Acting { until: Micros, is_chaos: bool },
     /// The round's actions are over, and all nodes must agree within the time limit.
     Settling { since: Micros },
-    /// The last slots are judged.
+    /// The run continues after the last round, so that the last scrapes can be checked.
     Ending { until: Micros },
 }
 
@@ -46,11 +47,12 @@ enum Phase {
 const CALM: Micros = 3 * SECOND;
 /// How long killed nodes stay dead in a round of crashes.
 const DEAD: Micros = 12 * SECOND;
-/// The length of a chaos round.
+/// The length of a round of random, overlapping faults.
 pub(crate) const CHAOS: Micros = 20 * SECOND;
-/// How long before a crash slots may be doubled, since the accuser's last contact may be that old.
+/// Scrapes scheduled up to this long before a node's crash may be doubled, because the node that
+/// declares it dead may not have heard from it for that long.
 pub(crate) const UNHEARD_MS: i64 = 60_000;
-/// The largest jump of a wall clock in a chaos round.
+/// The largest jump of a wall clock in a round of random faults.
 pub(crate) const STEP_MS: u64 = 3_000;
 
 impl Director {
@@ -68,7 +70,7 @@ impl Director {
         }
     }
 
-    /// Whether a chaos round is injecting faults right now.
+    /// Whether a round of random faults is injecting faults right now.
     pub(crate) fn is_chaotic(&self) -> bool {
         matches!(self.phase, Phase::Acting { is_chaos: true, .. })
     }
@@ -82,7 +84,7 @@ impl Simulation {
             Phase::Starting => {
                 let starts = self.shape.start_gap * self.shape.nodes as Micros;
                 if self.shape.start_gap > 0 && self.judge.since_ms.is_none() {
-                    // With staggered starts, judge slots from the first active node on.
+                    // With staggered starts, begin checking scrapes as soon as one node is active.
                     if self.agreement.is_anybody_active {
                         self.judge.since_ms = Some(unix_ms(now) + 1_000 + self.skew_ms());
                     }
@@ -153,7 +155,8 @@ impl Simulation {
         errors.max().unwrap_or_default()
     }
 
-    /// Whether a clock was set so recently that entries may still be dated in the future.
+    /// Whether a clock was set so recently that membership changes may still have future
+    /// timestamps.
     pub(crate) fn was_clock_set(&self) -> bool {
         let set = self.director.clock_set;
         set.is_some_and(|at| self.now < at + 2 * STEP_MS * MILLI)
@@ -164,7 +167,7 @@ impl Simulation {
         self.queue.add(self.now + after, Happening::Do(action));
     }
 
-    /// Nodes that run, are wanted, and are not leaving.
+    /// The nodes that are running, are meant to run, and are not leaving.
     pub(crate) fn actives(&self) -> Vec<NodeId> {
         let active = |p: &&crate::process::Process| p.is_up() && p.is_wanted && !p.is_leaving;
         self.processes.iter().filter(active).map(|p| p.id).collect()
@@ -227,8 +230,8 @@ impl Simulation {
                     },
                     self.now,
                 );
-                // A slot whose owner all nodes agree on must still be scraped, unless a fault hit
-                // that owner: see `note_harm`.
+                // Tolerate missed scrapes only where the nodes disagree on the owner. Faults that
+                // hit an agreed owner are tolerated separately, by `note_harm`.
                 self.judge.add(
                     Excuse {
                         cause: "nodes disagreed",

@@ -7,14 +7,14 @@ use crate::random::Random;
 use crate::simulation::Simulation;
 use crate::time::{MILLI, Micros, SECOND};
 
-/// How many kinds of planned change to pick from: `MOVES` for joins and leaves only, `CHANGES` for
-/// all.
+/// The number of kinds of planned change to pick from: `MOVES` allows only joins and leaves, and
+/// `CHANGES` allows all kinds.
 pub(crate) const MOVES: u64 = 2;
 pub(crate) const CHANGES: u64 = 4;
 
 impl Simulation {
     /// Schedules a random planned change, and returns the time from now until it is over. `kinds`
-    /// is [`MOVES`] or [`CHANGES`].
+    /// is [`MOVES`] for a join or leave, or [`CHANGES`] for any kind of change.
     pub(crate) fn plan_change(
         &mut self,
         random: &mut Random,

@@ -15,11 +15,11 @@ pub struct Figures {
     pub duration: Micros,
     /// The number of simulated events.
     pub events: u64,
-    /// The number of nodes, without spares.
+    /// The number of initial nodes, without those that may join later.
     pub nodes: usize,
     /// The total number of targets.
     pub targets: usize,
-    /// The counts of judged slots.
+    /// The counts of checked, missed and doubled scrapes.
     pub(crate) tally: Tally,
     /// The number of rounds of faults and changes.
     pub rounds: u32,
@@ -27,23 +27,24 @@ pub struct Figures {
     pub actions: u32,
     /// The times from the end of a round's last fault until all nodes agreed.
     pub agreed: Durations,
-    /// The times from a change until all nodes had the same table again.
+    /// The times from a change until all nodes had the same membership table again.
     pub spread: Durations,
-    /// The times from a proposal until it was agreed.
+    /// The times from the proposal of an ownership change until it was agreed.
     pub proposals: Durations,
-    /// The times from a kill until no node's view had the dead node.
+    /// The times from a kill until no node assigned targets to the dead node any more.
     pub takeovers: Durations,
     /// How many times a running node was declared dead.
     pub false_accusations: u64,
-    /// The most that one join or leave moved, as a multiple of its fair share of the targets.
+    /// The largest number of targets that one join or leave moved, as a multiple of one node's fair
+    /// share.
     pub moved_max: f64,
-    /// The number of joins and leaves whose moves were measured.
+    /// The number of joins and leaves for which the moved targets were counted.
     pub moves: u32,
     /// Bytes of datagrams.
     pub datagram_bytes: u64,
-    /// Bytes of exchanges.
+    /// The bytes sent in state exchanges, which use streams.
     pub stream_bytes: u64,
-    /// The number of exchanges started.
+    /// The number of state exchanges started between nodes.
     pub exchanges: u64,
     /// The total running time of all nodes.
     pub node_time: Micros,
@@ -53,19 +54,20 @@ pub struct Figures {
     pub costs_told: u32,
     /// The datagram bytes, exchange bytes and total node running time until all nodes first agreed.
     pub start: (u64, u64, Micros),
-    /// The number of distinct views.
+    /// The number of distinct assignments of targets to nodes (`View`s).
     pub views: usize,
     /// A hash of all events, which is equal for identical runs.
     pub trace: u64,
 }
 
 impl Figures {
-    /// The number of slots that were checked.
+    /// The number of scheduled scrapes that were checked.
     pub fn slots(&self) -> u64 {
         self.tally.slots
     }
 
-    /// The numbers of missed and of doubled slots, all of which were excused by a fault.
+    /// The numbers of missed and of doubled scrapes, all of which are explained by an injected
+    /// fault.
     pub fn missed_and_doubled(&self) -> (u64, u64) {
         let count = |wanted: Fault| {
             let faults = self.tally.faults.iter();

@@ -1,5 +1,5 @@
-//! Judges each past slot: it was scraped exactly once, or a fault excuses it, or it breaks a
-//! guarantee.
+//! Checks each past slot (one scheduled scrape of a target): it was scraped exactly once, or an
+//! injected fault excuses the deviation, or a guarantee is broken.
 
 use crate::ledger::Slot;
 use crate::network::NodeId;
@@ -8,76 +8,79 @@ use crate::time::{EPOCH_MS, MILLI, Micros};
 use crate::views::{ViewId, Views};
 use std::collections::BTreeMap;
 
-/// A period in which missed or doubled slots are excused.
+/// A period in which an injected fault makes missed or doubled scrapes acceptable.
 #[derive(Debug)]
 pub(crate) struct Excuse {
     /// A short name of the fault, for the report.
     pub(crate) cause: &'static str,
-    /// The first slot time that may be scraped twice, in ms since the Unix epoch.
+    /// The earliest scheduled time of a scrape that may be doubled, in ms since the Unix epoch.
     pub(crate) doubled_from_ms: i64,
-    /// The first slot time that may be missed.
+    /// The earliest scheduled time of a scrape that may be missed.
     pub(crate) missed_from_ms: i64,
-    /// The last slot time that is excused; `None` while the excuse is still open.
+    /// The latest scheduled time of a scrape that may be missed or doubled; `None` until the end of
+    /// the period is known.
     pub(crate) until_ms: Option<i64>,
     pub(crate) of: Scope,
 }
 
-/// The slots that an excuse covers.
+/// Which scheduled scrapes may be missed or doubled because of an injected fault.
 #[derive(Debug)]
 pub(crate) enum Scope {
     AllSlots,
-    /// The slots that one node owned, or should have caught up.
+    /// The scrapes that one node owned, or should have made up for after another node's crash.
     Of(Victim),
-    /// The slots for which nodes saw different owners, or none, because their tables differed.
+    /// The scrapes for which nodes saw different owners, or none, because their membership tables
+    /// differed.
     Disputed,
 }
 
-/// A node that was hit by a fault, and the timeline that it had then.
+/// A node that was hit by a fault, and the target assignments that it knew at the time.
 #[derive(Debug)]
 pub(crate) struct Victim {
     pub(crate) node: NodeId,
-    /// The node's views, each with the slot time from which it applies.
+    /// The node's target assignments (views), each with the scrape time from which it applies.
     pub(crate) views: Vec<(i64, ViewId)>,
 }
 
-/// What is wrong with a slot.
+/// What went wrong with a scheduled scrape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// Nobody scraped it.
+    /// No node performed the scrape.
     Missed,
-    /// Two or more processes scraped it.
+    /// Two or more processes performed the scrape.
     Doubled,
-    /// One process scraped it twice.
+    /// One process performed the scrape twice.
     Repeated,
 }
 
-/// Counts of judged slots and their faults.
+/// Counts of the checked scrapes, and of those that went wrong.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Tally {
     pub(crate) slots: u64,
-    /// Slots that were caught up after a crash.
+    /// Scrapes that another node performed late, after a crash.
     pub(crate) late: u64,
-    /// Excused faults, by cause.
+    /// Missed or doubled scrapes that an injected fault explains, by kind and cause.
     pub(crate) faults: BTreeMap<(Fault, &'static str), u64>,
-    /// Faults without an excuse.
+    /// Scrapes that went wrong although no injected fault explains it.
     pub(crate) breaches: u64,
 }
 
-/// Checks slots against the recent excuses, and counts the results.
+/// Checks each scheduled scrape, allowing for recently injected faults, and counts the results.
 #[derive(Debug, Default)]
 pub(crate) struct Judge {
     excuses: Vec<Excuse>,
     /// The results so far.
     pub(crate) tally: Tally,
-    /// Slots before this time are not judged, because the cluster had not formed yet.
+    /// Scrapes scheduled before this time are not checked, because the cluster had not formed yet.
     pub(crate) since_ms: Option<i64>,
 }
 
-/// How long an excuse is kept after it ends; by then all slots that it covers have been judged.
+/// How long a period of tolerated missed or doubled scrapes (`Excuse`) is kept after it ends; by
+/// then all scrapes in it have been checked.
 const KEEP_MS: i64 = 300_000;
 
 impl Judge {
-    /// Adds an excuse.
+    /// Adds a period in which missed or doubled scrapes are acceptable.
     pub(crate) fn add(&mut self, excuse: Excuse, now: Micros) {
         let now_ms = unix_ms(now);
         self.excuses
@@ -85,14 +88,14 @@ impl Judge {
         self.excuses.push(excuse);
     }
 
-    /// Ends all open excuses.
+    /// Ends at `until_ms` every still open period in which missed or doubled scrapes are tolerated.
     pub(crate) fn end_all(&mut self, until_ms: i64) {
         for excuse in &mut self.excuses {
             excuse.until_ms.get_or_insert(until_ms);
         }
     }
 
-    /// Judges a slot. Returns its fault if nothing excuses it.
+    /// Checks one scheduled scrape. Returns what went wrong, unless an injected fault explains it.
     pub(crate) fn judge(&mut self, slot: &Slot, views: &Views) -> Option<Fault> {
         if self.since_ms.is_none_or(|since_ms| slot.unix_ms < since_ms) {
             return None;

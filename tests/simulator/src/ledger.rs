@@ -1,4 +1,4 @@
-//! Records which nodes scraped each slot of the followed targets.
+//! Records which nodes performed each scheduled scrape (slot) of the targets that are checked.
 
 use crate::network::NodeId;
 use crate::time::Micros;
@@ -7,22 +7,22 @@ use crate::world::World;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// One slot of one followed target.
+/// One scheduled scrape of one checked target.
 #[derive(Debug, Clone)]
 pub(crate) struct Slot {
-    /// The slot's time, in ms since the Unix epoch.
+    /// The time for which the scrape is scheduled, in ms since the Unix epoch.
     pub(crate) unix_ms: i64,
     /// The index of the target.
     pub(crate) target: usize,
-    /// The slot's number among those of its target.
+    /// The scrape's sequence number among the scheduled scrapes of its target.
     pub(crate) number: i64,
     pub(crate) scrapes: Vec<Scrape>,
-    /// Every node that some node took for the slot's owner, when it was due or later.
+    /// Every node that any node considered the owner of this scrape, when it was due or later.
     pub(crate) named: Vec<NodeId>,
 }
 
 impl Slot {
-    /// Records that some node takes `owner` for the slot's owner.
+    /// Records that some node considers `owner` the owner of this scrape.
     pub(crate) fn name(&mut self, owner: NodeId) {
         if !self.named.contains(&owner) {
             self.named.push(owner);
@@ -30,32 +30,33 @@ impl Slot {
     }
 }
 
-/// One scrape of a slot by a node.
+/// The record that one node performed a scheduled scrape.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scrape {
     pub(crate) node: NodeId,
     /// The number of times that the node's process had been started.
     pub(crate) life: u32,
-    /// The view that the node applied to the slot.
+    /// The target assignment (view) that the node used for this scrape.
     pub(crate) view: ViewId,
-    /// When the scrape was recorded, in true time; only as precise as the polling of the node.
+    /// When the scrape was recorded, in true time. Scrapes are recorded in batches, so this can be
+    /// later than the scrape.
     pub(crate) at: Micros,
-    /// Whether the scrape caught up a slot of a crashed node.
+    /// Whether the scrape ran late, in place of one that a crashed node missed.
     pub(crate) is_late: bool,
 }
 
-/// The slots that are not judged yet, by time.
+/// The scheduled scrapes that have not been checked yet, in time order.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     slots: VecDeque<Slot>,
-    /// The number of slots already removed from the front.
+    /// The number of scheduled scrapes already removed from the front of the queue.
     taken: u64,
-    /// All slots before this time have been added.
+    /// All scrapes scheduled before this time have been added.
     until_ms: i64,
 }
 
 impl Ledger {
-    /// Creates an empty ledger whose slots start at `from_ms`.
+    /// Creates an empty record for the scrapes scheduled from `from_ms` on.
     pub(crate) fn new(from_ms: i64) -> Self {
         Self {
             slots: VecDeque::new(),
@@ -64,7 +65,7 @@ impl Ledger {
         }
     }
 
-    /// Adds the slots before `until_ms` that are not there yet.
+    /// Adds the scrapes scheduled before `until_ms` that have not been added yet.
     pub(crate) fn extend(&mut self, world: &World, until_ms: i64) {
         if until_ms <= self.until_ms {
             return;
@@ -89,7 +90,8 @@ impl Ledger {
         self.until_ms = until_ms;
     }
 
-    /// The ledger numbers of the slots after `after_ms`, up to and including `until_ms`.
+    /// The sequence numbers of the scrapes scheduled after `after_ms`, up to and including
+    /// `until_ms`.
     pub(crate) fn numbers(&self, after_ms: i64, until_ms: i64) -> Range<u64> {
         let number = |at: i64| {
             let index = self.slots.partition_point(|slot| slot.unix_ms <= at);
@@ -99,13 +101,13 @@ impl Ledger {
         from..number(until_ms).max(from)
     }
 
-    /// A slot by its number.
+    /// The scheduled scrape with this sequence number.
     pub(crate) fn slot(&mut self, number: u64) -> Option<&mut Slot> {
         let index = number.checked_sub(self.taken)?;
         self.slots.get_mut(index as usize)
     }
 
-    /// The slot of a target at a time.
+    /// The scrape of `target` that is scheduled at `unix_ms`.
     pub(crate) fn find(&mut self, target: usize, unix_ms: i64) -> Option<&mut Slot> {
         let key = (unix_ms, target);
         let index = self
@@ -115,7 +117,7 @@ impl Ledger {
         self.slots.get_mut(index)
     }
 
-    /// Removes and returns the first slot if it is before this time.
+    /// Removes and returns the earliest scheduled scrape if it is before `unix_ms`.
     pub(crate) fn take_before(&mut self, unix_ms: i64) -> Option<Slot> {
         if self.slots.front()?.unix_ms >= unix_ms {
             return None;

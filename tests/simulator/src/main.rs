@@ -81,7 +81,7 @@ enum Quality {
     Poor,
 }
 
-/// The number of faults in one chaos round.
+/// The number of faults in one round of random faults.
 const FAULTS: u32 = 20;
 
 fn main() -> ExitCode {

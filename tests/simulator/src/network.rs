@@ -17,7 +17,8 @@ pub struct Links {
     pub loss: f64,
     /// The share of datagrams that arrive twice.
     pub duplication: f64,
-    /// The share of exchanges that fail: half of them at once, half after some frames.
+    /// The fraction of state exchanges between nodes that fail: half of them at once, half after
+    /// some frames.
     pub stream_failure: f64,
 }
 
@@ -33,7 +34,7 @@ impl Links {
         }
     }
 
-    /// A slow, lossy network, which nodes must tolerate without missing a slot.
+    /// A slow, lossy network, which nodes must tolerate without missing a scrape.
     pub fn poor() -> Self {
         Self {
             delay_us_min: 1_000,
@@ -67,7 +68,7 @@ pub(crate) struct Group(Vec<bool>);
 pub(crate) enum Harm {
     /// The link drops every packet.
     Cut,
-    /// Nothing arrives in every other period.
+    /// The link is alternately up and down.
     Flapping {
         /// How long the link stays up, and then down.
         period: Micros,

@@ -1,4 +1,5 @@
-//! Describes slots, tables and timelines in text, for the report of a broken guarantee.
+//! Describes scrapes, membership tables and target assignments in text, for the report of a broken
+//! guarantee.
 
 use crate::judge::unix_ms;
 use crate::ledger::Slot;
@@ -53,7 +54,7 @@ impl Simulation {
         )
     }
 
-    /// Writes a node's table to the trace, next to the true state of each member.
+    /// Writes a node's membership table to the trace, next to the true state of each member.
     pub(crate) fn note_table(&mut self, id: NodeId) {
         let process = &self.processes[id];
         let Some(running) = &process.running else {
@@ -96,7 +97,7 @@ impl Simulation {
     }
 }
 
-/// Describes a timeline's newest views.
+/// Describes a node's newest target assignments (views).
 pub(crate) fn view_note(scraper: &Scraper, views: &Views) -> String {
     let newest = scraper.views().iter().rev().take(4).rev();
     let newest: Vec<String> = newest

@@ -27,7 +27,8 @@ pub(crate) struct Process {
     pub(crate) life: u32,
     /// The running process; `None` while it is stopped.
     pub(crate) running: Option<Running>,
-    /// The highest incarnation that the node has stored.
+    /// The highest incarnation number, which orders a node's gossip about itself, that the node has
+    /// stored.
     pub(crate) stored_incarnation: u64,
     /// The state that the node's engine wants it to have in the cluster.
     pub(crate) desired: DesiredState,
@@ -41,26 +42,29 @@ pub(crate) struct Process {
 /// The state of a running process.
 #[derive(Debug)]
 pub(crate) struct Running {
-    /// The production code.
+    /// The cluster node under test, which runs the production code.
     pub(crate) node: Node,
-    /// Records the slots that the node scrapes.
+    /// Records the scheduled scrapes that the node performs.
     pub(crate) scraper: Scraper,
-    /// When the node's timer fires next. Queued alarms for any other time are ignored.
+    /// When the node's timer fires next. Queued timer events for any other time are ignored.
     pub(crate) alarm: Micros,
     /// Whether the process is paused.
     pub(crate) is_paused: bool,
     /// Datagrams that arrived during a pause, each with its sender.
     pub(crate) socket: VecDeque<(NodeId, Rc<[u8]>)>,
-    /// Frames that arrived during a pause: the stream's ID, whether this is its answering end, and
-    /// the bytes.
+    /// Frames that arrived during a pause: the stream's ID, whether this node accepted rather than
+    /// opened the stream, and the bytes.
     pub(crate) frames: Vec<(u64, bool, Vec<u8>)>,
-    /// The number of unfinished streams in the current join round.
+    /// The number of unfinished connections in the node's current attempt to contact its join
+    /// addresses.
     pub(crate) joining: u32,
-    /// The node's due time from which `alarm` was computed, in monotonic ms.
+    /// The time at which the node asked to be ticked next, in monotonic ms. Its timer is set from
+    /// this.
     pub(crate) due_ms: u64,
     /// When the node last ticked, in monotonic ms.
     pub(crate) ticked_ms: u64,
-    /// Consecutive ticks that were already due at the previous tick; detects a busy loop.
+    /// The number of consecutive ticks that did not advance the time of the node's next tick;
+    /// detects a busy loop.
     pub(crate) idle_ticks: u32,
     /// Whether the node reports that it has lost its quorum.
     pub(crate) is_isolated: bool,
@@ -71,7 +75,8 @@ pub(crate) struct Running {
 /// The most datagrams that the socket of a paused process buffers.
 pub(crate) const SOCKET_DATAGRAMS_MAX: usize = 150;
 
-/// Shorter than in production, so that some simulated partitions outlast it.
+/// How long a minority waits before it takes over from an unresponsive majority. It is shorter than
+/// in production, so that some simulated partitions outlast it.
 const FORGET_AFTER_MS: u64 = 10_000;
 
 const PORT: u16 = 7_946;

@@ -1,4 +1,5 @@
-//! Simulates a node's scraping: records the slots that it owns as its clock passes them.
+//! Simulates a node's scraping: records each scheduled scrape that the node owns when its clock
+//! reaches that time.
 
 use crate::assigned::Assigned;
 use crate::ledger::{Ledger, Scrape};
@@ -11,16 +12,18 @@ use std::sync::Arc;
 
 /// The simulated scraper of one node.
 ///
-/// Slots are processed in batches: several times a second, and whenever the node's state changes.
+/// Due scrapes are processed in batches: several times a second, and whenever the node's state
+/// changes.
 #[derive(Debug)]
 pub(crate) struct Scraper {
     node: NodeId,
     life: u32,
     timeline: Arc<Timeline>,
-    /// The IDs of the timeline's views, each with its start time.
+    /// The IDs of the target assignments (views) in `timeline`, each with its start time.
     views: Vec<(i64, ViewId)>,
     assigned: Assigned,
-    /// The last slot time processed. The node's clock may since have been set back.
+    /// The time up to which scheduled scrapes have been processed. The node's clock may since have
+    /// been set back.
     done_ms: i64,
     /// Whether scraping is suspended after a pause, until a peer answers.
     pub(crate) is_held: bool,
@@ -56,34 +59,35 @@ impl Scraper {
         scraper
     }
 
-    /// The view in force at a slot time.
+    /// The target assignment (view) that applies to a scrape scheduled at `slot_ms`.
     pub(crate) fn view_at(&self, slot_ms: i64) -> ViewId {
         view_at(&self.views, slot_ms)
     }
 
-    /// The views, each with the slot time from which it applies.
+    /// The node's target assignments (views), each with the scrape time from which it applies.
     pub(crate) fn views(&self) -> &[(i64, ViewId)] {
         &self.views
     }
 
-    /// Computes the owners in all of this node's views, for the judge to use later.
+    /// Computes and caches the targets' owners in each target assignment that this node has, for
+    /// checking scrapes later.
     pub(crate) fn note_owners(&self, views: &Views) {
         for ((_, view), (_, id)) in self.timeline.views().iter().zip(&self.views) {
             views.owners(*id, view);
         }
     }
 
-    /// The timeline that the node currently follows.
+    /// The owners of all targets over time, as this node currently knows them.
     pub(crate) fn timeline(&self) -> &Arc<Timeline> {
         &self.timeline
     }
 
-    /// Skips all slots up to now, after a pause or a jump of the clock.
+    /// Skips all scrapes scheduled up to now, after a pause or a jump of the clock.
     pub(crate) fn skip(&mut self, now: Moment) {
         self.done_ms = self.done_ms.max(now.unix_ms);
     }
 
-    /// Records scrapes of the slots that have come due since the last call.
+    /// Records the scrapes that have come due since the last call.
     pub(crate) fn advance(
         &mut self,
         now: Moment,
@@ -121,9 +125,10 @@ impl Scraper {
         }
     }
 
-    /// Switches to a new timeline, and catches up the current slots of crashed nodes.
+    /// Switches to a new `Timeline` (the owners of all targets over time), and performs late the
+    /// scrapes that crashed nodes missed in the current interval.
     ///
-    /// To be called after [`Scraper::advance`] with the same moment.
+    /// Call this after [`Scraper::advance`] with the same `now`.
     pub(crate) fn switch(
         &mut self,
         timeline: &Arc<Timeline>,
@@ -173,7 +178,8 @@ impl Scraper {
         }
     }
 
-    /// Recomputes the assignments whenever a view begins, as the control loop does.
+    /// Recomputes the node's scrapes whenever a new target assignment takes effect, as the engine's
+    /// control loop does.
     fn apply_until(&mut self, until_ms: i64, views: &Views, world: &World) {
         while self.assigned.due_ms <= until_ms {
             let due_ms = self.assigned.due_ms;
@@ -197,7 +203,8 @@ impl Scraper {
         numbered.collect()
     }
 
-    /// Looks up a view's ID in the previous timeline, which has most of the views.
+    /// Looks up the ID of `view` among the target assignments that the node already has; most are
+    /// unchanged after an update.
     fn known(&self, view: &Arc<View>) -> Option<ViewId> {
         let before = self.timeline.views().iter().zip(&self.views);
         let mut same = before.filter(|((_, other), _)| Arc::ptr_eq(other, view));
@@ -205,7 +212,8 @@ impl Scraper {
     }
 }
 
-/// The view in force at a slot time. The first view also covers all earlier times.
+/// The target assignment (view) that applies to a scrape scheduled at `slot_ms`. The first entry of
+/// `views` also covers all earlier times.
 pub(crate) fn view_at(views: &[(i64, ViewId)], slot_ms: i64) -> ViewId {
     let after = views.partition_point(|(from_ms, _)| *from_ms <= slot_ms);
     views[after.saturating_sub(1)].1

@@ -14,7 +14,7 @@ pub struct Shape {
     pub spares: usize,
     /// The number of targets.
     pub targets: usize,
-    /// The number of "followed" targets, whose every slot is checked.
+    /// The number of "followed" targets: those for which every scheduled scrape is checked.
     pub followed: usize,
     /// The quality of the network, apart from injected faults.
     pub links: Links,
@@ -28,8 +28,8 @@ pub struct Shape {
     pub start_gap: Micros,
     /// The rounds of changes and faults that follow the start.
     pub rounds: Vec<Round>,
-    /// The largest allowed load of a node after costs were reported, as a multiple of its fair
-    /// share of samples.
+    /// The largest allowed load of a node after the nodes have reported their targets' sample
+    /// rates, as a multiple of its fair share of samples.
     pub skew_max: f64,
     /// How long the run continues after the last round.
     pub after: Micros,
@@ -40,16 +40,16 @@ pub struct Shape {
 /// One episode of changes or faults. Each round starts once all nodes agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Round {
-    /// Joins, leaves, and changes of weights and jobs, which may overlap. No slot may be missed or
-    /// scraped twice.
+    /// Joins, leaves, and changes of weights and jobs, which may overlap. No scrape may be missed
+    /// or doubled.
     Planned {
         /// How many changes.
         changes: u32,
     },
     /// One node joins or leaves, and the number of targets that move is measured.
     Move,
-    /// Some nodes are killed and stay dead for a while. Only their slots may be missed or doubled,
-    /// and only until they are declared dead.
+    /// Some nodes are killed and stay dead for a while. Only their scrapes may be missed or
+    /// doubled, and only until they are declared dead.
     Crash {
         /// How many nodes are killed.
         nodes: u32,
@@ -61,7 +61,8 @@ pub enum Round {
         /// The length of the pause.
         for_ms: u64,
     },
-    /// All nodes report their targets' costs at once. The load by samples must then be even.
+    /// All nodes report their targets' sample rates at once. Each node must then scrape about the
+    /// same number of samples.
     Costs,
     /// Overlapping random faults of all kinds, from which the cluster must recover soon afterwards.
     Chaos {

@@ -42,7 +42,7 @@ pub struct Simulation {
     pub(crate) figures: Figures,
     pub(crate) trace: Trace,
     pub(crate) breach: Option<Breach>,
-    /// Caches, for one view, the index of each target's owner.
+    /// Caches the index of each target's owner, for the target assignment with this ID.
     pub(crate) owners: Option<(crate::views::ViewId, Vec<u32>)>,
 }
 
@@ -55,7 +55,8 @@ pub(crate) enum Happening {
     Datagram(NodeId, NodeId, Rc<[u8]>),
     /// A stream's connection is established.
     Connected(u64),
-    /// A frame arrives: the stream's ID, whether at its answering end, and the bytes.
+    /// A frame arrives: the stream's ID, whether it arrives at the node that accepted the stream,
+    /// and the bytes.
     Frame(u64, bool, Vec<u8>),
     /// A stream times out or is refused.
     StreamOver(u64),
@@ -63,9 +64,9 @@ pub(crate) enum Happening {
     Join(NodeId, u32),
     /// A process retries one join address.
     RetryJoin(NodeId, u32, NodeId),
-    /// A process's round of joining times out.
+    /// A process's attempt to contact its join addresses times out.
     JoinOver(NodeId, u32),
-    /// A process's discovery has answered.
+    /// A process's service discovery has delivered its targets.
     Ready(NodeId, u32),
     /// A change or a fault.
     Do(Action),
@@ -77,7 +78,7 @@ pub(crate) enum Happening {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}\n{notes}")]
 pub struct Breach {
-    /// When, in true time.
+    /// When the guarantee was broken, in true time.
     pub at: Micros,
     /// The guarantee that was broken.
     pub what: String,
@@ -85,14 +86,16 @@ pub struct Breach {
     pub notes: String,
 }
 
-/// A slot is judged this long after its interval has ended. Must exceed any backward jump of a
-/// clock.
+/// A scheduled scrape is checked this long after its interval has ended. Must exceed any backward
+/// jump of a clock.
 const JUDGE_AFTER_MS: i64 = 10_000;
-/// Slots are added to the ledger this far ahead. Must exceed any forward jump of a clock.
+/// Scheduled scrapes are added to the list of scrapes to check this far ahead of their time. Must
+/// exceed any forward jump of a clock.
 const SLOTS_AHEAD_MS: i64 = 10_000;
 /// The largest random delay of a node's timer.
 const ALARM_LATE: Micros = 2 * MILLI;
-/// A node counts as stuck after this many consecutive ticks that do not advance its due time.
+/// A node counts as stuck after this many consecutive ticks that do not advance the time of its
+/// next tick.
 const IDLE_TICKS_MAX: u32 = 1_000;
 
 impl Simulation {
@@ -193,7 +196,8 @@ impl Simulation {
         }
     }
 
-    /// Calls a node, if it runs, and processes its outbox and events.
+    /// Calls into a node if its process is running, then handles the messages and events that the
+    /// node produced.
     pub(crate) fn drive<T>(
         &mut self,
         id: NodeId,
@@ -338,7 +342,7 @@ impl Simulation {
         self.trace.note(self.now, id, format!("{event:?}"));
     }
 
-    /// Starts a node's process, whose discovery answers after `discovery`.
+    /// Starts a node's process. Its service discovery delivers targets after the delay `discovery`.
     pub(crate) fn start(&mut self, id: NodeId, discovery: Micros) {
         if self.processes[id].running.is_some() {
             return;
@@ -438,7 +442,7 @@ impl Simulation {
         }
     }
 
-    /// Records the scrapes up to now, and judges the slots that are old enough.
+    /// Records the scrapes up to now, and checks those that were due long enough ago.
     pub(crate) fn settle_slots(&mut self) {
         let now_ms = unix_ms(self.now);
         self.ledger.extend(&self.world, now_ms + SLOTS_AHEAD_MS);

@@ -1,4 +1,5 @@
-//! Carries the frames of exchanges between nodes, with delays and broken connections.
+//! Simulates the TCP streams over which nodes exchange their state, with delays and broken
+//! connections.
 
 use crate::network::NodeId;
 use crate::process::{address, node_at};
@@ -36,9 +37,9 @@ const JOIN_RETRY: Micros = SECOND / 4;
 const PATIENCE: Micros = 3 * SECOND;
 /// How long a node waits for join addresses that do not answer.
 const JOIN_PATIENCE: Micros = 2 * SECOND;
-/// The interval between join rounds.
+/// The interval at which a node contacts its join addresses again.
 const REJOIN: Micros = 15 * SECOND;
-/// The number of running nodes that a join round contacts.
+/// The number of running nodes that a node contacts in one attempt to join.
 const JOIN_ADDRESSES: usize = 4;
 
 impl Simulation {
@@ -80,7 +81,7 @@ impl Simulation {
         }
     }
 
-    /// The connection is established, so the asker sends its first frame.
+    /// The connection is established, so the node that opened it sends its first frame.
     pub(crate) fn connected(&mut self, id: u64) {
         let Some(line) = self.streams.open.get_mut(&id) else {
             return;
@@ -122,7 +123,7 @@ impl Simulation {
         }
     }
 
-    /// A frame arrives at one end.
+    /// Handles a frame that arrives at one end of a stream.
     pub(crate) fn frame(&mut self, id: u64, is_answerer: bool, bytes: Vec<u8>) {
         let Some(line) = self.streams.open.get_mut(&id) else {
             return;
@@ -176,7 +177,7 @@ impl Simulation {
         }
         match taken.then {
             Then::Wait => {}
-            // The last frame still has to arrive.
+            // Keep the stream open, because the frame just sent still has to arrive.
             _ if is_sent => {}
             Then::Over(_) => {
                 if let Some(line) = self.streams.open.get_mut(&id) {
@@ -231,7 +232,8 @@ impl Simulation {
         }
         let later = self.now + REJOIN + self.random.below(SECOND);
         self.queue.add(later, Happening::Join(id, life));
-        // Like a slightly outdated DNS answer: some running nodes and one that is down.
+        // Choose the join addresses like a slightly outdated DNS answer: some running nodes and one
+        // that is down.
         let is_up = |node: &NodeId| self.processes[*node].running.is_some();
         let others = (0..self.processes.len()).filter(|node| *node != id);
         let (mut up, mut down): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_up);
@@ -268,7 +270,7 @@ impl Simulation {
         }
     }
 
-    /// Ends a join round: all addresses have answered or timed out.
+    /// Ends a node's attempt to join, once all join addresses have answered or timed out.
     pub(crate) fn join_over(&mut self, id: NodeId, life: u32) {
         if self.processes[id].life == life {
             self.drive(id, |node, now, out| node.join_round_over(now, out));

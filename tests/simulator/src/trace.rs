@@ -1,4 +1,5 @@
-//! Hashes every event of a run so that runs can be compared, and keeps each node's latest notes.
+//! Hashes every event of a run so that runs can be compared, and keeps each node's latest log
+//! messages (notes).
 
 use crate::network::NodeId;
 use crate::time::{self, Micros};
@@ -6,13 +7,13 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The hash of a run's events, and each node's recent log of notes.
+/// The hash of a run's events, and each node's recent log messages.
 pub(crate) struct Trace {
     hasher: Xxh3,
     of_nodes: Vec<VecDeque<(Micros, String)>>,
 }
 
-/// The number of notes kept for each node.
+/// The number of log messages kept for each node.
 const NOTES_MAX: usize = 60;
 
 impl Trace {
@@ -49,7 +50,7 @@ impl Trace {
         self.hasher.digest()
     }
 
-    /// The latest notes of these nodes, merged in time order.
+    /// The latest log messages of `nodes`, merged in time order.
     pub(crate) fn last_of(&self, nodes: &[NodeId]) -> String {
         let mut notes = Vec::new();
         for node in nodes {

@@ -1,5 +1,5 @@
-//! Interns the nodes' views: each distinct view gets an ID, and its owners of the followed targets
-//! are cached.
+//! Interns the nodes' views (assignments of targets to nodes): each distinct view gets an ID, and
+//! the owners of the checked targets are cached for it.
 //!
 //! Nodes that agree have equal views, so the owners need to be computed only once.
 
@@ -12,16 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::Xxh3;
 
-/// Identifies a view. Views with equal members have the same ID.
+/// Identifies a view (an assignment of targets to nodes). Views with equal members have the same
+/// ID.
 pub(crate) type ViewId = u32;
 
-/// All distinct views of a run.
+/// All distinct views (assignments of targets to nodes) of a run.
 #[derive(Debug)]
 pub(crate) struct Views {
     nodes: BTreeMap<String, NodeId>,
     by_hash: BTreeMap<u128, ViewId>,
     all: Vec<CachedView>,
-    /// The job and key of each followed target.
+    /// The job and key of each target whose scrapes are checked.
     followed: Vec<(JobId, TargetKey)>,
 }
 
@@ -30,8 +31,8 @@ struct CachedView {
     members: Vec<NodeId>,
     /// Whether all members have the same jobs and the same weight.
     is_even: bool,
-    /// The owner of each followed target; `NOBODY` if no member has its job. Computed lazily, since
-    /// most views are replaced before they take effect.
+    /// The owner of each target whose scrapes are checked; `NOBODY` if no member has its job.
+    /// Computed lazily, since most target assignments are replaced before they take effect.
     owners: OnceCell<Vec<u16>>,
     shared: RefCell<Weak<View>>,
 }
@@ -51,7 +52,7 @@ impl Views {
         }
     }
 
-    /// The ID of a view, which is assigned on first sight.
+    /// The ID of a target assignment; one that has not been seen before gets a new ID.
     pub(crate) fn id(&mut self, view: &View, world: &World) -> ViewId {
         let hash = hash(view);
         if let Some(id) = self.by_hash.get(&hash) {
@@ -87,14 +88,14 @@ impl Views {
         id
     }
 
-    /// The owner of a followed target; `None` if it has none, or the view's owners are not computed
-    /// yet.
+    /// The owner of a checked target in the target assignment `id`; `None` if it has none, or the
+    /// owners are not computed yet.
     pub(crate) fn owner(&self, id: ViewId, target: usize) -> Option<NodeId> {
         let owner = *self.all[id as usize].owners.get()?.get(target)?;
         (owner != NOBODY).then_some(owner.into())
     }
 
-    /// The owners of all followed targets in a view, with `u16::MAX` for none.
+    /// The owner of each checked target in a target assignment, with `u16::MAX` for no owner.
     pub(crate) fn owners(&self, id: ViewId, view: &View) -> &[u16] {
         self.all[id as usize].owners.get_or_init(|| {
             let view = self.shared(id, view);
@@ -105,7 +106,8 @@ impl Views {
         })
     }
 
-    /// The copy of a view that all nodes share, so that its rings are built and kept only once.
+    /// The copy of a target assignment that all nodes share, so that its hash rings are built and
+    /// kept only once.
     pub(crate) fn shared(&self, id: ViewId, view: &View) -> Arc<View> {
         let mut known = self.all[id as usize].shared.borrow_mut();
         let shared = known.upgrade().unwrap_or_else(|| Arc::new(view.fresh()));
@@ -113,23 +115,25 @@ impl Views {
         shared
     }
 
-    /// The active members.
+    /// The active members in the target assignment `id`.
     pub(crate) fn members(&self, id: ViewId) -> &[NodeId] {
         &self.all[id as usize].members
     }
 
-    /// Whether a view's members have the same jobs and weight, and report no costs.
+    /// Whether the members in the target assignment `id` have the same jobs and weight, and report
+    /// no target costs.
     pub(crate) fn is_even(&self, id: ViewId) -> bool {
         self.all[id as usize].is_even
     }
 
-    /// The number of distinct views so far.
+    /// The number of distinct target assignments so far.
     pub(crate) fn count(&self) -> usize {
         self.all.len()
     }
 }
 
-/// Hashes everything in a view that affects ownership, which excludes the stages' start times.
+/// Hashes everything in a `View` (the members' states) that decides which node owns a target. That
+/// excludes the time from which each member's state applies.
 fn hash(view: &View) -> u128 {
     let mut hasher = Xxh3::new();
     add(view, &mut hasher);

@@ -7,7 +7,8 @@ use ringscrape_cluster::{Slots, TargetKey};
 /// A simulated target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target {
-    /// The key that decides the target's ring position and phase.
+    /// The key that decides the target's position on the hash ring and its offset within the scrape
+    /// interval.
     pub(crate) key: TargetKey,
     /// Index into [`World::jobs`].
     pub(crate) job: usize,
@@ -17,14 +18,14 @@ pub(crate) struct Target {
     pub(crate) samples_per_s: f64,
 }
 
-/// All simulated targets. The first ones are "followed": their every slot is checked. The others
-/// only add load.
+/// All simulated targets. The first ones are "followed": each of their scheduled scrapes is
+/// checked. The others only add load.
 #[derive(Debug)]
 pub(crate) struct World {
     /// The jobs that all nodes have, sorted.
     pub(crate) jobs: Vec<JobId>,
     pub(crate) targets: Vec<Target>,
-    /// The number of followed targets.
+    /// The number of targets for which every scheduled scrape is checked.
     pub(crate) followed: usize,
     /// The longest scrape interval.
     pub(crate) interval_ms_max: u64,
@@ -35,7 +36,7 @@ const INTERVALS_MS: [u64; 5] = [1_000, 2_000, 5_000, 10_000, 15_000];
 const JOBS: usize = 3;
 /// The number of series of the smallest targets.
 const SERIES_MIN: f64 = 20.0;
-/// How heavy the tail of the costs is (Pareto's exponent).
+/// The exponent of the Pareto distribution from which the targets' sizes are drawn.
 const TAIL: f64 = 1.2;
 
 impl World {
@@ -69,7 +70,7 @@ impl World {
         }
     }
 
-    /// The targets whose every slot is checked.
+    /// The targets for which every scheduled scrape is checked.
     pub(crate) fn followed(&self) -> &[Target] {
         &self.targets[..self.followed]
     }

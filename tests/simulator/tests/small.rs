@@ -32,8 +32,8 @@ fn a_seed_decides_everything() {
     assert!(first.slots() > 3_000, "{first}");
 }
 
-/// Changes of members, weights and settings on a network that loses, duplicates and delays packets
-/// and breaks streams, with clocks up to two seconds apart.
+/// Changes members, weights and settings on a network that loses, duplicates and delays packets and
+/// breaks streams, with clocks up to two seconds apart.
 #[test]
 fn planned_changes_miss_and_double_nothing() {
     for seed in 0..12 {
@@ -65,8 +65,9 @@ fn a_crash_costs_only_what_was_not_noticed_yet() {
     }
 }
 
-/// With reported costs, a crash changes the best placement for the survivors too. They learn of it
-/// at different times, yet none of their own slots may be missed or doubled.
+/// When targets are placed by their sample rates, a crash also changes the best placement of the
+/// surviving nodes' targets. Those nodes learn of the crash at different times, yet none of their
+/// own scrapes may be missed or doubled.
 #[test]
 fn a_crash_costs_the_others_nothing_when_loads_are_level() {
     for seed in 0..10 {
@@ -117,8 +118,9 @@ fn fifty_nodes_change_and_crash() {
     assert!(bytes_per_s < 10_000.0, "{figures}");
 }
 
-/// All nodes report their costs at once, which makes one change per node. Costs are heavy-tailed;
-/// the run fails if a node then has more than 1.10 times its share.
+/// All nodes report their targets' sample rates at once, which causes one ownership change per
+/// node. The rates are heavy-tailed; the run fails if a node then has more than 1.10 times its fair
+/// share of samples.
 #[test]
 fn load_is_even_by_samples_after_all_report_costs() {
     let shape = Shape {
@@ -132,8 +134,9 @@ fn load_is_even_by_samples_after_all_report_costs() {
     assert_eq!(figures.missed_and_doubled(), (0, 0), "{figures}");
 }
 
-/// While many nodes join in quick succession, the tables are never all equal, yet every proposal is
-/// agreed, in a few batches. From the first active node on, no slot is missed or doubled.
+/// While many nodes join in quick succession, their membership tables are never all equal, yet
+/// every proposed change is agreed, in a few batches. Once the first node is active, no scrape is
+/// missed or doubled.
 #[test]
 fn many_nodes_join_one_after_another() {
     let shape = Shape {
@@ -148,7 +151,8 @@ fn many_nodes_join_one_after_another() {
     assert!(figures.slots() > 500, "{figures}");
 }
 
-/// When many nodes start at once, each node's traffic grows only with the size of the table.
+/// When many nodes start at once, each node's traffic grows only with the size of the membership
+/// table.
 #[test]
 fn many_nodes_join_at_once() {
     let start = |nodes| {
@@ -164,6 +168,7 @@ fn many_nodes_join_at_once() {
         stream_bytes as f64 * longest as f64 / node_time as f64 / nodes as f64
     };
     let (few, many) = (start(40), start(120));
-    // Exchange bytes per pair of nodes, which would grow if every node asked every other.
+    // Compare the bytes of state exchanges per pair of nodes, which would grow if every node
+    // contacted every other.
     assert!(many < few * 2.0, "{few} {many} bytes per node and node");
 }

@@ -57,7 +57,8 @@ pub struct State {
     pub scrapes: BTreeMap<String, String>,
     /// The objects as JSON, keyed by `RESOURCE/NAMESPACE/NAME`.
     objects: BTreeMap<String, Arc<str>>,
-    /// Watch events as (type, key, object). The first has resource version `compacted + 2`.
+    /// Watch events as (type, key, object). The first event's resource version is 2 more than the
+    /// number of events discarded by compaction.
     events: Vec<(&'static str, String, Arc<str>)>,
     compacted: usize,
 }
@@ -92,7 +93,7 @@ impl State {
         self.put_text(key, &object.to_string());
     }
 
-    /// Like [`State::put`], for JSON text with a `$VERSION` placeholder. `key` is
+    /// Creates or replaces an object, given as JSON text with a `$VERSION` placeholder. `key` is
     /// `RESOURCE/NAMESPACE/NAME`.
     pub fn put_text(&mut self, key: String, text: &str) {
         let text =

@@ -98,7 +98,7 @@ fn tokens_are_fetched_by_each_grant_type_and_renewed() {
     for name in ["basic", "short", "password", "jwt", "sd"] {
         mock.gets(name, "authorization", &format!("Bearer hush-{name}"));
     }
-    // me:hush%2B
+    // The credentials below are `me:hush%2B` in base64.
     let basic = issuer.gets("basic", "authorization", "Basic bWU6aHVzaCUyQg==");
     assert_eq!(basic.body, b"grant_type=client_credentials&scope=a+b");
     assert_eq!(

@@ -69,10 +69,10 @@ impl Run {
     }
 }
 
-/// The run against a receiver of 2.0.
+/// The run against a remote-write 2.0 receiver.
 pub(super) static V2_RUN: LazyLock<Option<Run>> =
     LazyLock::new(|| ringscrape().map(|it| run(it, true)));
-/// The run against a receiver of 1.0 only.
+/// The run against a receiver that accepts only remote write 1.0.
 pub(super) static V1_RUN: LazyLock<Option<Run>> =
     LazyLock::new(|| ringscrape().map(|it| run(it, false)));
 
@@ -145,7 +145,7 @@ fn run(engine: Engine, takes_v2: bool) -> Run {
                 &*exemplars_written,
             ),
         ];
-        // A receiver of 1.0 does not send these headers.
+        // A remote-write 1.0 receiver does not send the headers that report how much was written.
         let headers = if is_v2 { &headers[..] } else { &[] };
         // The body looks like an error on purpose: senders must ignore the body of a success.
         server::answer(stream, status, headers, b"error: out of order sample")

@@ -205,7 +205,8 @@ fn secrets_are_followed_and_a_refused_object_harms_no_other() {
     agent.reload(&section(&api).replace("1s", "1h"));
     let attempts = || {
         let mut sources = agent.list("/api/v1/discovery", "sources");
-        // Skip the old source, which has more failures: one per object rejected above.
+        // Skip the discovery source from before the reload. It has more failures: one for each
+        // invalid object earlier in this test.
         sources.retain(|one| matches!(one["failures"].as_u64(), Some(2..8)));
         distinct(&sources, "/lastError")
     };

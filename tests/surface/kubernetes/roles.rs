@@ -18,14 +18,15 @@ const ROLES: [&str; 6] = [
 ];
 /// Substrings of the label names added after Prometheus 3.5, which the comparison ignores.
 const NEWER: [&str; 2] = ["_node_condition_", "_histograms"];
-/// The file with Prometheus 3.5's recorded `summary` for `compared_jobs`. Run with
-/// `RINGSCRAPE_TEST_SUBJECT=agent` to regenerate it.
+/// The file that lists the targets that Prometheus 3.5 discovered for the jobs in `compared_jobs`.
+/// Run with `RINGSCRAPE_TEST_SUBJECT=agent` to regenerate it.
 const RECORDED: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/surface/kubernetes/prometheus.txt"
 );
 
-/// `usual_jobs`, plus jobs that drop all targets, so that the API lists duplicates too.
+/// The typical Kubernetes jobs, plus jobs that drop all targets. The targets API omits duplicates
+/// among active targets but not among dropped ones.
 pub(super) fn compared_jobs(access: &str, proxy: &ApiServer) -> String {
     let mut jobs = usual_jobs(access, &proxy.url());
     let variants = [
@@ -83,7 +84,8 @@ pub(super) fn summary(agent: &Agent) -> String {
     lines.concat()
 }
 
-/// Waits until the jobs of `usual_jobs` have their targets and `summary` equals `expected`.
+/// Waits until the typical Kubernetes jobs have their targets, and the formatted list of all
+/// targets equals `expected`.
 pub(super) fn expect_summary(ours: &Agent, expected: &dyn Fn() -> String) {
     let difference = || {
         std::thread::sleep(Duration::from_secs(1));

@@ -97,7 +97,8 @@ fn an_outage_with_a_planned_restart_a_join_and_a_leave_loses_nothing() {
     scrape_for(&exporter, 3);
     c.start(&join);
     scrape_for(&exporter, 3);
-    // After a restart, a node must still hold back targets whose previous owner has a backlog.
+    // After a restart, a node must still hold back the samples of targets whose previous owner has
+    // unsent samples.
     b.stop();
     b.start(&join);
     scrape_for(&exporter, 5 + longer());

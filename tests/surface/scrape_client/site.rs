@@ -13,8 +13,8 @@ use ringscrape_tests::process::Process;
 use ringscrape_tests::{debian, http, net, wait};
 use tempfile::TempDir;
 
-/// The expectation for a healthy target. For a failing target, give fragments of the error
-/// separated by `*`.
+/// The expected state of a healthy target. For a failing target, tests give fragments of the error
+/// separated by `*` instead.
 pub(super) const UP: &str = "health=up";
 pub(super) const TLS: &str = "scheme: https, tls_config: {ca_file: ca.pem}";
 pub(super) const CLIENT: &str = "cert_file: client.pem, key_file: client.key";
@@ -23,7 +23,7 @@ pub(super) const BASIC: &str = "basic_auth: {username: me, password: hush}";
 pub(super) const PASSWORD_HASH: &str =
     "$2b$04$daCJ.SxVRkveol9LBaC.8u7ENuTpcy16KJJQPelKMEMl9AIqtCuG.";
 
-/// As [`TLS`], with more keys of `tls_config`.
+/// The job settings for scraping over HTTPS ([`TLS`]), with `keys` added to `tls_config`.
 pub(super) fn https(keys: &str) -> String {
     format!("scheme: https, tls_config: {{ca_file: ca.pem, {keys}}}")
 }

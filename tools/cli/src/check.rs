@@ -100,14 +100,14 @@ fn check_configs(
                     job.job_name,
                     path.display()
                 ));
-                // The systemd unit runs this check before starting. The process starts despite a
-                // bad target file, so this is not an error here either.
+                // The systemd unit runs this check before it starts ringscrape. A bad target file
+                // does not keep ringscrape from starting, so it is only a lint finding here.
                 has_findings |= path.is_file();
             }
         }
         if !is_syntax_only {
-            // Not an error either: the process starts without certificate and credential files, and
-            // loads them when they appear.
+            // Problems with certificate and credential files are only lint findings: the process
+            // starts without those files, and loads them when they appear.
             let problems = clients::problems(&config);
             has_findings |= !problems.is_empty();
             notes.extend(problems);

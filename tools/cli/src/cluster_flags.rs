@@ -132,7 +132,8 @@ impl ClusterFlags {
         given.retain(|flag| flag.starts_with("--cluster."));
         match (self.enabled, given.first()) {
             (Some(true), _) => {}
-            // A template may pass the other flags together with `--cluster.enabled=false`.
+            // With clustering turned off explicitly, other `--cluster.*` flags are not an error,
+            // because a deployment template may pass them together with `--cluster.enabled=false`.
             (Some(false), _) | (None, None) => return Ok(None),
             (None, Some(first)) => {
                 return Err(format!(

@@ -71,7 +71,8 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The owner and the last scrape of each replica of a kept target, on whichever node.
+/// Returns the owning node and the scrape health of each replica of a target that relabelling kept.
+/// The query covers the whole cluster.
 fn scrapes(client: &Client, target: &Value) -> Result<Vec<Value>, Failure> {
     let Some(url) = target["url"].as_str() else {
         return Ok(Vec::new());

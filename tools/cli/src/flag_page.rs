@@ -27,7 +27,8 @@ fn write_command(page: &mut String, parent: &str, command: &Command) {
     let level = "#".repeat(name.split(' ').count());
     let about = markdown(command.get_long_about().or(command.get_about()));
     writeln!(page, "\n{level} `{name}`\n\n{about}").unwrap();
-    // Global flags are listed once, with the top command that defines them.
+    // List a global flag only once, under the command that defines it, and not under its
+    // subcommands.
     let is_listed = |flag: &&Arg| {
         let is_inherited = flag.is_global_set() && parent != "ringscrape";
         !flag.is_hide_set()

@@ -1,7 +1,8 @@
 //! Filters a command line written for Prometheus: keeps the flags that ringscrape supports, and
 //! warns about or rejects the others.
 //!
-//! Flags that both programs have are aliases in `options`. Source: `prometheus --help`, version 3.
+//! The Prometheus flags that ringscrape supports are defined as clap aliases in `options.rs`.
+//! Source: `prometheus --help`, version 3.
 
 use ringscrape_engine::config::Features;
 use std::collections::VecDeque;
@@ -52,7 +53,7 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "storage.agent.no-lockfile",
-        "the lock keeps two processes from writing one log: leave it out",
+        "the write-ahead log is always locked against a second writer: leave it out",
     ),
     ("query.", "queries are not supported: leave it out"),
     ("rules.", "rules are not evaluated here: leave it out"),
@@ -70,7 +71,8 @@ const REFUSED: &[(&str, &str)] = &[
     ),
 ];
 
-/// Features of Prometheus that are always on here, or concern a server.
+/// Values of Prometheus' `--enable-feature` that are always on in ringscrape, or apply only to a
+/// Prometheus server.
 const FEATURES_BUILT_IN: &[&str] = &[
     "agent",
     "auto-gomaxprocs",
@@ -86,7 +88,7 @@ const FEATURES_BUILT_IN: &[&str] = &[
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FilteredArguments {
-    /// The arguments for clap.
+    /// The remaining arguments, which clap then parses.
     pub(crate) arguments: Vec<OsString>,
     /// The features enabled by `--enable-feature`.
     pub(crate) features: Features,

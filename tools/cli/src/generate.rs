@@ -40,7 +40,7 @@ pub(crate) fn run(command: &GenerateCommand, program: Command) -> ExitCode {
 }
 
 fn completions(shell: Shell, mut program: Command) -> io::Result<()> {
-    // The generator panics if a write fails, so it writes to memory.
+    // Generate the script into memory first, because clap's generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "ringscrape", &mut script);
     io::stdout().write_all(&script)

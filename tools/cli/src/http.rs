@@ -1,6 +1,7 @@
 //! Blocking HTTP client for the commands that query a node, with their TLS and credential flags.
 //!
-//! It follows no redirect, because a token or a password is meant for that address alone.
+//! The client follows no redirects, because a token or password must only go to the address that
+//! the user gave.
 
 use clap::Args;
 use http::Method;
@@ -16,7 +17,7 @@ use url::Url;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const TLS_FLAGS: [&str; 4] = ["--ca-file", "--cert-file", "--key-file", "--server-name"];
 
-/// Why a command that asks a node has failed.
+/// Why a command that queries a node over HTTP has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The input is invalid, or the node refused it.
@@ -27,7 +28,8 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Exit code 2 is taken by clap, for a wrong command line.
+    /// The process exit code for this failure. It is never 2, which clap uses for an invalid
+    /// command line.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Refused(_) => ExitCode::FAILURE,
@@ -42,7 +44,7 @@ impl Failure {
     }
 }
 
-/// Describes an error response that has no message in JSON.
+/// Describes an HTTP error response whose body has no JSON error message.
 pub(crate) fn describe_status(status: u16, body: &str) -> String {
     let shown: String = match status {
         401 => "the node requires a user and password (--username, --password-file)".into(),
@@ -85,8 +87,8 @@ pub(crate) struct Http {
 }
 
 impl Http {
-    /// Fails if the address or a file cannot be used. The default scheme is `http`.
-    /// A bearer token takes the place of user and password.
+    /// Creates a client. Fails if the address, or a TLS or password file, cannot be used. The
+    /// default scheme is `http`. A bearer token takes the place of user and password.
     pub(crate) fn new(
         address: &str,
         access: &AccessArguments,
@@ -224,7 +226,7 @@ impl AccessArguments {
 /// The file cannot be read or is empty.
 fn read_secret(path: &Path) -> Result<String, String> {
     let text = std::fs::read_to_string(path)
-        .map_err(|error| format!("cannot read the password {}: {error}", path.display()))?;
+        .map_err(|error| format!("cannot read password file {}: {error}", path.display()))?;
     let text = text.trim_end_matches(['\r', '\n']);
     match text.is_empty() {
         true => Err(format!("{} contains no password", path.display())),

@@ -83,7 +83,8 @@ fn usage_error(kind: ErrorKind, text: String) -> ! {
 fn fail(error: impl std::error::Error) -> ExitCode {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |cause| cause.source()) {
-        // Many errors already print their cause.
+        // Skip a cause that the message already contains, because many errors include their cause
+        // in their own text.
         if !text.contains(&cause.to_string()) {
             text = format!("{text}: {cause}");
         }

@@ -30,10 +30,10 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let filter = Targets::new().with_default(level).with_targets([
-        // The audit log is written at any level.
+        // Audit messages are logged whatever `--log.level` is set to.
         ("audit", LevelFilter::INFO),
-        // glommio warns once per thread if a low locked-memory limit stops it from registering
-        // buffers. It works without them.
+        // The glommio runtime warns once per thread if a low locked-memory limit stops it from
+        // registering io_uring buffers. Hide that warning, because it works without them.
         ("glommio", LevelFilter::ERROR),
         ("hyper", LevelFilter::INFO),
         ("h2", LevelFilter::INFO),

@@ -3,7 +3,7 @@
 use std::backtrace::Backtrace;
 use std::io::Write;
 
-/// Adds a backtrace to the usual panic message, unless `RUST_BACKTRACE` decides that.
+/// Adds a backtrace to the usual panic message, unless the user has set `RUST_BACKTRACE`.
 pub(crate) fn print_backtraces() {
     if std::env::var_os("RUST_BACKTRACE").is_some() {
         return;
@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn a_panic_names_its_functions() {
-        // The hook is global, so the panic happens in a process of its own.
+        // The panic hook affects the whole process, so the test panics in a child process.
         if std::env::var_os(IS_CHILD).is_some() {
             super::print_backtraces();
             the_function_that_fails();

@@ -5,7 +5,8 @@ use clap::{Command, CommandFactory};
 use ringscrape_engine::{discovery, metrics};
 use std::collections::BTreeSet;
 
-/// Fails if a recorded name is gone, or a new one is not recorded yet.
+/// Compares `names` with the file `list` in `tests/released`. Fails if a name in the file no longer
+/// exists, or if a new name is not in the file yet.
 #[track_caller]
 fn compare(list: &str, names: impl IntoIterator<Item = String>) {
     let path = format!("{}/../../tests/released/{list}", env!("CARGO_MANIFEST_DIR"));
@@ -18,7 +19,8 @@ fn compare(list: &str, names: impl IntoIterator<Item = String>) {
         "these names of tests/released/{list} must keep working \
          (engine/docs/compatibility.md): {gone:#?}"
     );
-    // Recording only ever adds to the list.
+    // Updating the list file can only add names, because the test has already failed if a listed
+    // name no longer exists.
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let lines: String = names.iter().map(|name| format!("{name}\n")).collect();
         return std::fs::write(path, lines).unwrap();
@@ -27,7 +29,8 @@ fn compare(list: &str, names: impl IntoIterator<Item = String>) {
     assert!(new.is_empty(), "record with UPDATE_DOCS=1: {new:#?}");
 }
 
-/// Adds every spelling of a command, of its flags and of their fixed values, hidden ones included.
+/// Adds to `names` all names and aliases of a command, of its flags and of the flags' possible
+/// values, including hidden ones.
 fn add_spellings(path: &str, command: &Command, names: &mut Vec<String>) {
     names.push(path.to_owned());
     for flag in command.get_arguments() {
@@ -52,8 +55,8 @@ fn add_spellings(path: &str, command: &Command, names: &mut Vec<String>) {
     }
 }
 
-/// The rows of the discovery reference whose table begins with the column `title`, each as the
-/// heading above it and its first cell.
+/// Reads the tables of the service discovery reference page whose first column is named `title`.
+/// For each row, returns the section heading and the row's first cell.
 fn discovery_rows(title: &str) -> Vec<(String, String)> {
     discovery::register_kinds();
     let (mut heading, mut column, mut rows) = ("", "", Vec::new());

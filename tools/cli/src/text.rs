@@ -7,7 +7,7 @@ use std::io::Write;
 pub(crate) struct Text(String);
 
 impl Text {
-    /// The text that `render` writes.
+    /// Calls `render` with an empty `Text` and returns what it wrote.
     pub(crate) fn of(render: impl FnOnce(&mut Self)) -> String {
         let mut text = Self::default();
         render(&mut text);
@@ -49,7 +49,8 @@ pub(crate) fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-/// A number with its noun, in the plural where needed.
+/// Writes to standard output and ignores errors, because the reader may close the pipe early, as
+/// `head` does.
 pub(crate) fn count(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
@@ -69,7 +70,7 @@ pub(crate) fn ago(ms: i64, now_ms: i64) -> String {
     }
 }
 
-/// A span of time in its two largest units.
+/// Formats a duration using its two largest units, such as hours and minutes.
 pub(crate) fn span(ms: u64) -> String {
     let s = ms / 1_000;
     match s {

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) enum Ending {
     Success,
     Failure,
-    /// It was killed at the time limit, with its descendants.
+    /// The command and its descendant processes were killed at the time limit.
     TimedOut,
 }
 

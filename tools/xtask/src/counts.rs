@@ -10,7 +10,7 @@ pub(crate) struct Counts {
     pub(crate) failed: Vec<String>,
     /// The name and duration of each test for which libtest printed a time.
     pub(crate) took: Vec<(String, Duration)>,
-    /// How many failed tests the current test binary has listed by name.
+    /// How many failed tests of the current test binary have been identified by name in its output.
     named: usize,
     /// Tests that were reported as slow and have not ended since.
     unfinished: Vec<String>,

@@ -14,7 +14,8 @@ const CARGO_DENY: Tool = Tool {
 };
 const RULES: &str = ".cargo/deny.toml";
 
-/// Checks licences and sources in the workspace and in that of the fuzz targets.
+/// Checks the licences and sources of the dependencies in the main workspace and in the fuzz
+/// targets' workspace.
 pub(crate) fn licences(root: &Path, report: &mut Report) {
     let check = |project: &str| {
         let mut command = deny(root, project, "check")?;
@@ -24,7 +25,8 @@ pub(crate) fn licences(root: &Path, report: &mut Report) {
     report.step("licences", result.err().as_slice());
 }
 
-/// Checks the advisories of RustSec. Without a network this only leaves a note.
+/// Checks the dependencies against the RustSec security advisories. Without a network, the check is
+/// skipped with a note in the summary.
 pub(crate) fn advisories(root: &Path, report: &mut Report) {
     let fetch = deny(root, ".", "fetch").and_then(|mut command| run::output(command.arg("db")));
     if fetch.is_err() {

@@ -31,7 +31,8 @@ const FLAGS: &str = "-Zsanitizer=address -Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-pc-table \
     -Cllvm-args=-sanitizer-coverage-trace-compares \
     -Cforce-frame-pointers -Ccodegen-units=1";
-/// gcc merges two equal constants of libdeflate, which the sanitizer then reports as defined twice.
+/// Turns off the address sanitizer's check for duplicate definitions. gcc merges two equal
+/// constants of libdeflate, which that check would report.
 const SANITIZER_OPTIONS: &str = "detect_odr_violation=0";
 
 /// Builds all fuzz targets and runs them two at a time. Failing inputs are saved in `target/fuzz`.
@@ -45,7 +46,7 @@ pub(crate) fn run(root: &Path, seconds: u32, report: &mut Report) {
         std::thread::scope(|scope| {
             let start = |&name| (name, scope.spawn(move || fuzz(root, name, seconds)));
             for (name, thread) in Vec::from_iter(pair.iter().map(start)) {
-                let complaints = thread.join().expect("BUG: the runner panicked");
+                let complaints = thread.join().expect("BUG: a fuzzing thread panicked");
                 report.step(&format!("fuzz {name} for {seconds} s"), &complaints);
             }
         });

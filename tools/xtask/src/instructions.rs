@@ -16,7 +16,7 @@ const HEAD: &str = "\
 # Instructions per sample of the workloads in examples/workloads.rs, release build, under callgrind.
 # `cargo xtask instructions` compares, `cargo xtask instructions --update` writes.
 ";
-/// The check fails if a count exceeds its budget times this factor.
+/// The check fails if an instruction count exceeds its budget times this factor.
 const FACTOR_MAX: f64 = 1.03;
 /// A count below its budget times this factor prints a suggestion to lower the budget.
 const FACTOR_LOW: f64 = 0.90;
@@ -28,7 +28,7 @@ const RUNS: [u32; 2] = [10, 40];
 pub(crate) enum Purpose {
     /// Compare the counts with the budget. Fails if valgrind is missing.
     Compare,
-    /// Like `Compare`, but a missing valgrind is only noted.
+    /// Compare the counts with the budget. If valgrind is missing, only print a note.
     CompareIfInstalled,
     /// Write the counts to the budget file.
     Update,
@@ -72,7 +72,7 @@ fn count_all(root: &Path) -> Result<Counts, String> {
         build.arg("--package=ringscrape-micro"),
     ));
     if let Some(complaint) = complaints.first() {
-        return Err(format!("the workloads do not build: {complaint}"));
+        return Err(format!("cannot build the workloads: {complaint}"));
     }
     let target = run::target_dir(root);
     let program = target.join("release").join("examples").join("workloads");

@@ -72,7 +72,8 @@ fn linked_crates(root: &Path) -> Result<BTreeMap<String, Value>, String> {
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let named = packages.filter_map(|package| {
         let (name, version) = (package["name"].as_str()?, package["version"].as_str()?);
-        // Our own crates do not match, because cargo prints their path too.
+        // `linked` holds the lines of `cargo tree`. Those of this repository's own crates also
+        // contain a path, so they never equal `name`, and those crates are left out.
         let name = format!("{name} v{version}");
         linked.contains(&*name).then(|| (name, package.clone()))
     });

@@ -97,5 +97,6 @@ fn root() -> PathBuf {
     let built = || env!("CARGO_MANIFEST_DIR").into();
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(built);
     let root = Path::new(&package).ancestors().nth(2);
-    root.expect("BUG: xtask lies in tools/xtask").to_owned()
+    root.expect("BUG: the xtask crate is not in tools/xtask")
+        .to_owned()
 }

@@ -11,9 +11,9 @@ const NEEDED: &[(&str, &str)] = &[
     ("prometheus", "prometheus"),
     ("prometheus-node-exporter", "prometheus-node-exporter"),
     ("etcd", "etcd-server"),
-    // Renders the web UI.
+    // Chromium renders the web UI in tests.
     ("chromium", "chromium"),
-    // Shifts the clock of a node.
+    // `faketime` shifts the clock of a node under test.
     ("faketime", "faketime"),
     // A DNS server for the names that nodes resolve.
     ("dnsmasq", "dnsmasq-base"),
@@ -22,15 +22,15 @@ const NEEDED: &[(&str, &str)] = &[
     ("nginx", "nginx"),
     // A forward proxy.
     ("tinyproxy", "tinyproxy"),
-    // Generates certificates.
+    // OpenSSL generates the certificates for tests.
     ("openssl", "openssl"),
     // An HTTP client.
     ("curl", "curl"),
     // A SOCKS5 proxy.
     ("microsocks", "microsocks"),
-    // Counts instructions.
+    // Valgrind counts the CPU instructions of benchmark workloads.
     ("valgrind", "valgrind"),
-    // Compiles the fuzzing runtime and the C parts of dependencies.
+    // The C++ compiler builds the fuzzing runtime and the C parts of dependencies.
     ("c++", "g++"),
 ];
 
@@ -43,7 +43,7 @@ const NEEDED_DEEP: &[(&str, &str)] = &[
     ("/usr/share/java/zookeeper.jar", "libzookeeper-java"),
 ];
 
-/// Servers for `--deep` that Debian does not have, from conda-forge.
+/// The conda-forge packages of the servers that the `--deep` tests need and Debian does not have.
 const CONDA_PACKAGES: [&str; 8] = [
     "kubernetes-server=1.34",
     "kubernetes-client=1.34",

@@ -1,6 +1,7 @@
 //! Compares the crates' public items with those of the last release, with cargo-semver-checks.
 //!
-//! The tool runs both ways: forwards it finds what broke, and backwards what was added.
+//! The tool runs twice: from the release to the current code to find breaking changes, and in the
+//! opposite direction to find added items.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,8 +22,9 @@ const UNCHECKED: [&str; 3] = [
     "ringscrape_simulator",
     "ringscrape_tests",
 ];
-/// Released paths that re-export an item of another crate, which the tool mistakes for a removal.
-/// `engine/tests/released_paths.rs` checks them.
+/// Public paths of the last release that now re-export an item of another crate, which
+/// cargo-semver-checks mistakes for a removal. `engine/tests/released_paths.rs` checks that they
+/// still exist.
 const MOVED: [&str; 8] = [
     "ringscrape_cluster::TargetKey",
     "ringscrape_cluster::key::TargetKey",
@@ -33,12 +35,14 @@ const MOVED: [&str; 8] = [
     "REPLICAS_MAX",
     "TOKENS_PER_WEIGHT",
 ];
-/// The modules here stand for re-exports of the release, which the tool did not see.
+/// Text that identifies a cargo-semver-checks result about a `compat` module. Items in those
+/// modules are not new: they replace re-exports of the last release, which the tool did not see.
 const COMPAT: &str = "in file engine/src/compat/";
-/// Items that were made public on purpose since the release, as the tool names them.
+/// Items that were made public on purpose since the last release, as cargo-semver-checks names
+/// them.
 const ADDED: [&str; 0] = [];
 
-/// One item for which a lint of the tool has failed.
+/// One public item that failed a cargo-semver-checks lint.
 #[derive(Debug, PartialEq, Eq)]
 struct Finding {
     lint: String,
@@ -46,7 +50,7 @@ struct Finding {
 }
 
 impl Finding {
-    /// Whether it says that an item is missing, and that item is one of `names`.
+    /// Whether this finding reports that one of the items in `names` is missing.
     fn misses_one_of(&self, names: &[&str]) -> bool {
         let mut words = self.item.split([' ', ',']);
         self.lint.ends_with("_missing") && words.any(|word| names.contains(&word))
@@ -99,7 +103,7 @@ fn compare(root: &Path) -> Result<Vec<String>, String> {
     Ok(complaints)
 }
 
-/// The folder with the release's rustdoc JSON, which is made once.
+/// Returns the folder with the last release's rustdoc JSON, which is generated on first use.
 fn released_json(root: &Path, folder: &Path) -> Result<PathBuf, String> {
     let json = folder.join(RELEASE);
     if json.exists() {
@@ -111,7 +115,8 @@ fn released_json(root: &Path, folder: &Path) -> Result<PathBuf, String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", RELEASE, "--output"]);
     run::output(git.arg(&archive))?;
-    // Fresh modification times, or cargo could take an earlier build of our crates for theirs.
+    // Extract with current modification times (`-m`). Otherwise cargo could reuse a build of the
+    // current crates instead of building the release's.
     run::output(
         Command::new("tar")
             .arg("-xmf")
@@ -120,7 +125,8 @@ fn released_json(root: &Path, folder: &Path) -> Result<PathBuf, String> {
     )?;
     let built = document(&source, folder)?;
     std::fs::rename(built, &json).map_err(|error| error.to_string())?;
-    // For the same reason, today's crates must not be taken for fresh after the release's.
+    // Remove the release's build output, so that cargo does not later mistake it for a build of the
+    // current crates.
     let mut clean = run::cargo(&source, &["clean", "--workspace", "--target-dir"]);
     run::output(clean.arg(folder))?;
     Ok(json)

@@ -52,7 +52,7 @@ pub(crate) fn in_idle_time(command: &Command) -> Command {
 pub(crate) fn make_idle(id: u32) {
     visit_tree(id, &mut |id| {
         let words = ["--all-tasks", "--idle", "--pid", "0", &id.to_string()];
-        // The process may have ended meanwhile.
+        // Ignore errors, because the process may have exited already.
         let _ = output(Command::new("chrt").args(words));
     });
 }
@@ -60,7 +60,7 @@ pub(crate) fn make_idle(id: u32) {
 /// Kills a process and its descendants.
 pub(crate) fn kill_with_descendants(id: u32) {
     let signal = |name: &str, id: u32| {
-        // The process may have ended meanwhile.
+        // Ignore errors, because the process may have exited already.
         let _ = output(Command::new("sh").args(["-c", &format!("kill -{name} {id}")]));
     };
     // Stop every process before killing any: a running process could fork, and the children of a

@@ -1,4 +1,5 @@
-//! Runs the cluster simulations that are too long for the usual tests, and reports their findings.
+//! Runs the cluster simulations that are too long for the usual tests, and reports the problems
+//! that they find.
 
 use std::path::Path;
 use std::process::Command;

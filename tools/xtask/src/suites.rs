@@ -65,7 +65,8 @@ pub(crate) struct Suite {
     pub(crate) name: String,
     manifest: PathBuf,
     program: PathBuf,
-    /// A benchmark runs each case once, and does not accept libtest's arguments.
+    /// Whether the binary is a benchmark. As a test, a benchmark runs each case once and does not
+    /// accept libtest's arguments.
     is_bench: bool,
 }
 
@@ -117,7 +118,8 @@ impl Suite {
             .env("CARGO_PKG_VERSION", &self.version)
             .envs(environment.variables.iter().cloned());
         if !self.is_bench {
-            // `--report-time` is still unstable.
+            // libtest's `--report-time` flag is unstable, and `RUSTC_BOOTSTRAP` allows it on stable
+            // Rust.
             command.env("RUSTC_BOOTSTRAP", "1");
             command.args(["-Zunstable-options", "--report-time"]);
             command.args(environment.includes_ignored.then_some("--include-ignored"));

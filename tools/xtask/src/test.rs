@@ -15,7 +15,7 @@ use crate::report::Report;
 use crate::suites::{self, Built, Environment, Suite};
 use crate::{deny, fuzz, packages, public_items, run, simulations, tidy};
 
-/// One profile for everything, so that nothing is built twice.
+/// The cargo profile of all builds and tests. Using only one means that nothing is built twice.
 const PROFILE: &str = "checked";
 
 /// Which checks and tests to run.
@@ -36,7 +36,8 @@ const ALL: [&str; 5] = ["build", "--workspace", "--bins", "--tests", "--examples
 const PROGRAM: &str = "ringscrape";
 /// A fixed proptest seed for runs without `--deep`, so that a new failure points to a code change.
 const SAME_CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
-/// Larger random runs for `--deep`, unless the environment sets these variables.
+/// Environment variables that make the randomised tests run more cases with `--deep`. Values that
+/// are already set are kept.
 const DEEP: [(&str, &str); 4] = [
     ("PROPTEST_CASES", "500"),
     ("RINGSCRAPE_TEST_KILLS", "200"),
@@ -127,7 +128,8 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
                 instructions::run(root, Purpose::CompareIfInstalled, report);
             });
             report.timed("public items", |report| public_items::run(root, report));
-            // Built early to use idle time. The fuzzing step builds again and reports failures.
+            // Build the fuzz targets now, while the CPU is partly idle. Errors are ignored here,
+            // because the fuzzing step builds them again and reports failures.
             report.timed("fuzz build", |_| fuzz::build(root));
         }
         for lane in lanes {
@@ -154,7 +156,7 @@ fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
     suites::run("crash and surface over epoll", &mut command, limit, report);
 }
 
-/// Hands each built suite to its runner.
+/// Sends each newly built test suite to the queue of end-to-end suites or to that of unit tests.
 struct Dispatcher {
     /// The queue of end-to-end suites; `None` with `--quick`.
     driving: Option<Sender<Suite>>,

@@ -1,13 +1,15 @@
-//! Compresses and decompresses the labels of a block with snappy or zstd.
+//! Compresses and decompresses the labels of a `Block` (a group of series) with snappy or zstd.
 
 use super::plain::{BlockEntry, BlockLabels, Hole};
 
-/// Blocks with fewer label bytes than this use snappy, which needs no per-block tables.
+/// Labels smaller than this many bytes are compressed with snappy instead of zstd, because snappy
+/// does not have to build coding tables for each input.
 const ZSTD_BYTES_MIN: usize = 64 << 10;
 
-/// A block's labels in compressed form. The uncompressed data is the label bytes, followed by pairs
-/// of 32-bit numbers: for each series (length, hole count), then for each of its holes (offset in
-/// the series, target label index).
+/// The compressed labels of a `Block` of series. The uncompressed data is the label bytes, followed
+/// by pairs of 32-bit numbers. Each series has one pair (length, number of `Hole`s), then one pair
+/// (offset in the series, target label index) per `Hole`, which is a point where a target label is
+/// inserted.
 #[derive(Debug)]
 pub(super) struct Compressed {
     pub(super) bytes: Box<[u8]>,
@@ -34,7 +36,8 @@ impl Compressed {
             _ => snap::raw::Encoder::new().compress_vec(&plain).ok()?,
         };
         Some(Self {
-            // A copy: shrinking the large buffer in place would fragment the heap.
+            // Copy the bytes into an allocation of the exact size. Shrinking the large buffer in
+            // place would fragment the heap.
             bytes: bytes.as_slice().into(),
             label_bytes: labels.bytes.len() as u32,
             holes: labels.holes.len() as u32,

@@ -1,6 +1,7 @@
-//! Stores the labels of a block's series, and compresses them on request.
+//! Stores the labels of the series in a `Block` (a group of series), and compresses them on
+//! request.
 //!
-//! Labels take most of the memory of a series that is unique to one target.
+//! For a series that is not shared between targets, the labels take most of the memory.
 
 mod compressed;
 mod plain;
@@ -16,14 +17,15 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 /// Blocks with fewer label bytes than this are not worth a general-purpose compressor.
 const COMPRESS_BYTES_MIN: usize = 2 << 10;
-/// Labels that are decompressed more than this many times stay decompressed until the next
-/// `compress`. This bounds the work, in whatever order blocks are read.
+/// Once a block's labels have been decompressed more than this many times, they stay decompressed
+/// until the next `compress`. This limits repeated decompression, whatever the order in which
+/// blocks are read.
 const DECOMPRESSIONS_MAX: u8 = 3;
 /// The size of each thread's cache of recently decompressed labels, in bytes.
 const RECENT_BYTES_MAX: usize = 512 << 10;
 
 thread_local! {
-    /// The labels that were decompressed last, and the sum of their sizes.
+    /// A cache of the most recently decompressed labels, and the sum of their sizes.
     static RECENT: RefCell<(VecDeque<Arc<BlockLabels>>, usize)> = RefCell::default();
 }
 
@@ -36,16 +38,18 @@ pub struct StoredLabels {
     pinned: OnceLock<Arc<BlockLabels>>,
 }
 
-/// What matters most when labels are compressed.
+/// Whether read speed or size matters more when labels are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prefer {
-    /// The labels are read for every request, so store them as a table if that saves a third.
+    /// The labels are read for every remote write request. Store them as a `LabelTable`, which
+    /// needs no decompression, if that saves a third of their size.
     Speed,
     /// The labels are rarely read, so make them as small as possible.
     Size,
 }
 
-/// The two forms of compressed labels.
+/// The two ways to store labels compactly: as a table of distinct labels, or compressed with snappy
+/// or zstd.
 #[derive(Debug)]
 enum Compact {
     Table(LabelTable),
@@ -84,7 +88,8 @@ impl Compact {
 #[derive(Debug)]
 enum Plain {
     Kept(Arc<BlockLabels>),
-    /// Only readers keep the labels alive. The number counts decompressions.
+    /// The uncompressed labels stay in memory only while a reader holds them. The `u8` counts how
+    /// often they were decompressed.
     Released(Weak<BlockLabels>, u8),
 }
 
@@ -114,7 +119,8 @@ impl StoredLabels {
         self.count
     }
 
-    /// The labels as a table, if they were compressed to one.
+    /// The labels as a `LabelTable`, in which each distinct label appears once, if they are stored
+    /// that way.
     #[inline]
     pub fn table(&self) -> Option<&LabelTable> {
         match self.compressed.get()? {
@@ -128,9 +134,9 @@ impl StoredLabels {
         self.get_for(0)
     }
 
-    /// Returns the labels for a caller that will read `series` of the series. A caller that reads
-    /// them all will not return soon, so the result is then not cached, and the next block can
-    /// reuse memory that is still in the CPU cache.
+    /// Returns the uncompressed labels. `series` is the number of series that the caller will read.
+    /// If that is all of them, the labels will not be needed again soon and are not cached, so the
+    /// next block can reuse their memory while it is still in the CPU cache.
     pub fn get_for(&self, series: u32) -> Arc<BlockLabels> {
         let mut plain = self.lock();
         let decompressions = match &*plain {
@@ -144,7 +150,7 @@ impl StoredLabels {
             .compressed
             .get()
             .and_then(|own| own.decompress(self.count));
-        let labels = Arc::new(labels.expect("BUG: released labels do not decompress"));
+        let labels = Arc::new(labels.expect("BUG: cannot decompress the stored labels"));
         *plain = if decompressions >= DECOMPRESSIONS_MAX {
             Plain::Kept(labels.clone())
         } else if series == self.count {
@@ -161,8 +167,8 @@ impl StoredLabels {
         self.pinned.get_or_init(|| self.get())
     }
 
-    /// Keeps only a compressed copy. Later calls are cheap, and free what readers have
-    /// decompressed. Returns the bytes that were released.
+    /// Compresses the labels and drops the uncompressed copy. Later calls are cheap: they only drop
+    /// a copy that was decompressed for readers since. Returns the number of bytes freed.
     pub fn compress(&self, prefer: Prefer) -> usize {
         let mut plain = self.lock();
         let labels = match &mut *plain {
@@ -183,7 +189,8 @@ impl StoredLabels {
         released
     }
 
-    /// Frees the decompressed labels that this thread has cached, whose blocks may be gone.
+    /// Empties this thread's cache of decompressed labels, which may belong to blocks that no
+    /// longer exist.
     pub fn clear_cache() {
         RECENT.take();
     }
@@ -224,7 +231,8 @@ fn keep_recent(labels: Arc<BlockLabels>) {
 mod tests {
     use super::*;
 
-    /// Test labels for `count` series, some of which have no bytes or no holes.
+    /// Test labels for `count` series, some of which have no labels of their own or no target
+    /// labels.
     fn labels(count: u32) -> BlockLabels {
         let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
         for n in 0..count {
@@ -261,7 +269,7 @@ mod tests {
 
     #[test]
     fn labels_that_are_read_often_stay_decompressed_until_the_next_compress() {
-        // Each is large enough to push the other out of `RECENT`.
+        // Each of the two label sets is large enough to evict the other from the `RECENT` cache.
         let both = [3000, 3000].map(|count| StoredLabels::from(labels(count)));
         let released = both.each_ref().map(|own| own.compress(Prefer::Size));
         let small = both[0].memory_bytes();

@@ -1,13 +1,16 @@
-//! The uncompressed labels of a block's series, with access to each series' bytes and holes.
+//! The uncompressed labels of a `Block` of series: each series' encoded labels, and the points
+//! (`Hole`s) where target labels are inserted into them.
 
 /// The labels of a block's series, ready to be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockLabels {
-    /// The constant label bytes of all entries, one entry after the other.
+    /// The encoded labels of all series, concatenated, without the labels that come from the
+    /// target.
     pub bytes: Box<[u8]>,
     /// One entry per series. `bytes_end` is ascending and at most `bytes.len()`.
     pub entries: Box<[BlockEntry]>,
-    /// The holes of all entries, one entry after the other, in label order.
+    /// The points where target labels are inserted, series by series and in label order within a
+    /// series.
     pub holes: Box<[Hole]>,
 }
 
@@ -30,7 +33,8 @@ pub struct Hole {
 }
 
 impl BlockLabels {
-    /// Bytes and holes of entry `index`: the range in `bytes` and the slice of `holes`.
+    /// For series `index`, returns the range of its labels in `bytes` and the points where target
+    /// labels are inserted.
     #[inline]
     pub fn entry(&self, index: u32) -> (std::ops::Range<usize>, &[Hole]) {
         let index = index as usize;

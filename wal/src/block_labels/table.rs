@@ -6,30 +6,36 @@ use super::plain::{BlockEntry, BlockLabels, Hole};
 use ahash::AHashMap;
 use std::ops::Range;
 
-/// A reference with this bit set stands for a run of adjacent holes: the low `FIRST_BITS` bits hold
-/// the first hole's target label index, and the bits above them the number of holes. Any other
-/// reference is the index of a label.
+/// The flag bit for references to target labels. Each series is stored as a list of 16-bit
+/// references. A reference with this bit set stands for consecutive target labels to insert: its
+/// low `FIRST_BITS` bits hold the index of the first one, and the bits above them hold their
+/// number. Any other reference is the index of a label in the table.
 const HOLES: u16 = 1 << 15;
 const FIRST_BITS: u32 = 9;
 const HOLES_MAX: usize = (HOLES >> FIRST_BITS) as usize - 1;
-/// Copying this fixed size and truncating the excess is faster than a variable-length copy.
+/// A label of up to this many bytes is copied as a chunk of exactly this size, and the excess is
+/// then truncated. That is faster than a variable-length copy.
 const COPY_BYTES: usize = 64;
 
-/// The series of a block as references to its distinct labels.
+/// The labels of a block of series. Each distinct label is stored once, and each series is a list
+/// of references to them.
 #[derive(Debug)]
 pub struct LabelTable {
     /// The distinct labels, one after the other.
     bytes: Box<[u8]>,
-    /// Three arrays in one, to save allocations: each series' bounds within this array; the
-    /// references of all series; and, from index `label_bounds` on, each label's bounds in `bytes`.
+    /// Three arrays concatenated to save allocations: the offsets in this array at which each
+    /// series' label references begin and end; the references of all series; and, from index
+    /// `label_bounds` on, the offsets in `bytes` at which each label begins and ends.
     numbers: Box<[u16]>,
     label_bounds: u16,
-    /// The lengths of `BlockLabels::bytes` and `holes`.
+    /// The number of label bytes and the number of insertion points for target labels in the
+    /// uncompressed `BlockLabels`.
     plain_lens: (u32, u32),
 }
 
 impl LabelTable {
-    /// `None` if the block is empty, or too large for 16-bit numbers.
+    /// Builds the table. Returns `None` if there are no series, or if the labels are too large for
+    /// 16-bit offsets and indexes.
     pub(super) fn new(labels: &BlockLabels) -> Option<Self> {
         let short = |number: usize| u16::try_from(number).ok();
         let plain_lens = (labels.bytes.len() as u32, labels.holes.len() as u32);
@@ -89,14 +95,14 @@ impl LabelTable {
         u32::from(self.numbers[0]) - 1
     }
 
-    /// Whether series `index` has neither labels nor holes.
+    /// Whether series `index` has neither labels of its own nor target labels.
     #[inline]
     pub fn is_empty(&self, index: u32) -> bool {
         self.bounds(index as usize).is_empty()
     }
 
-    /// Appends the labels of series `index`. `fill` is called at its holes with the indices of the
-    /// target's labels.
+    /// Appends the labels of series `index`. Wherever target labels belong, `fill` is called with
+    /// their indices.
     #[inline(always)]
     pub fn append(
         &self,
@@ -121,7 +127,7 @@ impl LabelTable {
         }
     }
 
-    /// Rebuilds the plain labels from which the table was made.
+    /// Rebuilds the uncompressed `BlockLabels` from which the table was made.
     pub(super) fn expand(&self) -> BlockLabels {
         let mut bytes = Vec::with_capacity(self.plain_lens.0 as usize + COPY_BYTES);
         let mut holes = Vec::with_capacity(self.plain_lens.1 as usize);
@@ -154,8 +160,8 @@ impl LabelTable {
     }
 }
 
-/// The length of the first label in `bytes`: tag, varint and content. A wrong length only costs
-/// memory, so the bytes are not validated.
+/// The length of the first protobuf-encoded label in `bytes`, including its tag and length prefix.
+/// The bytes are not validated, because a wrong length only makes the table larger.
 fn label_len(bytes: &[u8]) -> usize {
     let len = match *bytes {
         [_, len @ ..0x80, ..] => 2 + usize::from(len),
@@ -179,7 +185,8 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    /// Generates label bytes followed by a run of holes: (bytes, first target label, hole count).
+    /// Generates part of a series: some label bytes, and the target labels inserted after them,
+    /// given as the first label's index and a count.
     fn part() -> impl Strategy<Value = (Vec<u8>, u16, u16)> {
         let text = vec(prop_oneof![0..3_u8, Just(b'/'), any::<u8>()], 0..9);
         (text, 0..3_u16, prop_oneof![0..3_u16, 60..70_u16])

@@ -18,13 +18,13 @@ pub(crate) struct TargetDisk {
 #[derive(Archive, Serialize, Debug)]
 pub(crate) struct BlockDisk {
     pub(crate) bytes: Vec<u8>,
-    /// The length of each entry in `bytes`.
+    /// The length of each series' encoded labels in `bytes`.
     pub(crate) bytes_len: Vec<u32>,
-    /// The number of holes of each entry.
+    /// For each series, the number of target labels that are inserted into its labels.
     pub(crate) holes_len: Vec<u16>,
-    /// Each hole's offset from the start of its entry.
+    /// For each inserted target label, the byte offset in its series at which it goes.
     pub(crate) hole_offset: Vec<u32>,
-    /// Each hole's index into the target's labels.
+    /// For each inserted target label, its index in the target's labels.
     pub(crate) hole_label: Vec<u16>,
     pub(crate) families: Vec<FamilyDisk>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct FamilyDisk {
 
 #[derive(Archive, Serialize, Debug, Clone, Copy)]
 pub(crate) struct RunDisk {
-    /// Offset of the block's frame.
+    /// The offset of the frame that defines the block holding these series.
     pub(crate) block: u32,
     pub(crate) from: u32,
     pub(crate) to: u32,
@@ -58,14 +58,16 @@ pub(crate) struct RouteDisk {
 #[derive(Archive, Serialize, Debug, Default)]
 pub(crate) struct RecordDisk {
     pub(crate) timestamp_ms: i64,
-    /// This and the next two fields are the offsets of the definitions' frames.
+    /// The offset of the frame that defines the record's target. `layout` and `route` likewise
+    /// point to the frames with its list of series and its set of endpoints.
     pub(crate) target: u32,
     pub(crate) layout: u32,
     pub(crate) route: u32,
-    /// The offset of the keyframe's frame, or 0 if this record is itself a keyframe.
+    /// The offset of the keyframe, the earlier record that this record's values are encoded as
+    /// differences from. It is 0 if this record is itself a keyframe.
     pub(crate) keyframe: u32,
     pub(crate) values: u32,
-    /// Sum of the stale runs' lengths.
+    /// The number of series that get a staleness marker.
     pub(crate) stale_count: u32,
     pub(crate) codes: Vec<u8>,
     pub(crate) diffs16: Vec<i16>,
@@ -111,7 +113,8 @@ pub(crate) struct IndexDisk {
     pub(crate) layouts: Vec<u32>,
     pub(crate) keyframes: Vec<u32>,
     pub(crate) routes: Vec<RouteIndexDisk>,
-    /// Sorted pairs of frame offsets: a target, and its last record.
+    /// For each target, the frame offsets of its definition and of its last record. The pairs are
+    /// sorted.
     pub(crate) last_records: Vec<(u32, u32)>,
     pub(crate) timestamp_ms_min: i64,
     pub(crate) timestamp_ms_max: i64,
@@ -120,7 +123,7 @@ pub(crate) struct IndexDisk {
 #[derive(Archive, Serialize, Debug)]
 pub(crate) struct RouteIndexDisk {
     pub(crate) route: u32,
-    /// The offsets of the route's records, ascending.
+    /// The offsets of the records that have this route (set of endpoints), ascending.
     pub(crate) offsets: Vec<u32>,
     /// The sample count of each record.
     pub(crate) samples: Vec<u32>,
@@ -128,9 +131,10 @@ pub(crate) struct RouteIndexDisk {
 
 #[derive(Archive, Serialize, Debug, Default)]
 pub(crate) struct MapDisk {
-    /// The start of each kept range, ascending.
+    /// For a segment that was rewritten without the records already sent, the original start offset
+    /// of each byte range that was kept, ascending.
     pub(crate) from: Vec<u32>,
-    /// The end of each kept range.
+    /// The end offset of each kept byte range, in the same order as the start offsets in `from`.
     pub(crate) to: Vec<u32>,
 }
 
@@ -143,7 +147,7 @@ macro_rules! access {
 }
 pub(crate) use access;
 
-/// Appends the archive of `value` to `out`, whose length is a multiple of 16.
+/// Serialises `value` with rkyv and appends it to `out`, whose length must be a multiple of 16.
 macro_rules! archive_into {
     ($value:expr, $out:expr) => {
         rkyv::api::high::to_bytes_in::<_, $crate::codec::archive::Failure>($value, $out).is_ok()

@@ -1,7 +1,9 @@
-//! Encodes a scrape's values as differences from base values, and decodes them bit for bit.
+//! Encodes a scrape's values as differences from base values (those of an earlier scrape, or
+//! zeros), and decodes them bit for bit.
 //!
-//! Each value has a two-bit code. 0 repeats the base. 1 and 2 add an `i16` or `i32`, in units of 1
-//! for an integer base and else in thousandths. 3 stores the raw bits.
+//! Each value has a two-bit code. Code 0 means that it equals its base value. Codes 1 and 2 mean
+//! that an `i16` or `i32` is added, in units of 1 if the base value is an integer and otherwise in
+//! thousandths. Code 3 means that the raw bits are stored.
 
 use crate::error::DamageKind;
 
@@ -9,22 +11,25 @@ use crate::error::DamageKind;
 /// exactly representable as an `f64`.
 const INTEGER_LIMIT: i64 = 1 << 53;
 
-/// The columns of one record; reused from record to record.
+/// The encoded values of one record: a two-bit code per value, and arrays of 16-bit differences,
+/// 32-bit differences and raw values. The buffers are reused from record to record.
 #[derive(Debug, Default)]
 pub(crate) struct Columns {
-    /// `len.div_ceil(4)` bytes; sample `i` has bits `2 * (i % 4)` and up of byte `i / 4`.
+    /// A two-bit code per value that says how it is encoded, four codes to a byte. The code of
+    /// value `i` starts at bit `2 * (i % 4)` of byte `i / 4`.
     pub(crate) codes: Vec<u8>,
     pub(crate) diffs16: Vec<i16>,
     pub(crate) diffs32: Vec<i32>,
     pub(crate) raw: Vec<u64>,
 }
 
-/// Read access to the three value columns.
+/// Read access to a record's three arrays of encoded values: 16-bit differences, 32-bit differences
+/// and raw 64-bit values.
 pub(crate) trait ColumnSource {
     fn diff16(&self, index: usize) -> Option<i16>;
     fn diff32(&self, index: usize) -> Option<i32>;
     fn raw(&self, index: usize) -> Option<u64>;
-    /// Lengths of the three columns.
+    /// The numbers of 16-bit differences, 32-bit differences and raw 64-bit values.
     fn lens(&self) -> [usize; 3];
 }
 
@@ -38,11 +43,15 @@ impl Columns {
         self.codes.reserve(values.len().div_ceil(4));
         match base {
             Some(base) => {
-                assert_eq!(base.len(), values.len(), "BUG: base of another length");
+                assert_eq!(
+                    base.len(),
+                    values.len(),
+                    "BUG: the number of base values differs from the number of values"
+                );
                 let (base4, base_rest) = base.as_chunks::<4>();
                 let (values4, values_rest) = values.as_chunks::<4>();
                 for (base, values) in base4.iter().zip(values4) {
-                    // Written out, because the compiler does not unroll a loop of this size.
+                    // Unrolled by hand, because the compiler does not unroll a loop of this size.
                     let byte = self.code(base[0], values[0])
                         | self.code(base[1], values[1]) << 2
                         | self.code(base[2], values[2]) << 4
@@ -96,7 +105,8 @@ impl Columns {
     }
 }
 
-/// Reads `values.len()` values into `values`, which holds the base on entry.
+/// Decodes `values.len()` values in place. When called, `values` must hold the base values that the
+/// differences are added to.
 ///
 /// # Errors
 /// `Content` if the columns are malformed. `values` is then unspecified.
@@ -147,12 +157,14 @@ pub(crate) fn decode(
 fn difference(base: f64, value: f64) -> Option<i64> {
     match exact_integer(base) {
         Some(base) => Some(exact_integer(value)? - base),
-        // Most exporters report seconds with millisecond precision.
+        // Try a difference in thousandths, because most exporters report seconds with millisecond
+        // precision.
         None => Some(thousandths(value)? - thousandths(base)?),
     }
 }
 
-/// The value in thousandths, if that reproduces its bits.
+/// The value as a whole number of thousandths, if converting that back gives exactly the same
+/// `f64`.
 #[inline]
 fn thousandths(value: f64) -> Option<i64> {
     let count = truncate(value * 1000.0 + 0.5_f64.copysign(value))?;

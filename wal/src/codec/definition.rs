@@ -1,5 +1,5 @@
-//! Encodes targets, blocks, layouts and routes as frame payloads, compressed where that helps, and
-//! decodes them.
+//! Encodes the definitions that records refer to (targets, blocks of series, lists of series and
+//! sets of endpoints) as frame payloads, compressed where that helps, and decodes them.
 
 use super::archive::{
     ArchivedBlockDisk, ArchivedLayoutDisk, ArchivedRouteDisk, ArchivedTargetDisk, BlockDisk,
@@ -13,14 +13,16 @@ use crate::format::{DEFINITION_BYTES_MAX, FLAG_ZSTD, Kind, VERSION};
 use crate::frame::append_frame;
 use rkyv::util::AlignedVec;
 
-/// zstd's fastest ordinary level: definitions are written while scrapes wait.
+/// zstd's fastest ordinary level, because scrapes wait while their labels and other definitions are
+/// compressed.
 const ZSTD_LEVEL: i32 = 1;
 /// Payloads below this are not worth the compressor's time (bytes).
 const ZSTD_BYTES_MIN: usize = 128;
 /// A zstd block of 128 KiB takes at least 4 bytes, so a higher claimed ratio means damage.
 const ZSTD_RATIO_MAX: u64 = 32 << 10;
 
-/// Serialises and compresses definitions, reusing its buffers.
+/// Serialises and compresses the definitions that records refer to, such as targets and series
+/// labels. It reuses its buffers.
 pub(crate) struct DefinitionEncoder {
     plain: Vec<u8>,
     packed: Vec<u8>,
@@ -81,7 +83,8 @@ impl DefinitionEncoder {
     }
 }
 
-/// Returns a payload's uncompressed archive: `bytes` itself, or decompressed into `scratch`.
+/// Returns a payload's uncompressed bytes: either `bytes` itself, or `scratch` after decompressing
+/// into it.
 ///
 /// # Errors
 /// `Content` if the compressed data is malformed.
@@ -152,7 +155,8 @@ pub(crate) fn read_route(bytes: &[u8]) -> Result<Route, DamageKind> {
     })
 }
 
-/// Serialises a layout. `block_at` holds the frame offset of each run's block, in order.
+/// Serialises a `Layout`, which lists a scrape's series as ranges of series in blocks. For each
+/// range, in order, `block_at` holds the frame offset of its block.
 pub(crate) fn archive_layout(layout: &Layout, block_at: &[u32], out: &mut Vec<u8>) -> bool {
     debug_assert_eq!(layout.runs.len(), block_at.len());
     let runs = layout.runs.iter().zip(block_at);
@@ -183,7 +187,8 @@ impl From<&super::archive::ArchivedRunDisk> for RunDisk {
     }
 }
 
-/// Serialises a block. Returns false if a series has more than 65,535 holes.
+/// Serialises a block. Returns false if more than 65,535 target labels are inserted into one
+/// series.
 pub(crate) fn archive_block(block: &Block, out: &mut Vec<u8>) -> bool {
     let labels = block.labels.get_for(block.labels.count());
     let count = labels.entries.len();

@@ -1,6 +1,8 @@
-//! Maps a keyframe's values to the entries of another layout, as bases for differences.
+//! Finds the base values for delta-encoding a scrape whose list of series (layout) differs from
+//! that of its keyframe, the earlier record that supplies those values.
 
-/// A run of a layout. `block` may be any number that identifies the block in both layouts.
+/// A range of consecutive series in one `Block` (a group of series). `block` may be any number that
+/// identifies the block in both of the lists of series being matched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) block: u64,
@@ -8,10 +10,10 @@ pub(crate) struct Span {
     pub(crate) to: u32,
 }
 
-/// Fills `out` with one value per entry of `spans`. An entry that also occurs in `known_spans` gets
-/// its value from `known_values`, and any other gets 0.0. Returns how many were found.
+/// Fills `out` with one value per series in `spans`. A series that also occurs in `known_spans`
+/// gets its value from `known_values`, and any other gets 0.0. Returns how many were found.
 ///
-/// No entry may occur twice in `known_spans`, whose lengths must sum to `known_values.len()`.
+/// No series may occur twice in `known_spans`, whose lengths must sum to `known_values.len()`.
 pub(crate) fn map_base(
     known_spans: impl Iterator<Item = Span>,
     known_values: &[f64],
@@ -49,7 +51,7 @@ pub(crate) fn map_base(
     found
 }
 
-/// True if no entry occurs twice and no run is empty.
+/// Whether the ranges of series in `spans` are all non-empty and do not overlap.
 pub(crate) fn spans_are_disjoint(spans: &[Span]) -> bool {
     let mut sorted = spans.to_vec();
     sorted.sort_unstable_by_key(|span| (span.block, span.from));
@@ -65,7 +67,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::HashMap;
 
-    /// Runs over 3 blocks of 8 entries, without repetition, cut and ordered at random.
+    /// Generates random ranges of series from 3 blocks of 8 series each, in random order and with
+    /// no series twice.
     fn spans() -> impl Strategy<Value = Vec<Span>> {
         proptest::collection::vec((0u64..3, 0u32..8), 0..24).prop_map(|entries| {
             let mut spans: Vec<Span> = Vec::new();

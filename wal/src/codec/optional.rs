@@ -1,4 +1,5 @@
-//! Converts the optional columns of a scrape to and from their on-disk structs.
+//! Converts the optional columns of a scrape, such as explicit timestamps, exemplars and
+//! histograms, to and from their on-disk structs.
 
 use super::archive::{
     ArchivedSidesDisk, ExemplarDisk, SideBytesDisk, SideTimestampDisk, SidesDisk,
@@ -41,10 +42,11 @@ impl From<&OptionalColumns> for SidesDisk {
     }
 }
 
-/// Reads the optional columns of a record with `values` values.
+/// Reads the optional columns (such as exemplars) of a record. `values` is the record's number of
+/// values.
 ///
 /// # Errors
-/// `Content`: an index that is too large or out of order.
+/// `Content` if a sample index is too large or out of order.
 pub(crate) fn read_sides(
     disk: &ArchivedSidesDisk,
     values: u32,
@@ -92,8 +94,8 @@ pub(crate) fn read_sides(
     }
 }
 
-/// Whether every column's indexes are ascending and below `values`. Only exemplars may repeat an
-/// index.
+/// Whether the sample indexes in every optional column are ascending and below `values`, the number
+/// of values. Only exemplars may repeat an index.
 pub(crate) fn in_order(sides: &OptionalColumns, values: u32) -> bool {
     fn rising<T>(column: &[T], values: u32, strictly: bool, index: impl Fn(&T) -> u32) -> bool {
         column.last().is_none_or(|last| index(last) < values)

@@ -1,4 +1,5 @@
-//! Encodes one scrape and its references as a record's payload, and reads it back.
+//! Encodes one scrape, with the offsets of the frames that it refers to, as a record's payload, and
+//! reads it back.
 
 use super::archive::{ArchivedRecordDisk, RecordDisk, RunDisk, SidesDisk, access, archive_into};
 use super::columns::{ColumnSource, Columns, decode};
@@ -12,7 +13,8 @@ pub(crate) struct References {
     pub(crate) target: u32,
     pub(crate) layout: u32,
     pub(crate) route: u32,
-    /// The keyframe's offset, or 0 if the record is itself a keyframe.
+    /// The offset of the keyframe, the earlier record that this record's values are encoded as
+    /// differences from. It is 0 if the record is itself a keyframe.
     pub(crate) keyframe: u32,
 }
 
@@ -34,8 +36,8 @@ pub(crate) struct RecordEncoder {
 
 impl RecordEncoder {
     /// Appends the payload of `scrape` to `out`. Values are encoded as differences from `base`, or
-    /// from zeros for a keyframe. `stale_blocks` holds the frame offset of each stale run's block,
-    /// in order.
+    /// from zeros if there is no base. For each range of series in `scrape.stale`, in order,
+    /// `stale_blocks` holds the frame offset of its block.
     pub(crate) fn archive(
         &mut self,
         scrape: &Scrape,
@@ -49,7 +51,7 @@ impl RecordEncoder {
                 .sides
                 .as_ref()
                 .is_none_or(|sides| in_order(sides, scrape.layout.len)),
-            "BUG: side columns out of order"
+            "BUG: an optional column's sample indexes are unsorted or out of range"
         );
         self.columns.encode(base, &scrape.values);
         self.stale.clear();
@@ -91,7 +93,7 @@ impl RecordEncoder {
     }
 }
 
-/// Sum of the stale runs' lengths.
+/// The number of series that get a staleness marker in this scrape.
 pub(crate) fn stale_count(scrape: &Scrape) -> u32 {
     scrape.stale.iter().map(|run| run.to - run.from).sum()
 }
@@ -127,8 +129,8 @@ impl ArchivedRecordDisk {
         self.lens().map(|len| len as u64)
     }
 
-    /// Decodes this record's values in place over the base values in `values`, whose length must
-    /// match the layout.
+    /// Decodes this record's values in place. When called, `values` must hold one base value per
+    /// series, to which the stored differences are added.
     pub(crate) fn decode_values(&self, values: &mut [f64]) -> Result<(), DamageKind> {
         if self.values.to_native() as usize != values.len() {
             return Err(DamageKind::Content);

@@ -1,11 +1,14 @@
-//! Stores an endpoint's previous identities and its unfinished backfill as extra entries among the
-//! cursors.
+//! Stores two things about an endpoint as extra entries in the cursor list: the identities it had
+//! before a rename, and its unfinished backfill (the sending of older records that were not routed
+//! to it).
 
 use super::{Cursor, CursorSet};
 use crate::scrape::Position;
 
-/// The prefix of entries that are not cursors. `\0ENDPOINT` is a backfill that ends at its
-/// `low_water`. `\0ENDPOINT\0OLD` records a previous identity.
+/// The name prefix of entries in the cursor list that are not real cursors. An entry named
+/// `\0ENDPOINT` means that the endpoint is sent all records before the entry's `low_water`
+/// position, even those addressed to others (a backfill). `\0ENDPOINT\0OLD` means that the endpoint
+/// was previously called `OLD`.
 const MARK: char = '\0';
 impl CursorSet {
     /// Moves a cursor to an endpoint's new identity and remembers the old one. Returns false if
@@ -44,7 +47,8 @@ impl CursorSet {
         former.map(Box::from).collect()
     }
 
-    /// Drops an endpoint's backfill and previous identities.
+    /// Forgets an endpoint's previous identities and its backfill (the sending of older records
+    /// that were not addressed to it).
     pub(super) fn end_marks(&mut self, endpoint: &str) {
         self.end_backfill(endpoint);
         let prefix = format!("{MARK}{endpoint}{MARK}");
@@ -53,19 +57,21 @@ impl CursorSet {
         self.changes += 1;
     }
 
-    /// Sends the endpoint every record before `until`, whatever its route. This lasts across
-    /// restarts until `end_backfill`.
+    /// Starts a backfill: the endpoint is sent every record before `until`, even those addressed
+    /// only to other endpoints. This lasts across restarts until `end_backfill`.
     pub fn begin_backfill(&mut self, endpoint: &str, until: Position) {
         self.add(&format!("{MARK}{endpoint}"), until);
     }
 
-    /// The end of the endpoint's backfill, if one is running.
+    /// If the endpoint is being sent older records that were not addressed to it (a backfill), the
+    /// position at which those records end.
     pub fn backfill_until(&self, endpoint: &str) -> Option<Position> {
         let mark = self.get(&format!("{MARK}{endpoint}"));
         mark.map(|mark| mark.low_water)
     }
 
-    /// The current position and the end of every backfill that retains segments.
+    /// For each endpoint that is being backfilled with older records, its acknowledged position and
+    /// the end of the backfill. Endpoints whose cursors no longer retain segments are left out.
     pub(crate) fn backfills(&self) -> impl Iterator<Item = (Position, Position)> {
         let marks = self.cursors.iter();
         marks.filter_map(|mark| {
@@ -75,13 +81,14 @@ impl CursorSet {
         })
     }
 
-    /// All pairs of current and previous identity.
+    /// A pair of current and previous identity for every recorded rename of an endpoint.
     pub(crate) fn all_former(&self) -> impl Iterator<Item = (&str, &str)> {
         let marks = self.cursors.iter();
         marks.filter_map(|mark| mark.endpoint.strip_prefix(MARK)?.split_once(MARK))
     }
 
-    /// Ends a backfill, because it is complete or the endpoint is gone.
+    /// Stops sending an endpoint older records that were not addressed to it (a backfill), because
+    /// all are sent or the endpoint is gone.
     pub fn end_backfill(&mut self, endpoint: &str) {
         if let Ok(index) = self.find(&format!("{MARK}{endpoint}")) {
             self.cursors.remove(index);

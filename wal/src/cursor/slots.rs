@@ -1,5 +1,5 @@
-//! Encodes the cursors for a file of two alternating checksummed slots, and reads the newest valid
-//! one.
+//! Encodes and decodes the cursor file. It has two checksummed slots, each holding all cursors.
+//! Saves alternate between them, and reading uses the newest valid one.
 
 use super::{Cursor, CursorSet};
 use crate::format::{CURSOR_MAGIC, CURSOR_SLOT_BYTES, CURSOR_SLOT_DOUBLINGS_MAX, VERSION};
@@ -8,7 +8,7 @@ use crate::scrape::Position;
 /// The size of a slot's header, which precedes its cursors.
 const SLOT_HEADER_BYTES: usize = 32;
 
-/// One slot to write to the cursor file.
+/// One encoded copy of all cursors, to be written to one of the cursor file's two slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotWrite {
     /// The offset in the file.
@@ -25,7 +25,8 @@ pub struct SlotWrite {
 pub struct CursorFile {
     /// The cursors of the newest valid slot; empty if there is none.
     pub cursors: CursorSet,
-    /// The number of slots that are in use but unreadable (0 to 2).
+    /// How many of the file's two slots, which each hold a copy of the cursors, were written but
+    /// are unreadable (0 to 2).
     pub slots_damaged: u32,
 }
 
@@ -51,7 +52,9 @@ impl CursorSet {
         self.doublings = self.doublings.max(doublings);
         let mut generation = self.generation + 1;
         if self.doublings > self.saved_doublings && generation.is_multiple_of(2) {
-            // A larger first slot would overwrite the second one, which holds the last save.
+            // The slots are growing, and a larger first slot would overwrite the second one, which
+            // holds the last save. Skip a save number, so that this save goes to the new second
+            // slot.
             generation += 1;
         }
         let len = (bytes.len() - SLOT_HEADER_BYTES) as u32;
@@ -71,8 +74,8 @@ impl CursorSet {
         })
     }
 
-    /// Records that `slot` is on disk. Do not call it after a failed write, so that `encode` reuses
-    /// the same slot and the other stays valid.
+    /// Records that `slot` is on disk. Do not call this after a failed write: the next `encode`
+    /// must then use the same slot again, so that the other slot stays valid.
     pub fn saved(&mut self, slot: &SlotWrite) {
         self.generation = slot.generation;
         self.saved_doublings = slot.doublings;
@@ -84,13 +87,15 @@ fn slot_bytes(doublings: u32) -> usize {
     CURSOR_SLOT_BYTES << doublings
 }
 
-/// The doublings needed to fit `bytes`, or `None` if there would be too many.
+/// How many times the initial slot size must be doubled to hold `bytes`, or `None` if that exceeds
+/// the maximum.
 fn doublings_for(bytes: usize) -> Option<u32> {
     (0..=CURSOR_SLOT_DOUBLINGS_MAX).find(|doublings| bytes <= slot_bytes(*doublings))
 }
 
 /// Reads the newest valid slot of a cursor file. The first slot is at offset 0, the second at the
-/// slot size. Remains of smaller slots have older generations.
+/// slot size. Data left from before the slots grew is ignored, because its save counter
+/// (`generation`) is lower.
 pub fn decode(bytes: &[u8]) -> CursorFile {
     let mut cursors = decode_slot(bytes);
     let mut slots_damaged = u32::from(cursors.is_none() && !is_unused(bytes));
@@ -115,7 +120,8 @@ pub fn decode(bytes: &[u8]) -> CursorFile {
     }
 }
 
-/// A slot that was never written is empty, or a hole before the second one.
+/// Whether a slot was never written. It is then empty, or all zeros because only the second slot
+/// was written.
 fn is_unused(slot: &[u8]) -> bool {
     let slot = &slot[..slot.len().min(CURSOR_SLOT_BYTES)];
     slot.iter().all(|byte| *byte == 0)
@@ -237,15 +243,16 @@ mod tests {
                     Some(&slot),
                     "the same after a failure"
                 );
-                // The last bytes are the same as in the slot's old content.
+                // Stop short of the last bytes: they equal the slot's old content, so a write
+                // without them would still be complete.
                 let last = slot.bytes.len() - 22;
                 for part in [1, 20, 40, slot.bytes.len() / 2, last] {
                     let mut torn = file.clone();
                     write(&mut torn, &slot, part);
                     let read = decode(&torn);
                     assert_eq!(state(&read.cursors), before, "step {step}, {part} bytes");
-                    // The next run continues from that state, and its own save is read back
-                    // correctly.
+                    // The next run continues from the cursors that were read back, and its own save
+                    // is also read correctly.
                     let mut next = read.cursors;
                     grow(&mut next, endpoints);
                     let again = next.encode().expect("it fits");
@@ -261,8 +268,8 @@ mod tests {
         }
     }
 
-    /// A save that grows the slots reaches the disk but reports failure. The next save, with few
-    /// endpoints, must still win.
+    /// A save that enlarges the slots reaches the disk but reports failure. A restart must still
+    /// read the next save, which has few endpoints, and not that one.
     #[test]
     fn a_larger_slot_that_was_not_known_to_be_saved_is_not_found_again() {
         for small_saves in 1..4 {

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A reader that goes through an agent's log from beginning to end.
+/// A reader that goes through a Prometheus agent's write-ahead log from beginning to end.
 #[derive(Debug)]
 pub struct AgentLog {
     storage: Arc<dyn Storage>,

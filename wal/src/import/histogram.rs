@@ -69,7 +69,8 @@ fn put_spans(out: &mut Vec<u8>, field: u32, bytes: &mut Bytes<'_>) -> Option<()>
     Some(())
 }
 
-/// `field` is the field number for integer deltas. Float counts use the next number.
+/// Converts the positive or the negative buckets of a histogram. `field` is the protobuf field
+/// number for integer deltas. Float counts use the next number.
 fn put_buckets(out: &mut Vec<u8>, field: u32, bytes: &mut Bytes<'_>, is_float: bool) -> Option<()> {
     let count = bytes.unsigned()?;
     let mut packed = Vec::new();
@@ -111,8 +112,8 @@ mod tests {
 
     #[test]
     fn counts_of_both_kinds_get_their_fields() {
-        // Hint 2, schema -1, zero threshold 1.0, zero count 3, count 300, sum 2.0; one positive
-        // span (-2, 2) with differences 5 and -4; nothing negative.
+        // Reset hint 2, schema -1, zero threshold 1.0, zero count 3, count 300, sum 2.0; one
+        // positive span (offset -2, length 2) with bucket deltas 5 and -4; no negative buckets.
         let mut record = vec![2, 1];
         record.extend(1f64.to_bits().to_be_bytes());
         record.extend([3, 0xac, 2]);
@@ -135,7 +136,7 @@ mod tests {
             );
         }
 
-        // The same with floats and one bound.
+        // A histogram with float counts and one custom bucket bound.
         let mut record = vec![0, 105];
         for value in [0.0, 0.5, 1.5, 2.0f64] {
             record.extend(value.to_bits().to_be_bytes());

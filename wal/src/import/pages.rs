@@ -31,7 +31,7 @@ pub enum Item<'a> {
 pub struct PageDamage {
     /// First byte, from the start of the file.
     pub from: u64,
-    /// Byte after the last one.
+    /// The offset just past the last damaged byte.
     pub to: u64,
     /// The kind of damage.
     pub fault: PageFault,
@@ -110,8 +110,8 @@ impl Pages {
             let end = at + HEADER_BYTES + data.len();
             if crc32c::crc32c(data) != checksum {
                 self.lose();
-                // The length may be damaged too. If the next fragment is also bad, give up the
-                // page.
+                // The fragment's length may be damaged too. If the previous fragment was also bad,
+                // skip the rest of the page.
                 let to = if was_bad { page.len() } else { end };
                 each(place(at, to, PageFault::Checksum));
                 if was_bad {
@@ -211,7 +211,8 @@ fn uncompressed<'a>(kind: u8, bytes: &'a [u8], plain: &'a mut Vec<u8>) -> Option
     plain.clear();
     if kind & FLAG_SNAPPY != 0 {
         let len = snap::raw::decompress_len(bytes).ok()?;
-        // Three bytes expand to at most 64, so do not allocate for an impossible length.
+        // In snappy, three bytes expand to at most 64. Reject a claimed length that is impossible
+        // or too large before allocating memory for it.
         if len > RECORD_BYTES_MAX || len / 32 > bytes.len() {
             return None;
         }

@@ -9,7 +9,8 @@ pub trait Visitor {
     fn series(&mut self, number: u64, labels: &[(&str, &str)]);
     /// A float sample.
     fn sample(&mut self, sample: Sample);
-    /// A native histogram, as `Histogram` of remote write 1.0 without its timestamp.
+    /// Receives a native histogram sample. `bytes` is the `Histogram` message of remote write 1.0
+    /// without its timestamp.
     fn histogram(&mut self, number: u64, timestamp_ms: i64, bytes: &[u8]);
     /// An exemplar with its labels.
     fn exemplar(&mut self, sample: Sample, labels: &[(&str, &str)]);
@@ -33,7 +34,7 @@ pub struct Sample {
 pub enum Kind {
     /// Labels of series.
     Series,
-    /// The float samples of one append.
+    /// Float samples that Prometheus appended together.
     Samples,
     /// Native histogram samples.
     Histograms,
@@ -48,7 +49,7 @@ pub enum Kind {
 pub enum RecordFault {
     /// The record's type is unknown to this release.
     Unknown(u8),
-    /// The record is invalid. Its contents up to the error have been visited.
+    /// The record is invalid. Its contents up to the error were already passed to the `Visitor`.
     Malformed,
 }
 
@@ -96,7 +97,8 @@ fn series(bytes: &mut Bytes<'_>, visitor: &mut dyn Visitor) -> Option<()> {
     Some(())
 }
 
-/// Reads samples whose series and time are deltas from the record's header.
+/// Reads samples whose series reference and timestamp are stored as differences from those at the
+/// start of the record.
 fn old_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
     if bytes.is_empty() {
         return Some(());
@@ -116,8 +118,8 @@ fn old_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Optio
     Some(())
 }
 
-/// Reads samples whose series is a delta from the previous sample's, and whose time is a delta from
-/// the first sample's.
+/// Reads samples whose series reference is stored as a difference from the previous sample's, and
+/// whose timestamp as a difference from the first sample's.
 fn new_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
     if bytes.is_empty() {
         return Some(());

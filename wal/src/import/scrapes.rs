@@ -44,16 +44,18 @@ pub struct Counts {
 /// Unix epoch).
 pub type Since = Box<dyn Fn(&str, &str) -> i64>;
 
-/// Assembles scrapes from records.
+/// Assembles scrapes from the records of a Prometheus agent's log.
 pub struct Scrapes {
     since: Since,
     series: AHashMap<u64, Series>,
     targets: Vec<ImportedTarget>,
     by_name: AHashMap<(Box<str>, Box<str>), usize>,
     route: Arc<Route>,
-    /// Series of the record that is being read: number, target, label bytes.
+    /// The series declared by the record being read. For each: its reference number, the index of
+    /// its target in `targets`, and its encoded labels.
     declared: Vec<(u64, usize, Vec<u8>)>,
-    /// Counts the sample records read so far, and so identifies the current append.
+    /// The number of sample records read so far. It identifies the current batch of samples that
+    /// the agent appended together.
     append: u64,
     ready: VecDeque<Arc<Scrape>>,
     counts: Counts,
@@ -69,11 +71,13 @@ struct ImportedTarget {
     target: Arc<Target>,
     since_ms: i64,
     pending: Pending,
-    /// The layout of the last scrape.
+    /// The list of series of the target's last scrape, which the next scrape reuses if it has the
+    /// same series.
     layout: Option<KnownLayout>,
 }
 
-/// A layout, and the blocks (by id) and entries that it is made of.
+/// A `Layout` (a scrape's list of series) kept for reuse. `entries` identifies each series by the
+/// id of its block and its index in that block.
 struct KnownLayout {
     entries: Vec<(Id, u32)>,
     layout: Arc<Layout>,
@@ -84,7 +88,8 @@ struct KnownLayout {
 struct Pending {
     append: u64,
     timestamp_ms: i64,
-    /// Each series' index in `values`, by reference number.
+    /// Maps a series' reference number in the Prometheus log to the index of its sample in
+    /// `values`.
     places: AHashMap<u64, u32>,
     entries: Vec<(Arc<Block>, u32)>,
     values: Vec<f64>,
@@ -142,7 +147,7 @@ impl Scrapes {
         self.targets.len()
     }
 
-    /// Groups the series declared by the last record into blocks.
+    /// Groups the series declared by the last record into `Block`s, which store their labels.
     fn declare(&mut self) {
         let mut declared = std::mem::take(&mut self.declared);
         declared.sort_by_key(|(_, target, _)| *target);
@@ -197,8 +202,8 @@ impl Scrapes {
         index
     }
 
-    /// Adds a sample to its target's pending scrape or a new one. Returns the target's and the
-    /// sample's index.
+    /// Adds a sample to its target's unfinished scrape, or starts a new scrape with it. Returns the
+    /// index of the target and the index of the sample in the scrape.
     fn add(
         &mut self,
         number: u64,
@@ -321,7 +326,8 @@ impl Visitor for Scrapes {
             self.counts.series_malformed += 1;
             return;
         };
-        // Checkpoints and restarts declare known series again.
+        // The series may be known already, because Prometheus declares series again in checkpoints
+        // and after restarts.
         if let Some(known) = self.series.get(&number) {
             let labels = known.block.labels.get();
             let (range, _) = labels.entry(known.entry);

@@ -1,4 +1,4 @@
-//! Places a scrape in the open segment, or only in memory while the disk is failing.
+//! Adds a scrape to the open segment, or keeps it only in memory while the disk is failing.
 
 use super::{ShardLog, Write};
 use crate::scrape::{Position, Scrape};
@@ -8,11 +8,13 @@ use crate::segments::{OnDisk, SegmentInfo, start_of};
 use crate::tail::Entry;
 use std::sync::Arc;
 
-/// Largest `segment_bytes_max`: leaves room for one more scrape with its definitions.
+/// The upper bound on the `segment_bytes_max` option. It leaves room in the 32-bit offsets for one
+/// more scrape and the definitions, such as labels, that it refers to.
 const SEGMENT_BYTES_MAX: u32 = 2 << 30;
-/// Larger write buffers are not reused.
+/// Write buffers larger than this are not reused.
 pub(super) const BUFFER_BYTES_MAX: usize = 4 << 20;
-/// The distance between the positions of records that are only in memory.
+/// Records that are only in memory have no file offset, so each gets a position this many bytes
+/// after the previous one.
 const MEMORY_ONLY_STEP: u32 = 16;
 
 impl ShardLog {
@@ -35,7 +37,8 @@ impl ShardLog {
             || end >= self.options.segment_bytes_max.min(SEGMENT_BYTES_MAX)
             || (end >= self.options.segment_bytes_min
                 && running >= fixed * u64::from(self.options.definition_ratio))
-            // Caps delete whole segments, so several must fit under a cap.
+            // Size limits are enforced by deleting whole segments, so several segments must fit
+            // within the smallest limit.
             || (u64::from(end) >= self.capped.segment_bytes && running >= fixed);
         self.segments.update(segment, |info| {
             info.bytes = end;
@@ -125,9 +128,10 @@ impl ShardLog {
         }
     }
 
-    /// Evicts the oldest records while the in-memory tail exceeds its size limit. Written records
-    /// can still be read from disk, unwritable ones count as lost, and those being written are
-    /// kept. Written records are also evicted by age, so that a receiver's outage costs no memory.
+    /// Evicts the oldest records from memory while they take more than `tail_bytes_max` bytes.
+    /// Records already written can still be read from disk, those that could not be written count
+    /// as lost, and those being written are kept. Written records are also evicted by age, so that
+    /// a receiver's outage costs no memory.
     pub(super) fn bound_tail(&mut self, now_ms: i64) {
         let oldest_ms = now_ms.saturating_sub(self.options.tail_age_ms_max);
         while self.tail.len() > 1 {

@@ -1,7 +1,8 @@
-//! Measures each endpoint's backlog against its own caps and decides which segments it must skip.
+//! Measures each endpoint's backlog against its own size and age limits (caps), and decides which
+//! segments it must skip.
 //!
-//! Only closed segments count. A segment is charged by the share of its samples that are for the
-//! endpoint, so other endpoints' records cost it nothing.
+//! Only closed segments count. A segment's size counts towards an endpoint in proportion to the
+//! samples in it that are for that endpoint, so records for other endpoints do not count.
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
@@ -12,9 +13,9 @@ use crate::share::Owner;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Segments are sized so that this many fit under the smallest byte cap.
+/// Segments are sized so that this many fit within the smallest size limit.
 const SEGMENTS_PER_CAP: u64 = 8;
-/// Caps never close a segment below this size.
+/// A segment is never closed below this size just to fit a size limit.
 const SEGMENT_BYTES_MIN: u64 = 256 << 10;
 
 /// The limits on one endpoint's backlog in this log.
@@ -24,9 +25,10 @@ pub struct EndpointCap {
     pub endpoint: Box<str>,
     /// The endpoint's previous identities, whose records count as its own.
     pub former: Vec<Box<str>>,
-    /// The limit on its share of segment bytes.
+    /// The limit on the bytes of unacknowledged segments, counting only this endpoint's share of
+    /// each.
     pub bytes_max: Option<u64>,
-    /// The limit on the age of a segment's newest record.
+    /// The endpoint skips a segment once the segment's newest record is older than this.
     pub age_ms_max: Option<i64>,
 }
 
@@ -35,34 +37,38 @@ pub struct EndpointCap {
 pub struct Uncounted {
     /// Sequence number of the segment.
     pub segment: u64,
-    /// The argument for `share::samples_for`.
+    /// One record filter for each endpoint whose samples must be counted. Pass the list to
+    /// `share::samples_for`.
     pub owners: Vec<Owner>,
     endpoints: Vec<Box<str>>,
 }
 
-/// A segment that an endpoint skips because of its cap.
+/// A segment that an endpoint skips because its backlog exceeds its own size or age limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// The endpoint's identity.
     pub endpoint: Box<str>,
-    /// `EndpointBytes` or `EndpointAge`.
+    /// Which limit was exceeded: `EndpointBytes` or `EndpointAge`.
     pub cap: Cap,
     /// Sequence number of the segment.
     pub segment: u64,
-    /// Records before this offset are acknowledged, or are in memory and counted by the sender.
+    /// The offset from which to count lost samples. Earlier records are acknowledged, or were
+    /// already put in a request and are counted by the sender.
     pub from: u32,
-    /// The argument for `share::samples_for`.
+    /// A filter for the endpoint's records. Pass it to `share::samples_for` to count the lost
+    /// samples.
     pub owner: Owner,
-    /// The segment's total samples, as a fallback if it cannot be read.
+    /// The segment's total number of samples, which is used as the loss if the segment cannot be
+    /// read.
     pub samples_max: u64,
 }
 
-/// The samples that an endpoint lost by exceeding one of its own caps.
+/// The samples that an endpoint lost because its backlog exceeded its own size or age limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     /// The endpoint's identity.
     pub endpoint: Box<str>,
-    /// The cap that was exceeded.
+    /// The size or age limit that was exceeded.
     pub cap: Cap,
     /// The position at which the endpoint continues.
     pub until: Position,
@@ -70,12 +76,13 @@ pub struct Loss {
     pub samples: u64,
 }
 
-/// The caps of all endpoints.
+/// The size and age limits on the backlogs of all endpoints.
 #[derive(Debug)]
 pub(super) struct EndpointCaps {
     all: Vec<CappedEndpoint>,
     losses: Vec<Loss>,
-    /// The size at which a segment may be closed because of the caps.
+    /// The size from which a segment may be closed early, so that several segments fit within the
+    /// smallest size limit.
     pub(super) segment_bytes: u64,
 }
 
@@ -87,7 +94,8 @@ struct CappedEndpoint {
 }
 
 impl EndpointCaps {
-    /// Starts without endpoint caps, with only the whole log's cap.
+    /// Creates the initial state: no endpoint has limits of its own, and only the whole log's size
+    /// limit applies.
     pub(super) fn none(retention_bytes_max: Option<u64>) -> Self {
         Self {
             all: Vec::new(),
@@ -97,7 +105,7 @@ impl EndpointCaps {
     }
 }
 
-/// The segment size that suits the smallest byte cap.
+/// The segment size at which several segments fit within the smallest size limit.
 fn segment_bytes(cap_bytes_min: Option<u64>) -> u64 {
     cap_bytes_min.map_or(u64::MAX, |max| {
         (max / SEGMENTS_PER_CAP).max(SEGMENT_BYTES_MIN)
@@ -105,7 +113,7 @@ fn segment_bytes(cap_bytes_min: Option<u64>) -> u64 {
 }
 
 impl ShardLog {
-    /// Replaces the caps of all endpoints.
+    /// Replaces the size and age limits of all endpoints' backlogs.
     pub fn set_endpoint_caps(&mut self, caps: Vec<EndpointCap>) {
         let mut before = std::mem::take(&mut self.capped.all);
         let all = caps.into_iter().map(|cap| {
@@ -124,8 +132,8 @@ impl ShardLog {
         self.capped.segment_bytes = segment_bytes(smallest);
     }
 
-    /// The next segment whose samples must be counted for a byte cap. Pass the result to `counted`
-    /// and ask again.
+    /// The next segment whose samples must be counted per endpoint, to enforce the endpoints' size
+    /// limits. Pass the counts to `counted`, then call this again.
     pub fn uncounted(&self) -> Option<Uncounted> {
         let mut found: Option<Uncounted> = None;
         let all = self.capped.all.iter();
@@ -150,7 +158,8 @@ impl ShardLog {
         found
     }
 
-    /// Stores a segment's sample count for each of `asked.owners`.
+    /// Stores how many samples of the segment in `asked` are for each endpoint. `samples` is in the
+    /// order of `asked.owners`.
     pub fn counted(&mut self, asked: &Uncounted, samples: &[u64]) {
         for (endpoint, samples) in asked.endpoints.iter().zip(samples) {
             let mut all = self.capped.all.iter_mut();
@@ -160,9 +169,9 @@ impl ShardLog {
         }
     }
 
-    /// Advances endpoints that exceed their caps past their oldest segments, and returns the
-    /// skipped segments. The caller must count their samples and report them with `lost` before any
-    /// file is deleted.
+    /// Advances each endpoint whose backlog exceeds its own size or age limit past its oldest
+    /// segments, and returns the skipped segments. The caller must count their samples and report
+    /// them with `lost` before any file is deleted.
     pub fn cut(&mut self, now_ms: i64) -> Vec<Cut> {
         let mut cuts = Vec::new();
         for one in &self.capped.all {
@@ -205,7 +214,7 @@ impl ShardLog {
         cuts
     }
 
-    /// Records how many samples an endpoint lost in `cut`.
+    /// Records how many samples an endpoint lost by skipping the segment that `cut` describes.
     pub fn lost(&mut self, cut: &Cut, samples: u64) {
         self.capped.losses.push(Loss {
             endpoint: cut.endpoint.clone(),
@@ -215,12 +224,13 @@ impl ShardLog {
         });
     }
 
-    /// Takes the losses since the last call, for the senders.
+    /// Returns the endpoints' sample losses since the last call, so that they can be passed to the
+    /// endpoints' senders.
     pub fn take_losses(&mut self) -> Vec<Loss> {
         std::mem::take(&mut self.capped.losses)
     }
 
-    /// Appends each endpoint's use of its own caps.
+    /// Appends to `uses` how close each endpoint's backlog is to its own size and age limits.
     pub(super) fn add_endpoint_uses(&self, now_ms: i64, uses: &mut Vec<CapUse>) {
         for one in &self.capped.all {
             let Some(cursor) = self.cursors.get(&one.cap.endpoint) else {
@@ -277,7 +287,8 @@ impl ShardLog {
 }
 
 impl CappedEndpoint {
-    /// The endpoint's share of a segment's bytes, which is 0 until it is counted.
+    /// The endpoint's share of a segment's bytes. It is 0 until the endpoint's samples in the
+    /// segment have been counted.
     fn bytes_of(&self, info: &SegmentInfo) -> u64 {
         let own = self.samples.get(&info.segment).copied().unwrap_or(0);
         let own = own.min(info.samples);

@@ -1,5 +1,5 @@
 //! The live write-ahead log of a shard: encodes scrapes, keeps the newest in memory, and queues
-//! file writes for the driver. It does no I/O itself.
+//! file writes. It does no I/O itself; a separate task, the driver, performs the writes.
 //!
 //! A shard holds it as `Rc<RefCell<ShardLog>>`. The scraper appends, the driver calls `take_writes`
 //! and reports the results, and senders read with `tail_after`. No borrow may last across an await.
@@ -38,18 +38,23 @@ pub struct ShardLog {
     pool: Rc<ScrapePool>,
     open: Option<SegmentWriter>,
     next_segment: u64,
-    /// While writing is suspended, the position of the next record.
+    /// While writing is suspended after a disk failure and records are kept only in memory, the
+    /// position that the next record gets.
     memory_only: Option<Position>,
-    /// While writing is suspended, the first position that must be rewritten.
+    /// While writing is suspended after a disk failure, the position from which records must be
+    /// written again when it resumes.
     rewrite_from: Option<Position>,
-    /// The range of positions that was rewritten after a disk failure. New segment headers record
-    /// it until the log is synced up to the given position.
+    /// The range of old positions whose records were written again after a disk failure, and the
+    /// end position of the new copies. New segment headers record the range until the log is synced
+    /// up to that end.
     replaces: Option<(Replaced, Position)>,
-    /// Bytes of rewritten records that are not yet written.
+    /// The size of the pending writes just after writing resumed following a disk failure. It is
+    /// reset to 0 once they are written.
     rewriting_bytes: u64,
     outbox: VecDeque<Write>,
     outbox_bytes: u64,
-    /// The end and size of each chunk that the driver is writing.
+    /// The end position and size of each write that was handed to the I/O task and that the task
+    /// has not yet reported as done.
     taken: VecDeque<(Position, u64)>,
     taken_bytes: u64,
     tail: Tail,
@@ -65,9 +70,9 @@ pub struct ShardLog {
     write_bytes_before: usize,
     /// The number of records in the previous segment.
     records_before: u64,
-    /// The state of the search for segments to thin.
+    /// The state of the search for segments that can be rewritten without the records already sent.
     thinning_search: thin::ThinningSearch,
-    /// Endpoints with caps of their own.
+    /// The size and age limits of individual endpoints' backlogs.
     capped: endpoints::EndpointCaps,
 }
 
@@ -115,7 +120,8 @@ impl ShardLog {
         &self.pool
     }
 
-    /// The memory held by the open segment's keyframes.
+    /// The memory used by the open segment's keyframes, the values that each target's later scrapes
+    /// are delta-encoded against.
     pub fn keyframe_bytes(&self) -> usize {
         self.open.as_ref().map_or(0, |open| open.keyframe_bytes())
     }
@@ -126,8 +132,9 @@ impl ShardLog {
         self.buffers.clear();
     }
 
-    /// Adds the segments and cursors that recovery found. Existing cursors take precedence. Until
-    /// this is called, reading an older position returns `TailRead::Behind` and `DiskRead::NotYet`.
+    /// Adds the segments and cursors that startup recovery found on disk. Existing cursors take
+    /// precedence. Until this is called, records of previous runs cannot be read: lookups return
+    /// `TailRead::Behind` and `DiskRead::NotYet`.
     pub fn adopt(&mut self, recovered: Recovered) {
         self.count_damage(&recovered.damage);
         let missing = recovered
@@ -141,7 +148,8 @@ impl ShardLog {
         self.cursors.adopt(recovered.cursors);
     }
 
-    /// Whether `adopt` has been called. Until then, no cursor may be added or saved.
+    /// Whether the segments and cursors found by startup recovery have been added with `adopt`.
+    /// Until then, no cursor may be added or saved.
     pub fn adopted(&self) -> bool {
         self.segments.adopted()
     }
@@ -178,10 +186,11 @@ impl ShardLog {
         self.tail.forget_target(target_id);
     }
 
-    // Methods for senders.
+    // Methods for the senders, the tasks that read records and send them by remote write.
 
-    /// The oldest readable position, at which new cursors start. A new endpoint skips older records
-    /// because they are not routed to it, while an endpoint whose cursor was lost misses nothing.
+    /// The oldest readable position, at which new cursors start. This is safe for a new endpoint,
+    /// which skips older records because they are not addressed to it. An endpoint whose cursor was
+    /// lost misses nothing.
     pub fn begin(&self) -> Position {
         let disk = self.segments.begin();
         disk.map_or(self.tail.start(), |begin| begin.min(self.tail.start()))
@@ -222,24 +231,25 @@ impl ShardLog {
         }
     }
 
-    /// The segments on disk, which a sender reads when `tail_after` returns `Behind`.
+    /// The segments on disk. A sender reads them when the records that it needs are no longer in
+    /// memory.
     pub fn segments(&self) -> &Segments {
         &self.segments
     }
 
-    /// The endpoints' cursors, which the driver saves.
+    /// The endpoints' cursors. The task that writes the log's files also saves them.
     pub fn cursors(&self) -> &CursorSet {
         &self.cursors
     }
 
-    /// The cursors, for updating.
+    /// Mutable access to the endpoints' cursors (positions in the log).
     pub fn cursors_mut(&mut self) -> &mut CursorSet {
         &mut self.cursors
     }
 
-    // Methods for the driver.
+    // Methods for the driver, the task that performs the log's file writes.
 
-    /// The number of bytes that `take_writes` would return.
+    /// The number of encoded bytes that have not yet been handed to the I/O task by `take_writes`.
     pub fn pending_bytes(&self) -> u64 {
         self.outbox_bytes
             + self
@@ -256,7 +266,7 @@ impl ShardLog {
         writes
     }
 
-    /// Returns a written buffer for reuse.
+    /// Takes back a buffer whose bytes have been written, so that the log can reuse it.
     pub fn give_back(&mut self, bytes: Vec<u8>) {
         let small = (1..=BUFFER_BYTES_MAX).contains(&bytes.capacity());
         if small && self.buffers.len() < BUFFERS_KEPT {
@@ -264,7 +274,8 @@ impl ShardLog {
         }
     }
 
-    /// Like `take_writes`, but appends to `writes`.
+    /// Appends the pending file operations to `writes`, like `take_writes` but without a new
+    /// vector.
     pub fn take_writes_into(&mut self, now_ms: i64, writes: &mut Vec<Write>) {
         if let Some(open) = &self.open
             && now_ms.saturating_sub(open.created_ms) >= self.options.segment_age_ms_max
@@ -322,11 +333,11 @@ impl ShardLog {
         }
     }
 
-    /// Suspends writing after a failure. Unwritten bytes are dropped, and until `resume` records
-    /// are only in memory and count as not durable. It may be called repeatedly.
+    /// Suspends writing after a failure. Unwritten bytes are dropped. Until `resume` is called,
+    /// records are kept only in memory and count as not durable. This may be called repeatedly.
     ///
-    /// Earlier writes may still be synced and reported, unless a sync failed. After that, `written`
-    /// and `synced` must not be called for existing segments.
+    /// The caller may still sync earlier writes and report them, unless a sync has failed. After a
+    /// failed sync, `written` and `synced` must not be called for existing segments.
     pub fn write_failed(&mut self, failure: WriteFailure) {
         match failure {
             WriteFailure::NoSpace => self.stats.failures_no_space += 1,
@@ -353,20 +364,21 @@ impl ShardLog {
         self.enter_memory_only();
     }
 
-    /// True after `write_failed` until `resume`.
+    /// Whether writing is suspended after a disk failure: from `write_failed` until `resume`.
     pub fn suspended(&self) -> bool {
         self.memory_only.is_some()
     }
 
-    /// An estimate of the bytes that `resume` will rewrite.
+    /// An estimate of the bytes that must be written again when writing resumes after a disk
+    /// failure.
     pub fn bytes_to_write_again(&self) -> u64 {
         self.rewrite_from
             .map_or(0, |from| self.tail.bytes_from(from))
     }
 
     /// Resumes writing in a new segment, starting with the records that may not have reached the
-    /// disk. They get new positions, and the old ones stay valid until acknowledged. With a full
-    /// tail this takes a few tenths of a second.
+    /// disk. They get new positions, and the old ones stay valid until acknowledged. If the
+    /// in-memory records are at their size limit, this takes a few tenths of a second.
     pub fn resume(&mut self, now_ms: i64) {
         let to = self.end();
         self.memory_only = None;
@@ -377,7 +389,9 @@ impl ShardLog {
         if let Some((before, _)) = self.replaces
             && self.low_water >= self.tail.start()
         {
-            // Every record that has left memory is acknowledged.
+            // The previous rewrite after a disk failure is not synced yet, so extend the range of
+            // replaced records back to its start. This loses nothing, because every record that has
+            // left memory is acknowledged.
             from = from.min(before.from);
         }
         self.segments.cut(from);
@@ -404,12 +418,13 @@ impl ShardLog {
         });
     }
 
-    /// The current position of a record that may have been rewritten.
+    /// The current position of a record, which differs from `position` if the record was rewritten
+    /// after a disk failure.
     pub fn place_of(&self, position: Position) -> Position {
         self.cursors.place_of(position)
     }
 
-    /// Drops the records before `low_water`, which every endpoint has acknowledged, from the tail.
+    /// Drops from memory the records before `low_water`, which every endpoint has acknowledged.
     /// Returns the closed segments that may be deleted.
     pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
         self.low_water = self.low_water.max(low_water);
@@ -451,7 +466,7 @@ impl ShardLog {
         self.synced
     }
 
-    /// Counters since the start.
+    /// The log's statistics since the process started.
     pub fn stats(&self) -> LogStats {
         LogStats {
             tail_records: self.tail.len() as u64,

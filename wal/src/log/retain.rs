@@ -1,11 +1,13 @@
-//! Applies the whole log's byte and age caps, and reports how close each endpoint is to them.
+//! Applies the whole log's size and age limits, and reports how close each endpoint's backlog is to
+//! them.
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
 use crate::segments::{Deletion, DeletionCause};
 
 impl ShardLog {
-    /// Each endpoint's use of the log's caps and of its own.
+    /// How close each endpoint's backlog is to the whole log's size and age limits, and to the
+    /// endpoint's own.
     pub fn cap_uses(&self, now_ms: i64) -> Vec<CapUse> {
         let (bytes_max, age_ms_max) = (
             self.options.retention_bytes_max,

@@ -1,4 +1,5 @@
-//! Chooses segments to thin: closed segments that only stalled endpoints still need.
+//! Chooses segments to thin, that is, to rewrite without the records already sent. Candidates are
+//! closed segments that only stalled endpoints still need.
 
 use super::ShardLog;
 use crate::cursor::{Cursor, CursorSet};
@@ -8,29 +9,32 @@ use crate::thin::{Thinnable, Thinned};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// The most segments examined per call.
+/// The most segments that one call of `thinnable` examines in its search for a segment worth
+/// rewriting.
 const SEGMENTS_PER_CALL: usize = 16;
 
-/// The state that `thinnable` keeps between calls.
+/// The state of the search for segments that can be rewritten without the records already sent.
 #[derive(Debug, Default)]
 pub(super) struct ThinningSearch {
     by_segment: BTreeMap<u64, Observation>,
-    /// The segment at which the next call starts.
+    /// The segment at which the search continues next time.
     next: u64,
 }
 
-/// One observation of a segment. `waiting` hashes the endpoints that need it and their positions.
+/// The state of a segment when it was last considered for rewriting. `waiting` is a hash of the
+/// endpoints that still need the segment and of their positions in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Observation {
     waiting: u64,
-    /// Whether thinning was already tried for these endpoints.
+    /// Whether rewriting the segment was already tried while the same endpoints were waiting for
+    /// it.
     tried: bool,
 }
 
 impl ShardLog {
-    /// Finds a closed segment that some endpoints have acknowledged, while the others have made no
-    /// progress since it was last examined. A segment is returned once per set of waiting
-    /// endpoints. Call this about once a second.
+    /// Finds a closed segment to rewrite without the records already sent: one that some endpoints
+    /// have acknowledged, while the others have made no progress in it since it was last examined.
+    /// A segment is returned once per set of waiting endpoints. Call this about once a second.
     pub fn thinnable(&mut self) -> Option<Thinnable> {
         if !self.adopted() || self.suspended() || self.replaces.is_some() {
             return None;
@@ -61,20 +65,24 @@ impl ShardLog {
         found
     }
 
-    /// Lets `thinnable` return a segment again after an I/O failure.
+    /// Reports that rewriting a segment failed with an I/O error, so that the segment can be chosen
+    /// again.
     pub fn thinning_failed(&mut self, segment: u64) {
         self.thinning_search.by_segment.remove(&segment);
     }
 
-    /// Protects a segment from deletion until `thinned`. Returns false if it is already deleted or
-    /// a new backfill needs all of it.
+    /// Protects a segment from deletion while it is rewritten without the records already sent,
+    /// until `thinned` is called. Returns false if it is already deleted, or if an endpoint needs
+    /// all of its records, even those addressed to others (a backfill).
     pub fn hold_segment(&mut self, segment: u64) -> bool {
         let info = self.segments.iter_from(segment).next();
         let is_needed = info.is_some_and(|info| self.is_needed_whole(info));
         !is_needed && self.segments.hold(segment)
     }
 
-    /// Ends `hold_segment`, with the new file's statistics if it was replaced.
+    /// Allows a segment to be deleted again after an attempt to rewrite it without the records
+    /// already sent. If its file was replaced by a smaller one, `thinned` holds the new file's
+    /// statistics.
     pub fn thinned(&mut self, thinned: Option<&Thinned>) {
         self.segments.let_go();
         let Some(thinned) = thinned else {
@@ -101,7 +109,8 @@ impl ShardLog {
         let before = self.thinning_search.by_segment.get(&info.segment).copied();
         let is_due = before == Some(observation);
         let was_tried = before.is_some_and(|before| before.tried && before.waiting == waiting);
-        // A backfill needs every record.
+        // An endpoint that is being backfilled needs every record, even those addressed to others,
+        // so none can be removed.
         if was_tried || (is_due && self.is_needed_whole(info)) {
             return None;
         }
@@ -121,9 +130,11 @@ impl ShardLog {
         })
     }
 
-    /// Whether a segment is final and large enough to be thinned.
+    /// Whether a segment is closed, safely on disk, and large enough to be worth rewriting without
+    /// the records already sent.
     fn is_closed(&self, info: &SegmentInfo) -> bool {
-        // Records after this position may have to be rewritten.
+        // Find the position up to which the log is safely on disk. Later records may still have to
+        // be written again after a disk failure.
         let safe = match self.options.hold_until_synced {
             true => self.synced,
             false => self.written,
@@ -134,7 +145,8 @@ impl ShardLog {
             && info.bytes >= self.options.thin_bytes_min
     }
 
-    /// Whether a backfill needs all records of a segment.
+    /// Whether an endpoint that is being backfilled (sent older records, whatever endpoints they
+    /// were for) still needs all records of a segment.
     fn is_needed_whole(&self, info: &SegmentInfo) -> bool {
         let (begin, end) = (start_of(info.segment), end_of(info));
         let mut backfills = self.cursors.backfills();
@@ -148,7 +160,8 @@ impl ShardLog {
         let waiting: BTreeSet<&str> = waits.map(|cursor| &*cursor.endpoint).collect();
         let names = self.cursors.iter().map(|cursor| &*cursor.endpoint);
         let mut done: BTreeSet<&str> = names.filter(|name| !waiting.contains(name)).collect();
-        // A waiting endpoint also needs the records of its previous names.
+        // An endpoint that has not yet acknowledged everything before `end` also needs the records
+        // addressed to its previous names.
         let mut needed = waiting.clone();
         let mut former_done = Vec::new();
         for (endpoint, former) in self.cursors.all_former() {
@@ -167,11 +180,12 @@ impl ShardLog {
 /// A sorted snapshot of the cursors, for examining many segments.
 #[derive(Debug)]
 struct CursorSnapshot {
-    /// The position and name hash of each cursor that retains segments, sorted.
+    /// For each cursor that keeps segments from being deleted, its acknowledged position and a hash
+    /// of its endpoint's name, sorted.
     holding: Vec<(Position, u64)>,
-    /// Prefix sums of the hashes in `holding`.
+    /// Element `n` is the sum of the endpoint name hashes of the first `n` cursors in `holding`.
     sums: Vec<u64>,
-    /// The number of all cursors.
+    /// The number of all cursors, including those that no longer keep segments from being deleted.
     count: usize,
 }
 
@@ -200,7 +214,8 @@ impl CursorSnapshot {
         }
         let before = self.holding.partition_point(|(at, _)| *at <= begin);
         let before = before.min(waiting);
-        // Cursors inside the segment count with their position. A sum ignores their order.
+        // For a cursor inside the segment, the hash includes its position. The hashes are summed,
+        // so that their order does not matter.
         let inside = self.holding[before..waiting].iter().map(hash);
         Some(inside.fold(self.sums[before], u64::wrapping_add))
     }

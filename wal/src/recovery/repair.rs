@@ -1,5 +1,5 @@
-//! Repairs a log directory after a crash: truncates torn tails, quarantines damage and deletes
-//! leftover temporary files.
+//! Repairs a log directory after a crash: truncates incomplete final writes, copies damaged bytes
+//! to a quarantine directory and deletes leftover temporary files.
 
 use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FRAMES_START, QUARANTINE_DIR, TRIAL_FILE};
@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 /// The most bytes quarantined per damaged range.
 const QUARANTINE_BYTES_MAX: u32 = 16 << 20;
 
-/// A repair of one directory, which collects damage and failed changes.
+/// The state of repairing one log directory. It collects the damage found and the repairs that
+/// failed.
 pub(super) struct Repair<'a> {
     pub(super) storage: &'a dyn Storage,
     pub(super) dir: &'a Path,
@@ -24,19 +25,22 @@ pub(super) struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Deletes the probe file, of up to 64 MiB, that a killed process left.
+    /// Deletes the temporary file, of up to 64 MiB, that tests the disk after a write failure. A
+    /// killed process may have left it behind.
     pub(super) fn remove_probe_file(&mut self) -> Result<(), ReadError> {
         let entries = list(self.storage, self.dir)?;
         if entries.iter().any(|entry| entry.name == TRIAL_FILE) {
             let path = self.dir.join(TRIAL_FILE);
-            // The live log may have just deleted its own probe file.
+            // The file may be gone already, because the running log tests the disk with a file of
+            // the same name and then deletes it.
             let removed = ignore_not_found(self.storage.remove(&path));
             self.note("delete", &path, removed);
         }
         Ok(())
     }
 
-    /// Recovers one segment. Records from `end` on were rewritten to a later segment.
+    /// Recovers one segment. Its records from offset `end` on are obsolete, because they were
+    /// written again to a later segment after a disk failure.
     pub(super) fn segment(
         &mut self,
         segment: u64,
@@ -49,7 +53,8 @@ impl Repair<'_> {
             Ok(file) => file,
             Err(FrameError::Io(error)) => return Err(error),
             Err(FrameError::Damage(DamageKind::Version)) => {
-                // Leave it for the newer version that wrote it.
+                // A newer version of the program wrote this segment, so leave the file for that
+                // version to read.
                 self.damage.push(whole(DamageKind::Version));
                 return Ok(None);
             }
@@ -80,7 +85,8 @@ impl Repair<'_> {
                 self.note("delete", &path, removed);
                 return Ok(None);
             }
-            // A thinned file is never truncated. Its replaced part is just not read.
+            // A file that was rewritten without the records already sent is never truncated. Its
+            // obsolete records, from offset `end` on, are just not read.
             if !is_thinned {
                 let cut = self.storage.truncate(&path, u64::from(end));
                 self.note("truncate the rewritten records of", &path, cut);
@@ -116,11 +122,13 @@ impl Repair<'_> {
         let found = scan(&file, bytes)?;
         for place in &found.damage {
             if is_thinned {
-                // A thinned file was complete when it was renamed, so this is no torn tail.
+                // This file is a copy of the segment without the records already sent. It was
+                // complete before it replaced the original, so the damage cannot be an interrupted
+                // write.
                 self.quarantine(&file, place)?;
             } else if place.kind == DamageKind::TornTail {
                 let cut = self.storage.truncate(&path, u64::from(place.from));
-                self.note("truncate the torn end of", &path, cut);
+                self.note("truncate the incomplete last write of", &path, cut);
                 info.bytes = place.from;
                 info.written = place.from;
             } else if place.kind != DamageKind::Version {
@@ -135,7 +143,8 @@ impl Repair<'_> {
         Ok(Some(info))
     }
 
-    /// Deletes the temporary files left by an interrupted thinning.
+    /// Deletes the temporary files left by interrupted attempts to rewrite a segment without the
+    /// records already sent.
     pub(super) fn remove_unfinished(&mut self) -> Result<(), ReadError> {
         let entries = list(self.storage, self.dir)?;
         let names = entries.iter().filter(|entry| !entry.is_dir);

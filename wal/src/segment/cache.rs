@@ -13,7 +13,7 @@ pub(crate) struct Cache<T> {
 }
 
 impl<T: Clone> Cache<T> {
-    /// `cap_bytes` is the size of one generation.
+    /// Creates a cache that keeps two generations of values, each of about `cap_bytes` at most.
     pub(crate) fn new(cap_bytes: usize) -> Self {
         Self {
             young: AHashMap::new(),

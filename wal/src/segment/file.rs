@@ -41,7 +41,8 @@ pub(crate) struct SegmentFile {
     path: PathBuf,
     pub(crate) header: SegmentHeader,
     seed: u32,
-    /// The kept ranges, if the segment is thinned.
+    /// If the segment was rewritten without the records already sent, the original byte ranges that
+    /// its file still holds.
     map: Option<Arc<Map>>,
     /// Skips checksum verification, for fuzzing only.
     pub(crate) skips_checksums: bool,
@@ -69,7 +70,8 @@ impl SegmentFile {
         Self::open_at(storage, dir.join(file_name(segment)), segment)
     }
 
-    /// Like `open`, for a file with any name.
+    /// Opens a segment from the file at a given path, which need not have the usual segment file
+    /// name.
     pub(crate) fn open_at(
         storage: &dyn Storage,
         path: PathBuf,
@@ -112,7 +114,8 @@ impl SegmentFile {
         self.map.is_some()
     }
 
-    /// The first offset at or after `offset` that thinning has kept.
+    /// The first offset at or after `offset` that the file still holds. Ranges are missing if the
+    /// segment was rewritten without the records already sent.
     pub(crate) fn stored_from(&self, offset: u32) -> u32 {
         let map = self.map.as_ref();
         map.map_or(offset, |map| map.stored_from(offset))
@@ -126,7 +129,8 @@ impl SegmentFile {
         }
     }
 
-    /// The segment's current length, including thinned-out ranges, up to `FILE_BYTES_LIMIT`.
+    /// The segment's current length, up to `FILE_BYTES_LIMIT`. It includes any ranges that were
+    /// removed from the file because their records were already sent.
     pub(crate) fn len(&self) -> Result<u32, ReadError> {
         let len = self
             .file
@@ -254,7 +258,8 @@ impl SegmentFile {
         len: u32,
         limit: u32,
     ) -> Result<Option<&'w [u8]>, ReadError> {
-        // A frame never spans a thinned-out range, so do not read into one.
+        // A frame never extends into a range that was removed from the file, so stop reading where
+        // one begins.
         let limit = match &self.map {
             Some(map) => map.kept_until(offset).min(limit),
             None => limit,

@@ -16,9 +16,11 @@ pub(crate) struct SegmentHeader {
     pub(crate) salt: u64,
     /// The creation time, in milliseconds since the Unix epoch.
     pub(crate) created_ms: i64,
-    /// Records of earlier segments that were rewritten and must not be read there.
+    /// The range of earlier segments whose records were written again after a disk failure. Readers
+    /// must skip the old copies.
     pub(crate) replaces: Option<Replaced>,
-    /// The size of a thinned segment's map frame, or 0.
+    /// If the segment was rewritten without the records already sent, the size of the frame that
+    /// lists the remaining byte ranges. Otherwise 0.
     pub(crate) map_bytes: u32,
 }
 
@@ -39,7 +41,8 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// A header without salt or creation time, for segments outside a log, such as handovers.
+    /// A header without salt or creation time, for segments that are not part of a log, such as
+    /// those that hand targets' series over to another node.
     pub(crate) fn plain(segment: u64) -> Self {
         Self {
             segment,
@@ -50,7 +53,7 @@ impl SegmentHeader {
         }
     }
 
-    /// The seed of all checksums in the segment.
+    /// The seed of all frame checksums in the segment.
     pub(crate) fn seed(&self) -> u32 {
         segment_seed(self.segment, self.salt)
     }
@@ -122,12 +125,12 @@ pub(crate) fn file_name(segment: u64) -> String {
     format!("{segment:020}.wal")
 }
 
-/// The temporary name of a segment's thinned copy.
+/// The temporary file name of a segment's copy without the records already sent.
 pub(crate) fn thinned_name(segment: u64) -> String {
     format!("{segment:020}{THINNED_SUFFIX}")
 }
 
-/// Whether `name` is the temporary name of a thinned copy.
+/// Whether `name` is that of a temporary copy of a segment without the records already sent.
 pub(crate) fn is_thinned_name(name: &str) -> bool {
     name.ends_with(THINNED_SUFFIX)
 }

@@ -7,7 +7,7 @@ use crate::format::Kind;
 use ahash::AHashMap;
 use std::collections::BTreeMap;
 
-/// The most records that memory is reserved for.
+/// The most records for which an index reserves memory in advance.
 const EXPECTED_MAX: u64 = 1 << 16;
 
 /// The index of a segment. All offsets are frame offsets, in ascending order.
@@ -15,15 +15,17 @@ const EXPECTED_MAX: u64 = 1 << 16;
 pub struct Index {
     /// The frames that define targets.
     pub targets: Vec<u32>,
-    /// The frames that define blocks.
+    /// The frames that define blocks (groups of series with their labels).
     pub blocks: Vec<u32>,
-    /// The frames that define layouts.
+    /// The frames that define layouts (lists of the series in a scrape).
     pub layouts: Vec<u32>,
-    /// Records that are keyframes.
+    /// The records that are keyframes, whose values do not depend on an earlier record.
     pub keyframes: Vec<u32>,
-    /// The records of each route, in the order of the routes' frames.
+    /// The records grouped by route (the set of endpoints that they are for), in the order in which
+    /// the routes are defined.
     pub routes: Vec<RouteIndex>,
-    /// Sorted pairs of frame offsets: a target's definition, and its last record.
+    /// For each target, the frame offsets of its definition and of its last record. The pairs are
+    /// sorted.
     pub last_records: Vec<(u32, u32)>,
     /// Earliest time of a record, milliseconds since the Unix epoch; `i64::MAX` without records.
     pub timestamp_ms_min: i64,
@@ -31,12 +33,12 @@ pub struct Index {
     pub timestamp_ms_max: i64,
 }
 
-/// The records of one route in a segment.
+/// The records in a segment that have the same route, that is, are for the same set of endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteIndex {
-    /// The frame offset of the route's definition.
+    /// The offset of the frame that lists the endpoints these records are for.
     pub route: u32,
-    /// The offsets of the route's records, ascending.
+    /// The offsets of the records for this set of endpoints, ascending.
     pub offsets: Vec<u32>,
     /// The number of samples (values and staleness markers) in each record of `offsets`.
     pub samples: Vec<u32>,
@@ -126,7 +128,8 @@ impl Index {
 }
 
 impl RouteIndex {
-    /// The number of samples in the route's records that begin at or after `offset`.
+    /// The number of samples in the records for this set of endpoints that begin at or after
+    /// `offset`.
     pub fn samples_from(&self, offset: u32) -> u64 {
         let first = self.offsets.partition_point(|record| *record < offset);
         self.samples[first..]
@@ -135,7 +138,7 @@ impl RouteIndex {
             .sum()
     }
 
-    /// The offset of the route's first record at or after `offset`.
+    /// The offset of the first record for this set of endpoints at or after `offset`.
     pub fn next(&self, offset: u32) -> Option<u32> {
         let first = self.offsets.partition_point(|record| *record < offset);
         self.offsets.get(first).copied()

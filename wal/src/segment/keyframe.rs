@@ -1,5 +1,5 @@
-//! Keeps a target's keyframe compactly in memory, as the base values for encoding its later
-//! records.
+//! Keeps a target's keyframe compactly in memory. A keyframe is a record stored in full; the
+//! target's later records store only their differences from its values.
 
 use crate::codec::mapping::{Span, map_base};
 use crate::definition::Layout;
@@ -7,8 +7,8 @@ use crate::scrape::Scrape;
 use std::sync::Arc;
 
 const VALUE_BYTES: usize = size_of::<f64>();
-/// The most bytes that reading a pair of values can touch, given their 4-bit lengths. This many
-/// zero bytes pad the end of the buffer.
+/// The most bytes that reading two packed values can touch. Each value's length is stored in 4
+/// bits, so it is at most 15. This many zero bytes pad the end of the buffer.
 const PAIR_WINDOW: usize = 2 * 15 + VALUE_BYTES;
 
 /// The base values from which a target's later records store their differences.
@@ -25,14 +25,14 @@ pub(super) struct Keyframe {
 
 #[derive(Debug)]
 enum Series {
-    /// The target still has this layout.
+    /// The list of series of the keyframe, while the target's scrapes still have the same list.
     Layout(Arc<Layout>),
-    /// A copy of the runs of a replaced layout, so that blocks of vanished series are not kept
-    /// alive.
+    /// The keyframe's series as block ids and index ranges, once the target's list of series has
+    /// changed. Unlike a `Layout`, this does not keep the blocks of vanished series in memory.
     Spans(Box<[Span]>),
 }
 
-/// Buffers that all keyframes of a log share.
+/// Scratch buffers for unpacking keyframe values, shared by all targets of a log.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     values: Vec<f64>,
@@ -40,7 +40,8 @@ pub(super) struct Buffers {
 }
 
 impl Keyframe {
-    /// Reuses the memory of the target's `previous` keyframe.
+    /// Stores the values of `scrape`, whose record is at `offset`, as the target's new keyframe.
+    /// Reuses the memory of the `previous` one.
     pub(super) fn new(scrape: &Scrape, offset: u32, previous: Option<Self>) -> Self {
         let mut packed = previous.map(|previous| previous.packed).unwrap_or_default();
         pack(&scrape.values, &mut packed);
@@ -52,7 +53,8 @@ impl Keyframe {
         }
     }
 
-    /// A base value for each series of `layout`. `None` if most of them are not in the keyframe.
+    /// The keyframe's value for each series of `layout`, to encode differences from. `None` if most
+    /// of those series are not in the keyframe.
     pub(super) fn base<'a>(
         &mut self,
         layout: &Layout,
@@ -100,7 +102,8 @@ fn pack(values: &[f64], out: &mut Vec<u8>) {
     }
     out.clear();
     out.resize(size, 0);
-    // Backwards, so that each value overwrites the zero bytes of the one after it.
+    // Each value is written as 8 bytes that overlap the preceding value with their low zero bytes.
+    // Write the values last to first, so that the preceding value then overwrites those zeros.
     for (index, value) in values.iter().enumerate().rev() {
         out[end - VALUE_BYTES..end].copy_from_slice(&value.to_le_bytes());
         out[index / 2] |= (len(value) as u8) << (index % 2 * 4);
@@ -113,7 +116,7 @@ fn unpack(packed: &[u8], values: &mut [f64]) {
     let (lens, mut bytes) = packed.split_at(values.len().div_ceil(2));
     let mut next = |lens: u8| {
         // Read whole words, with no branch on the length and only one bounds check per pair.
-        let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().expect("BUG: no padding");
+        let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().expect("BUG: buffer is not padded");
         let mut at = 0;
         let pair = [lens & 15, lens >> 4].map(|len| {
             at += usize::from(len);

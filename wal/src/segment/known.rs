@@ -1,14 +1,14 @@
-//! Recognises definitions that a reader has seen in the previous segment, so that they keep their
-//! ids.
+//! Recognises targets and blocks of series that a reader has already seen in the previous segment,
+//! so that they keep their in-memory ids.
 //!
-//! Every segment repeats its definitions, and senders cache derived data by id. New ids in every
-//! segment would fill those caches with dead entries during a long backlog.
+//! Every segment repeats the definitions of its targets and blocks, and senders cache derived data
+//! by id. New ids in every segment would fill those caches with dead entries during a long backlog.
 
 use crate::definition::{Block, Target};
 use ahash::{AHashMap, RandomState};
 use std::sync::Arc;
 
-/// Definitions of one segment, by content.
+/// The targets and blocks that the previous segment defined, looked up by their content.
 #[derive(Debug, Default)]
 pub(crate) struct PreviousDefinitions {
     hasher: RandomState,

@@ -1,4 +1,5 @@
-//! Loads and caches the definitions and keyframes that a record refers to, and decodes its scrape.
+//! Decodes a record into a scrape. Loads and caches what the record refers to: definitions (such as
+//! labels) and keyframes (earlier records that its values are delta-encoded against).
 
 use super::cache::Cache;
 use super::file::{FrameError, SegmentFile, Window};
@@ -15,19 +16,24 @@ use crate::scrape::Scrape;
 use rkyv::util::AlignedVec;
 use std::sync::Arc;
 
-/// The read-ahead size for definitions (bytes).
+/// The read-ahead size for the frames that define targets, series and sets of endpoints (bytes).
 const AHEAD_BYTES: usize = 16 << 10;
-/// Keyframes get the cache size divided by this. Readers cycle through all targets, so a partial
-/// keyframe cache is useless, and a keyframe is cheap to reload.
+/// The cache of keyframes (the records that later values are delta-encoded against) gets the total
+/// cache size divided by this. It is small because a keyframe is cheap to reload. A somewhat larger
+/// one would not help: readers cycle through all targets, so a cache that holds only some of their
+/// keyframes gets no hits.
 const KEYFRAMES_PART: usize = 16;
 
-/// A layout, with the derived data needed to decode and validate its records.
+/// A `Layout` (a scrape's list of series), with the derived data needed to decode and validate the
+/// records that use it.
 #[derive(Debug)]
 struct LoadedLayout {
     layout: Arc<Layout>,
-    /// The runs, with blocks identified by offset, because a reloaded block gets a new id.
+    /// The layout's ranges of series. Blocks are identified by their frame offset, because a
+    /// reloaded block gets a new id.
     spans: Box<[Span]>,
-    /// The number of target labels that the layout's holes need.
+    /// How many labels a target must have, because the layout's series refer to target labels by
+    /// index.
     target_labels: usize,
 }
 
@@ -39,22 +45,25 @@ enum Loaded {
     Route(Arc<Route>),
 }
 
-/// A keyframe and the frame offset of its layout.
+/// A keyframe (a scrape that later records are delta-encoded against), and the frame offset of its
+/// list of series.
 type Keyframe = (Arc<Scrape>, u32);
 
-/// Loads and caches definitions and keyframes, from one segment at a time.
+/// Loads and caches the definitions (such as labels) and earlier values that records refer to, from
+/// one segment at a time.
 #[derive(Debug)]
 pub(crate) struct Loader {
     cache: Cache<Loaded>,
     keyframes: Cache<Keyframe>,
-    /// The definitions of the previous segment.
+    /// The targets and blocks of series that the previous segment defined. Equal ones in this
+    /// segment keep their ids.
     known: PreviousDefinitions,
     window: Window,
     scratch: AlignedVec,
 }
 
 impl Loader {
-    /// `cache_bytes` is an approximate limit on cached data.
+    /// Creates a loader that caches about `cache_bytes` of data at most.
     pub(crate) fn new(cache_bytes: usize) -> Self {
         let keyframes_bytes = cache_bytes / KEYFRAMES_PART;
         Self {
@@ -66,7 +75,8 @@ impl Loader {
         }
     }
 
-    /// Switches to another segment. Definitions that it repeats keep their ids.
+    /// Switches to another segment. Targets and blocks of series that it defines again keep their
+    /// in-memory ids.
     pub(crate) fn next_segment(&mut self) {
         self.known.clear();
         for loaded in self.cache.drain() {
@@ -87,7 +97,7 @@ impl Loader {
         self.window.clear();
     }
 
-    /// The route at `offset`.
+    /// Loads the `Route` (set of endpoints) that the frame at `offset` defines.
     pub(crate) fn route(
         &mut self,
         file: &SegmentFile,
@@ -104,7 +114,7 @@ impl Loader {
         Ok(route)
     }
 
-    /// The target at `offset`.
+    /// Loads the target that the frame at `offset` defines.
     pub(crate) fn target(
         &mut self,
         file: &SegmentFile,
@@ -216,7 +226,8 @@ impl Loader {
         if let Some(keyframe) = self.keyframes.get(offset) {
             return Ok(keyframe);
         }
-        // Use a separate buffer, because decoding loads definitions through `self.window`.
+        // Read the keyframe into a separate buffer, because decoding it reads other frames into the
+        // loader's own buffer, `self.window`.
         let mut window = Window::new(AHEAD_BYTES);
         let (header, payload) = referenced(file.frame(&mut window, offset, limit))?;
         if header.kind != Kind::Record {
@@ -338,7 +349,7 @@ impl Loader {
     }
 }
 
-/// How many labels a target needs to fill the holes of a run.
+/// How many labels a target must have for every target label index in these series to be valid.
 fn labels_needed(run: &Run) -> usize {
     let labels = run.block.labels.get();
     let entries = &labels.entries;

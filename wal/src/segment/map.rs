@@ -1,8 +1,9 @@
-//! Maps the offsets of a thinned segment to its file, so that it reads like the original.
+//! Reads a thinned segment, one that was rewritten without the records already sent, by mapping its
+//! original offsets to offsets in the smaller file.
 //!
-//! The kept ranges follow the header and two copies of the map, without gaps. References and
-//! cursors keep their original offsets. Removed ranges read as zeros, which are never a valid
-//! frame.
+//! The file holds the header, two copies of this map, and then the byte ranges that were kept,
+//! without gaps. References between frames, and cursors, still use the original offsets. Removed
+//! ranges read as zeros, which are never a valid frame.
 
 use crate::codec::archive::{ArchivedMapDisk, MapDisk, access, archive_into};
 use crate::codec::definition::{DefinitionEncoder, plain_payload};
@@ -14,15 +15,15 @@ use rkyv::util::AlignedVec;
 use std::io;
 use std::sync::Arc;
 
-/// The kept ranges of a segment, ascending.
+/// The byte ranges of the original segment that the smaller file still holds, ascending.
 #[derive(Debug)]
 pub(crate) struct Map {
     parts: Vec<Part>,
-    /// The end of the last range in the file.
+    /// The offset in the smaller file at which the last kept range ends.
     stored_bytes: u64,
 }
 
-/// A range of the segment and its offset in the file.
+/// A byte range of the original segment that was kept, and its offset in the smaller file.
 #[derive(Debug, Clone, Copy)]
 struct Part {
     from: u32,
@@ -31,8 +32,8 @@ struct Part {
 }
 
 impl Map {
-    /// Maps ranges stored from file offset `at` on. Returns `None` if they are unaligned or out of
-    /// order.
+    /// Builds the map for byte ranges that are stored back to back from file offset `at`. Returns
+    /// `None` if they are unaligned or out of order.
     fn new(parts: impl IntoIterator<Item = (u32, u32)>, mut at: u64) -> Option<Self> {
         let mut before = FRAMES_START;
         let mut list = Vec::new();
@@ -51,7 +52,8 @@ impl Map {
         })
     }
 
-    /// Reads the map of a file, or `None` if both copies are damaged.
+    /// Reads the list of kept byte ranges from a rewritten segment's file. Returns `None` if both
+    /// copies of the list are damaged.
     pub(super) fn read(
         file: &dyn StorageFile,
         seed: u32,
@@ -78,7 +80,7 @@ impl Map {
         Ok(None)
     }
 
-    /// Limits the ranges to a truncated file.
+    /// Drops or shortens the ranges that extend beyond the file's actual length, `there`.
     fn clip(&mut self, there: u64) {
         self.parts.retain(|part| part.at < there);
         if let Some(last) = self.parts.last_mut() {
@@ -88,7 +90,7 @@ impl Map {
         self.stored_bytes = self.stored_bytes.min(there);
     }
 
-    /// The end of the last range in the segment.
+    /// The offset in the original segment at which the last range ends.
     fn end(&self) -> u32 {
         self.parts.last().map_or(FRAMES_START, |part| part.to)
     }
@@ -112,12 +114,14 @@ impl Map {
     }
 }
 
-/// The file offset of the first kept range, after the header and both copies of the map.
+/// The file offset of the first kept range. It follows the header and two copies of the list of
+/// kept ranges, each `map_bytes` long.
 pub(crate) fn parts_at(map_bytes: u32) -> u64 {
     u64::from(FRAMES_START) + 2 * u64::from(map_bytes)
 }
 
-/// Encodes the map frame for these kept ranges. Returns `None` if it would be too large.
+/// Encodes the frame that lists the kept byte ranges, `parts`. Returns `None` if it would be too
+/// large.
 pub(crate) fn encode(parts: &[(u32, u32)], seed: u32) -> Option<Vec<u8>> {
     let disk = MapDisk {
         from: parts.iter().map(|part| part.0).collect(),
@@ -152,7 +156,8 @@ fn decode(frame: &[u8], seed: u32) -> Result<Vec<(u32, u32)>, DamageKind> {
         .collect())
 }
 
-/// A thinned segment's file, read with the offsets of the original segment.
+/// The file of a segment that was rewritten without the records already sent. It is read using the
+/// offsets of the original segment.
 #[derive(Debug)]
 pub(super) struct ThinnedFile {
     file: Box<dyn StorageFile>,
@@ -203,7 +208,8 @@ mod tests {
         storage.open(Path::new("/f")).unwrap()
     }
 
-    /// Builds a thinned file in which every 16 bytes of a kept range hold their own segment offset.
+    /// Builds a segment file that holds only the byte ranges `parts`. Every 16 bytes contain their
+    /// own offset in the original segment.
     fn made(parts: &[(u32, u32)]) -> (Vec<u8>, u32) {
         let frame = encode(parts, SEED).unwrap();
         let mut bytes = vec![0x11; FRAMES_START as usize];

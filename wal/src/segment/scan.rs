@@ -14,10 +14,10 @@ const AHEAD_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct Scan {
     pub(crate) index: IndexBuilder,
-    /// End of the last valid frame before an index, a trailer or a torn tail.
+    /// The end of the last valid frame before the index, the trailer or an incomplete final write.
     pub(crate) data_end: u32,
     pub(crate) damage: Vec<Damage>,
-    /// An index or a trailer follows the records.
+    /// Whether the segment was closed, that is, an index or a trailer follows the records.
     pub(crate) closed: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Encodes scrapes as the bytes of one segment, with each definition before its first use.
+//! Encodes scrapes as the bytes of one segment. Each definition that records refer to, such as a
+//! target's labels, is written before its first use.
 
 use super::header::{SegmentHeader, append_trailer};
 use super::index::IndexBuilder;
@@ -38,9 +39,11 @@ impl Encoder {
 struct WrittenTarget {
     /// The frame offset of the target's definition.
     at: u32,
-    /// The target's latest keyframe.
+    /// The target's latest keyframe: the values that its following records are delta-encoded
+    /// against.
     keyframe: Option<Keyframe>,
-    /// The number of records since the latest keyframe, including the keyframe itself.
+    /// The number of the target's records since its latest keyframe (a record stored in full),
+    /// including the keyframe itself.
     since_keyframe: u32,
 }
 
@@ -50,18 +53,20 @@ pub(crate) struct Appended {
     pub(crate) offset: u32,
     pub(crate) end: u32,
     pub(crate) keyframe: bool,
-    /// The size of the definitions that were written just before the record.
+    /// The size of the frames written just before the record to define what it refers to, such as
+    /// its target and series.
     pub(crate) definition_bytes: u32,
 }
 
-/// The open segment's unwritten bytes and the offsets of its definitions.
+/// The writer of the open segment. It holds the bytes not yet written, and the offsets of the
+/// targets, series and sets of endpoints already defined in the segment.
 #[derive(Debug)]
 pub(crate) struct SegmentWriter {
     pub(crate) segment: u64,
     pub(crate) created_ms: i64,
     seed: u32,
     buffer: Vec<u8>,
-    /// Offset of the buffer's first byte.
+    /// The offset in the segment of the write buffer's first byte.
     buffer_start: u32,
     seq: u32,
     blocks: AHashMap<Id, u32>,
@@ -69,14 +74,16 @@ pub(crate) struct SegmentWriter {
     routes: AHashMap<Id, u32>,
     targets: AHashMap<Id, WrittenTarget>,
     pub(crate) index: IndexBuilder,
-    /// The bytes of definitions and of each target's first keyframe.
+    /// The bytes that every segment must repeat: the definitions (such as labels), and each
+    /// target's first record, which is stored in full.
     pub(crate) fixed_bytes: u64,
-    /// The bytes of all other records.
+    /// The bytes of all records except each target's first one in the segment.
     pub(crate) running_bytes: u64,
 }
 
 impl SegmentWriter {
-    /// `buffer` is reused for the first bytes. `records` is an estimate of the record count.
+    /// Starts a segment with `header`, reusing `buffer` as the write buffer. `records` is an
+    /// estimate of the record count.
     pub(crate) fn new(header: SegmentHeader, mut buffer: Vec<u8>, records: u64) -> Self {
         buffer.clear();
         header.encode(&mut buffer);
@@ -102,12 +109,13 @@ impl SegmentWriter {
         self.buffer_start + self.buffer.len() as u32
     }
 
-    /// The number of bytes that `take` would return.
+    /// The number of encoded bytes that have not yet been taken for writing.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Takes the pending bytes and their offset, and continues in `buffer`.
+    /// Returns the segment offset of the bytes waiting to be written, and those bytes. `buffer`
+    /// becomes the new write buffer.
     pub(crate) fn take(&mut self, mut buffer: Vec<u8>) -> (u32, Vec<u8>) {
         let start = self.buffer_start;
         self.buffer_start = self.end();
@@ -115,7 +123,8 @@ impl SegmentWriter {
         (start, std::mem::replace(&mut self.buffer, buffer))
     }
 
-    /// The memory held by keyframes. Iterates over all targets.
+    /// The memory held by keyframes, the values that each target's later records are delta-encoded
+    /// against. Iterates over all targets.
     pub(crate) fn keyframe_bytes(&self) -> usize {
         let keyframes = self
             .targets
@@ -124,15 +133,16 @@ impl SegmentWriter {
         keyframes.map(Keyframe::memory_bytes).sum()
     }
 
-    /// Forgets a target's keyframe.
+    /// Frees a target's keyframe, the values that its later records would be delta-encoded against.
     pub(crate) fn forget_target(&mut self, target_id: Id) {
         if let Some(state) = self.targets.get_mut(&target_id) {
             state.keyframe = None;
         }
     }
 
-    /// Appends a record after any missing definitions. Returns `None` if a frame is too large or
-    /// the segment is full. Definitions already appended stay.
+    /// Appends a record, preceded by the definitions it needs (such as its target's labels) that
+    /// the segment lacks. Returns `None` if a frame is too large or the segment is full.
+    /// Definitions already appended then stay.
     pub(crate) fn append(
         &mut self,
         encoder: &mut Encoder,
@@ -142,7 +152,7 @@ impl SegmentWriter {
         assert_eq!(
             scrape.values.len(),
             scrape.layout.len as usize,
-            "BUG: a scrape has one value per entry of its layout"
+            "BUG: a scrape must have exactly one value per series"
         );
         let start = self.end();
         let first_of_target = !self.targets.contains_key(&scrape.target.id);
@@ -213,8 +223,8 @@ impl SegmentWriter {
         Some(offset)
     }
 
-    /// Writes the record's frame and returns whether it is a keyframe, or `None` if it does not
-    /// fit.
+    /// Writes the record's frame and returns whether it is a keyframe (stored in full, not as
+    /// differences), or `None` if it does not fit.
     fn record(
         &mut self,
         encoder: &mut Encoder,
@@ -233,8 +243,8 @@ impl SegmentWriter {
                 references.keyframe = keyframe.offset;
             }
         }
-        // Keyframes use no version 2 coding. Marking them as version 1 keeps handovers readable by
-        // older nodes.
+        // Keyframes use no feature of record format version 2, so mark them as version 1. Older
+        // nodes can then still read the keyframes that are sent to them when targets change owner.
         let version = match references.keyframe {
             0 => VERSION,
             _ => Kind::Record.version(),
@@ -288,8 +298,8 @@ impl SegmentWriter {
         at
     }
 
-    /// Fills `at` with the frame offset of each run's block, writing blocks that are not yet
-    /// defined.
+    /// Fills `at` with the frame offset of the block that each range of series in `runs` belongs
+    /// to. Blocks that are not yet in this segment are written first.
     fn blocks_of(&mut self, encoder: &mut Encoder, runs: &[Run], at: &mut Vec<u32>) -> Option<()> {
         at.clear();
         for run in runs {
@@ -332,4 +342,4 @@ fn within_limit(buffer_start: u32, buffer: &[u8]) -> bool {
     u64::from(buffer_start) + buffer.len() as u64 <= u64::from(SEGMENT_BYTES_LIMIT)
 }
 
-const _: () = assert!(FRAMES_START > 0, "offset 0 names no frame");
+const _: () = assert!(FRAMES_START > 0, "no frame may start at offset 0");

@@ -17,12 +17,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-/// The segments and records that a cut removes from one directory.
+/// The segments and records that `ringscrape wal cut` removes from one log directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CutPlan {
     /// The numbers and file sizes of the segments to delete.
     pub segments: Vec<(u64, u64)>,
-    /// Cursors before this position are moved to it.
+    /// The endpoints' cursors that lie before this position are moved to it, so that they skip the
+    /// removed records.
     pub from: Option<Position>,
     /// The totals of all removed records.
     pub removed: Sum,
@@ -76,8 +77,9 @@ pub fn plan_before(
                 }
                 return Ok(plan);
             }
-            // An empty segment is as old as its header says. An unreadable one is as old as its
-            // neighbours.
+            // The segment has no record to keep. If no record has been removed so far, the segment
+            // is empty or unreadable, so judge its age by the creation time in its header.
+            // Otherwise assume that it is as old as the removed records.
             None if plan.removed == Sum::default() && begun_ms >= before_ms => return Ok(plan),
             None => {
                 plan.segments.push((segment, bytes));
@@ -110,11 +112,11 @@ pub fn plan_segment(storage: &dyn Storage, dir: &Path, segment: u64) -> Result<C
     Ok(plan)
 }
 
-/// Applies a plan. Cursors are saved first, so that a crash only leaves a smaller cut. With `keep`,
-/// files are moved to `quarantine/` instead of being deleted.
+/// Applies a plan. Cursors are saved first, so that after a crash less is removed than planned, but
+/// the log is consistent. With `keep`, files are moved to `quarantine/` instead of being deleted.
 ///
 /// # Errors
-/// A file cannot be changed. Calling `apply` again resumes the cut.
+/// A file cannot be changed. Calling `apply` again resumes the removal.
 pub fn apply(
     storage: &dyn Storage,
     dir: &Path,
@@ -151,7 +153,8 @@ fn move_cursors(
     from: Position,
 ) -> Result<(), ReadError> {
     let mut cursors = read_cursors(storage, dir)?.cursors;
-    // An endpoint without a cursor would start at the oldest remaining record.
+    // Create missing cursors first. An endpoint without one would start at the oldest record on
+    // disk, and so send records that it should skip.
     for endpoint in plan.lost.keys() {
         cursors.add_unless_known(endpoint, from);
     }

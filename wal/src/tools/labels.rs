@@ -2,7 +2,7 @@
 
 use crate::definition::{Block, Target};
 
-/// The labels of entry `index`, with the target's labels filled into the holes. Returns `None` if
+/// The labels of series `index` of a block, with the target's labels inserted. Returns `None` if
 /// the bytes do not follow FORMAT.md or the target lacks a label.
 pub fn series_labels<'a>(
     block: &'a Block,

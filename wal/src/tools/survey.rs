@@ -15,7 +15,8 @@ pub struct Sum {
     pub records: u64,
     /// The number of values and staleness markers in the records.
     pub samples: u64,
-    /// The size of the records' frames, excluding definitions and indexes.
+    /// The size of the records' frames, excluding the segments' indexes and the definitions (such
+    /// as labels) that the records refer to.
     pub bytes: u64,
     /// Earliest time of a record, milliseconds since the Unix epoch; `i64::MAX` without records.
     pub oldest_ms: i64,
@@ -75,8 +76,8 @@ pub struct TargetSum {
 pub struct EndpointSum {
     /// The records that the endpoint has not acknowledged, across all directories.
     pub unsent: Sum,
-    /// The part of `unsent` that was already in a request when the cursors were saved. It is sent
-    /// again after a crash.
+    /// The unacknowledged records that were already in a request when the endpoint's position was
+    /// saved. They are sent again after a crash.
     pub sent_unacknowledged: Sum,
     /// The endpoint's cursors, by directory name.
     pub cursors: BTreeMap<String, Cursor>,
@@ -87,9 +88,9 @@ pub struct EndpointSum {
 pub struct Survey {
     /// The totals of all records.
     pub all: Sum,
-    /// The totals by target key.
+    /// The totals of each target, keyed by its stable hash (`Target::key`).
     pub targets: BTreeMap<u64, TargetSum>,
-    /// The backlogs by identity, for all endpoints with a cursor or with records.
+    /// The backlog of each endpoint that has a cursor or records, keyed by the endpoint's identity.
     pub endpoints: BTreeMap<Box<str>, EndpointSum>,
     /// Sample counts, keyed by the start of each minute (milliseconds since the Unix epoch).
     minutes: BTreeMap<i64, u64>,
@@ -157,7 +158,8 @@ impl Survey {
             last.div_euclid(length) - first.div_euclid(length) < slots_max.max(1) as i64
         };
         let mut length = lengths.into_iter().find(|length| fits(*length));
-        // For longer spans, double the number of days until they fit.
+        // Use periods of whole days, and double their length until at most `slots_max` periods
+        // cover the samples.
         let mut days = 24 * 60 * SLOT_MS;
         while length.is_none() {
             days = days.saturating_mul(2);
@@ -215,7 +217,7 @@ mod tests {
         assert_eq!((a.unsent.records, a.unsent.samples), (2, 20));
         assert_eq!((a.unsent.oldest_ms, a.unsent.newest_ms), (200, 400));
         assert_eq!(a.sent_unacknowledged.records, 1);
-        // `b` has no cursor, so all of its records count.
+        // Endpoint `b` has no cursor, so all of its records count as unsent.
         assert_eq!(survey.endpoints["b"].unsent.records, 4);
         assert_eq!(survey.targets[&7].sum.bytes, 400);
         assert_eq!(survey.targets[&7].job, "node");

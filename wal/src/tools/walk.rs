@@ -10,7 +10,7 @@ use crate::storage::Storage;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The size of the definition cache.
+/// The size limit of the cache of decoded targets and sets of endpoints, in bytes.
 const CACHE_BYTES: usize = 16 << 20;
 
 /// A record without its values.
@@ -39,7 +39,8 @@ pub struct RecordHead {
 pub struct Walked {
     /// Size of the file when it was opened (bytes); more may have been written since.
     pub bytes: u64,
-    /// End of the last valid frame before an index, a trailer or a torn tail (bytes).
+    /// The end of the last valid frame before the index, the trailer or an incomplete final write
+    /// (bytes).
     pub data_end: u32,
     /// When the segment was created, in milliseconds since the Unix epoch; `None` without a valid
     /// header.

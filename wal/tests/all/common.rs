@@ -71,7 +71,7 @@ pub fn is_for(route: &Route, endpoint: &str) -> bool {
     route.endpoints.iter().any(|one| **one == *endpoint)
 }
 
-/// The definitions that generated scrapes refer to.
+/// The targets, series and sets of endpoints that generated scrapes refer to.
 #[derive(Debug, Clone)]
 pub struct World {
     pub blocks: Vec<Arc<Block>>,
@@ -156,7 +156,7 @@ fn sides(len: u32, timestamp_ms: i64) -> OptionalColumns {
     }
 }
 
-/// One append, drawn at random.
+/// The randomly generated input for appending one scrape.
 #[derive(Debug, Clone, Default)]
 pub struct Step {
     pub target: usize,
@@ -248,7 +248,7 @@ impl Bench {
         position
     }
 
-    /// Writes and syncs the pending bytes, as the driver does.
+    /// Writes and syncs the pending bytes, as the engine's log writer task does.
     pub fn flush(&mut self) {
         self.write_without_sync();
         self.log.synced(self.log.written_end());

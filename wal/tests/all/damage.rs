@@ -1,5 +1,5 @@
-//! Tests that torn tails, flipped bits and lost files are reported and that the other records
-//! survive.
+//! Tests that incomplete final writes, flipped bits and lost files are reported and that the other
+//! records survive.
 
 use crate::common::*;
 use proptest::prelude::*;
@@ -73,7 +73,8 @@ fn a_tail_torn_at_any_byte_costs_the_last_records_only() {
                 torn.resize(bytes.len(), 0);
             }
             let (records, kinds, storage) = recovered(torn.clone());
-            // Zeros that replace zeros lose nothing, and a record can be read without its padding.
+            // Find the first byte that really changed: zeroing a byte that was already zero loses
+            // nothing. A record can also be read without its padding.
             let same = torn.iter().zip(&bytes).take_while(|(t, b)| t == b).count();
             let whole = ends.iter().filter(|end| **end as usize <= same).count();
             let in_padding = ends
@@ -91,7 +92,7 @@ fn a_tail_torn_at_any_byte_costs_the_last_records_only() {
             } else {
                 assert_eq!(kinds, [], "cut at {len}");
             }
-            // A second start finds nothing to complain about.
+            // A second recovery of the repaired file finds no damage.
             let (again, kinds, _) = recovered(storage.get(&segment_path(1)).unwrap());
             assert_eq!(again.len(), records.len());
             assert_eq!(kinds, []);
@@ -114,7 +115,7 @@ fn a_file_torn_within_its_header_is_removed() {
 #[test]
 fn a_file_with_a_damaged_header_is_quarantined_unchanged() {
     let mut bytes = bench(&steps(3, &[1]), false).file(1);
-    // Both copies of the header.
+    // Damage both copies of the segment header.
     bytes[3] ^= 1;
     bytes[67] ^= 1;
     let (_, kinds, storage) = recovered(bytes.clone());
@@ -167,7 +168,8 @@ proptest! {
         for record in &records {
             assert_same(&record.scrape, &written[&record.position]);
         }
-        // A flip in padding changes nothing; a lost record is never silent.
+        // A flipped bit in padding changes nothing, but if a record is lost, damage must be
+        // reported.
         prop_assert!(records.len() == written.len() || !kinds.is_empty());
     }
 
@@ -199,7 +201,8 @@ proptest! {
 fn a_damaged_frame_in_the_middle_is_skipped_quarantined_and_counted() {
     let bench = bench(&steps(20, &[1]), false);
     let mut bytes = bench.file(1);
-    // Damage a keyframe in the middle; the records that depend on it are lost too.
+    // Damage a keyframe in the middle of the segment. The later records that are delta-encoded
+    // against it are lost too.
     let report = verify(bench.shared(), dir(), 1).unwrap();
     assert_eq!(report.damage, []);
     let victim = bench.appended[9].0.offset;
@@ -208,7 +211,8 @@ fn a_damaged_frame_in_the_middle_is_skipped_quarantined_and_counted() {
     assert_eq!(kinds[0], DamageKind::Frame);
     let lost = 20 - records.len();
     assert!((1..=3).contains(&lost), "{lost}");
-    // Recovery reports the frame once. The reader reports it again, and each dependent record.
+    // Recovery reports the damaged frame once. The reader reports it again, and also each record
+    // that depends on it.
     assert_eq!(kinds.len(), 1 + lost);
     let name = format!("quarantine/{:020}-{victim:010}.bytes", 1);
     let quarantined = storage.get(&dir().join(name)).unwrap();
@@ -250,7 +254,7 @@ fn last_scrapes_are_the_last_of_each_target() {
         ..LogOptions::default()
     });
     for step in steps(40, &[1, 2, 3]) {
-        // Target 3 stops early.
+        // The third target is no longer scraped after timestamp 10.
         if step.target % 3 == 2 && step.timestamp_ms > 10 {
             continue;
         }

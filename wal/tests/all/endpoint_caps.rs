@@ -1,4 +1,5 @@
-//! Tests that an endpoint's caps count only its own samples, and that its losses are counted.
+//! Tests that an endpoint's size and age limits count only its own samples, and that its losses are
+//! counted.
 
 use crate::common::*;
 use ringscrape_wal::caps::{Cap, CapAlarms};
@@ -39,7 +40,8 @@ impl Pair {
         }
     }
 
-    /// Simulates one second: a scrape for `a`, ten for `b`, and the driver's housekeeping.
+    /// Simulates one second: one scrape for endpoint `a`, ten for endpoint `b`, and the log's
+    /// periodic maintenance.
     fn second(&mut self) {
         self.now_ms += 1_000;
         for number in 0..11 {
@@ -73,7 +75,7 @@ impl Pair {
         self.bench.low_water("a")
     }
 
-    /// The samples for `a` before its cursor.
+    /// The number of samples for endpoint `a` that lie before its cursor in the log.
     fn passed(&self) -> u64 {
         let appended = self.bench.appended.iter();
         let passed = appended.filter(|(position, scrape)| {
@@ -102,7 +104,8 @@ fn only_its_own_samples_count_and_what_goes_is_counted() {
             assert_eq!(pair.low_water(), Position::new(1, 0));
         }
     }
-    // The log itself is far larger than the cap, because most of it is for `b`.
+    // The whole log is far larger than the size limit of endpoint `a`, because most of it is for
+    // endpoint `b`.
     let logged = pair.bench.log.stats().record_bytes;
     assert!(
         (5 * CAP_BYTES..14 * CAP_BYTES).contains(&logged),
@@ -114,7 +117,8 @@ fn only_its_own_samples_count_and_what_goes_is_counted() {
     };
     assert!((0.8..1.0).contains(&ratio), "announced at {ratio}");
 
-    // From here on, `a` loses samples as fast as they arrive.
+    // From here on, the backlog of endpoint `a` is at its limit, so it loses samples as fast as
+    // they arrive.
     for _ in 0..50 {
         pair.second();
     }

@@ -118,7 +118,8 @@ fn segment(records: &[(Vec<u8>, u8)]) -> Vec<u8> {
     out
 }
 
-/// Samples by label text, in order.
+/// For each series, keyed by its labels as text, the timestamps and value bits of its samples, in
+/// order.
 type Found = BTreeMap<String, Vec<(i64, u64)>>;
 
 fn take_in(found: &mut Found, scrape: &Scrape) {
@@ -158,7 +159,8 @@ fn read(files: &[(&str, Vec<u8>)], since_ms: i64) -> (Found, AgentLog) {
 
 const NAMES: [&str; 5] = ["up", "load", "mem", "disk", "a_rather_long_metric_name"];
 
-/// Generates the records of `count` appends of `width` series, and the samples expected from them.
+/// Generates the log records of `count` batches of samples, each for `width` series, and the
+/// samples expected from importing them.
 fn appends(count: u32, width: u64, is_new: bool, compression: u8) -> (Vec<(Vec<u8>, u8)>, Found) {
     let mut records = Vec::new();
     let mut found = Found::new();
@@ -363,8 +365,8 @@ fn damage_is_named_by_kind_and_place() {
     let cut = &whole[..5 * PAGE_BYTES + 3];
     let found = damage(cut);
     assert_eq!(found[0], (5 * PAGE_BYTES as u64, PageFault::Header));
-    // A zeroed page: the record that ran into it has no end, and the one that ran out of it has no
-    // beginning.
+    // A zeroed page: the record that continues into it loses its end, and the one that continues
+    // from it loses its beginning.
     let mut holed = whole.clone();
     holed[2 * PAGE_BYTES..3 * PAGE_BYTES].fill(0);
     let kinds: Vec<PageFault> = damage(&holed).into_iter().map(|one| one.1).collect();

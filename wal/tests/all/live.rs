@@ -1,4 +1,4 @@
-//! Tests reading, releasing, caps and restarts of the live log.
+//! Tests the live log: reading, deleting acknowledged segments, size and age limits, and restarts.
 
 mod failures;
 
@@ -24,7 +24,7 @@ fn append(bench: &mut Bench, numbers: Range<i64>) {
     }
 }
 
-/// The samples of one `numbered` scrape.
+/// The number of samples in each scrape that `numbered` generates.
 const SAMPLES: u64 = 19;
 
 /// Reads from `from` to the end as a sender does: from memory, or from disk while it lags.
@@ -200,7 +200,7 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
         .count();
     assert!(gone > 10);
     assert_eq!(lost, gone as u64 * SAMPLES);
-    // The reader continues after the gap.
+    // The reader skips the deleted segments and continues with the oldest record that is left.
     assert_follows(&bench, low_water, (index + gone) as i64..100);
 }
 
@@ -220,7 +220,7 @@ fn age_deletes_old_segments_but_never_the_open_one() {
             .iter()
             .all(|d| d.cause == DeletionCause::RetentionAge)
     );
-    // The tail still holds those records: nothing is lost.
+    // The records of the deleted segments are still in memory, so nothing is lost.
     assert!(deletions.iter().all(|d| d.lost.is_none()));
     let oldest = bench.log.segments().begin().unwrap();
     let first_kept = bench.appended.iter().find(|(p, _)| *p >= oldest).unwrap();
@@ -277,7 +277,7 @@ fn cursors_and_segments_of_a_former_run_are_adopted() {
         log: ShardLog::new(LogOptions::default(), next),
         ..former
     };
-    // Scraping does not wait for recovery.
+    // New scrapes can be appended before recovery of the old segments has finished.
     append(&mut bench, 5..8);
     bench.flush();
     assert!(matches!(bench.log.tail_after(third), TailRead::Behind));
@@ -295,7 +295,8 @@ fn cursors_and_segments_of_a_former_run_are_adopted() {
 fn keyframes_come_as_often_as_promised() {
     let mut bench = Bench::new(LogOptions::default());
     append(&mut bench, 0..3 * 33);
-    // Three targets, 33 records each: records 1, 17 and 33.
+    // Three targets have 33 records each. Records 1, 17 and 33 of each target are keyframes, stored
+    // in full.
     assert_eq!(bench.log.stats().keyframes, 9);
     bench.log.forget_target(bench.world.targets[1].id);
     append(&mut bench, 0..3);

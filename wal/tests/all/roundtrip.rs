@@ -17,7 +17,7 @@ fn small_segments() -> LogOptions {
         definition_ratio: 2,
         keyframe_every: 4,
         salt: 77,
-        // The timestamps are random.
+        // The test's timestamps are random, so never evict records from memory by age.
         tail_age_ms_max: i64::MAX,
         ..LogOptions::default()
     }
@@ -53,7 +53,7 @@ proptest! {
             assert_same(&entry.scrape, &bench.appended[start].1);
         }
         prop_assert!(forward.take_damage().is_empty());
-        // The tail holds all of it too.
+        // All records can also be read from memory.
         let mut from = Position::default();
         for (position, scrape) in &bench.appended {
             let TailRead::Entry(entry) = bench.log.tail_after(from) else {
@@ -145,7 +145,8 @@ fn the_same_definitions_of_many_segments_are_read_as_one() {
     let mut reader = bench.reader();
     let entries = bench.read_from(&mut reader, bench.log.begin());
     assert_read(&entries, &bench.appended);
-    // Senders cache by id, so the ids must not change between segments.
+    // Senders cache data by the ids of targets and blocks of series, so those ids must not change
+    // between segments.
     let runs = |entry: &Entry| entry.scrape.layout.runs.clone().into_vec();
     let blocks = entries.iter().flat_map(runs).map(|run| run.block.id);
     assert_eq!(blocks.collect::<BTreeSet<_>>().len(), 4);

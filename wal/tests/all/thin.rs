@@ -1,4 +1,5 @@
-//! Tests that every endpoint reads the same records after thinning as it would have without.
+//! Tests that thinning (rewriting a segment without the records already sent) does not change which
+//! records any endpoint reads.
 
 use crate::common::*;
 use proptest::prelude::*;
@@ -32,7 +33,7 @@ fn unfinished_path(segment: u64) -> PathBuf {
     dir().join(format!("{segment:020}.thinned"))
 }
 
-/// Thins one segment and returns whether it shrank.
+/// Rewrites one segment without the records already sent, and returns whether it shrank.
 fn thin(bench: &mut Bench, wanted: Thinnable) -> bool {
     let segment = wanted.segment;
     let mut thinning = Thinning::new(dir(), wanted);
@@ -57,7 +58,7 @@ fn thin(bench: &mut Bench, wanted: Thinnable) -> bool {
     }
 }
 
-/// Thins all eligible segments and returns how many shrank.
+/// Rewrites all eligible segments without the records already sent, and returns how many shrank.
 fn thin_all(bench: &mut Bench) -> usize {
     let looks = 3 * (bench.log.segments().count() + 2);
     let mut count = 0;
@@ -70,7 +71,7 @@ fn thin_all(bench: &mut Bench) -> usize {
     count
 }
 
-/// The records that an endpoint would have read without thinning.
+/// The records that an endpoint would have read if no segment had been rewritten.
 fn expected(bench: &Bench, name: &str, from: Position) -> Vec<(Position, Arc<Scrape>)> {
     let written = bench.log.written_end();
     let appended = bench.appended.iter();
@@ -193,7 +194,8 @@ fn everyone_reads_what_it_would_have_read() {
     assert!(count.get() > 50, "{} became smaller", count.get());
 }
 
-/// Closed segments that `a` has acknowledged. The stalled `b` needs one scrape in ten.
+/// Builds a log of closed segments that endpoint `a` has acknowledged. Endpoint `b` is stalled and
+/// needs one scrape in ten.
 fn lagging() -> Bench {
     let mut bench = bench();
     for number in 0..200 {
@@ -223,7 +225,7 @@ fn a_stalled_endpoint_retains_only_its_own_records() {
     assert_all_read_what_they_would(&bench);
     let read = bench.read_for(bench.log.segments(), "b", Position::default());
     assert_eq!(times(&read), (0..200).step_by(10).collect::<Vec<_>>());
-    // Once `b` catches up, thinned segments are deleted like any other.
+    // Once `b` catches up, the rewritten segments are deleted like any other.
     bench.acknowledge_all("b");
     bench.release();
     assert_eq!(bench.log.segments().count(), 0);
@@ -269,13 +271,14 @@ fn a_segment_with_a_moving_cursor_is_not_thinned() {
     bench.log.cursors_mut().advance("b", third, third);
     let found = bench.log.thinnable().unwrap();
     assert!(found.segment > third.segment, "{found:?}");
-    // A segment deleted during thinning must not come back.
+    // A segment that is deleted while it is being rewritten must not come back.
     bench.acknowledge_all("b");
     bench.release();
     assert!(!bench.log.hold_segment(found.segment));
 }
 
-/// An endpoint with `start_at: oldest` is added while a segment is being copied.
+/// An endpoint that asks for all older records (`start_at: oldest`) is added while a segment is
+/// being rewritten without the records already sent.
 #[test]
 fn a_new_backfill_cancels_thinning() {
     let mut bench = lagging();
@@ -287,13 +290,15 @@ fn a_new_backfill_cancels_thinning() {
     bench.log.cursors_mut().begin_backfill("new", end);
     assert!(!bench.log.hold_segment(found.segment));
     assert_eq!(thin_all(&mut bench), 0);
-    // Once the backfill has passed the segment, it no longer prevents thinning.
+    // Once the new endpoint has read past the segment, it no longer needs all of its records, so
+    // the segment can be rewritten.
     let behind = Position::new(found.segment + 1, 0);
     bench.log.cursors_mut().advance("new", behind, behind);
     assert!(bench.log.hold_segment(found.segment));
 }
 
-/// An endpoint that moves in other segments does not delay the thinning of this one.
+/// A cursor that advances within other segments does not delay rewriting this segment without the
+/// records already sent.
 #[test]
 fn a_cursor_moving_elsewhere_does_not_delay_thinning() {
     let mut bench = lagging();
@@ -341,7 +346,7 @@ fn an_unfinished_copy_is_discarded() {
 #[test]
 fn a_damaged_segment_stays_as_it_is() {
     let mut bench = lagging();
-    // Damage a record that thinning would keep.
+    // Damage a record that the smaller copy of the segment would have to keep.
     let at = bench.appended[0].0.offset as usize;
     let mut bytes = bench.file(1);
     bytes[at + 40] ^= 1;
@@ -388,7 +393,7 @@ fn damage_to_a_thinned_segment_invents_nothing() {
         assert!(is_whole || !recovered.damage.is_empty(), "{len} bytes");
         assert!(is_whole || !report.damage.is_empty(), "{len} bytes");
     }
-    // With both maps damaged the file is quarantined.
+    // If both copies of the map of kept byte ranges are damaged, the file is quarantined.
     let mut harmed = good.clone();
     let map_bytes = u32::from_le_bytes(good[12..16].try_into().unwrap()) as usize;
     harmed[128 + 20] ^= 1;

@@ -1,4 +1,5 @@
-//! Tests the reports of the log tools, and the result of a cut, against what was appended.
+//! Tests the reports of the log tools, and the result of removing old records, against what was
+//! appended.
 
 use crate::common::*;
 use proptest::prelude::*;
@@ -92,7 +93,7 @@ proptest! {
         let of = |plan: &CutPlan, endpoint: &str| plan.lost.get(endpoint).map_or(0, |s| s.samples);
         let number_before = next_segment(&bench.storage, dir()).unwrap();
         let plan = plan_before(&bench.storage, dir(), before_ms).unwrap();
-        // `a` has a cursor, `b` none.
+        // Endpoint `a` has a saved cursor. Endpoint `b` has none, so it has acknowledged nothing.
         prop_assert_eq!(of(&plan, "a"), model("a", acknowledged).1);
         prop_assert_eq!(of(&plan, "b"), model("b", 0).1);
         apply(&bench.storage, dir(), &plan, false).unwrap();
@@ -196,7 +197,7 @@ fn a_cap_is_announced_before_it_takes_anything() {
         segment_bytes_max: 6_000,
         segment_bytes_min: 3_000,
         definition_ratio: 2,
-        // Keep the tail small, because records still in memory do not count as lost.
+        // Keep few records in memory, because records still in memory do not count as lost.
         tail_bytes_max: 3_000,
         retention_bytes_max: Some(60_000),
         retention_age_ms_max: Some(3_600_000),
@@ -213,7 +214,7 @@ fn a_cap_is_announced_before_it_takes_anything() {
             appended += 1;
         }
         bench.flush();
-        // `b` keeps up.
+        // Endpoint `b` keeps up with the log, while endpoint `a` falls behind.
         bench.acknowledge_all("b");
         bench.release();
         for alarm in alarms.update(&bench.log.cap_uses(appended)) {
@@ -236,7 +237,8 @@ fn a_cap_is_announced_before_it_takes_anything() {
         "{warned:?} of {appended}"
     );
 
-    // The age is that of `a`'s backlog. `b` has none.
+    // The age limit is compared with the age of each endpoint's backlog. Only endpoint `a` has a
+    // backlog.
     let age = |now_ms: i64, endpoint: &str| {
         let uses = bench.log.cap_uses(now_ms);
         let found = uses

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use super::machine;
 use crate::error::Error;
 
-/// An agent that can be measured.
+/// A scraping program that can be benchmarked, such as ringscrape, Prometheus or vmagent.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Agent {
     pub(super) name: String,
-    /// Set by `identify`.
+    /// The program's version, which the method `identify` fills in.
     pub(super) version: String,
     program: PathBuf,
     arguments: Vec<String>,
@@ -19,7 +19,8 @@ const RINGSCRAPE: &str =
     "run --config.file={config} --storage.path={data_dir} --web.listen-address={listen}";
 const PROMETHEUS: &str = "{agent_mode} --config.file={config} --storage.agent.path={data_dir} \
     --web.listen-address={listen}";
-// Bodies above 16 MiB are refused by default; the scenario with 100,000 series needs more.
+// vmagent's default arguments. They raise its 16 MiB limit on response bodies, which a target with
+// 100,000 series exceeds.
 const VMAGENT: &str = "-promscrape.config={scrape_config} \
     -remoteWrite.url={remote_write_url} -remoteWrite.tmpDataPath={data_dir} \
     -httpListenAddr={listen} -promscrape.maxScrapeSize=268435456";
@@ -117,7 +118,7 @@ impl Agent {
         }
     }
 
-    /// The command line without the paths and addresses of this run.
+    /// The command line, with placeholders instead of the paths and addresses of this run.
     pub(super) fn command(&self) -> String {
         let program = self.program.file_name().unwrap_or_default();
         format!("{} {}", program.display(), self.arguments(&[]).join(" "))

@@ -1,4 +1,5 @@
-//! Profiles an agent under load and prints the nanoseconds per sample of each stage of its work.
+//! Profiles a scraping agent under load and prints how many nanoseconds per sample it spends on
+//! each kind of work, such as parsing or sending.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -118,7 +119,8 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Divides the CPU time among the classes in proportion to their stack counts.
+/// Formats a table that divides the CPU time among the kinds of work (`Class`), in proportion to
+/// the number of stacks sampled in each.
 fn markdown(counts: &[u64; Class::ALL.len()], cpu_ns: f64) -> String {
     let total = counts.iter().sum::<u64>().max(1) as f64;
     let mut out = String::from("| Where | ns per sample | share |\n|---|---:|---:|\n");
@@ -142,7 +144,8 @@ fn replace(path: &Path, new: &str) -> Result<(), Error> {
     fleet::write(path, &replaced)
 }
 
-/// Returns `text` with the part between the markers replaced, or `None` if a marker is missing.
+/// Returns `text` with `new` between the two marker lines that enclose the table, or `None` if a
+/// marker is missing.
 fn between(text: &str, new: &str) -> Option<String> {
     let start = text.find(BEGIN)? + BEGIN.len();
     let stop = start + text[start..].find(END)?;

@@ -1,9 +1,9 @@
-//! Classifies call stacks sampled by `perf` by the stage of the agent's work.
+//! Classifies call stacks sampled by `perf` by the kind of work that the profiled agent was doing.
 //!
 //! User stacks are classified by their leaf function, because release builds have no frame
 //! pointers. Kernel stacks are classified by what the kernel was called for.
 
-/// A stage of the work, in the order of the printed table.
+/// A kind of work that the profiled agent spends CPU time on, in the order of the printed table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     Network,
@@ -72,7 +72,7 @@ const NETWORK: &[&str] = &[
     "__local_bh_enable_ip",
 ];
 
-/// Prefixes of user functions. The first match wins.
+/// Name prefixes of user-space functions, each with its class. The first match wins.
 const FUNCTIONS: &[(&str, Class)] = &[
     ("zlib_rs::", Class::Inflate),
     ("libdeflate", Class::Inflate),
@@ -145,7 +145,8 @@ const FUNCTIONS: &[(&str, Class)] = &[
     ("__rdl_", Class::Memory),
 ];
 
-/// The name prefix of shard threads. Unmatched stacks of other threads count as `Class::Send`.
+/// The name prefix of ringscrape's scraping threads (shards). A stack of any other thread counts as
+/// sending (`Class::Send`) unless a more specific rule matches it.
 const SHARD_THREAD: &str = "shard";
 
 /// One sampled call stack.

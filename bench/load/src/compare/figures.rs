@@ -1,4 +1,4 @@
-//! Merges the runs of one agent under one load into medians over all windows.
+//! Merges the runs of one scraping agent under one load into medians over all measurement windows.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,19 +21,19 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// A run without measurements.
+    /// A run that failed with the error `complaint` and has no measurements.
     pub(super) fn failed(complaint: &str) -> Run {
         let mut run = Run {
             complaint: Some(complaint.to_owned()),
             ..Run::default()
         };
-        // Only the complaint should be reported, not an empty sink.
+        // Report only the agent's failure, not also that the receiver got no samples.
         run.received.verified = true;
         run
     }
 }
 
-/// The figures of one agent.
+/// The benchmark results of one agent under one load.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Measured {
     /// Name of the agent.
@@ -54,7 +54,8 @@ pub struct Measured {
     pub user_seconds_per_million: f64,
     /// CPU seconds in the kernel per million samples.
     pub system_seconds_per_million: f64,
-    /// User and system time together, as the median of the sums.
+    /// CPU seconds in user mode plus kernel per million samples, as the median over the measurement
+    /// windows.
     pub cpu_seconds_per_million: f64,
     /// Resident memory of the agent at the end of a window.
     pub resident_mib: f64,
@@ -67,37 +68,37 @@ pub struct Measured {
     /// CPU time of the write-ahead log per sample, if it was profiled.
     #[serde(default)]
     pub log_cpu_ns_per_sample: Option<f64>,
-    /// The name of the profiler, or empty.
+    /// The name of the profiler that measured the write-ahead log's CPU time, or empty.
     #[serde(default)]
     pub log_cpu_by: String,
     /// The number of sampled stacks, and how many of them were in the write-ahead log.
     #[serde(default)]
     pub log_cpu_looks: (u64, u64),
-    /// How far scrapes deviated from their schedule, as medians over the rounds.
+    /// How far scrapes deviated from their schedule, as medians over the agent's runs.
     pub jitter: Spread,
     /// The delay from a sample's timestamp to its receipt.
     pub lag: Spread,
-    /// Slots without a scrape, over all windows.
+    /// Scheduled scrapes that did not happen, summed over all measurement windows.
     pub slots_missed: u64,
-    /// The share of expected scrapes that arrived, from 0 to 1, in the worst round.
+    /// The share of expected scrapes that arrived, from 0 to 1, in the agent's worst run.
     pub completeness: f64,
     /// The number of gaps in series plus the number of lost scrapes.
     pub gaps: u64,
-    /// Values that differ from what the fleet exposed.
+    /// Values that differ from what the simulated targets exposed.
     pub wrong_values: u64,
     /// Values with a rounding error in the last bits.
     pub inexact_values: u64,
-    /// Startup timings, as medians over the rounds.
+    /// Startup timings, as medians over the agent's runs.
     pub cold: ColdStart,
-    /// The sink's own CPU time per sample.
+    /// The CPU time per sample that the benchmark's receiver itself used.
     pub sink_cpu_ns_per_sample: f64,
-    /// The fleet's CPU time per scrape in microseconds. With `--unlike` it is high until all bodies
-    /// have been rendered once.
+    /// The simulated targets' CPU time per scrape in microseconds. With `--unlike`, targets share
+    /// no response bodies, so this is high until each body has been rendered and cached.
     pub fleet_cpu_us_per_scrape: f64,
-    /// The largest [`Window::stolen`] of all windows.
+    /// The largest share of hypervisor steal time ([`Window::stolen`]) in any measurement window.
     #[serde(default)]
     pub stolen: f64,
-    /// The measurement windows of all rounds, in order.
+    /// The measurement windows of all the agent's runs, in order.
     pub windows: Vec<Window>,
 }
 
@@ -110,16 +111,16 @@ pub struct ColdStart {
     pub first_sample_cpu_seconds: f64,
     /// Time until samples of every target were received.
     pub all_targets_seconds: f64,
-    /// CPU time used until every target was seen.
+    /// CPU time used until samples of every target were received.
     pub all_targets_cpu_seconds: f64,
 }
 
-/// The figures of one window.
+/// The results of one measurement window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Window {
     /// Length in seconds.
     pub seconds: f64,
-    /// Samples that reached the sink in this window.
+    /// Samples that reached the receiver in this measurement window.
     pub samples: u64,
     /// CPU seconds in user mode.
     pub user_seconds: f64,
@@ -139,7 +140,7 @@ pub struct Window {
 }
 
 impl Measured {
-    /// Merges the runs of one agent under a load of `series` series in all.
+    /// Merges the runs of one agent. `series` is the total number of series over all targets.
     pub(super) fn of(name: &str, runs: &[Run], series: u64) -> Measured {
         let windows: Vec<Window> = runs.iter().flat_map(|run| run.windows.clone()).collect();
         let of = |figure: &dyn Fn(&Window) -> f64| median(windows.iter().map(figure).collect());

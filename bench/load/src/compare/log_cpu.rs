@@ -1,8 +1,8 @@
 //! Profiles ringscrape under load to find the share of CPU time spent on the write-ahead log.
 //!
-//! A stack counts for the log if its innermost ringscrape function belongs to the log, or if the
-//! kernel is working on a file. So the log's copying and allocating count, but its callbacks do
-//! not.
+//! A stack counts as log work if its innermost ringscrape function belongs to the log, or if the
+//! kernel is working on a file. So library calls that the log makes to copy or allocate count, but
+//! other ringscrape code that the log calls back does not.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::classes::{Stack, has_prefix, stacks};
 use super::perf::{self, Unwinding};
 use crate::error::Error;
 
-/// How many stacks were sampled, and how many of them were in the log.
+/// How many call stacks were sampled, and how many of them were in the write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct StackCounts {
     pub(super) all: u64,
@@ -20,7 +20,7 @@ pub(super) struct StackCounts {
 }
 
 impl StackCounts {
-    /// The log's share, 0 to 1.
+    /// The share of the sampled stacks that were in the write-ahead log, from 0 to 1.
     pub(super) fn share(&self) -> f64 {
         self.log as f64 / self.all.max(1) as f64
     }
@@ -45,7 +45,7 @@ const FILES: &[&str] = &[
     "shmem_",
 ];
 
-/// The name prefix of io_uring's worker threads, which only serve files here.
+/// The name prefix of io_uring's worker threads. In ringscrape they only do file I/O.
 const FILE_THREAD: &str = "iou-wrk-";
 
 /// Profiles a running agent. Returns `None` unless it is ringscrape.
@@ -82,7 +82,7 @@ fn of_perf(text: &str) -> StackCounts {
     }
 }
 
-/// Whether the innermost of a stack's ringscrape functions belongs to the log.
+/// Whether the innermost of a stack's ringscrape functions belongs to the write-ahead log.
 fn is_in_log(stack: &[&str]) -> bool {
     const LOG: &[&str] = &["ringscrape_wal::", "ringscrape_shard::log::", "crc32c::"];
     // Trait methods are printed as `<Type as Trait>::method`.

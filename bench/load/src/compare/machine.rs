@@ -66,14 +66,15 @@ impl CoreTimes {
         read_core(&read_stat(), "cpu ")
     }
 
-    /// Steal time as a share of the busy time until `later`.
+    /// Hypervisor steal time as a share of the busy time, between this reading and `later`.
     pub(super) fn stolen_since(self, later: CoreTimes) -> f64 {
         let idle = later.idle.saturating_sub(self.idle);
         let work = later.total.saturating_sub(self.total + idle).max(1);
         later.stolen.saturating_sub(self.stolen) as f64 / work as f64
     }
 
-    /// The share of the time up to `later` that the core was busy, 0 to 1.
+    /// The share of the time between this reading and `later` in which the core was busy, from 0 to
+    /// 1.
     pub(super) fn busy_since(self, later: CoreTimes) -> f64 {
         let total = later.total.saturating_sub(self.total).max(1);
         1.0 - later.idle.saturating_sub(self.idle) as f64 / total as f64
@@ -84,7 +85,8 @@ fn read_stat() -> String {
     fs::read_to_string("/proc/stat").unwrap_or_default()
 }
 
-/// Source: proc_stat(5): user, nice, system, idle, iowait, irq, softirq, steal.
+/// Parses the line of `/proc/stat` for the core `name`. Its columns are user, nice, system, idle,
+/// iowait, irq, softirq and steal (source: proc_stat(5)).
 fn read_core(stat: &str, name: &str) -> CoreTimes {
     let line = stat.lines().find_map(|line| line.strip_prefix(name));
     let times: Vec<u64> = line

@@ -1,4 +1,5 @@
-//! Runs one agent under one load and measures its cold start and its resource use per window.
+//! Runs one scraping agent under one load, and measures its startup time and its resource use in
+//! each measurement window.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,9 +15,10 @@ use crate::process::{self, Process};
 use crate::sink::{Sink, SinkArgs, SinkReport};
 use crate::sys;
 
-/// The timeout of each phase of the cold start, on top of two scrape intervals.
+/// How long to wait for the first sample, and then for samples of every target, in addition to two
+/// scrape intervals.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the sink is polled, which is the resolution of the cold start's timings.
+/// How often the receiver is polled. This is also the resolution of the startup timings.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The load that an agent is run with.
@@ -26,27 +28,28 @@ pub(super) struct Load {
     pub(super) sink: SinkArgs,
     /// Ask for remote write 2.0 in the configuration.
     pub(super) remote_write_v2: bool,
-    /// Adds a second sink that never fails.
+    /// Whether the agent also writes to a second receiver, which never fails.
     pub(super) second_endpoint: bool,
     /// Core that the agent may use; `None` for all.
     pub(super) core: Option<usize>,
 }
 
-/// A running agent with its fleet and sink.
+/// A running agent with its simulated targets (`Fleet`) and its verifying receiver (`Sink`).
 pub(super) struct Bench {
     pub(super) fleet: Fleet,
     pub(super) sink: Sink,
-    /// The second sink, if `Load::second_endpoint` is set.
+    /// The second receiver, if `Load::second_endpoint` is set.
     pub(super) second: Option<Sink>,
     pub(super) process: Process,
     started: Instant,
     targets: u64,
-    /// How long each part of the cold start may take.
+    /// How long to wait for the first sample, and then for samples of every target.
     pub(super) timeout: Duration,
 }
 
 impl Bench {
-    /// Starts fleet, sink and agent in `dir`, after deleting any old data of the agent.
+    /// Starts the simulated targets, the receiver and the agent in `dir`, after deleting any old
+    /// data of the agent.
     pub(super) fn start(agent: &Agent, load: &Load, dir: &Path) -> Result<Bench, Error> {
         let data = dir.join("data");
         if data.exists() {
@@ -127,7 +130,7 @@ impl Bench {
         Ok(cold)
     }
 
-    /// Polls the sink until `done`.
+    /// Polls the receiver's report until `done` returns true for it.
     fn wait(&mut self, failure: &str, done: &dyn Fn(&SinkReport) -> bool) -> Result<(), Error> {
         let end = Instant::now() + self.timeout;
         while !done(&self.sink.stats()?) {
@@ -161,7 +164,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Measures one window.
+    /// Measures the agent's throughput and resource use over the next `length` of time.
     pub(super) fn window(&mut self, length: Duration) -> Result<Window, Error> {
         self.sink.window()?;
         let (before, then) = (self.process.usage(), Instant::now());

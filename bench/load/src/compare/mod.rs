@@ -35,9 +35,10 @@ use agents::Agent;
 use figures::Run;
 use setup::WorkDir;
 
-/// The fleet's body cache when targets share no bodies.
+/// The size of the simulated targets' cache of response bodies when no two targets share a body.
 const CACHE_UNLIKE_MIB: u32 = 768;
-/// A small cache for the large `ksm` bodies, so that prerendering takes only seconds.
+/// The size of the response body cache for the kube-state-metrics scenario. Its bodies are large,
+/// and a small cache can be filled at startup within seconds.
 const CACHE_KSM_MIB: u32 = 128;
 
 /// A load whose size, shape and interval are fixed, so that runs can be compared.
@@ -149,13 +150,13 @@ pub struct CompareArgs {
 /// The results of a comparison, as written by `--report`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// The machine that ran it.
+    /// The machine that the comparison ran on.
     pub machine: Machine,
     /// One entry per load.
     pub scenarios: Vec<Measurements>,
 }
 
-/// The figures of all agents under one load.
+/// The benchmark results of all agents under one load.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Measurements {
     /// Name of the load.
@@ -172,7 +173,7 @@ pub struct Measurements {
     pub rounds: u32,
     /// The number of measurement windows per run.
     pub windows: u32,
-    /// Length of a window.
+    /// The length of a measurement window.
     pub window_seconds: u32,
     /// The results of each agent, in command-line order.
     pub agents: Vec<Measured>,
@@ -188,7 +189,7 @@ impl Scenario {
     /// The name on the command line.
     fn name(self) -> String {
         self.to_possible_value()
-            .expect("BUG: no scenario is skipped")
+            .expect("BUG: a scenario has no command-line name")
             .get_name()
             .to_owned()
     }
@@ -215,17 +216,20 @@ impl Scenario {
             https: self == Scenario::WideHttps,
             connections: (self == Scenario::Small).then_some(16_000),
             ports: match self {
-                // Closed connections keep their local port for a minute.
+                // Use several target ports, or the agent runs out of local ports: a closed
+                // connection keeps its local port for a minute.
                 Scenario::Small => 24,
                 _ => defaults.ports,
             },
-            // Without room for each target's whole cycle, every body is rendered again.
+            // Responses repeat in a cycle. Unless the cache holds every target's whole cycle, each
+            // body is rendered again for each request.
             cache_mib: match self {
                 _ if unlike => CACHE_UNLIKE_MIB,
                 Scenario::Ksm => CACHE_KSM_MIB,
                 _ => defaults.cache_mib,
             },
-            // Rendering on demand would count as the agent's lag.
+            // Render the bodies at startup, since rendering them on request would add to the lag
+            // measured for the agent.
             prerender: !unlike,
             ..defaults
         }
@@ -274,7 +278,7 @@ pub fn run(args: CompareArgs) -> Result<ExitCode, Error> {
     })
 }
 
-/// Runs all agents under one load, round after round.
+/// Runs all agents under one load. They take turns, and each runs once per round.
 fn compare(
     scenario: Scenario,
     agents: &[Agent],

@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use crate::error::Error;
 
-/// An odd frequency avoids sampling in step with periodic work.
+/// The sampling frequency. It is not a round number, so that sampling does not run in step with
+/// periodic work.
 const SAMPLING_HZ: u32 = 999;
 
 /// How perf unwinds call stacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unwinding {
-    /// In the kernel, and in programs that were built with frame pointers.
+    /// Follows frame pointers. This works in the kernel and in programs that were built with them.
     FramePointers,
-    /// In any program with unwind tables. Each sample copies 8 KiB of stack.
+    /// Uses unwind tables, which works in any program that has them. Each sample copies 8 KiB of
+    /// stack.
     UnwindTables,
 }
 

@@ -1,5 +1,5 @@
-//! Finds the highest sample rate that an agent sustains on one core, with fleet and sink on
-//! another.
+//! Finds the highest sample rate that an agent sustains on one core, while the simulated targets
+//! and the receiver run on another.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::{output, process, sys};
 
 /// A rate is sustained only if at least this share of the samples arrives.
 const COMPLETENESS_MIN: f64 = 0.99;
-/// A rate is sustained only if at most this share of the slots is missed.
+/// A rate is sustained only if at most this share of the scheduled scrapes is missed.
 const MISSED_MAX: f64 = 0.01;
 /// A core that is busy for this share of the time counts as saturated.
 const FULL: f64 = 0.95;
@@ -106,19 +106,20 @@ pub struct Step {
     pub interval_ms: u64,
     /// Whether the agent kept up.
     pub held: bool,
-    /// The share of expected samples that were scraped and delivered, reduced by any growth in lag.
+    /// The share of expected samples that were scraped and delivered. It is reduced if the delivery
+    /// lag grew, which means that the agent was falling behind.
     pub completeness: f64,
-    /// Share of the slots without a scrape.
+    /// The share of the scheduled scrapes that did not happen.
     pub missed: f64,
     /// Median delay from scrape to receipt at the end of the window.
     pub lag_p50_ms: f64,
     /// How busy the agent's core was, 0 to 1.
     pub agent_core_busy: f64,
-    /// How busy the core of fleet and sink was.
+    /// How busy the core that runs the simulated targets and the receiver was.
     pub load_core_busy: f64,
-    /// The use of both cores by other programs.
+    /// The CPU use of other programs on the agent's core and the load's core together, in cores.
     pub others_busy: f64,
-    /// The error that ended the step early, or empty.
+    /// The error that ended the measurement at this rate early, or empty.
     pub failure: String,
 }
 
@@ -249,7 +250,8 @@ fn missing(report: &SinkReport, series: u32) -> u64 {
     report.findings.gaps + report.findings.lost_scrapes * u64::from(series)
 }
 
-/// Names the bottleneck at the lowest rate above `rate`, which the agent did not sustain.
+/// Names the bottleneck at the lowest tried rate above `rate`, the highest that the agent
+/// sustained.
 fn limit(steps: &[Step], rate: f64) -> String {
     let above = steps.iter().filter(|step| step.offered_per_second > rate);
     let lowest = above.min_by(|a, b| a.offered_per_second.total_cmp(&b.offered_per_second));

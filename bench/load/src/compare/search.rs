@@ -1,6 +1,6 @@
 //! Chooses the next rate to try from the results so far, first by doubling and then by bisection.
 
-/// The search ends when its bounds are within this ratio.
+/// The search ends when the lowest failed rate is within this factor of the highest sustained rate.
 const RATIO_MIN: f64 = 1.08;
 
 /// A search for the highest rate that an agent sustains.
@@ -22,7 +22,8 @@ impl Search {
         }
     }
 
-    /// The next rate to try, or `None` when the answer is close enough or the steps are used up.
+    /// The next rate to try, or `None` when the result is precise enough or the maximum number of
+    /// rates has been tried.
     pub(super) fn next(&mut self) -> Option<f64> {
         let done = match (self.held, self.failed) {
             (Some(held), Some(failed)) => failed / held < RATIO_MIN,

@@ -61,7 +61,8 @@ impl WorkDir {
     }
 }
 
-/// Turns an agent's failure into a result with `failed`, so that the other agents still run.
+/// If the agent failed, converts the error into a result by calling `failed`, so that the other
+/// agents still run.
 ///
 /// # Errors
 /// The failure is not the agent's, or a signal was received.

@@ -10,7 +10,7 @@ use crate::output;
 
 pub(super) struct Display {
     live: bool,
-    /// Lines on the terminal that the next block overwrites.
+    /// The number of lines printed last time, which the next update overwrites on the terminal.
     lines: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Starts, watches and stops the demo's engine, or several engines that form a cluster.
+//! Starts, watches and stops the demo's ringscrape process ("engine"), or several that form a
+//! cluster.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,10 @@ use crate::http::client;
 use crate::process::{self, Process, Usage};
 use crate::sys;
 
-/// How long an engine may take to become ready, and to exit.
+/// How long a ringscrape process may take to become ready, and to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The running engines, at least one.
+/// The demo's running ringscrape processes. There is at least one.
 pub(super) struct Engines(Vec<Engine>);
 
 struct Engine {
@@ -22,8 +23,8 @@ struct Engine {
 }
 
 impl Engines {
-    /// Starts `count` engines. A single one keeps its data and log in `dir`, cluster nodes in
-    /// subdirectories.
+    /// Starts `count` ringscrape processes. A single one keeps its data and log in `dir`. Cluster
+    /// nodes each use a subdirectory.
     ///
     /// # Errors
     /// The program cannot be started, or there is no free port.
@@ -53,7 +54,8 @@ impl Engines {
                     format!("--cluster.node-name={name}"),
                     format!("--cluster.listen-address={}", gossip[usize::from(index)]),
                     format!("--cluster.join-addresses={}", join.join(",")),
-                    // On a busy machine a node might otherwise start a cluster of its own.
+                    // Make each node wait for all the others. On a busy machine it might otherwise
+                    // start a cluster of its own.
                     format!("--cluster.wait-for-size={count}"),
                 ]);
                 let dir = dir.join(&name);
@@ -68,21 +70,21 @@ impl Engines {
         Ok(Engines(engines))
     }
 
-    /// Waits until all engines are ready.
+    /// Waits until all ringscrape processes are ready.
     ///
     /// # Errors
-    /// An engine exited or was not ready in time, or a signal was received.
+    /// A process exited or was not ready in time, or a signal was received.
     pub(super) fn wait_ready(&mut self) -> Result<(), Error> {
         let end = Instant::now() + TIMEOUT;
         for engine in &mut self.0 {
             while let Err(error) = client::get(engine.listen, "/-/ready") {
                 engine.process.check()?;
                 if sys::signalled() {
-                    return Err(Error::Child("stopped before the engine was ready".into()));
+                    return Err(Error::Child("stopped before ringscrape was ready".into()));
                 }
                 if Instant::now() >= end {
                     return Err(Error::Child(format!(
-                        "the engine was not ready within {TIMEOUT:?}: {error}"
+                        "ringscrape was not ready within {TIMEOUT:?}: {error}"
                     )));
                 }
                 std::thread::sleep(Duration::from_millis(20));
@@ -91,20 +93,22 @@ impl Engines {
         Ok(())
     }
 
+    /// Checks that all ringscrape processes are still running.
+    ///
     /// # Errors
-    /// An engine has exited. The error includes the end of its log.
+    /// A process has exited. The error includes the end of its log.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         let mut engines = self.0.iter_mut();
         engines.try_for_each(|engine| engine.process.check())
     }
 
-    /// The base URL of each engine's API.
+    /// The base URL of each ringscrape process's API.
     pub(super) fn urls(&self) -> Vec<String> {
         let url = |engine: &Engine| format!("http://{}", engine.listen);
         self.0.iter().map(url).collect()
     }
 
-    /// The total resource use of all engines.
+    /// The total resource use of all ringscrape processes.
     pub(super) fn usage(&self) -> Usage {
         let mut sum = Usage::default();
         for engine in &self.0 {
@@ -117,7 +121,8 @@ impl Engines {
         sum
     }
 
-    /// The share of samples that took the fast path, 0 to 1.
+    /// The share of samples, from 0 to 1, that needed no full parse because their line matched text
+    /// cached from an earlier scrape.
     pub(super) fn matched(&self) -> Option<f64> {
         let mut text = String::new();
         for engine in &self.0 {
@@ -127,10 +132,11 @@ impl Engines {
         figures::matched_share(&text)
     }
 
-    /// Stops the engines one by one, so that the remaining ones take over the targets.
+    /// Stops the ringscrape processes one by one, so that the remaining ones take over the targets.
     ///
     /// # Errors
-    /// The first error of an engine that did not exit cleanly. The other engines are still stopped.
+    /// The error of the first process that did not exit cleanly. The other processes are still
+    /// stopped.
     pub(super) fn stop(&mut self) -> Result<(), Error> {
         let mut result = Ok(());
         for engine in &mut self.0 {
@@ -152,7 +158,7 @@ fn free_addresses(count: u16) -> Result<Vec<SocketAddr>, Error> {
     Ok(addresses)
 }
 
-/// The given program, or else the running one.
+/// The path of the given program, or else of the current executable.
 pub(super) fn program(given: Option<&PathBuf>) -> Result<PathBuf, Error> {
     match given {
         Some(path) => Ok(path.clone()),

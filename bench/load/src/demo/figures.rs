@@ -1,4 +1,5 @@
-//! Computes the demo's figures from the reports of fleet, sink and engine.
+//! Computes the demo's statistics from the reports of the simulated targets, the receiver and
+//! ringscrape.
 
 use std::time::Instant;
 
@@ -15,7 +16,8 @@ pub(super) struct Figures {
     pub(super) usage: Usage,
     pub(super) samples_per_second: f64,
     pub(super) cores: f64,
-    /// The share of samples that took the engine's fast path, if the engine reports it.
+    /// The share of samples that needed no full parse because their line matched text cached from
+    /// an earlier scrape, if ringscrape reports it.
     pub(super) matched: Option<f64>,
 }
 

@@ -1,5 +1,5 @@
-//! Runs fleet, engines and sink together with a live display, and reports whether every sample
-//! arrived.
+//! Runs simulated targets, ringscrape and a verifying receiver together with a live display, and
+//! reports whether every sample arrived.
 
 mod display;
 mod engines;
@@ -77,8 +77,8 @@ impl Default for DemoArgs {
 /// demo early and cleanly.
 ///
 /// # Errors
-/// The engine failed to start or exited early (the error includes the end of its log), or a port or
-/// file cannot be opened.
+/// A ringscrape process failed to start or exited early (the error includes the end of its log), or
+/// a port or file cannot be opened.
 pub fn run(args: DemoArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let temporary = tempfile::tempdir().map_err(Error::io("create a temporary directory"))?;
@@ -116,7 +116,8 @@ pub fn run(args: DemoArgs) -> Result<ExitCode, Error> {
     watch(&args, fleet, sink, engines)
 }
 
-/// Shows the figures until the time is over, then stops everything and prints the verdict.
+/// Shows live statistics until the time is over, then stops everything and prints whether all
+/// samples were verified.
 fn watch(
     args: &DemoArgs,
     fleet: Fleet,
@@ -153,7 +154,7 @@ fn watch(
     figures.matched = engines.matched().or(figures.matched);
     let usage = engines.usage();
     let ended = engines.stop();
-    // The engines have stopped, so nothing more can arrive.
+    // The ringscrape processes have stopped, so no more samples can arrive.
     figures.update(sink.stop()?, fleet.stop()?, usage);
     let mut reasons = reasons(&figures.sink, &figures.fleet);
     reasons.extend(ended.err().map(|error| error.to_string()));
@@ -166,7 +167,7 @@ fn watch(
     })
 }
 
-/// Why a run is not verified; empty if it is.
+/// The reasons why a run failed verification; empty if it passed.
 fn reasons(sink: &SinkReport, fleet: &FleetReport) -> Vec<String> {
     let mut reasons = Vec::new();
     if !sink.verified {
@@ -174,8 +175,8 @@ fn reasons(sink: &SinkReport, fleet: &FleetReport) -> Vec<String> {
     }
     for (count, what) in [
         (sink.inexact_values, "values off in the last bits"),
-        (fleet.slots_missed, "slots without a scrape"),
-        (fleet.slots_doubled, "duplicate scrapes in a slot"),
+        (fleet.slots_missed, "missed scrapes"),
+        (fleet.slots_doubled, "duplicate scrapes"),
     ] {
         reasons.extend((count > 0).then(|| format!("{count} {what}")));
     }
@@ -202,7 +203,7 @@ fn verdict(figures: &Figures, reasons: &[String], early: bool) -> Result<(), Err
         text
     };
     if undelivered > 0 {
-        text += &format!("{undelivered} scrapes were under way when the engine was stopped\n");
+        text += &format!("{undelivered} scrapes were under way when ringscrape was stopped\n");
     }
     output::print(&text)
 }

@@ -1,4 +1,5 @@
-//! Defines what a drill records for the judge, and what each scrape contains.
+//! Defines the data that a fault-injection run records for checking afterwards, and the series that
+//! each scrape contains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ pub(super) use super::plan::{Ms, SECOND};
 
 /// The scrape interval.
 pub(super) const INTERVAL: Ms = 2 * SECOND;
-/// The series that is in every scrape. Like all exposed series, its value is the scrape's number.
+/// The name of the series that every scrape contains. Like all exposed series, its value is the
+/// scrape's sequence number.
 pub(super) const NUMBER: &str = "drill_number";
 /// The series that a scraper adds to each scrape.
 pub(super) const AUTOMATIC: [&str; 5] = [
@@ -25,7 +27,8 @@ pub(super) fn now() -> Ms {
     (crate::http::server::wall_ns() / 1_000_000) as Ms
 }
 
-/// The series of a target's scrape: one that stays, one that is replaced, one that comes and goes.
+/// The series that a target exposes in scrape `number`: one that is always present, one whose label
+/// changes regularly, and one that disappears and returns.
 pub(super) fn exposed(target: usize, number: u64) -> Vec<String> {
     let step = number + target as u64;
     let mut names = vec![
@@ -38,17 +41,18 @@ pub(super) fn exposed(target: usize, number: u64) -> Vec<String> {
     names
 }
 
-/// A request that an exporter got.
+/// A scrape request that a simulated target received.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Scrape {
     pub(super) target: usize,
-    /// Counts the target's answers from 1. `None` if the exporter hung up.
+    /// The number of the target's response, counted from 1. `None` if it closed the connection
+    /// instead.
     pub(super) number: Option<u64>,
     pub(super) at: Ms,
     pub(super) node: usize,
-    /// How many rollouts the node's configuration has been through.
+    /// The version of the scraping node's configuration, which each rolling restart increases.
     pub(super) rollout: u32,
-    /// Which of the target's URLs was asked for.
+    /// The version of the target's URL that was requested; it increases whenever the URL changes.
     pub(super) url: u32,
 }
 
@@ -57,7 +61,7 @@ pub(super) struct Scrape {
 pub(super) struct Series {
     pub(super) target: usize,
     pub(super) rollout: u32,
-    /// As in [`exposed`] or [`AUTOMATIC`].
+    /// The series' name, as returned by [`exposed`] or listed in [`AUTOMATIC`].
     pub(super) name: String,
 }
 
@@ -76,14 +80,15 @@ impl Series {
     }
 }
 
-/// The time for which a target was to be scraped.
+/// When a target was added to service discovery, and when it was removed.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Life {
     pub(super) added: Ms,
     pub(super) removed: Option<Ms>,
 }
 
-/// The receiver accepted a sample of [`NUMBER`].
+/// A record that the receiver accepted a sample of [`NUMBER`], the series that every scrape
+/// contains.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Arrival {
     pub(super) target: usize,
@@ -91,33 +96,36 @@ pub(super) struct Arrival {
     pub(super) timestamp: Ms,
 }
 
-/// What the proxy saw of the requests that it forwarded.
+/// What the proxy in front of the receiver recorded about the remote write requests that it
+/// forwarded.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Traffic {
     pub(super) arrivals: Vec<Arrival>,
     /// The staleness markers that were stored.
     pub(super) markers: BTreeSet<(Series, Ms)>,
-    /// The staleness markers in refused requests. They may have been stored from another request.
+    /// The staleness markers in refused requests. Another request may still have stored the same
+    /// markers.
     pub(super) refused_markers: BTreeSet<(Series, Ms)>,
-    /// Target and number of the scrapes with a sample in a refused request.
+    /// The target and scrape number of each scrape that had a sample in a refused request.
     pub(super) refused: BTreeSet<(usize, u64)>,
 }
 
-/// What nodes have counted.
+/// The counts of lost and resent data that the nodes report in their own metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Counted {
     /// Samples that the receiver refused.
     pub(super) refused: u64,
     /// Samples that were dropped or deleted before they were sent.
     pub(super) dropped: u64,
-    /// Samples that the receiver is said to have had already. They explain no loss.
+    /// Samples that a node sent again although, by its own report, the receiver already had them.
+    /// These are not losses, so they cannot explain a missing sample.
     pub(super) resent: u64,
-    /// Slots without a scrape.
+    /// Scheduled scrapes that were missed.
     pub(super) slots: u64,
 }
 
 impl Counted {
-    /// Applies `join` to each pair of counters.
+    /// Combines each counter with the same counter of `other`, using `join`.
     pub(super) fn with(self, other: Counted, join: fn(u64, u64) -> u64) -> Counted {
         Counted {
             refused: join(self.refused, other.refused),
@@ -128,26 +136,31 @@ impl Counted {
     }
 }
 
-/// Everything that is known about a finished drill.
+/// Everything that was recorded during a finished fault-injection run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Evidence {
-    /// The start of the schedule since the Unix epoch, to find its times in the logs.
+    /// The start of the fault schedule in ms since the Unix epoch. All other times count from it,
+    /// so it is needed to find them in the logs.
     pub(super) epoch: Ms,
-    /// The end of the quiet time. Later scrapes may still have been on their way.
+    /// The end of the fault-free period that closes the run. Samples of later scrapes may not have
+    /// arrived.
     pub(super) end: Ms,
     /// The faults, with the times at which they really began and ended.
     pub(super) faults: Vec<Fault>,
-    /// Indexed by target.
+    /// When each target was added and removed, indexed by target number.
     pub(super) targets: Vec<Life>,
-    /// In the order of time.
+    /// All scrape requests, sorted by time.
     pub(super) scrapes: Vec<Scrape>,
-    /// The samples that Prometheus has, in the order of time and without markers.
+    /// The samples that Prometheus stored, sorted by time and without staleness markers.
     pub(super) stored: Vec<(Series, Vec<(Ms, f64)>)>,
     pub(super) traffic: Traffic,
-    /// The sum over all processes since the start of the schedule.
+    /// The nodes' counters of lost samples and missed scrapes, summed over all processes since the
+    /// start of the fault schedule.
     pub(super) counted: Counted,
-    /// The unsent samples that each node reported just before it was killed for good.
+    /// For each node that was killed and never restarted, the number of unsent samples that it
+    /// reported last.
     pub(super) stranded: BTreeMap<usize, u64>,
-    /// Processes that did not do as they were told.
+    /// The time and description of each case in which a process exited unexpectedly or uncleanly,
+    /// or did not stop or get ready in time.
     pub(super) incidents: Vec<(Ms, String)>,
 }

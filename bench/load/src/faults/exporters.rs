@@ -21,21 +21,22 @@ impl Active {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The fault of this kind that hits `node` now.
+    /// The fault of this kind that currently affects `node`, if any.
     pub(super) fn find(&self, kind: Kind, node: usize) -> Option<Fault> {
         let hits = |fault: &Fault| fault.kind == kind && [0, node].contains(&fault.node);
         self.lock().iter().copied().find(hits)
     }
 }
 
-/// Reads the node and its rollout from a bearer token such as `3.1`.
+/// Reads the requesting node's number and its configuration version from a bearer token such as
+/// `3.1`.
 pub(super) fn sender(request: &Request<'_>) -> Option<(usize, u32)> {
     let text = std::str::from_utf8(request.headers.authorization).ok()?;
     let (node, rollout) = text.strip_prefix("Bearer ")?.split_once('.')?;
     Some((node.parse().ok()?, rollout.parse().ok()?))
 }
 
-/// A reply that closes the connection without a word.
+/// A reply that closes the connection without sending a response.
 pub(super) fn hang_up() -> Reply {
     Reply {
         delivery: Delivery::HangUp,
@@ -43,7 +44,8 @@ pub(super) fn hang_up() -> Reply {
     }
 }
 
-/// Serves `handler` on a thread of its own, which returns it at the end.
+/// Runs an HTTP server with `handler` on its own thread, which returns the handler when it is
+/// stopped.
 pub(super) fn spawn<H: Handler + Send + 'static>(
     name: &'static str,
     listener: TcpListener,
@@ -59,7 +61,8 @@ pub(super) fn spawn<H: Handler + Send + 'static>(
     })
 }
 
-/// All targets, each at `/URL/TARGET`. Times count from the Unix epoch.
+/// Serves all targets, each at the path `/URL_VERSION/TARGET`. Recorded times count from the Unix
+/// epoch.
 #[derive(Default)]
 pub(super) struct Exporters {
     active: Active,

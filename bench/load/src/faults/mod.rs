@@ -1,4 +1,4 @@
-//! Puts a cluster of real processes through random faults and judges what the receiver got.
+//! Puts a cluster of real processes through random faults and checks what the receiver got.
 
 mod evidence;
 mod exporters;
@@ -21,7 +21,7 @@ use crate::units::parse_duration;
 use crate::{output, sys};
 use plan::Kind;
 
-/// The flags of `load drill`: those of the outage drill and those of the drill with random faults.
+/// The flags of `load drill`, for both of its tests: the receiver outage and the random faults.
 #[derive(Args, Clone, Debug)]
 pub struct Arguments {
     #[command(flatten)]
@@ -79,10 +79,10 @@ fn parse_host(text: &str) -> Result<Ipv4Addr, String> {
     host.ok_or_else(|| format!("`{text}` is not a loopback address such as 127.78.0.1"))
 }
 
-/// Runs the drill with random faults if `--faults` is given, and otherwise the outage drill.
+/// Runs the test with random faults if `--faults` is given, and otherwise the receiver outage test.
 ///
 /// # Errors
-/// If a drill cannot be set up or is interrupted.
+/// The test cannot be set up or is interrupted.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
     let args = arguments.faults;
     if !args.faults {
@@ -96,7 +96,8 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
     Ok(ExitCode::from(u8::from(!passed)))
 }
 
-/// Runs one seed, prints its schedule and verdict, and returns whether it passed.
+/// Runs the fault schedule generated from `seed`, prints the schedule and the result, and returns
+/// whether the run passed.
 fn run_seed(args: &FaultArgs, seed: u64) -> Result<bool, Error> {
     let dir = tempfile::Builder::new()
         .prefix("ringscrape-drill-")
@@ -133,7 +134,8 @@ fn run_seed(args: &FaultArgs, seed: u64) -> Result<bool, Error> {
     Ok(verdict.passed())
 }
 
-/// Copies the files at the top of `from`, which are logs and records, and adds the report.
+/// Copies the logs and records in `from` to `to`, without subdirectories, and writes `report` there
+/// too.
 fn keep(from: &Path, to: &Path, report: &str) -> Result<(), Error> {
     let copy = || {
         std::fs::create_dir_all(to)?;

@@ -1,4 +1,4 @@
-//! Keeps the files and the process of one node, and reads its counters.
+//! Manages the files and the process of one cluster node, and reads its counters.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -18,7 +18,7 @@ use crate::process::Process;
 pub(super) const PATIENCE: Ms = 90 * SECOND;
 const SMALL_DISK_BYTES: u64 = 64 << 20;
 
-/// Replaces a file in one step.
+/// Replaces a file atomically.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), Error> {
     let draft = path.with_extension("new");
     let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, path));
@@ -45,13 +45,13 @@ impl SmallDisk {
         }
     }
 
-    /// Takes all free space, or gives it back.
+    /// Fills the disk completely if `full` is set, and otherwise frees that space again.
     pub(super) fn set_full(&self, full: bool) {
         let path = self.0.join("ballast");
         if !full {
             let _ = fs::remove_file(path);
         } else if let Ok(mut file) = fs::File::options().create(true).append(true).open(path) {
-            // This is meant to fail when no space is left.
+            // The copy is expected to fail once the disk is full.
             let _ = io::copy(&mut io::repeat(0).take(SMALL_DISK_BYTES), &mut file);
         }
     }
@@ -63,37 +63,38 @@ impl Drop for SmallDisk {
     }
 }
 
-/// What all nodes of a drill have in common.
+/// The program, directory and remote write address that all nodes of a run share.
 pub(super) struct Site {
     pub(super) program: PathBuf,
     pub(super) dir: PathBuf,
     pub(super) proxy: SocketAddr,
 }
 
-/// One node, through all its restarts.
+/// One cluster node. The same value is kept across restarts of the node's process.
 pub(super) struct Node {
     pub(super) number: usize,
     web: SocketAddr,
     pub(super) gossip: SocketAddr,
     dir: PathBuf,
-    // The process comes before the disk, so that it is dropped first.
+    // `process` is declared before `disk`, so that the process is killed before its disk is
+    // unmounted.
     process: Option<Process>,
     pub(super) disk: Option<SmallDisk>,
-    /// Whether it is started when it has no process.
+    /// Whether the node should be running. If so, it is started whenever it has no process.
     pub(super) wanted: bool,
-    /// The rollout that its configuration is from.
+    /// The version of the node's configuration, which each rolling restart increases.
     pub(super) rollout: u32,
     paused: bool,
     leaving: bool,
-    /// When it was asked to stop.
+    /// When the node's process was asked to stop.
     stopping: Option<Ms>,
     starts: u32,
     started: Ms,
     /// The last text of `/metrics` from the current process.
     metrics: String,
-    /// The counts of its former processes.
+    /// The counts of lost samples and missed scrapes, summed over the node's earlier processes.
     former: Counted,
-    /// The text of its discovery file.
+    /// The current text of the node's service discovery file.
     discovered: String,
 }
 
@@ -131,7 +132,7 @@ impl Node {
         })
     }
 
-    /// Sets what the node's discovery finds.
+    /// Writes `text` as the node's service discovery file, if it has changed.
     pub(super) fn discover(&mut self, text: &str) -> Result<(), Error> {
         if self.discovered != text {
             write(&self.dir.join("targets.json"), text)?;
@@ -140,7 +141,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether it should be started now. Starts are at least a second apart.
+    /// Whether the node's process should be started now. Starts are at least a second apart.
     pub(super) fn is_due(&self) -> bool {
         self.wanted && self.process.is_none() && now() >= self.started + SECOND
     }
@@ -199,12 +200,12 @@ impl Node {
         Ok(())
     }
 
-    /// Fails with the end of its log if the process has exited.
+    /// Returns an error with the last lines of the process's log if the process has exited.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         self.process.as_mut().map_or(Ok(()), Process::check)
     }
 
-    /// Whether it has a process that is neither paused nor stopping.
+    /// Whether the node has a process that is neither paused nor stopping.
     pub(super) fn is_running(&self) -> bool {
         self.process.is_some() && !self.paused && self.stopping.is_none()
     }
@@ -217,7 +218,7 @@ impl Node {
         self.is_running() && client::get(self.web, "/-/ready").is_ok()
     }
 
-    /// Reads `/metrics`, and keeps the last text if there is no answer.
+    /// Fetches the node's `/metrics`. If the node does not answer, the previous text is kept.
     pub(super) fn poll(&mut self) {
         if self.process.is_some()
             && !self.paused
@@ -238,7 +239,8 @@ impl Node {
         self.metrics.lines().filter_map(value).sum::<f64>() as u64
     }
 
-    /// What all its processes have counted.
+    /// The node's counts of lost samples and missed scrapes, summed over its current and earlier
+    /// processes.
     pub(super) fn counted(&self) -> Counted {
         let current = Counted {
             refused: self.metric("prometheus_remote_storage_samples_failed_total"),
@@ -267,7 +269,8 @@ impl Node {
         self.paused = paused && self.process.is_some();
     }
 
-    /// Asks the process to stop. It is started again if it is still wanted.
+    /// Asks the process to stop. It is started again unless the node has been marked to stay down
+    /// (`wanted` is false).
     pub(super) fn stop(&mut self) {
         if self.process.is_some() && self.stopping.is_none() {
             self.poll();
@@ -301,7 +304,8 @@ impl Node {
         }
     }
 
-    /// Notices the end of the process, and returns a complaint if it was not as it should be.
+    /// Checks whether the process has ended. Returns an error text if it exited unexpectedly or
+    /// uncleanly, or did not stop in time.
     pub(super) fn watch(&mut self) -> Option<String> {
         let complaint = match (self.process.as_mut()?.status(), self.stopping) {
             (Some(status), Some(_)) if status.success() => None,

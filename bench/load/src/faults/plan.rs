@@ -5,16 +5,18 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// Milliseconds. In a plan and in its evidence they count from the start of the schedule.
+/// Milliseconds. In a fault schedule and in the records of its run, times count from the start of
+/// the schedule.
 pub(super) type Ms = i64;
 pub(super) const SECOND: Ms = 1000;
 
-/// The length of an episode, in which two or three faults overlap.
+/// The schedule is divided into episodes of about this length, each with two or three overlapping
+/// faults.
 const EPISODE: Ms = 90 * SECOND;
-/// No schedule leaves fewer nodes than this.
+/// A fault schedule never reduces the cluster to fewer nodes than this.
 const NODES_MIN: usize = 3;
 
-/// What can go wrong.
+/// The kinds of fault that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 pub(super) enum Kind {
     ReceiverAll,
@@ -33,7 +35,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Whether it is a lasting condition, during which other faults can happen.
+    /// Whether this kind of fault lasts for a while, so that other faults can happen during it.
     fn lasts(self) -> bool {
         use Kind::*;
         matches!(
@@ -42,7 +44,7 @@ impl Kind {
         )
     }
 
-    /// Whether it stops a node's process, for a time or for good.
+    /// Whether this kind of fault stops a node's process, temporarily or permanently.
     fn stops(self) -> bool {
         matches!(
             self,
@@ -55,16 +57,17 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Fault {
     pub(super) kind: Kind,
-    /// The node that it hits, counted from 1, or 0 if it hits all.
+    /// The node that the fault affects, counted from 1, or 0 if it affects all nodes.
     pub(super) node: usize,
     pub(super) from: Ms,
     pub(super) to: Ms,
-    /// Decides the details: how the receiver fails, or which targets change.
+    /// A random number that decides the fault's details: how the receiver fails, or which targets
+    /// change.
     pub(super) detail: u64,
 }
 
 impl Fault {
-    /// Whether an absent receiver closes connections instead of answering 503.
+    /// Whether the receiver closes connections during its outage instead of answering 503.
     pub(super) fn hangs_up(&self) -> bool {
         self.detail % 2 == 1
     }
@@ -75,7 +78,7 @@ impl fmt::Display for Fault {
         let kind = self
             .kind
             .to_possible_value()
-            .expect("BUG: no kind is hidden");
+            .expect("BUG: a kind of fault has no command-line name");
         write!(
             out,
             "{}..{} s {}",
@@ -116,14 +119,16 @@ impl Dice {
 
 struct Planner {
     dice: Dice,
-    /// The nodes that run at the start of the episode and are not removed in it.
+    /// The nodes that run at the start of the current group of overlapping faults and are not
+    /// removed by one of them.
     members: Vec<usize>,
     /// The highest number of a node so far.
     highest: usize,
     faults: Vec<Fault>,
 }
 
-/// Plans faults that all end within `length`, of the kinds in `only`, or of all if it is empty.
+/// Plans faults that all end within `length`. Uses only the kinds in `only`, or all kinds if `only`
+/// is empty.
 pub(super) fn plan(seed: u64, nodes: usize, length: Ms, only: &[Kind]) -> Vec<Fault> {
     let kinds = if only.is_empty() {
         Kind::value_variants()
@@ -145,7 +150,8 @@ pub(super) fn plan(seed: u64, nodes: usize, length: Ms, only: &[Kind]) -> Vec<Fa
 }
 
 impl Planner {
-    /// Adds a lasting fault, if one is allowed, and others that meet within it.
+    /// Plans one episode: a long-lasting fault, if `kinds` has one, and further faults that start
+    /// almost together during it.
     fn episode(&mut self, kinds: &[Kind], start: Ms, length: Ms) {
         let percent = |share: Ms| start + length * share / 100;
         let mut episode: Vec<Fault> = Vec::new();
@@ -157,7 +163,8 @@ impl Planner {
                     && self.allows(kind)
                     && episode.iter().all(|fault| fault.kind != kind)
             });
-            // An absent receiver makes every other fault harder, so it leads more often.
+            // A receiver outage makes every other fault harder to handle, so it is chosen more
+            // often as the first fault.
             let outage = kinds
                 .iter()
                 .copied()
@@ -172,7 +179,8 @@ impl Planner {
             };
             let to = match kind {
                 Kind::ReceiverAll => self.dice.between(percent(50), percent(70)),
-                // Long enough for the deadline for a sick node to pass.
+                // The first, long-lasting fault must outlast the time that the cluster is allowed
+                // for working around a faulty node.
                 _ if lead => self.dice.between(percent(80), percent(97)),
                 _ if kind.lasts() => self.dice.between(percent(55), percent(97)),
                 Kind::Pause => from + self.dice.between(1500, 12 * SECOND),
@@ -201,13 +209,15 @@ impl Planner {
         let spare = self.members.len() > NODES_MIN;
         match kind {
             Kind::Leave => spare,
-            // Dead nodes go on counting as members, and the living must stay a majority.
+            // Kill at most one node permanently: it still counts towards the cluster's size, and
+            // the running nodes must remain a majority.
             Kind::KillForGood => spare && self.faults.iter().all(|fault| fault.kind != kind),
             _ => true,
         }
     }
 
-    /// Chooses the node to hit. No process is stopped in two ways at once.
+    /// Chooses the node that a fault affects. A node is never stopped by two faults of the same
+    /// `episode` (group of overlapping faults).
     fn victim(&mut self, kind: Kind, episode: &[Fault]) -> usize {
         match kind {
             Kind::ReceiverAll | Kind::Rollout | Kind::Targets => 0,
@@ -228,7 +238,7 @@ impl Planner {
                     .filter(|&node| !(kind.stops() && stopped(node)));
                 self.dice
                     .pick(free)
-                    .expect("BUG: at most two of three nodes are stopped")
+                    .expect("BUG: no node is left for the fault to affect")
             }
         }
     }

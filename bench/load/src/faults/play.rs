@@ -1,4 +1,4 @@
-//! Sets up a cluster, carries out a schedule of faults on it, and collects the evidence.
+//! Sets up a cluster, carries out a schedule of faults on it, and records what happens.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -18,16 +18,19 @@ use crate::process::Process;
 use crate::sys;
 
 const TARGETS: usize = 60;
-/// The time without faults at the end. It is longer than the deadline after an outage.
+/// The fault-free period at the end of a run. It is longer than the time allowed for catching up
+/// after an outage.
 const QUIET: Ms = 45 * SECOND;
-/// The time after that, in which the last scrapes reach the receiver.
+/// The wait after the fault-free period, in which the last samples reach the receiver.
 const DRAIN: Ms = 10 * SECOND;
-/// The ports that one drill may use: three, and two for each node.
+/// The number of ports reserved for one run: three for the exporters, the proxy and Prometheus, and
+/// two for each node.
 const PORTS: u16 = 50;
 
 /// Finds a block of free ports below the ephemeral range, and listens on the first.
 ///
-/// That listener keeps other drills out of the block, also while a node is down.
+/// That listener keeps other test runs from choosing the same block, even while a stopped node
+/// leaves its ports free.
 fn reserve(host: Ipv4Addr) -> Result<(TcpListener, u16), Error> {
     let is_free =
         |port| TcpListener::bind((host, port)).is_ok() && UdpSocket::bind((host, port)).is_ok();
@@ -41,19 +44,20 @@ fn reserve(host: Ipv4Addr) -> Result<(TcpListener, u16), Error> {
     found.ok_or_else(|| Error::Invalid(format!("cannot find {PORTS} free ports on {host}")))
 }
 
-/// The running drill. Its times count from the Unix epoch until the evidence is handed over.
+/// The state of a fault-injection run in progress. Its times count from the Unix epoch, and are
+/// made relative to the schedule's start when the run ends.
 struct Stage {
     site: Site,
     prometheus: Process,
     exporters: SocketAddr,
     active: Active,
     nodes: Vec<Node>,
-    /// The current URL of each target.
+    /// The version number in each target's current URL.
     urls: Vec<u32>,
     /// The text of a discovery file with the current targets.
     discovery: String,
     rollout: u32,
-    /// The node that the rollout is restarting, and since when.
+    /// The node that the rolling restart is currently restarting, and since when.
     restarting: Option<(usize, Ms)>,
     polled: Ms,
     evidence: Evidence,
@@ -106,12 +110,13 @@ pub(super) fn play(args: &FaultArgs, faults: &[Fault], dir: &Path) -> Result<Evi
     stage.warm_up(args.nodes.into(), address(2))?;
     stage.perform(faults, args.duration.as_millis() as Ms)?;
     let mut evidence = std::mem::take(&mut stage.evidence);
-    // Nothing may arrive once the proxy's records are taken, or the two sources would differ.
+    // Stop the nodes first: a sample that arrived after the proxy's records are taken would be in
+    // Prometheus but not in those records.
     stage.nodes.clear();
     let proxy = proxy.stop()?;
     if let Some(trouble) = proxy.trouble {
         return Err(Error::Child(format!(
-            "the drill cannot be judged: {trouble}"
+            "the results of the run cannot be checked: {trouble}"
         )));
     }
     evidence.traffic = proxy.traffic;
@@ -235,7 +240,7 @@ impl Stage {
         })
     }
 
-    /// Begins and ends each fault at its time, and then lets the quiet time pass.
+    /// Begins and ends each fault at its time, and then waits through the final fault-free period.
     fn perform(&mut self, faults: &[Fault], length: Ms) -> Result<(), Error> {
         let before = self.counted();
         let epoch = now();
@@ -266,7 +271,8 @@ impl Stage {
 
     fn begin(&mut self, fault: Fault) {
         let node = &mut self.nodes[fault.node.saturating_sub(1)];
-        // A killed process takes its counters with it, and reaping it takes time.
+        // Read the node's counters now, since killing it loses them. Note the time before the kill,
+        // since reaping the process is slow.
         node.poll();
         let from = now();
         match fault.kind {
@@ -277,7 +283,7 @@ impl Stage {
             Kind::Pause => node.pause(true),
             Kind::FullDisk => node.disk.iter().for_each(|disk| disk.set_full(true)),
             Kind::Rollout => self.rollout += 1,
-            // Discovery can only be late if there is something new to find.
+            // Delayed service discovery has an effect only if the targets change.
             Kind::Targets | Kind::DiscoveryLate => self.change_targets(fault.detail as usize),
             Kind::ReceiverAll | Kind::ReceiverOne | Kind::DiscoveryEmpty | Kind::Unreachable => {}
         }
@@ -306,7 +312,8 @@ impl Stage {
         self.evidence.faults.push(Fault { to: now(), ..fault });
     }
 
-    /// Does what a supervisor and a discovery service would, and polls the counters.
+    /// Starts the nodes that should be running, updates their service discovery files, and polls
+    /// their counters.
     fn tick(&mut self) -> Result<(), Error> {
         let poll = now() >= self.polled + SECOND;
         if poll {
@@ -342,7 +349,8 @@ impl Stage {
         Ok(())
     }
 
-    /// Restarts the next node with an old configuration, once the one before it is ready.
+    /// Continues a rolling restart: once the previously restarted node is ready, restarts the next
+    /// one that has an old configuration.
     fn roll(&mut self) {
         if let Some((index, since)) = self.restarting {
             let node = &self.nodes[index];

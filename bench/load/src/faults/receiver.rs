@@ -127,7 +127,8 @@ impl Proxy {
     fn accepted(&mut self, series: Series, sample: Sample) {
         let timestamp = sample.timestamp_ms;
         let newest = self.newest.entry(series.clone()).or_default();
-        // Prometheus silently drops a sample that follows a newer one in the same request.
+        // Prometheus silently drops a sample that follows a newer one of its series in the same
+        // request.
         if timestamp <= *newest {
             return;
         }
@@ -156,7 +157,7 @@ impl Proxy {
     }
 }
 
-/// The samples of a remote write 1.0 request with snappy.
+/// Decodes the samples of a snappy-compressed remote write 1.0 request.
 fn decode(body: &[u8]) -> Option<Vec<(Series, Sample)>> {
     let plain = snap::raw::Decoder::new().decompress_vec(body).ok()?;
     let mut request = WriteRequest::new(&plain);

@@ -122,7 +122,7 @@ pub struct FleetArgs {
     /// Pause between socket polls under load, to save CPU. 0s disables it.
     #[arg(long, value_name = "DURATION", default_value = "1ms", value_parser = parse_duration)]
     pub coalesce: Duration,
-    /// The faults to inject.
+    /// The flags that select which faults to inject.
     #[command(flatten)]
     pub faults: FaultArgs,
 }

@@ -1,5 +1,5 @@
-//! Generates a CA and a server certificate for the fleet with `openssl`, and builds the TLS
-//! configuration.
+//! Generates a CA and a server certificate for the simulated targets with `openssl`, and builds the
+//! TLS configuration.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Fault injection for the fleet: defines the `--fault-*` flags and decides which responses fail.
+//! Injects faults into the simulated targets: defines the `--fault-*` flags and decides which
+//! responses fail.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Serves fake exporters and reports when and how often they were scraped.
+//! Serves a fleet of simulated scrape targets, and reports when and how often they were scraped.
 
 mod args;
 mod certificate;
@@ -24,7 +24,8 @@ use crate::http::server::{Settings, serve};
 use crate::http::thread::ServerThread;
 use crate::{output, sys};
 
-/// A running fleet: one thread of this process. Dropping it stops it.
+/// A set of simulated scrape targets, served by one thread of this process. Dropping it stops the
+/// thread.
 pub struct Fleet {
     addresses: Vec<SocketAddr>,
     file_sd: String,
@@ -84,10 +85,11 @@ impl Fleet {
         &self.file_sd
     }
 
-    /// The report so far. With `since`, the slot statistics cover only that much recent time.
+    /// The report so far. With `since`, the statistics on scrape timing cover only the most recent
+    /// period of that length.
     ///
     /// # Errors
-    /// `Http` when the fleet's thread is gone.
+    /// `Http` if the server thread has ended.
     pub fn report(&self, since: Option<Duration>) -> Result<FleetReport, Error> {
         let since = since.map_or(String::new(), |since| {
             format!("?since_ms={}", since.as_millis())
@@ -108,7 +110,8 @@ impl Fleet {
 /// received, then prints the report as JSON. The exit code is 0.
 ///
 /// # Errors
-/// As [`Fleet::start`], and when the report cannot be written.
+/// The flags are invalid, the limit on open files is too low, a port is in use, or a file or the
+/// report cannot be written.
 pub fn run(args: FleetArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let fleet = Fleet::start(&args)?;

@@ -1,4 +1,4 @@
-//! Defines the report of a fleet.
+//! Defines the report on the scrapes that the simulated targets received.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -26,18 +26,18 @@ impl Spread {
     }
 }
 
-/// A target that was not scraped exactly once per slot.
+/// A target that was not scraped exactly once per scrape interval.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OffGrid {
-    /// Its `instance` label.
+    /// The target's `instance` label.
     pub instance: String,
-    /// Slots without a scrape between the target's first and last scrape.
+    /// Scheduled scrapes that were missed between the target's first and last scrape.
     pub missed: u64,
-    /// Extra scrapes in a slot that was already scraped.
+    /// Extra scrapes for a scheduled time that already had one.
     pub doubled: u64,
 }
 
-/// The scrapes that a fleet observed.
+/// Statistics on the scrapes that the simulated targets received.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FleetReport {
     /// The number of targets served.
@@ -58,17 +58,17 @@ pub struct FleetReport {
     pub body_bytes: u64,
     /// Targets with at least one scrape.
     pub targets_scraped: u32,
-    /// Slots without a scrape, over all targets.
+    /// Scheduled scrapes that were missed, over all targets.
     pub slots_missed: u64,
-    /// Extra scrapes in a slot that was already scraped, over all targets.
+    /// Extra scrapes for a scheduled time that already had one, over all targets.
     pub slots_doubled: u64,
-    /// How late scrapes arrived, relative to the earliest offset within the interval seen for their
-    /// target.
+    /// How late scrapes arrived. For each target, the earliest offset within the scrape interval at
+    /// which it was scraped counts as on time.
     pub lateness: Spread,
     /// How far scrapes deviated from their target's median offset within the interval.
     pub jitter: Spread,
-    /// At most 100 targets with missed or doubled slots.
+    /// At most 100 targets with missed or duplicate scrapes.
     pub off_grid: Vec<OffGrid>,
-    /// CPU that the fleet's thread used, per scrape, in microseconds.
+    /// The CPU time that serving the simulated targets took per scrape, in microseconds.
     pub cpu_us_per_scrape: f64,
 }

@@ -11,12 +11,13 @@ use super::args::FleetArgs;
 use crate::error::Error;
 use crate::units::prometheus_duration;
 
-/// The sockets of a fleet.
+/// The sockets of the simulated targets.
 pub(super) struct Listeners {
     pub(super) open: Vec<TcpListener>,
-    /// Addresses of `open`, in the same order.
+    /// The addresses of the listening sockets in `open`, in the same order.
     pub(super) addresses: Vec<SocketAddr>,
-    /// Bound but not listening: connections to its port are refused and nobody else can take it.
+    /// A socket for targets that are down. It is bound but not listening, so connections to its
+    /// port are refused and nobody else can take the port.
     pub(super) closed: Option<(Socket, SocketAddr)>,
 }
 
@@ -71,7 +72,8 @@ pub(crate) fn instance(target: u32) -> String {
     format!("node-{target:06}.fleet.internal:9100")
 }
 
-/// The number in an `instance` label of [`instance`], or `None` for any other text.
+/// Parses the target number from an `instance` label in the format that [`instance`] writes.
+/// Returns `None` for any other text.
 pub(crate) fn read_instance(label: &str) -> Option<u32> {
     label
         .strip_prefix("node-")?
@@ -107,7 +109,8 @@ pub(super) fn file_sd(args: &FleetArgs, listeners: &Listeners) -> String {
     out
 }
 
-/// Removes the `turn`th group of `absent` targets from a [`file_sd`] list.
+/// Splits `list`, the JSON target list from [`file_sd`], into groups of `absent` targets each, and
+/// returns the list without group number `turn`.
 pub(super) fn without(list: &str, absent: usize, turn: usize) -> String {
     let targets: Vec<&str> = list.lines().filter(|line| line.starts_with('{')).collect();
     let first = turn * absent % targets.len().max(1);

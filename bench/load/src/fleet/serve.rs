@@ -17,10 +17,11 @@ use crate::profile::{Profile, families};
 use crate::scheme::{CYCLE_MAX, place};
 use crate::sys;
 
-/// A shorter cycle is not worth caching, so bodies are then rendered for each request.
+/// Each target's bodies repeat in a cycle, and this is the minimum cycle length. If the cache
+/// cannot hold that many bodies, they are rendered for each request.
 const CYCLE_MIN: u32 = 8;
 const OFF_GRID_MAX: usize = 100;
-/// Unit of arrival times.
+/// The unit in which the arrival times of scrapes are stored, in ns.
 const TICK_NS: u64 = 10_000;
 
 #[derive(Default)]
@@ -31,14 +32,15 @@ struct Target {
     arrivals: Vec<u32>,
 }
 
-/// The handler of a fleet's server.
+/// Answers the HTTP requests to the simulated targets.
 pub(super) struct FleetHandler {
     args: FleetArgs,
     file_sd: String,
     skeleton: Skeleton,
     encoder: Encoder,
     targets: Vec<Target>,
-    /// Rendered bodies, keyed by target, position in the cycle, compression and format.
+    /// Rendered bodies, keyed by target, position in the repeating cycle of bodies, compression and
+    /// format.
     cache: HashMap<u64, SharedPart>,
     cached_bytes: usize,
     cache_bytes_max: usize,
@@ -56,7 +58,8 @@ impl FleetHandler {
             Profile::Churn => Churn::from_percent(args.churn_percent),
             _ => None,
         };
-        // The response counter and the cycle length take two of the series.
+        // Two of the series are reserved for verification: the count of responses, and the number
+        // of responses after which the bodies repeat.
         let families = families(args.profile, args.series as usize - 2);
         let mut skeleton = Skeleton::new(&families, CYCLE_MAX, churn);
         drop(families);
@@ -69,7 +72,8 @@ impl FleetHandler {
         let prerender = args.prerender && !args.unlike;
         let copies = match args.unlike {
             true => args.targets as usize,
-            // Both formats must fit, or scrapes would wait for rendering.
+            // When bodies are rendered at startup, the cache must hold them in both exposition
+            // formats, or scrapes would wait for rendering.
             false => 1 + usize::from(prerender),
         };
         let mut cycle = (cache_bytes_max / one / copies).min(CYCLE_MAX as usize) as u32;
@@ -173,14 +177,15 @@ impl FleetHandler {
         reply
     }
 
-    /// Builds the report. With `since`, the slot statistics cover only that much recent time.
+    /// Builds the report. With `since`, the statistics on scrape timing cover only the most recent
+    /// period of that length.
     pub(super) fn report(&self, since: Option<Duration>) -> FleetReport {
         let age = self.age();
         let from = since.map_or(0, |since| {
             (age.saturating_sub(since).as_micros() / 10) as u32
         });
         let interval = (self.args.scrape_interval.as_micros() / 10) as u32;
-        let mut lateness = Histogram::<u64>::new(3).expect("BUG: 3 digits are allowed");
+        let mut lateness = Histogram::<u64>::new(3).expect("BUG: invalid histogram precision");
         let mut jitter = lateness.clone();
         let mut report = FleetReport {
             targets: self.args.targets,
@@ -199,7 +204,8 @@ impl FleetHandler {
             report.targets_scraped += u32::from(!slots.jitter.is_empty());
             report.slots_missed += slots.missed;
             report.slots_doubled += slots.doubled;
-            // A single arrival defines the phase and says nothing about jitter.
+            // A single scrape only fixes the target's offset within the interval, and says nothing
+            // about jitter.
             if slots.jitter.len() > 1 {
                 for (late, off) in slots.lateness.iter().zip(&slots.jitter) {
                     lateness.saturating_record(u64::from(*late));
@@ -267,8 +273,8 @@ impl Handler for FleetHandler {
     }
 
     fn completed(&mut self, token: u64) {
-        // A token holds the body's length in its high half and target + 1 in its low half. Other
-        // replies use 0.
+        // A scrape reply's token holds the body's length in its high 32 bits and the target number
+        // plus 1 in its low 32 bits. Other replies have the token 0.
         let first = u64::from(self.args.first_target) + 1;
         let target = (token & 0xffff_ffff).checked_sub(first);
         let Some(target) = target.and_then(|at| self.targets.get_mut(at as usize)) else {

@@ -1,30 +1,34 @@
 //! Measures how far a target's scrapes deviate from a regular schedule.
 
-/// The deviations of one target, in units of 10 us.
+/// How far one target's scrapes deviated from their schedule. Times are in units of 10 us.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Deviations {
-    /// Slots without a scrape between the first and the last arrival.
+    /// Scheduled scrapes that were missed between the first and the last scrape.
     pub(super) missed: u64,
-    /// Extra arrivals in a slot that was already scraped.
+    /// Extra scrapes for a scheduled time that already had one.
     pub(super) doubled: u64,
-    /// For each arrival, its delay relative to the earliest phase seen.
+    /// For each scrape, how late it was. The earliest offset within the scrape interval that any
+    /// scrape had counts as on time.
     pub(super) lateness: Vec<u32>,
-    /// For each arrival, its absolute distance from the median phase.
+    /// For each scrape, its absolute distance from the median offset within the interval.
     pub(super) jitter: Vec<u32>,
 }
 
-/// Measures `arrivals` (ascending) against a grid of `interval`, both in units of 10 us.
+/// Compares the scrape times `arrivals` (ascending) with a regular schedule of one scrape per
+/// `interval`, both in units of 10 us.
 ///
-/// The grid's phase is the median of the arrival times modulo the interval, so a few late arrivals
-/// do not move it. Each arrival belongs to the nearest slot. So a delay of more than half an
-/// interval counts as a missed slot and an early arrival in the next slot.
+/// The schedule's offset is the median of the arrival times modulo the interval, so a few late
+/// arrivals do not move it. Each arrival is assigned to the nearest scheduled time. So a delay of
+/// more than half an interval counts as one missed scrape and an early arrival for the next
+/// scheduled time.
 pub(super) fn measure(arrivals: &[u32], interval: u32) -> Deviations {
     let (Some(&first), true) = (arrivals.first(), interval > 0) else {
         return Deviations::default();
     };
     let (interval, half) = (i64::from(interval), i64::from(interval) / 2);
-    // Offsets from the grid through `centre`, in [-half, half). They are computed again around the
-    // median, so that few of them wrap around.
+    // Each arrival's offset from the nearest time of a schedule that includes `centre`, in [-half,
+    // half). The offsets are computed a second time with the median as `centre`, so that few of
+    // them wrap around.
     let residuals = |centre: i64| -> Vec<i64> {
         let residual = |at: &u32| {
             let since = i64::from(*at) - i64::from(first) - centre;
@@ -85,7 +89,8 @@ mod tests {
     }
 
     proptest! {
-        /// Generates arrivals from known slots and delays, and checks that `measure` recovers them.
+        /// Generates arrivals from known scheduled times and delays, and checks that `measure`
+        /// recovers them.
         #[test]
         fn finds_what_was_put_in(
             phase in 0..1000u32,

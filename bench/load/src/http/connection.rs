@@ -26,22 +26,22 @@ pub(crate) struct Reply {
 /// How a reply is sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Delivery {
-    /// Completely and without delay.
+    /// Sent completely and without delay.
     Plain,
-    /// After a pause.
+    /// Sent after a pause.
     Late(Duration),
-    /// In 16 pieces with this pause between them.
+    /// Sent in 16 pieces with this pause between them.
     Dribble(Duration),
-    /// About half of the body, then the connection is closed.
+    /// About half of the body is sent, then the connection is closed.
     Cut,
-    /// Not at all: the connection is closed instead.
+    /// Nothing is sent, and the connection is closed.
     HangUp,
 }
 
 impl Reply {
     pub(crate) fn json(value: &impl serde::Serialize) -> Reply {
-        let json = serde_json::to_vec_pretty(value)
-            .expect("BUG: a report has string keys and finite numbers");
+        let json =
+            serde_json::to_vec_pretty(value).expect("BUG: a report cannot be serialised as JSON");
         Reply::new("200 OK", "application/json", &json)
     }
 
@@ -77,11 +77,12 @@ impl Reply {
 
 /// What a connection waits for.
 pub(crate) enum State {
-    /// The rest of a request.
+    /// Waiting for the rest of a request.
     Reading,
-    /// A timer, after which sending starts or resumes. The number is the bytes sent so far.
+    /// Waiting for a timer, after which sending starts or resumes. The number is the bytes sent so
+    /// far.
     Held(Reply, usize),
-    /// The socket to become writable. The number is the bytes sent so far.
+    /// Waiting for the socket to become writable. The number is the bytes sent so far.
     Writing(Reply, usize),
 }
 
@@ -94,7 +95,7 @@ pub(crate) struct Connection {
     pub(crate) state: State,
     /// The epoll events that the socket is registered for.
     pub(crate) interest: crate::sys::Interest,
-    /// Distinguishes successive connections that reuse one table slot.
+    /// Distinguishes successive connections that reuse one index in the server's connection table.
     pub(crate) generation: u32,
 }
 

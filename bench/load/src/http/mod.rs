@@ -1,4 +1,5 @@
-//! Provides the single-threaded HTTP server of fleet and sink, and a client for their reports.
+//! Provides the single-threaded HTTP server of the simulated targets and of the receiver, and a
+//! client for their reports.
 
 pub(crate) mod client;
 mod connection;

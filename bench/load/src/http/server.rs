@@ -1,7 +1,8 @@
 //! Accepts connections and answers their requests through a handler, on one thread with epoll.
 //!
-//! Idle connections hold no buffer. A wake-up costs more than a small request, so under load the
-//! loop sleeps for `coalesce` between polls. Arrival times stay exact because the kernel sets them.
+//! Idle connections hold no buffer. Waking the thread costs more than handling a small request, so
+//! under load the loop sleeps between polls (`Settings::coalesce`) and handles requests in batches.
+//! Arrival times stay exact because the kernel records them.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -27,13 +28,14 @@ pub(crate) trait Handler {
     fn completed(&mut self, token: u64);
 }
 
-/// Bounds and timing of one server.
+/// The limits and timing of one server.
 #[derive(Clone)]
 pub(crate) struct Settings {
     /// The TLS configuration, used for clients that begin with a handshake.
     pub(crate) tls: Option<Arc<ServerConfig>>,
     pub(crate) body_bytes_max: usize,
-    /// The pause between polls while requests arrive faster than this. 0 turns it off.
+    /// The pause between polls under load, which batches requests. It applies while the mean time
+    /// between events is shorter than the pause. 0 turns it off.
     pub(crate) coalesce: Duration,
 }
 
@@ -64,7 +66,8 @@ pub(crate) fn serve<H: Handler>(
         listener
             .set_nonblocking(true)
             .map_err(Error::io("make a listener non-blocking"))?;
-        // Without kernel timestamps, the time of the read is used, which is only less precise.
+        // Ignore failure: without kernel timestamps, the time of the read serves as the arrival
+        // time and is merely less precise.
         let _ = sys::stamp_arrivals(listener);
         epoll
             .add(listener, READABLE, index as u64)
@@ -93,7 +96,8 @@ struct Server<'h, H> {
     connections: Vec<Option<Connection>>,
     free: Vec<usize>,
     generation: u32,
-    /// Deadlines, each with its connection's slot and generation.
+    /// Deadlines, each with its connection's index in the table and the generation number that
+    /// detects reuse of that index.
     timers: BinaryHeap<Reverse<(Instant, usize, u32)>>,
     scratch: Vec<u8>,
     /// Whether a failure to accept has been logged.
@@ -171,7 +175,8 @@ impl<H: Handler> Server<'_, H> {
                         self.accept_failed = true;
                         tracing::error!(%error, "cannot accept a connection; it stays in the backlog");
                     }
-                    // Level triggered: without a pause this would spin until a descriptor is free.
+                    // The listener is level-triggered, so without a pause the loop would spin until
+                    // a file descriptor is free.
                     std::thread::sleep(Duration::from_millis(10));
                     return;
                 }
@@ -206,7 +211,8 @@ impl<H: Handler> Server<'_, H> {
 
     fn close(&mut self, slot: usize) {
         if let Some(connection) = self.connections[slot].take() {
-            // Late events must not reach the next connection in this slot.
+            // Deregister the socket, so that its late events do not reach the next connection at
+            // this table index.
             let _ = self.epoll.remove(&connection.stream.socket);
             self.free.push(slot);
         }
@@ -219,7 +225,8 @@ impl<H: Handler> Server<'_, H> {
         match std::mem::replace(&mut connection.state, State::Reading) {
             State::Reading => self.read(slot),
             State::Writing(reply, sent) => self.send(slot, reply, sent),
-            // The peer gave up waiting: the reply will never arrive, so it must not count.
+            // The client gave up waiting for the delayed reply, so the reply must not count as
+            // completed.
             State::Held(..) if ready.intersects(HUNG_UP) => self.close(slot),
             held => connection.state = held,
         }
@@ -240,7 +247,8 @@ impl<H: Handler> Server<'_, H> {
             let arrival_ns = stamp.unwrap_or_else(wall_ns);
             let whole = length < self.scratch.len();
             if connection.input.is_empty() {
-                // The usual case: one read, one request, nothing copied.
+                // In the usual case one read yields one whole request, which is parsed in the
+                // scratch buffer without copying.
                 let scratch = std::mem::take(&mut self.scratch);
                 self.answer(slot, &scratch[..length], arrival_ns);
                 self.scratch = scratch;
@@ -263,7 +271,7 @@ impl<H: Handler> Server<'_, H> {
         }
     }
 
-    /// Answers the first request in `bytes` and keeps what follows.
+    /// Answers the first request in `bytes` and buffers the bytes that follow it.
     fn answer(&mut self, slot: usize, bytes: &[u8], arrival_ns: u64) {
         let mut reply;
         let rest = match parse(bytes, self.settings.body_bytes_max, arrival_ns) {

@@ -32,7 +32,10 @@ impl<R: Send + 'static> ServerThread<R> {
 
     pub(crate) fn stop(mut self) -> Result<R, Error> {
         self.stop.store(true, Ordering::Relaxed);
-        let thread = self.thread.take().expect("BUG: only stop takes the thread");
+        let thread = self
+            .thread
+            .take()
+            .expect("BUG: the server was stopped twice");
         let panicked = |_| Error::Child(format!("the {}'s thread panicked", self.name));
         thread.join().map_err(panicked)?
     }

@@ -1,6 +1,7 @@
-//! Generates the metric families of an object state exporter with a given number of pods.
+//! Generates metric families like those of kube-state-metrics, for a given number of pods.
 //!
-//! Names and labels follow what kubernetes/kube-state-metrics shows; help texts are ours.
+//! Names and labels follow kubernetes/kube-state-metrics. The help texts were written for this
+//! tool.
 
 use super::Kind::{Counter, Gauge};
 use super::{Family, Kind, Sample, scatter};

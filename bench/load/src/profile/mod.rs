@@ -1,7 +1,8 @@
-//! Generates the metric families that a target exposes, for a given profile and series count.
+//! Generates the metric families that a target exposes, for a given kind of exporter (profile) and
+//! series count.
 //!
-//! Label values are as long as those of real exporters. They depend only on their position, so
-//! every run of the same size exposes the same text.
+//! Label values are as long as those of real exporters. They depend only on their series' position
+//! in the list, so every run of the same size exposes the same text.
 
 mod busy;
 mod ksm;
@@ -9,7 +10,7 @@ mod node;
 
 use clap::ValueEnum;
 
-/// The kind of exporter that a fleet's targets simulate.
+/// The kind of exporter that the targets simulate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
     /// Like node_exporter: short label sets; about half of the values change per scrape.
@@ -67,7 +68,8 @@ pub(crate) fn families(profile: Profile, series: usize) -> Vec<Family> {
 /// trims the surplus from the largest families.
 fn fit(series: usize, make: impl Fn(usize) -> Vec<Family>) -> Vec<Family> {
     let total = |families: &[Family]| families.iter().map(|f| f.samples.len()).sum::<usize>();
-    // Every family grows about linearly with its dimension, so two probes give a good first guess.
+    // The number of series grows about linearly with the number of devices, so trying two sizes
+    // gives a good first guess.
     let (one, nine) = (total(&make(1)), total(&make(9)));
     let slope = ((nine - one) / 8).max(1);
     let mut size = (series.saturating_sub(one) / slope).max(1);
@@ -81,7 +83,7 @@ fn fit(series: usize, make: impl Fn(usize) -> Vec<Family>) -> Vec<Family> {
         let largest = families
             .iter_mut()
             .max_by_key(|family| family.samples.len())
-            .expect("BUG: a profile has families");
+            .expect("BUG: the profile has no metric families");
         let cut = (largest.samples.len() / 2).clamp(1, surplus);
         largest.samples.truncate(largest.samples.len() - cut);
         surplus -= cut;

@@ -1,7 +1,7 @@
-//! Generates the metric families of a machine exporter with a given number of devices.
+//! Generates metric families like those of node_exporter, for a given number of devices.
 //!
-//! Names, types and labels follow what prometheus/node_exporter shows on Linux; help texts are
-//! ours.
+//! Names, types and labels follow prometheus/node_exporter on Linux. The help texts were written
+//! for this tool.
 
 use super::Kind::{Counter, Gauge, Histogram, Summary, Untyped};
 use super::{Family, Kind, Sample, scatter};
@@ -59,7 +59,8 @@ const UNITS: [&str; 8] = [
     "dbus-org.freedesktop.timesync1.service",
     "ssh.socket",
 ];
-// No bound is a whole number: readers that normalise `1` to `1.0` would change the label.
+// The histogram's bucket bounds. None is a whole number, because scrapers that normalise `1` to
+// `1.0` would change the `le` label.
 const BOUNDS: [&str; 10] = [
     "0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "0.5", "2.5", "7.5", "+Inf",
 ];

@@ -85,7 +85,7 @@ impl Default for SinkArgs {
 }
 
 impl SinkArgs {
-    /// Converts the flags into the verifier's settings.
+    /// Converts the flags into the settings for verifying samples.
     pub(super) fn expectations(&self) -> Result<Expectations, Error> {
         let interval_ms = u32::try_from(self.scrape_interval.as_millis()).unwrap_or(u32::MAX);
         if interval_ms == 0 {

@@ -1,9 +1,9 @@
 //! Decodes a remote write 1.0 or 2.0 request into time series that borrow its bytes.
 //!
 //! Source: prometheus `prompb/remote.proto`, `prompb/types.proto` and
-//! `prompb/io/prometheus/write/v2/types.proto`; wire format per the protobuf encoding guide. Labels
-//! must come before all else in a time series, as every sender writes them: so their bytes are one
-//! slice. References to symbols (2.0) must be packed for the same reason.
+//! `prompb/io/prometheus/write/v2/types.proto`; wire format per the protobuf encoding guide. The
+//! decoder needs a series' labels as one slice of bytes. So they must come first in the time
+//! series, as every sender writes them, and references to symbols (2.0) must be packed.
 //!
 //! Malformed input returns an error and never panics. The work is linear in the input's length.
 
@@ -25,9 +25,9 @@ pub struct TimeSeries<'a> {
 
 #[derive(Clone, Copy)]
 enum Labels<'a> {
-    /// 1.0: the encoded label fields, back to back.
+    /// Remote write 1.0: the encoded label fields, back to back.
     Fields(&'a [u8]),
-    /// 2.0: packed symbol references, alternating between name and value.
+    /// Remote write 2.0: packed symbol references, alternating between name and value.
     References(&'a [u8], Symbols<'a>),
 }
 
@@ -83,7 +83,7 @@ const V2: FieldNumbers = FieldNumbers {
 pub struct WriteRequest<'a> {
     reader: Reader<'a>,
     numbers: FieldNumbers,
-    /// Set for a 2.0 request.
+    /// The request's symbol table, which only remote write 2.0 has.
     symbols: Option<Symbols<'a>>,
     /// Counts of metadata, exemplars and histograms, updated as the series are read.
     pub extras: Extras,
@@ -138,10 +138,11 @@ impl<'a> WriteRequest<'a> {
         Ok(None)
     }
 
-    /// Calls `each` for every sample of `series` in order, and counts its other items in `extras`.
+    /// Calls `each` for every sample of `series` in order, and counts its metadata, exemplars and
+    /// histograms in `extras`.
     ///
     /// # Errors
-    /// As [`WriteRequest::next_series`]; `each` has then been called for the samples before it.
+    /// The series is malformed. `each` has then been called for the samples before the error.
     pub fn samples(&mut self, series: &TimeSeries<'a>, mut each: impl FnMut(Sample)) -> Result<()> {
         let numbers = self.numbers;
         let mut reader = Reader(series.rest);
@@ -218,7 +219,7 @@ impl<'a> TimeSeries<'a> {
     /// The labels as (name, value), in the order of the request.
     ///
     /// # Errors
-    /// As [`WriteRequest::next_series`].
+    /// The labels are malformed.
     pub fn label_pairs(&self) -> Result<Vec<(&'a [u8], &'a [u8])>> {
         let mut pairs = Vec::new();
         match self.labels {
@@ -243,11 +244,12 @@ impl<'a> TimeSeries<'a> {
         Ok(pairs)
     }
 
-    /// Hashes the labels in order. For one `kind`, equal labels give equal keys in both protocol
-    /// versions. The kind that matches the request's version is faster.
+    /// Hashes the labels, in order, into the series' lookup key. `kind` selects the hashing method.
+    /// With the same method, equal labels give equal keys in both protocol versions. The method
+    /// that matches the request's version is faster.
     ///
     /// # Errors
-    /// As [`WriteRequest::next_series`].
+    /// The labels are malformed.
     pub fn key(&self, kind: KeyKind) -> Result<u64> {
         match (self.labels, kind) {
             (Labels::Fields(bytes), KeyKind::Fields) => Ok(xxh3_64(bytes)),
@@ -280,17 +282,17 @@ impl<'a> TimeSeries<'a> {
     }
 }
 
-/// The input from which a series' key is hashed.
+/// What is hashed to compute a series' lookup key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
-    /// The bytes of the label fields of 1.0.
+    /// The label fields as remote write 1.0 encodes them.
     Fields,
-    /// The hashes of names and values.
+    /// The hashes of the individual label names and values.
     Symbols,
 }
 
-/// Folds the hash `next` into `key`. The step is a bijection of `key`, so it is enough to mix the
-/// result once at the end with `identity`.
+/// Combines the hash `next` with the running hash `key`. For a given `next` this is a bijection of
+/// `key` and loses no bits, so one thorough mix at the end (`scheme::identity`) is enough.
 fn chain(key: u64, next: u64) -> u64 {
     (key.rotate_left(23) ^ next).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

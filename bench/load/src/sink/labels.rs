@@ -1,4 +1,5 @@
-//! Validates the labels of a new series and determines its class and target.
+//! Validates the labels of a new series, and determines which target it belongs to and how it is
+//! verified.
 
 use crate::scheme::{CYCLE, RESPONSES, Shape, label_hash, shape};
 
@@ -13,15 +14,18 @@ pub(super) enum Class {
     Responses,
     /// The series that reports after how many responses a target's bodies repeat.
     Cycle,
-    /// Any other series of a fleet. Its values follow the scheme.
+    /// Any other series of a simulated target. Its values are computed as the `scheme` module
+    /// describes.
     Scheme(Shape),
-    /// A series that does not come from a fleet. Only the order of its samples is verified.
+    /// A series that does not come from a simulated target. Only the order of its samples is
+    /// verified.
     #[default]
     Foreign,
 }
 
 impl Class {
-    /// The shape of the series' values, if they follow the verification scheme.
+    /// The kind of values that the series has, if they are computed as the `scheme` module
+    /// describes.
     pub(super) fn shape(self) -> Option<Shape> {
         match self {
             Class::Scheme(shape) => Some(shape),

@@ -1,4 +1,4 @@
-//! Receives remote write requests, verifies their samples and reports the findings.
+//! Receives remote write requests, verifies their samples and reports any errors in them.
 
 mod args;
 pub mod decode;
@@ -36,7 +36,8 @@ use crate::{output, sys};
 /// The maximum size of a compressed request body.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// A running sink: one thread of this process. Dropping it stops it.
+/// A running remote write receiver that verifies samples, on one thread of this process. Dropping
+/// it stops the thread.
 pub struct Sink {
     address: SocketAddr,
     down: Arc<AtomicBool>,
@@ -76,7 +77,7 @@ impl Sink {
         })
     }
 
-    /// Where the sink listens.
+    /// The address that the receiver listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -86,7 +87,7 @@ impl Sink {
         format!("http://{}/api/v1/write", self.address)
     }
 
-    /// A cheap report, with only the findings that show when a sample arrives.
+    /// A cheap report, with only the verification failures that are detected as a sample arrives.
     ///
     /// # Errors
     /// `Http` when the sink's thread is gone.
@@ -129,7 +130,7 @@ impl Sink {
 /// Otherwise it is 1, and the reason goes to standard error.
 ///
 /// # Errors
-/// As [`Sink::start`], and when the report cannot be written.
+/// A flag has an invalid value, the address is in use, or the report cannot be written.
 pub fn run(args: SinkArgs) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let sink = Sink::start(&args)?;

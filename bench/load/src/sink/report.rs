@@ -1,4 +1,4 @@
-//! Defines the report of a sink.
+//! Defines the report of the verifying remote write receiver.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,12 +27,13 @@ pub struct Findings {
     /// Series with an invalid label set: unsorted (unless the protocol allows it), duplicate or
     /// empty labels, no metric name, or invalid UTF-8.
     pub wrong_labels: u64,
-    /// Series that no target of a fleet exposes (unless they are allowed).
+    /// Series that no simulated target exposes. They are not counted with `--allow-foreign`.
     pub foreign_series: u64,
-    /// Samples whose timestamp is more than a day before the first one or 48 days after it.
+    /// Samples whose timestamp is more than a day before or 48 days after that of the first sample
+    /// received.
     pub wrong_timestamps: u64,
-    /// Staleness markers for series that continued in the next slot without a failed scrape in
-    /// between.
+    /// Staleness markers for series that continued in the next scheduled scrape, without a failed
+    /// scrape in between.
     pub false_markers: u64,
     /// Series that got no staleness marker when they ended or their scrape failed.
     pub missing_markers: u64,
@@ -41,7 +42,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Each finding with its name, in the order of the report.
+    /// The name and count of each kind of verification failure, in the order of the report.
     pub fn list(&self) -> [(&'static str, u64); 14] {
         [
             ("gaps", self.gaps),
@@ -61,12 +62,12 @@ impl Findings {
         ]
     }
 
-    /// Whether nothing was found.
+    /// Whether there was no verification failure.
     pub fn clean(&self) -> bool {
         self.list().iter().all(|(_, count)| *count == 0)
     }
 
-    /// The findings that are not zero as text, or `none`.
+    /// Lists the failure counts that are not zero, or returns `none`.
     pub fn summary(&self) -> String {
         let found = self.list().into_iter().filter(|(_, count)| *count > 0);
         let parts: Vec<_> = found
@@ -80,10 +81,10 @@ impl Findings {
     }
 }
 
-/// One finding in detail; the first ones of a run are kept.
+/// The details of one verification failure. Only the first few of a run are kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Defect {
-    /// The name of the counter in [`Findings`] that this defect incremented.
+    /// The kind of verification failure, as the name of its counter in [`Findings`].
     pub kind: String,
     /// The series as text.
     pub series: String,
@@ -91,14 +92,14 @@ pub struct Defect {
     pub before_ms: i64,
     /// Timestamp of the sample, in ms.
     pub at_ms: i64,
-    /// What was found, as text.
+    /// A description of the failure.
     pub detail: String,
 }
 
-/// Responses of a target that a fleet completed and that never arrived.
+/// Responses that a simulated target sent completely, but whose samples never reached the receiver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LostScrapes {
-    /// Its `instance` label.
+    /// The target's `instance` label.
     pub instance: String,
     /// First missing response number.
     pub from_n: u64,
@@ -117,15 +118,15 @@ pub struct Completeness {
     pub targets_expected: u64,
     /// Targets of which at least one response arrived.
     pub targets_seen: u64,
-    /// Slots of the scrape interval between the first and the last response of each target.
+    /// The number of scheduled scrapes between each target's first and last response.
     pub slots_expected: u64,
-    /// Slots whose scrape arrived.
+    /// Scheduled scrapes whose samples arrived.
     pub slots_seen: u64,
-    /// Slots with `up` 0.
+    /// Scheduled scrapes that failed (`up` was 0).
     pub slots_failed: u64,
     /// The number of samples that the received scrapes should contain; 0 without `--expect-series`.
     pub samples_expected: u64,
-    /// Samples of fleet series that arrived, without markers.
+    /// Samples received from the simulated targets' series, excluding staleness markers.
     pub samples_seen: u64,
     /// The share of expected scrapes that arrived, from 0 to 1. A target that never appeared counts
     /// as 0.
@@ -139,7 +140,7 @@ pub struct ProtocolUse {
     pub protocol: String,
     /// Requests that were accepted.
     pub requests: u64,
-    /// The samples in those requests.
+    /// The number of samples in the accepted requests.
     pub samples: u64,
     /// The compressed size of the request bodies, in bytes.
     pub wire_bytes: u64,
@@ -147,7 +148,7 @@ pub struct ProtocolUse {
     pub plain_bytes: u64,
 }
 
-/// What a sink received.
+/// The receiver's report on what it got and whether the samples were correct.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SinkReport {
     /// Whether nothing is wrong and nothing is missing.
@@ -168,9 +169,9 @@ pub struct SinkReport {
     pub wire_bytes_per_sample: f64,
     /// Request statistics for each protocol that was used.
     pub protocols: Vec<ProtocolUse>,
-    /// All samples, automatic ones and markers included.
+    /// All samples, including staleness markers and those that the scraper adds (`up`, `scrape_*`).
     pub samples: u64,
-    /// Samples of the automatic series (`up`, `scrape_*`).
+    /// Samples of the series that the scraper adds (`up`, `scrape_*`).
     pub samples_automatic: u64,
     /// The number of distinct series received.
     pub series: u64,
@@ -182,7 +183,8 @@ pub struct SinkReport {
     pub downs: u64,
     /// Values that differ only in their last bits, as with a float parser that rounds incorrectly.
     pub inexact_values: u64,
-    /// Series with unsorted labels: a finding unless they came in VictoriaMetrics' protocol.
+    /// Series with unsorted labels. This is a verification failure unless they came in
+    /// VictoriaMetrics' protocol.
     pub unsorted_series: u64,
     /// The number of metadata entries received.
     pub metadata: u64,
@@ -196,24 +198,24 @@ pub struct SinkReport {
     pub findings: Findings,
     /// How much of the expected data arrived.
     pub completeness: Completeness,
-    /// Details of the first findings.
+    /// Details of the first verification failures.
     pub defects: Vec<Defect>,
     /// Details of lost responses, at most 10,000.
     pub lost_scrapes: Vec<LostScrapes>,
-    /// Heap bytes of the series table, per series.
+    /// The heap memory that the receiver's series table uses, in bytes per series.
     pub table_bytes_per_series: f64,
-    /// CPU that the sink's thread used, per sample, in nanoseconds.
+    /// The CPU time that the receiver's thread used per sample, in nanoseconds.
     pub cpu_ns_per_sample: f64,
 }
 
-/// What a sink received since the last time it was asked.
+/// What the receiver got since the previous query for these statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SinkWindow {
     /// Requests with status 2xx.
     pub requests: u64,
     /// The total size of the request bodies, in bytes.
     pub wire_bytes: u64,
-    /// The samples in those requests.
+    /// The number of samples in the accepted requests.
     pub samples: u64,
     /// The delay from a sample's timestamp to its receipt.
     pub lag: Spread,

@@ -16,17 +16,18 @@ use crate::http::server::{Delivery, Handler, Reply, wall_ns};
 use crate::profile::scatter;
 use crate::sys;
 
-/// Live reports ignore scrapes younger than this, because their samples may still be in flight.
+/// Reports made while the receiver runs ignore scrapes younger than this, because their samples may
+/// still be in flight.
 const SETTLE_MS: i64 = 15_000;
 
-/// The handler of a sink's server.
+/// Answers the HTTP requests to the verifying receiver.
 pub(super) struct SinkHandler {
     args: SinkArgs,
-    /// Set by `Sink::set_down`.
+    /// Whether an outage is being simulated at the request of `Sink::set_down`.
     forced_down: Arc<AtomicBool>,
     verifier: Verifier,
     decompressor: Decompressor,
-    /// Indexed by protocol.
+    /// Request statistics, indexed by protocol.
     used: [ProtocolUse; Protocol::ALL.len()],
     start_ns: u64,
     first_sample_ms: u64,
@@ -34,7 +35,8 @@ pub(super) struct SinkHandler {
     requests: u64,
     faults: u64,
     wire_bytes: u64,
-    /// Requests, wire bytes and samples at the start of the current window.
+    /// The totals of requests, body bytes and samples at the start of the current measurement
+    /// window.
     window: (u64, u64, u64),
 }
 
@@ -128,7 +130,8 @@ impl SinkHandler {
         };
         let now_ms = request.arrival_ns / 1_000_000;
         let before = self.verifier.totals;
-        // Only Prometheus' specifications ask for sorted labels.
+        // Prometheus' specifications require sorted labels, but VictoriaMetrics' zstd protocol does
+        // not.
         self.verifier.order_matters = protocol != Protocol::Zstd1;
         let result = match protocol {
             Protocol::Snappy1 | Protocol::Zstd1 => self.verifier.request(plain, now_ms as i64),
@@ -163,8 +166,9 @@ impl SinkHandler {
         ))
     }
 
-    /// Builds the report. `settled_ms` is passed to [`Verifier::sweep`]; with `None`, the sweep is
-    /// skipped and only the findings made on arrival are reported.
+    /// Builds the report. With `settled_ms`, the time before which all samples should have arrived,
+    /// [`Verifier::sweep`] scans all series for further failures. With `None`, only failures
+    /// detected as samples arrived are reported.
     pub(super) fn report(&self, settled_ms: Option<i64>) -> SinkReport {
         let verifier = &self.verifier;
         let totals = verifier.totals;

@@ -6,7 +6,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::protobuf::{DecodeError, Field, Reader, Result};
 
-/// Field of a request that holds one symbol. Source: `prompb/io/prometheus/write/v2/types.proto`.
+/// The number of the protobuf field that holds one symbol of a request. Source:
+/// `prompb/io/prometheus/write/v2/types.proto`.
 const SYMBOL: u64 = 4;
 
 /// Storage for symbols that is reused between requests.

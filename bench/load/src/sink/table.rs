@@ -6,26 +6,28 @@
 
 use super::labels::Class;
 
-/// Hash of a series' encoded labels. 64 bits: a million series collide with probability 3e-8.
+/// The hash of a series' encoded labels. With 64 bits, the chance of any collision among a million
+/// series is 3e-8.
 pub(super) type Key = u64;
 
-/// The verifier's state for one series. Times are in ms since the verifier's base time; 0 means
-/// none.
+/// The verifier's state for one series. Times are offsets in ms from the verifier's `base_ms`, and
+/// 0 means that a time is not set.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Series {
     pub(super) key: Key,
-    /// The hash from which the series' expected values are computed.
+    /// The hash of the series' labels, from which its expected values are computed.
     pub(super) identity: u64,
     /// The time of the first sample since the series appeared or reappeared.
     pub(super) first: u32,
     /// The time of the last sample that was not a staleness marker.
     pub(super) last: u32,
-    /// The time of the last staleness marker. Valid if the flag `ENDED` is set.
+    /// The time of the last staleness marker. Valid only while the series is stale (flag `ENDED`).
     pub(super) marked: u32,
-    /// Samples since `first`, markers not counted.
+    /// The number of samples since the series appeared or reappeared, without staleness markers.
     pub(super) samples: u32,
     pub(super) target: u32,
-    /// The last sample's position in the cycle of bodies. Valid if the flag `PLACED` is set.
+    /// The last sample's position in the target's repeating cycle of responses. Valid only if that
+    /// position is known (flag `PLACED`).
     pub(super) place: u8,
     pub(super) class: Class,
     pub(super) flags: u8,
@@ -34,7 +36,8 @@ pub(super) struct Series {
 const _: () = assert!(size_of::<Series>() == 40);
 
 const CHUNK: usize = 4096;
-/// How many states after the previous hit a lookup tries before it uses the index.
+/// Series usually arrive in the order in which they were inserted. So a lookup first tries this
+/// many entries after the previous hit, and only then the hash index.
 const AHEAD: usize = 4;
 
 /// The states of all series.
@@ -101,7 +104,7 @@ impl Table {
         None
     }
 
-    /// Adds a series that [`Table::find`] did not find; at most 2^32 of them.
+    /// Adds a series that is not in the table yet. The table holds at most 2^32 series.
     pub(super) fn insert(&mut self, series: Series) -> usize {
         if (self.len + 1) * 4 > self.slots.len() * 3 {
             self.grow();
@@ -138,7 +141,8 @@ impl Table {
     }
 }
 
-/// The upper bits of a key, never 0.
+/// The byte that the hash index stores to rule out most mismatches: the upper bits of the key,
+/// never 0.
 fn tag(key: Key) -> u8 {
     (key >> 56) as u8 | 1
 }

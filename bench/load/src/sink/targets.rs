@@ -4,11 +4,12 @@ use std::collections::HashMap;
 
 use crate::fleet::read_instance;
 
-/// One target as seen through its samples. Times are in ms above the verifier's base.
+/// What the received samples show about one target. Times are offsets in ms from the verifier's
+/// `base_ms`.
 #[derive(Default)]
 pub(super) struct Target {
     pub(super) instance: String,
-    /// The target's number in the fleet, or `None` if `instance` is not a fleet's.
+    /// The simulated target's number, or `None` if `instance` does not name a simulated target.
     pub(super) number: Option<u32>,
     /// Times of scrapes whose response counter arrived, ascending.
     pub(super) scrapes: Vec<u32>,

@@ -1,4 +1,5 @@
-//! Tests that a stream with one defect gives exactly the matching finding.
+//! Tests that a stream of samples with one defect is reported as exactly that kind of verification
+//! failure.
 
 use super::decode::tests::encode;
 use super::report::Findings;
@@ -49,7 +50,8 @@ fn law_of(name: &str, device: &str) -> Law {
     law(shape(name.as_bytes()), identity(sum))
 }
 
-/// Finds a `device` label value whose `node_x` series is changing, or else constant and finite.
+/// Finds a `device` label value for which the series `node_x` changes between responses if
+/// `changing` is set, and is constant and finite otherwise.
 fn device(changing: bool) -> String {
     (0..1000)
         .map(|i| format!("d{i}"))
@@ -60,8 +62,8 @@ fn device(changing: bool) -> String {
         .unwrap()
 }
 
-/// The samples of scrape number `slot` (from 0): `up`, the cycle length, the response counter, one
-/// changing and one constant series.
+/// The samples of scrape number `slot` (from 0): `up`, the two series used for verification (cycle
+/// length and response counter), one changing series and one constant series.
 fn scrape(slot: i64) -> Vec<Sent> {
     let n = slot as u64 + 1;
     let ms = START_MS + slot * INTERVAL_MS;
@@ -85,7 +87,8 @@ fn scrape(slot: i64) -> Vec<Sent> {
         .collect()
 }
 
-/// Twelve scrapes with a failed one in the middle, at index 6. It does not count as a response.
+/// Twelve scrapes, of which the one at index 6 failed. The failed scrape does not advance the
+/// response counter.
 fn run_with_failure() -> Vec<Vec<Sent>> {
     let (mut all, mut failed) = (run(12), scrape(6));
     for sent in all[6..].iter_mut().flatten() {
@@ -112,7 +115,7 @@ fn findings(scrapes: &[Vec<Sent>]) -> Findings {
     verify(scrapes).sweep(i64::MAX)
 }
 
-/// Names every finding that is not zero.
+/// Lists the kinds of verification failure that these scrapes cause, with their counts.
 fn summary(scrapes: &[Vec<Sent>]) -> String {
     findings(scrapes).summary()
 }
@@ -126,7 +129,7 @@ const CONSTANT: usize = 4;
 
 #[test]
 fn a_healthy_stream_has_no_findings() {
-    // Three times round the cycle.
+    // Enough scrapes for the values to go through their repeating cycle three times.
     let verifier = verify(&run(50));
     assert_eq!(verifier.sweep(i64::MAX), Findings::default());
     let completeness = verifier.completeness(1, 4);
@@ -167,7 +170,8 @@ fn gap_of_exactly_one_cycle() {
         scrape.remove(CONSTANT);
         scrape.remove(CHANGING);
     }
-    // A gap of a whole cycle is invisible in changing values, but shows in the sample count.
+    // After a gap of a whole cycle of responses the values continue as if nothing were missing, but
+    // the sample count shows the gap.
     assert_eq!(findings(&all).gaps, 16);
     let mut all = run(60);
     all.drain(10..26);
@@ -188,7 +192,7 @@ fn lost_scrape() {
 
 #[test]
 fn a_scraper_that_was_away_is_no_gap() {
-    // The fleet served nothing during the pause, so the response numbers stay consecutive.
+    // The target served nothing during the pause, so the response numbers stay consecutive.
     let mut all = run(20);
     for sent in all[10..].iter_mut().flatten() {
         sent.ms += 50 * INTERVAL_MS;
@@ -287,7 +291,7 @@ fn unsorted_labels_and_foreign_series() {
 
 #[test]
 fn other_targets_values() {
-    // Target 3's labels with the counter of target 4.
+    // A sample with the labels of target 3 but the response counter value of target 4.
     let mut all = run(5);
     for (slot, scrape) in all.iter_mut().enumerate() {
         scrape[2].bits = responses_value(TARGET + 1, slot as u64 + 1).to_bits();
@@ -327,7 +331,7 @@ fn series_that_ends_and_comes_back() {
             scrape.remove(index);
         }
         assert_eq!(findings(&all), Findings::default(), "{index}");
-        // Without the marker it is a finding.
+        // Without the staleness marker, verification fails.
         all[10].remove(index);
         assert_ne!(findings(&all), Findings::default(), "{index}");
     }
@@ -348,7 +352,7 @@ fn series_that_ends_without_a_marker() {
 
 #[test]
 fn requests_of_one_scrape_in_any_order() {
-    // The response counter and `up` come a scrape later than the rest.
+    // The response counter and `up` arrive one scrape later than the other series.
     let mut all = Vec::new();
     let mut late = Vec::new();
     for mut scrape in run(20) {

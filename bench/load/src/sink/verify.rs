@@ -1,7 +1,8 @@
 //! Verifies decoded time series in order of arrival and counts their defects.
 //!
-//! Most defects show on arrival, from the series' own state. Those that need the whole target are
-//! found by [`Verifier::sweep`], because the requests of one scrape may arrive in any order.
+//! Most defects are detected as a sample arrives, by comparing it with the stored state of its
+//! series. Those that involve other series of the target are found later by [`Verifier::sweep`],
+//! because the requests of one scrape may arrive in any order.
 
 mod sweep;
 mod values;
@@ -17,9 +18,10 @@ use super::table::{Series, Table};
 use super::targets::{Target, Targets};
 use crate::scheme::{Check, STALE_NAN, identity, law, read_responses_value};
 
-/// The series has ended with a marker.
+/// Flag: the series has ended with a staleness marker.
 pub(super) const ENDED: u8 = 1;
-/// `Series::place` is valid.
+/// Flag: the last sample's position in the target's repeating cycle of responses is known, and is
+/// in `Series::place`.
 pub(super) const PLACED: u8 = 2;
 /// The series' value changes from response to response.
 pub(super) const CHANGING: u8 = 4;
@@ -33,20 +35,20 @@ pub struct Expectations {
     pub scrape_interval_ms: u32,
     /// Labels that the scraper adds to every series of a target.
     pub target_labels: Vec<String>,
-    /// Whether series that do not come from a fleet are accepted.
+    /// Whether series that do not come from a simulated target are accepted.
     pub allow_foreign: bool,
-    /// How many findings to keep in detail.
+    /// How many verification failures to keep in detail.
     pub defects_max: usize,
 }
 
-/// Counters of normal traffic.
+/// Counts of the received data, apart from verification failures.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
-    /// All samples, markers included.
+    /// All samples, including staleness markers.
     pub samples: u64,
-    /// Samples of automatic series, markers included.
+    /// Samples of the series that the scraper adds (`up`, `scrape_*`), including staleness markers.
     pub automatic: u64,
-    /// Samples of fleet series, markers not included.
+    /// Samples of the series that the simulated targets expose, excluding staleness markers.
     pub fleet: u64,
     /// The number of staleness markers received.
     pub markers: u64,
@@ -61,27 +63,30 @@ pub struct Totals {
 /// Verifies a stream of requests.
 pub struct Verifier {
     pub(super) expect: Expectations,
-    /// How series keys are hashed. The protocol version of the first request decides this.
+    /// The method by which labels are hashed into lookup keys. The protocol version of the first
+    /// request decides it.
     keys: Option<KeyKind>,
     symbols: SymbolTable,
-    /// Whether unsorted labels are a finding.
+    /// Whether unsorted labels are a verification failure.
     pub order_matters: bool,
     pub(super) table: Table,
     pub(super) targets: Targets,
     /// Timestamps are stored as offsets in ms from this time, which the first sample sets.
     pub(super) base_ms: Option<i64>,
-    /// The number of responses after which a target's bodies repeat; 0 until that series has
-    /// arrived.
+    /// The number of responses after which a target's bodies repeat; 0 until the series that
+    /// reports this number has arrived.
     pub(super) cycle: u32,
-    /// How many series returned after an unexplained marker, by (target, last sample, return time).
+    /// Counts the series that came back after a staleness marker with no known cause, keyed by
+    /// target, time of the last sample and time of the return.
     pub(super) suspects: HashMap<(u32, u32, u32), u64>,
-    /// The defects detected as samples arrived, without those that need a sweep.
+    /// The defects detected as samples arrived, without those that only a scan of all series finds.
     pub(super) findings: Findings,
     pub(super) totals: Totals,
     pub(super) defects: Vec<Defect>,
     pub(super) lost: Vec<LostScrapes>,
     pub(super) lag_ms: Histogram<u64>,
-    /// The lag since the current window began.
+    /// The delay from each sample's timestamp to its receipt, since the current measurement window
+    /// began.
     pub(super) window_lag_ms: Histogram<u64>,
 }
 
@@ -89,7 +94,7 @@ impl Verifier {
     /// A verifier that has seen nothing.
     pub fn new(expect: Expectations) -> Verifier {
         let lag_ms =
-            Histogram::new_with_bounds(1, 86_400_000, 3).expect("BUG: the bounds are right");
+            Histogram::new_with_bounds(1, 86_400_000, 3).expect("BUG: invalid histogram bounds");
         Verifier {
             expect,
             keys: None,
@@ -122,7 +127,7 @@ impl Verifier {
     /// Verifies one uncompressed 2.0 request that arrived at `now_ms`.
     ///
     /// # Errors
-    /// As [`Verifier::request`].
+    /// The request is malformed. The series before the error may have been processed.
     pub fn request_v2(&mut self, bytes: &[u8], now_ms: i64) -> Result<(), DecodeError> {
         self.keys.get_or_insert(KeyKind::Symbols);
         let mut symbols = std::mem::take(&mut self.symbols);
@@ -197,7 +202,7 @@ impl Verifier {
         }
         if classified.class == Class::Foreign && !self.expect.allow_foreign {
             self.findings.foreign_series += 1;
-            let detail = "no target of a fleet has this instance";
+            let detail = "no simulated target has this instance label";
             self.defect("foreign series", series, 0, 0, detail);
         }
         Ok(self.table.insert(Series {
@@ -333,7 +338,8 @@ impl Verifier {
         }
     }
 
-    /// Checks that no scrape failed since the series' last sample, which would need a marker.
+    /// Checks that no scrape of the target failed since the series' last sample. After a failed
+    /// scrape, the series should have had a staleness marker.
     fn check_continued(&mut self, state: &Series, at: u32, series: &TimeSeries<'_>) {
         let failures = &self.targets.get(state.target).failures;
         if failures.last().is_some_and(|last| *last > state.last)

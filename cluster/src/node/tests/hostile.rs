@@ -34,7 +34,7 @@ fn a_million_hostile_packets_change_nothing() {
     for index in 0..PACKETS {
         let mut packet = recorded[rng.random_range(0..recorded.len())].clone();
         match index % 5 {
-            // Random bytes, after keeping none, some or all of the header.
+            // Replace the packet with random bytes, keeping none, some or all of its header.
             0 => {
                 let from = [0, 2, 12, 36][rng.random_range(0..4)];
                 rng.fill(&mut packet[from..]);

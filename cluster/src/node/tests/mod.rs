@@ -55,7 +55,8 @@ fn a_dead_node_is_dropped_in_time() {
             others.iter().all(without)
         });
         assert!(took_ms < 3_000, "{took_ms} ms");
-        // The crash is dated back to the last contact, which was before the kill.
+        // The recorded time of death is that of the last contact, which was before the node was
+        // killed.
         let timeline = network.hosts[0].node.as_ref().unwrap().timeline().clone();
         let views = timeline.views().iter().rev();
         let without = views.take_while(|(_, view)| view.members().len() == 2);

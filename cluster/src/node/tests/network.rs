@@ -42,7 +42,8 @@ pub(super) struct Host {
     settings: Settings,
     join: Vec<SocketAddr>,
     joins_left: usize,
-    /// How many more join rounds to try if no address answers, as a real process does at start-up.
+    /// How many more times to try all join addresses if none answers, as a real process does at
+    /// start-up.
     rounds_left: u32,
     lives: u64,
 }
@@ -71,7 +72,8 @@ struct Pair {
     answering: Stream,
     is_join: bool,
     breaks: bool,
-    /// The start counts of the hosts at both ends. The stream breaks if either restarts.
+    /// How often each of the two hosts had been started when the stream opened. The stream breaks
+    /// if either restarts.
     lives: (u64, u64),
 }
 

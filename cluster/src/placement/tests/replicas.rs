@@ -52,7 +52,8 @@ fn nodes(count: usize) -> Vec<Node> {
     (0..count).map(node).collect()
 }
 
-/// The first node reports all costs. With `reports_some` it lists only half of the heavy replicas.
+/// Builds a target assignment in which the first node reports all costs. With `reports_some`, it
+/// lists only half of the expensive replicas individually.
 fn view(nodes: &[Node], targets: &[Target], reports_some: bool) -> View {
     let (mut reported, mut rest) = (Vec::new(), BTreeMap::<(ZoneId, u8), u32>::new());
     for target in targets {
@@ -72,7 +73,7 @@ fn view(nodes: &[Node], targets: &[Target], reports_some: bool) -> View {
     with_reported(nodes, &reported)
 }
 
-/// A view in which no member reports costs.
+/// A target assignment (`View`) in which no member reports costs.
 fn plain(nodes: &[Node]) -> View {
     with_reported(nodes, &[])
 }
@@ -153,7 +154,7 @@ fn two_nodes_have_all_of_two_replicas_whatever_their_weights() {
     for view in [plain(&two), view(&two, &all, false)] {
         assert_eq!(loads(&view, &all), [10_000.0, 10_000.0]);
     }
-    // A budget still limits a node's load.
+    // A node's load limit (`budget`) also applies when targets are replicated.
     two[0].budget = 4_000;
     let [limited, whole] = loads(&view(&two, &all, false), &all)[..] else {
         panic!("two nodes");
@@ -176,7 +177,7 @@ fn budgets_hold_where_not_even_one_of_each_has_room() {
     }
 }
 
-/// A report may date from a time when the job had fewer replicas.
+/// A cost report may date from a time when the job had fewer replicas.
 #[test]
 fn replicas_stay_apart_despite_outdated_cost_reports() {
     for target in targets(50, "", 3, HEAVY) {
@@ -335,8 +336,8 @@ proptest! {
         }
     }
 
-    /// Right after a crash, survivors keep their targets regardless of costs and budgets. Without
-    /// budgets, further crashes move nothing between survivors either.
+    /// Right after a crash, survivors keep their targets regardless of costs and load limits.
+    /// Without load limits, further crashes move no target between survivors either.
     #[test]
     fn a_death_moves_only_what_the_dead_had(
         (has_budgets, (nodes, all)) in any::<bool>().prop_flat_map(|has| (Just(has), fleet(has))),
@@ -370,11 +371,12 @@ proptest! {
                     prop_assert_eq!(have[index].is_some(), will[index].is_some());
                 }
             }
-            // With budgets, a different replica may be the refused one, so compare only counts.
+            // With load limits, a different replica may be left without an owner, so compare only
+            // how many have one.
             let count = |owners: &[Option<&str>]| owners.iter().flatten().count();
             prop_assert!(count(&have) >= count(&will), "{:?}: {:?}, {:?}", target, have, will);
             if !reports_costs && !has_budgets && have.len() == 1 {
-                // Nothing moves a second time.
+                // No replica changes its owner again later.
                 prop_assert_eq!(&have, &will);
             }
             let still = have[0].filter(|owner| then.index_of(owner).is_some());

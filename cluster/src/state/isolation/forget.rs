@@ -1,23 +1,26 @@
-//! Declares silent members dead without a quorum, on an operator's command or after a timeout.
+//! Declares silent members dead ("forgets" them) without a quorum, on an operator's command or
+//! after a timeout.
 //!
-//! The result is an ordinary crash entry that states the true size of this node's side. If the
-//! members were only cut off, the larger side's entries void it when the partition heals.
+//! The result is an ordinary crash entry (a declaration that a node is dead), which states how many
+//! members this node really reaches. If the silent members were only cut off by a partition, the
+//! declarations of the partition's larger side overrule this one when the partition heals.
 
 use crate::now::Now;
 use crate::state::{Event, State};
 
-/// The timeout applies only if at least one in this many members is reached. A few nodes cut off
-/// from a large cluster would otherwise collapse under the whole cluster's load.
+/// Silent members are declared dead by timeout only if this node reaches at least `1 /
+/// LOAD_FACTOR_MAX` of the members. Otherwise a few nodes cut off from a large cluster would take
+/// over all its targets and collapse under the load.
 const LOAD_FACTOR_MAX: usize = 5;
 
-/// Why a member cannot be forgotten.
+/// Why a member cannot be declared dead on an operator's command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ForgetError {
-    /// The table has no such member.
+    /// The membership table has no member of the given name.
     #[error("the cluster has no member of that name; `ringscrape cluster status` lists them")]
     Unknown,
     /// The name is that of the node that received the command.
-    #[error("it is the node that was asked; stop or drain it instead")]
+    #[error("that node received this command; stop or drain it instead")]
     ThisNode,
     /// The member is still reachable.
     #[error("it still answers; stop or drain it instead")]
@@ -25,8 +28,8 @@ pub enum ForgetError {
 }
 
 impl State {
-    /// Sets how long an isolated node waits before it forgets silent members. With 0, the initial
-    /// value, it waits for [`State::forget`].
+    /// Sets how long a node that has lost the quorum waits before it declares silent members dead.
+    /// With 0, the initial value, it does so only on an operator's command ([`State::forget`]).
     pub fn set_forget_after_ms(&mut self, after_ms: u64) {
         self.quorum.set_forget_after_ms(after_ms);
     }
@@ -59,11 +62,12 @@ impl State {
         Ok(())
     }
 
-    /// Whether a member that has been silent for `quiet_ms` is forgotten without a command.
+    /// Whether a member that has been silent for `quiet_ms` is declared dead without a quorum or an
+    /// operator's command.
     ///
-    /// Only an active node forgets by timeout. Nobody declares an inactive node dead, so nothing
-    /// would void its crash entries, and it would evict a healthy majority when the partition
-    /// heals.
+    /// Only a node that scrapes may make this declaration. A node's declarations are overruled by
+    /// declaring that node dead, which never happens to a node that does not scrape. Its
+    /// declarations would thus evict a healthy majority when the partition heals.
     pub(super) fn is_forget_due(&self, quiet_ms: u64, reached: usize, of: usize, now: Now) -> bool {
         self.quorum.is_out_of_patience(quiet_ms)
             && reached * LOAD_FACTOR_MAX >= of

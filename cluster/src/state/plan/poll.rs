@@ -8,17 +8,19 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The retry interval for contacting a peer that has not confirmed.
+/// The retry interval for contacting a peer that has not confirmed this node's change.
 const RETRY_MS: u64 = 150;
-/// The retry interval in a large cluster.
+/// In a large cluster, the retry interval for contacting a peer that has not confirmed this node's
+/// change.
 const RETRY_OF_MANY_MS: u64 = 1_000;
 /// In a large cluster, the number of peers that a change is pushed to.
 const GOSSIP_FANOUT: usize = 4;
 /// How long a large cluster relies on gossip before it polls for missing confirmations.
 const POLL_AFTER_MS: u64 = 2_000;
-/// The number of members in one poll.
+/// The number of members that are asked for their confirmation at a time in a large cluster.
 const POLLED_MEMBERS: usize = 4;
-/// About this many proposers poll at a time.
+/// In a large cluster, only about this many nodes poll for confirmations at the same time, however
+/// many have proposed a change.
 const POLLING_PROPOSERS: u64 = 4;
 /// The interval between polls.
 const ASK_EVERY_MS: u64 = 200;
@@ -36,7 +38,8 @@ pub(super) struct Polling {
 
 impl State {
     /// Whether a change needs a member's confirmation. A large cluster skips members that have not
-    /// proposed to scrape: they learn of all changes while their own proposal is confirmed.
+    /// yet proposed to start scraping: they learn of all changes later, while they collect
+    /// confirmations for their own proposal.
     fn is_waited_for(&self, member: &Member, now: Now) -> bool {
         (!self.is_large() || member.aim().is_some()) && self.has_to_know(member, now)
     }

@@ -5,7 +5,7 @@ use crate::limits::{CRASHES_PER_LIFE_MAX, MEMBERS_MAX};
 use crate::state::messages::Crash;
 
 impl Table {
-    /// Visits every entry, so call it rarely.
+    /// Checks the table's running sums and counts. This visits every entry, so call it rarely.
     pub(in crate::state) fn check_invariants(&self) {
         if !cfg!(debug_assertions) {
             return;
@@ -17,16 +17,25 @@ impl Table {
             let sum = &mut sums[part_of(place)];
             *sum = sum.wrapping_add(hash);
         }
-        debug_assert!(sums == self.sums, "BUG: the parts' sums have drifted");
+        debug_assert!(
+            sums == self.sums,
+            "BUG: the hash sums do not match the entries"
+        );
         let digest = sums.into_iter().fold(0, u64::wrapping_add);
-        debug_assert!(digest == self.digest, "BUG: the digest has drifted");
+        debug_assert!(
+            digest == self.digest,
+            "BUG: the digest does not match the entries"
+        );
         let aims = self.members.values().map(|one| one.aim);
         let aims = aims.fold(0, u64::wrapping_add);
-        debug_assert!(aims == self.aims, "BUG: the digest of the aims has drifted");
+        debug_assert!(
+            aims == self.aims,
+            "BUG: the digest of the proposed states is wrong"
+        );
         debug_assert!(self.len() <= MEMBERS_MAX, "BUG: too many members");
         debug_assert!(
             self.crashes().count() == self.crash_count,
-            "BUG: the count of crash entries has drifted"
+            "BUG: the stored count of crash entries is wrong"
         );
         let is_tidy = |entries: &Vec<Entry<Crash>>| {
             (1..=CRASHES_PER_LIFE_MAX).contains(&entries.len())
@@ -34,7 +43,7 @@ impl Table {
         };
         debug_assert!(
             self.crashes.values().all(is_tidy),
-            "BUG: an incarnation's crash entries are not the newest few, in order"
+            "BUG: an incarnation has too many crash entries, or they are out of order"
         );
     }
 }

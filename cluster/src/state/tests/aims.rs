@@ -1,5 +1,6 @@
-//! Tests that only proposals change the members' aims (their latest stages), and that confirmation
-//! bits for aims can be told from those for a table.
+//! Tests that only proposals change a member's "aim" (its latest proposed state), and that the
+//! gossiped bitmap that confirms the aims can be told from the one that confirms a membership
+//! table.
 
 use super::{CLUSTER, own};
 use crate::fixtures::{self, START_MS, stage};
@@ -44,7 +45,8 @@ fn only_a_proposal_changes_what_members_aim_at() {
     assert_eq!(aims(member("a", 5, idle(), None)), nothing, "given up");
 }
 
-/// A node that has joined `count` members, and the size in bytes of its table's confirmation bits.
+/// A node that has joined a cluster of `count` members, and the size in bytes of the bitmap that
+/// shows which members have confirmed its membership table.
 fn node_among(count: usize) -> (State, usize) {
     let now = |ms: u64| Now {
         unix_ms: START_MS + ms as i64,
@@ -62,7 +64,8 @@ fn node_among(count: usize) -> (State, usize) {
     (state, (count + 1).div_ceil(8))
 }
 
-/// Older releases know only the table's bits, and recognise them by their length.
+/// Older releases know only the bitmap that confirms the membership table, and recognise it by its
+/// length.
 #[test]
 fn bits_of_the_two_kinds_have_different_lengths() {
     for count in [40, 64, 129, 1_000] {

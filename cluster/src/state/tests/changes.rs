@@ -1,4 +1,5 @@
-//! Tests that planned changes leave every slot scraped exactly once, despite lost messages.
+//! Tests that, during planned changes, every scheduled scrape happens exactly once despite lost
+//! messages.
 
 use super::network::{JOB, Network, desired};
 use crate::fixtures::START_MS;
@@ -6,7 +7,8 @@ use crate::member::JobVersion;
 use crate::state::Event;
 use proptest::prelude::*;
 
-/// Runs a series of planned changes, and returns the numbers of missed and doubled slots.
+/// Runs a series of planned changes, and returns how many scheduled scrapes were missed and how
+/// many were duplicated.
 fn changes(seed: u64, lost_percent: u32, skew_ms: i64) -> (usize, usize) {
     let mut network = Network::cluster(seed, 3);
     let from_ms = network.time_ms;
@@ -43,7 +45,8 @@ fn changes(seed: u64, lost_percent: u32, skew_ms: i64) -> (usize, usize) {
     slots
 }
 
-/// The agreement must reach all nodes in time, which no protocol can guarantee on a lossy network.
+/// One run in 40 may miss or duplicate scrapes: the news that a change is agreed must reach all
+/// nodes in time, which no protocol can guarantee on a lossy network.
 #[test]
 fn where_a_third_gets_lost_hardly_a_change_is_late_anywhere() {
     let are_late = |seed: &u64| changes(*seed, 33, 0) != (0, 0);
@@ -83,7 +86,7 @@ proptest! {
     }
 
     /// A node that restarts before its crash is detected causes no target to move. Only its own
-    /// slots during the restart are missed.
+    /// scrapes during the restart are missed.
     #[test]
     fn a_quick_restart_moves_nothing(seed in any::<u64>()) {
         let mut network = Network::cluster(seed, 3);
@@ -124,8 +127,8 @@ fn a_rolling_restart_misses_nothing() {
     assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
-/// An agreed change takes effect in the future by every node's clock, even one that is minutes
-/// ahead and that the others have not contacted yet.
+/// An agreed change takes effect in the future by every node's clock, even if one node's clock is
+/// minutes ahead and the others have not contacted that node yet.
 #[test]
 fn no_change_holds_in_the_past_of_anybody() {
     for seed in 0..5 {
@@ -157,8 +160,8 @@ fn no_change_holds_in_the_past_of_anybody() {
     }
 }
 
-/// A restart does not make a node's job settings look newer, so a tie is still decided the same
-/// way.
+/// A restart does not make a node's job settings look newer, so a tied vote between two settings is
+/// still decided the same way.
 #[test]
 fn a_restart_is_no_newer_setting() {
     let mut network = Network::cluster(8, 2);
@@ -226,8 +229,8 @@ fn change_of_a_job_ms(seed: u64, held_up_after_ms: u64, held_up_ms: u64) -> u64 
     took_ms
 }
 
-/// In this run a node is paused after confirming, and could miss the agreement until the change is
-/// in force.
+/// In this scenario a node is paused after confirming a change, and risks learning that the change
+/// is agreed only after it has taken effect.
 #[test]
 fn a_node_paused_after_confirming_learns_of_the_agreement_in_time() {
     change_of_a_job_ms(5_728_416_014_474_539_115, 221, 391);

@@ -1,4 +1,4 @@
-//! Tests that nodes agree again, and scrape each slot once, after random faults.
+//! Tests that, after random faults, nodes agree again and each scheduled scrape happens once.
 
 use super::network::{Network, desired};
 use proptest::prelude::*;

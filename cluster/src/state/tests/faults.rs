@@ -1,4 +1,4 @@
-//! Tests which slots are missed or doubled during crashes, partitions and pauses.
+//! Tests which scheduled scrapes are missed or duplicated during crashes, partitions and pauses.
 
 use super::network::{DETECTION_MS, Network, desired};
 use crate::state::Event;
@@ -38,7 +38,8 @@ fn of_two_nodes_either_takes_over() {
     assert_eq!(network.active(), [1]);
 }
 
-/// Both halves take over all targets. When they meet again, the winning half keeps scraping.
+/// Each half of a partitioned cluster takes over all targets. When the partition heals, one half
+/// wins and keeps scraping.
 #[test]
 fn a_split_in_halves_heals_without_a_gap() {
     for seed in 0..10 {
@@ -60,8 +61,9 @@ fn a_split_in_halves_heals_without_a_gap() {
     }
 }
 
-/// Crash entries expire after an hour. The loser's entries must not become valid because the
-/// winner's expire first.
+/// Declarations that a node is dead expire after an hour. After a partition, the overruled
+/// declarations of the losing side must not become valid just because those of the winning side
+/// expire first.
 #[test]
 fn a_healed_split_stays_healed() {
     let mut network = Network::cluster(3, 2);
@@ -150,7 +152,8 @@ fn a_paused_node_doubles_no_slot() {
     }
 }
 
-/// A dead node stays dead even if its accuser is later declared dead by a larger side.
+/// A dead node stays dead even if the node that declared it dead is later declared dead itself by a
+/// larger group of nodes.
 #[test]
 fn an_accuser_that_dies_later_was_right() {
     let mut network = Network::cluster(4, 3);
@@ -213,7 +216,8 @@ fn every_node_reports_a_crash_once() {
     }
 }
 
-/// A side that is only slightly smaller must not mistake itself for the majority.
+/// In a partition, a side that is only slightly smaller than the other must not mistake itself for
+/// the majority.
 #[test]
 fn the_smaller_side_of_many_takes_over_nothing() {
     let mut network = Network::cluster(6, 44);

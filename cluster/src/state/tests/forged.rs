@@ -18,7 +18,8 @@ const START: Now = Now {
 
 #[derive(Debug, Clone)]
 enum Input {
-    /// The incarnation is chosen by an index, because it depends on the node and its clock.
+    /// A forged member entry, and an index that selects its incarnation. The incarnation itself
+    /// cannot be generated in advance, because it depends on the node and its clock.
     Member(Box<Member>, usize),
     Crash(&'static str, usize),
     OlderCluster,

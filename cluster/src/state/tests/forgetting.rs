@@ -1,4 +1,5 @@
-//! Tests that a minority takes over by command or after the timeout, and yields if it was wrong.
+//! Tests that a minority of the nodes takes over the targets of the silent majority on command or
+//! after the timeout, and gives them back if the majority was alive after all.
 
 use super::network::{Network, desired};
 use crate::state::{Event, ForgetError};
@@ -35,7 +36,7 @@ fn a_command_to_one_survivor_reaches_the_other() {
     network.run(1_000);
     assert_eq!(network.active(), [0, 1]);
     let from_ms = network.time_ms;
-    // Planned changes work again.
+    // Planned changes, such as a graceful leave, are possible again.
     network.leave(1);
     network.run(20_000);
     assert_eq!(network.active(), [0]);

@@ -1,5 +1,5 @@
-//! Runs node states over a lossy network with a simple failure detector, and records who scraped
-//! each slot.
+//! Runs node states over a lossy network with a simple failure detector, and records which nodes
+//! performed each scheduled scrape.
 
 use super::own;
 use crate::fixtures::START_MS;
@@ -33,7 +33,7 @@ pub(super) struct Network {
     rng: StdRng,
     messages: BTreeMap<(u64, u64), Message>,
     sent: u64,
-    /// The nodes that scraped each slot, by key and slot time.
+    /// The nodes that performed each scrape, by target key and scheduled time.
     pub(super) scrapes: BTreeMap<(u64, i64), Vec<usize>>,
 }
 
@@ -234,7 +234,7 @@ impl Network {
         self.scrape(index, now);
     }
 
-    /// Records the slots since the last call that this node owns in its current timeline.
+    /// Records the scrapes that were due since the last call and that this node considers its own.
     fn scrape(&mut self, index: usize, now: Now) {
         let node = &mut self.nodes[index];
         let (from_ms, until_ms) = (node.scraped_until_ms, now.unix_ms);
@@ -257,7 +257,8 @@ impl Network {
         }
     }
 
-    /// The missed and the doubled slots from `from_ms` until a second ago by the slowest clock.
+    /// Counts the missed and the duplicated scrapes from `from_ms` until a second ago by the
+    /// slowest clock.
     pub(super) fn missed_and_double(&self, from_ms: u64) -> (usize, usize) {
         let behind_ms = self
             .nodes
@@ -430,7 +431,7 @@ impl Network {
         }
     }
 
-    /// Ends a node's join round, as if all join addresses had answered or timed out.
+    /// Tells a node that all its join addresses have answered or timed out.
     pub(super) fn join_round_over(&mut self, index: usize) {
         let now = self.now(index);
         self.state(index).join_round_over(now);

@@ -139,7 +139,8 @@ fn a_single_node_joins_the_larger_cluster_despite_its_clock() {
     }
 }
 
-/// An entry with an implausible incarnation is ignored, since it would lock out all real ones.
+/// An entry with an implausibly high incarnation is ignored, since it would win over all real
+/// incarnations of that node.
 #[test]
 fn incarnations_far_in_the_future_are_ignored() {
     let mut network = Network::cluster(1, 3);

@@ -236,7 +236,8 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
     assert!(exchanges > 4, "one frame took all");
 }
 
-/// The listing of a table with the maximum number of members and crash entries fits in a frame.
+/// The list of entry versions fits in a frame even if the table has the maximum number of members
+/// and crash entries.
 #[test]
 fn the_listing_of_a_full_table_fits_a_frame() {
     let known = |place| MemberVersion {
@@ -260,8 +261,8 @@ fn the_listing_of_a_full_table_fits_a_frame() {
     };
     let plain = frame.write();
     assert_eq!(Frame::read(&plain), Ok(frame));
-    // No frame has both a listing and a delta, but `Counter` has a delta and a request of up to
-    // this size.
+    // No frame has both a list of entry versions and the entries themselves. But a `Counter` frame
+    // has entries together with a request for entries, and the request can be as large as the list.
     assert!(plain.len() + DELTA_BYTES_MAX + OVERHEAD_BYTES <= FRAME_BYTES_MAX);
     let largest = Sketch(vec![0; 256 * 4]);
     let first = Frame {

@@ -18,14 +18,16 @@ enum Event {
     },
     /// `days` days pass, during which the `running` members reach each other.
     Pass { days: u64, running: Vec<bool> },
-    /// A member comes back with an empty disk while all others are running.
+    /// A member comes back with an empty disk, but is cut off or stopped before it has recorded up
+    /// to which revision it has all writes.
     Renew(usize),
-    /// Like `Renew`, but the member is cut off or stopped before it has recorded a mark.
+    /// Like `Renew`, but the member is cut off or stopped before it has recorded up to which
+    /// revision it has all writes.
     Visit { node: usize, is_stopped: bool },
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    // Clocks may be correct, months ahead, or arbitrary.
+    // Each member's highest revision when it last synchronised with a majority.
     let clock_ms = prop_oneof![
         Just(NOW_MS),
         -(REVISION_MAX as i64)..REVISION_MAX as i64,
@@ -87,7 +89,8 @@ impl World {
             sync(&mut one, &mut other);
             (self.replicas[a], self.replicas[b]) = (one, other);
             for (node, mark) in [(a, marks[0]), (b, marks[1])] {
-                // A mark of 0 means that the real mark is unknown.
+                // `mark` is the revision up to which the replica has all writes; 0 means that it is
+                // unknown.
                 let had_mark = mark.is_some_and(|mark| mark > 0);
                 if had_mark && self.replicas[node].past().mark.is_none() {
                     assert!(self.away[node] >= LIFETIME_DAYS - 2, "{}", self.away[node]);
@@ -164,7 +167,8 @@ impl World {
         }
     }
 
-    /// A member joins with an empty disk, copies all entries, and disappears again.
+    /// The stopped member's file holds only the entries, not the history (`Past`) by which a stale
+    /// replica is recognised.
     fn visit(&mut self, node: usize, is_stopped: bool) {
         self.running = vec![true; MEMBERS];
         self.pass();
@@ -196,8 +200,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever the clocks say, a briefly absent member never discards its replica, no removed
-    /// entry comes back, and no stored entry is lost.
+    /// A tombstone's age is never reset, even if a member is replaced every ten days.
     #[test]
     fn removals_hold_and_are_forgotten_without_clocks(
         events in prop::collection::vec(event(), 1..20)

@@ -1,5 +1,5 @@
-//! Handlers that drain this node or forget another node, by way of the control loop. All need
-//! `--web.enable-lifecycle`.
+//! Handlers that ask the control loop to drain this node, or to declare another node dead ("forget"
+//! it). All need `--web.enable-lifecycle`.
 
 use crate::envelope::{bad_data, failure, success};
 use crate::{Context, Query, ask};
@@ -45,7 +45,8 @@ async fn forget(
     Ok(success(&serde_json::json!({ "forgotten": nodes })))
 }
 
-/// Handles Grafana Agent's form of the forget request, and redirects back to the ring page.
+/// Handles Grafana Agent's variant of the request to declare a node dead ("forget" it), and
+/// redirects back to the ring page.
 async fn forget_as_agent(
     State(context): State<Context>,
     RawQuery(query): RawQuery,
@@ -55,7 +56,8 @@ async fn forget_as_agent(
     Ok((StatusCode::FOUND, [(header::LOCATION, "#")]).into_response())
 }
 
-/// Forgets the nodes named by `field` in the query string or form body. Stops at the first error.
+/// Declares dead the nodes named by `field` in the query string or form body. Stops at the first
+/// error.
 async fn forget_named(
     context: &Context,
     field: &str,

@@ -101,7 +101,8 @@ pub(crate) fn target_contains(target: &Target, text: &str) -> bool {
 const MATCHERS_MAX: usize = 32;
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
-/// A PromQL label selector such as `{job=~"a.*", env!="test"}`, as keep and drop rules.
+/// A PromQL label selector such as `{job=~"a.*", env!="test"}`, stored as `keep` and `drop`
+/// relabelling rules.
 pub(crate) struct Selector(Rules);
 
 impl Selector {

@@ -9,11 +9,12 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The question to which a node replies with a [`NodeFitness`] in JSON.
+/// The request to which a node replies with a [`NodeFitness`] in JSON.
 pub const QUESTION: &[u8] = b"\"Fitness\"";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the nodes of a cluster fare. Nodes that do not answer, or run an older release, are absent.
+/// The health of each node of a cluster. Nodes that do not answer, or run an older release, are
+/// absent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FitnessView {
@@ -21,24 +22,26 @@ pub struct FitnessView {
     pub nodes: Vec<NodeFitness>,
 }
 
-/// How one node fares.
+/// The health of one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
 pub struct NodeFitness {
     /// The node's name.
     pub name: String,
-    /// Whether it has given up targets because it is worse off than its peers.
+    /// Whether the node has given up targets because it is less healthy than its peers.
     pub is_unfit: bool,
-    /// What is wrong, as phrases that follow the node's name.
+    /// The node's problems, each worded to complete a sentence that begins with the node's name.
     pub problems: Vec<String>,
-    /// The age of its oldest unsent sample, including those that it holds back.
+    /// The age of the node's oldest unsent sample, including samples that it deliberately holds
+    /// back.
     pub lag_ms: u64,
-    /// Its unsent samples, summed over the endpoints.
+    /// The number of the node's unsent samples, summed over its remote-write endpoints.
     pub backlog_samples: u64,
-    /// Its targets of clustered jobs whose last scrape failed.
+    /// The number of the node's targets whose last scrape failed, counting only jobs with
+    /// clustering.
     pub targets_down: u64,
-    /// The stopped nodes whose logs it is sending.
+    /// The stopped nodes whose write-ahead logs this node is sending on their behalf.
     pub adopted_logs: Vec<String>,
 }
 
@@ -47,7 +50,8 @@ pub(super) async fn list(State(context): State<Context>) -> Result<Response, Res
     let Some(peers) = fleet.peers else {
         return Ok(success(&FitnessView::default()));
     };
-    // A node that has given up its targets looks like one that has left, so those are asked too.
+    // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets
+    // looks the same.
     let members = view.members.iter();
     let members = members.filter(|member| member.state != MemberState::Dead);
     let asked = members.map(|member| fitness_of(&*peers, &member.name));

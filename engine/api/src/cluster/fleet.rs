@@ -1,4 +1,5 @@
-//! Looks up the previous, current and next owner of each discovered target in the timeline.
+//! Looks up the previous, current and next owner of each discovered target in the cluster's
+//! ownership timeline.
 
 use super::peers::Peers;
 use super::view::NextOwner;
@@ -7,7 +8,7 @@ use ringscrape_target::Target;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A snapshot of all targets and the timeline.
+/// A snapshot of all targets and of their owners over time.
 #[derive(Debug, Clone)]
 pub struct Fleet {
     /// This node's name.
@@ -51,7 +52,7 @@ impl Fleet {
         self.timeline.is_none() || self.local_jobs.contains(&target.scrape_config.job_name)
     }
 
-    /// The cluster view in effect at the time of the snapshot.
+    /// The assignment of targets to members that is in effect at the time of the snapshot.
     pub(super) fn view(&self) -> Option<&Arc<View>> {
         Some(self.timeline.as_ref()?.view_at(self.now_ms))
     }

@@ -1,8 +1,8 @@
-//! The cluster API: reports members, target ownership and moves between nodes.
+//! The cluster API: reports members, target ownership and moves of targets between nodes.
 //!
-//! `view` defines the JSON types, which the command line also reads. `fleet` is the snapshot that
-//! the control loop provides. `ownership`, `pages` and `status` are pure functions from that
-//! snapshot to the JSON types.
+//! `view` defines the JSON types, which the command-line tool also reads. `fleet` is the snapshot
+//! of targets and their owners that the control loop provides. `ownership`, `pages` and `status`
+//! are pure functions from that snapshot to the JSON types.
 
 mod commands;
 mod find;

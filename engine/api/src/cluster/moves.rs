@@ -8,7 +8,8 @@ use ringscrape_target::Target;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// How long moves are remembered; longer than a timeline goes back.
+/// How long moves of targets are remembered. This is longer than the history that a `Timeline`
+/// keeps.
 const KEPT_MS: i64 = 3_600_000;
 /// Maximum number of moves kept.
 const KEPT_MAX: usize = 1_000;
@@ -69,7 +70,8 @@ impl MoveLog {
     }
 }
 
-/// Compares two views and returns the nodes that changed and the causes.
+/// Compares two assignments of targets to members, and returns the nodes that changed and the
+/// causes.
 fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> MoveView {
     let stages = |view: &View| -> BTreeMap<Arc<str>, _> {
         let members = view.members().iter();

@@ -173,7 +173,7 @@ pub(crate) fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> 
     Ok(result)
 }
 
-/// The view without the node `leave`.
+/// The assignment of targets to members as it would be without the node `leave`.
 fn after_leave(fleet: &Fleet, leave: &str) -> Result<View, String> {
     let members = fleet.view().map_or(&[][..], |view| view.members());
     if !members.iter().any(|member| *member.name == *leave) {
@@ -202,7 +202,7 @@ pub(super) fn key_text(target: &Target) -> String {
     format!("{:016x}", target.key.0)
 }
 
-/// Final labels for JSON.
+/// The target's labels after relabelling, as a map for JSON output.
 pub(super) fn label_map(target: &Target) -> BTreeMap<String, String> {
     let own = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     target.labels.iter().map(own).collect()

@@ -26,7 +26,7 @@ pub(crate) struct PageQuery {
     search: Option<String>,
     offset: usize,
     limit: usize,
-    /// Selects the targets of these jobs, which belong to one stored configuration.
+    /// Selects the targets of one stored configuration, given as the names of its jobs.
     pub(super) jobs_of_config: Option<BTreeSet<String>>,
     /// The column to sort by within each job. If set, jobs with a target down are listed first.
     column: Option<Column>,
@@ -51,7 +51,7 @@ pub(crate) enum StateSelector {
     Health(&'static str),
     /// Targets that no node scrapes.
     Unowned,
-    /// Targets with an agreed change of owner pending.
+    /// Targets whose move to another node is agreed but has not taken effect yet.
     Moving,
 }
 

@@ -40,18 +40,21 @@ pub enum Question {
     BriefHealth,
     /// The state of these stored configurations; `None`: all.
     Configs(Option<Vec<String>>),
-    /// The end positions of the node's logs when it sent the handovers with these ids.
+    /// The end positions of the node's write-ahead logs when it sent the target handover messages
+    /// with these ids.
     Marks(Vec<u64>),
-    /// For each mark, the node's endpoints that have not yet acknowledged all data before it.
+    /// For each set of log positions (`Mark`), the node's remote-write endpoints that have not yet
+    /// acknowledged all data before it.
     Lacking(Vec<Mark>),
 }
 
-/// The end positions of a node's logs at the moment it sent a handover.
+/// The end positions of a node's write-ahead logs at the moment it sent a message that hands
+/// targets over to another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// The id of the handover: a hash of its bytes.
+    /// The id of the handover message: a hash of its bytes.
     pub id: u64,
-    /// Segment and offset, by shard.
+    /// For each shard, the segment and offset at which its log ended.
     pub ends: Vec<(u64, u32)>,
 }
 
@@ -77,23 +80,24 @@ impl AskError {
 /// A node's answer to a [`Question`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The answer to `Figures`.
+    /// The node's sample rate, in reply to [`Question::Figures`].
     Figures {
-        /// The rate at which it logs samples.
+        /// The rate at which the node writes samples to its write-ahead log.
         samples_per_second: f64,
     },
-    /// The answer to `Health`, `InHealth` and `BriefHealth`.
+    /// The health of targets, in reply to `Health`, `InHealth` or `BriefHealth`.
     Health {
         /// The health of each target, by target key.
         found: BTreeMap<u64, HealthView>,
         /// Whether the list was truncated.
         is_cut: bool,
     },
-    /// The answer to `Configs`.
+    /// The state of the requested stored configurations on the node.
     Configs(NodeConfigs),
-    /// The answer to `Marks`.
+    /// The end positions of the node's write-ahead logs for the requested target handover messages.
     Marks(Vec<Mark>),
-    /// The answer to `Lacking`: for each mark, the identities of the endpoints that are behind it.
+    /// The answer to `Lacking`: for each set of log positions, the identities of the remote-write
+    /// endpoints that have not acknowledged all data before it.
     Lacking(Vec<Vec<String>>),
     /// Why the node cannot answer.
     Refused(String),

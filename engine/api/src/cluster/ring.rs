@@ -1,6 +1,6 @@
 //! Renders the cluster's members as the JSON of Grafana Agent's `/debug/ring`.
 //!
-//! Source: grafana/dskit ring/http.go, which the agent serves at that path. The token lists are
+//! Source: grafana/dskit ring/http.go, which Grafana Agent serves at that path. The token lists are
 //! empty because no other program could use our tokens; use `/api/v1/cluster/owner` to look up
 //! owners.
 
@@ -24,7 +24,7 @@ fn shard(member: &MemberView, view: &ClusterView) -> Value {
         "state": state(member.state),
         "address": member.gossip_address,
         "timestamp": timestamp(heard_ms),
-        // The agent's value for an unknown registration time.
+        // Grafana Agent's value for an unknown registration time.
         "registered_timestamp": timestamp(None),
         "zone": member.zone,
         "tokens": [],

@@ -153,7 +153,7 @@ fn next_change(member: &Member, now_ms: i64) -> Option<NextChange> {
     })
 }
 
-/// Names the differences between two stages of a member, such as `join` or `weight`.
+/// Names the differences between two states of a member, such as `join` or `weight`.
 pub(super) fn causes(before: &Stage, after: &Stage) -> Vec<&'static str> {
     match (before.is_active, after.is_active) {
         (false, true) => return vec!["join"],
@@ -212,7 +212,7 @@ fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
     drift
 }
 
-/// Fills in how many targets each member owns, by this node's discovery.
+/// Fills in how many of the targets that this node has discovered each member owns.
 pub fn count_targets(view: &mut ClusterView, fleet: &Fleet) {
     let mut counts = HashMap::<&str, u64>::new();
     for target in &fleet.targets {

@@ -19,7 +19,7 @@ pub struct OwnersView {
     pub now_ms: i64,
     /// How many targets match the query.
     pub matched: u64,
-    /// The first matching targets, sorted by job and URL.
+    /// The owners of the first few matching targets, sorted by job and URL.
     pub owners: Vec<OwnerView>,
 }
 
@@ -27,25 +27,26 @@ pub struct OwnersView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OwnerView {
-    /// `job_name`.
+    /// The target's `job_name`.
     pub job: String,
     /// The scrape URL.
     pub url: String,
     /// The target's key, in hexadecimal.
     pub key: String,
-    /// Final labels.
+    /// The target's labels after relabelling.
     pub labels: BTreeMap<String, String>,
     /// The node that scrapes the target, if any.
     pub owner: Option<String>,
     /// The reason for this owner, in one sentence.
     pub why: String,
-    /// When `owner` took the target over; `None` if that was before this node's history starts.
+    /// When the current owner took the target over; `None` if that was before the oldest change
+    /// that this node remembers.
     pub since_ms: Option<i64>,
     /// The previous owner.
     pub before: Option<String>,
     /// The next owner, if a change is agreed.
     pub next: Option<NextOwner>,
-    /// The owner if the node named by the `without` parameter left.
+    /// Who would own the target if the node named by the request's `without` parameter left.
     pub without: Option<WithoutView>,
 }
 
@@ -55,7 +56,7 @@ pub struct OwnerView {
 pub struct NextOwner {
     /// The next owner, if any.
     pub owner: Option<String>,
-    /// The slot time from which the change applies, Unix ms.
+    /// The change applies to scrapes scheduled at or after this time, in Unix ms.
     pub from_ms: i64,
 }
 
@@ -75,7 +76,7 @@ pub struct WithoutView {
 pub struct WhatIfView {
     /// The node that leaves.
     pub leave: String,
-    /// Targets that this node's discovery knows.
+    /// The number of targets that this node has discovered.
     pub targets: u64,
     /// How many targets would change owner.
     pub moved: u64,
@@ -91,9 +92,9 @@ pub struct WhatIfView {
 pub struct WhatIfNode {
     /// The node's name.
     pub name: String,
-    /// The number of its targets before the change.
+    /// The number of the node's targets before the change.
     pub before: u64,
-    /// The number of its targets after the change.
+    /// The number of the node's targets after the change.
     pub after: u64,
 }
 
@@ -105,7 +106,7 @@ pub struct TargetsView {
     pub this_node: String,
     /// The answering node's time, Unix ms.
     pub now_ms: i64,
-    /// Targets that this node's discovery knows.
+    /// The number of targets that this node has discovered.
     pub total: u64,
     /// How many targets match the filter.
     pub matched: u64,
@@ -125,15 +126,16 @@ pub struct TargetsView {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobTargets {
-    /// `job_name`.
+    /// The job's `job_name`.
     pub name: String,
     /// The number of active targets on all nodes.
     pub targets: u64,
-    /// How many of them match the filter.
+    /// How many of the job's targets match the filter.
     pub matched: u64,
-    /// How many are known to be up; complete only with `sort` and `scope=all`.
+    /// How many of the job's targets are known to be up. The count is complete only if the request
+    /// has the parameters `sort` and `scope=all`.
     pub up: u64,
-    /// How many are known to be down, or have no owner.
+    /// How many of the job's targets are known to be down, or have no owner.
     pub down: u64,
 }
 
@@ -141,13 +143,13 @@ pub struct JobTargets {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TargetView {
-    /// `job_name`.
+    /// The target's `job_name`.
     pub job: String,
     /// The scrape URL.
     pub url: String,
     /// The target's key, in hexadecimal.
     pub key: String,
-    /// Final labels.
+    /// The target's labels after relabelling.
     pub labels: BTreeMap<String, String>,
     /// Time between two scrapes.
     pub interval_ms: u64,
@@ -189,7 +191,7 @@ pub struct OverviewView {
     pub shards: u64,
     /// Targets that this process scrapes.
     pub targets: u64,
-    /// Samples logged since the start.
+    /// Samples written to the write-ahead log since the start.
     pub samples_total: u64,
     /// The sample rate over the last minute, or since startup if that is shorter.
     pub samples_per_second: f64,
@@ -248,7 +250,7 @@ pub struct AnswerView {
     pub status: u16,
     /// The first line of the response body, or the reason why there was no response.
     pub text: String,
-    /// When the current run of responses with this status began, Unix ms.
+    /// When the endpoint began to return this status without interruption, Unix ms.
     pub since_ms: i64,
     /// The time of the latest response with this status, Unix ms.
     pub at_ms: i64,
@@ -262,7 +264,7 @@ pub struct RefusedView {
     pub series: String,
     /// The endpoint's error message.
     pub answer: String,
-    /// How often it was refused.
+    /// How many times the endpoint refused the series.
     pub times: u32,
 }
 

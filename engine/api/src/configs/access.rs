@@ -90,7 +90,8 @@ impl Access {
         entries.is_some_and(|entries| find(entries, parts).is_ok())
     }
 
-    /// Authorises the request for `role`. `is_open` is `--web.enable-lifecycle`.
+    /// Checks that the request's caller has `role`. `is_open` says whether `--web.enable-lifecycle`
+    /// is set.
     pub(super) fn allow(&self, parts: &Parts, role: Role, is_open: bool) -> Result<Caller, Denied> {
         let sender = Sender::of(parts);
         if let Some(entries) = &self.entries {
@@ -111,7 +112,8 @@ impl Access {
         let is_local_client = address.is_some_and(|address| address.is_loopback())
             && names_loopback(&parts.headers)
             && !is_forwarded(&parts.headers);
-        // In a DNS rebinding attack, `Host` carries the other site's name.
+        // Detect DNS rebinding: a browser request (one with `Origin`) whose `Host` is a domain name
+        // may come from an attacker's site.
         let is_rebound =
             parts.headers.contains_key(header::ORIGIN) && !names_address(&parts.headers);
         if role == Role::Read || (is_open && !is_rebound) || is_local_client {
@@ -142,7 +144,8 @@ fn find<'a>(entries: &'a [Entry], parts: &Parts) -> Result<&'a Entry, Cow<'stati
         Proof::User(user) => sender.user == Some(user),
     };
     let found = entries.iter().filter(is_sender);
-    // One certificate may have several names.
+    // A certificate with several names may match several entries; use the one with the highest
+    // role.
     let found = found.max_by_key(|entry| entry.role);
     found.ok_or_else(|| match (sender.certificate, sender.user) {
         (Some(own), _) => format!(

@@ -31,7 +31,7 @@ pub(super) enum Proof {
 }
 
 impl Proof {
-    /// The name of this kind in error messages.
+    /// What this kind of credential is called in error messages.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Self::Token(_) => "bearer token",

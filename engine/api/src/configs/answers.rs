@@ -10,7 +10,8 @@ use ringscrape_store::StoreError;
 use serde::Serialize;
 use serde_json::json;
 
-/// Maximum number of faults quoted in an error message. The `errors` list has all of them.
+/// Maximum number of rejected changes described in an error message. The `errors` list has all of
+/// them.
 const FAULTS_NAMED_MAX: usize = 5;
 
 /// An error response, boxed to keep `Result`s small.
@@ -38,7 +39,8 @@ pub(super) fn data(data: &impl Serialize) -> Response {
     axum::Json(Success { data, status }).into_response()
 }
 
-/// Serialised directly: a JSON tree of 10,000 configurations would be large.
+/// The envelope of a successful response. It is serialised directly, because an intermediate JSON
+/// tree of 10,000 configurations would be large.
 #[derive(Serialize)]
 struct Success<'a, T> {
     data: &'a T,
@@ -98,7 +100,8 @@ pub(super) fn denied(denied: &Denied) -> Refusal {
     response
 }
 
-/// The response to a store's error. `doing` is the prefix of the message if the store has failed.
+/// The response to an error of the configuration store. `doing` names the operation, and prefixes
+/// the message if the store has failed.
 pub(super) fn store_error(service: &Service, doing: &str, found: &StoreError) -> Refusal {
     let status = match found {
         StoreError::NotConnected(_) if service.is_embedded => StatusCode::SERVICE_UNAVAILABLE,

@@ -24,7 +24,7 @@ pub(super) struct RequestedChange {
 pub(super) enum Operation {
     Put {
         text: Arc<str>,
-        /// `None` keeps the stored value.
+        /// The tool that manages the configuration; `None` keeps the stored value.
         managed_by: Option<String>,
     },
     Delete,
@@ -108,7 +108,8 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
     }
 }
 
-/// Checks that the texts are valid, that job names stay unique, and that the store has room.
+/// Checks that the submitted configurations are valid, that job names stay unique, and that the
+/// store has room.
 pub(super) fn check(
     wanted: &[RequestedChange],
     configs: &Configs,
@@ -282,8 +283,9 @@ pub(super) fn is_behind(wanted: &[RequestedChange], configs: &Configs) -> bool {
     })
 }
 
-/// Whether a conflict can be retried because `guard` caused it, not the caller's own condition.
-/// `revision` is the one currently stored.
+/// Whether a write that failed with a conflict can be retried. It can if the failed condition is
+/// not the caller's own, but the one added to preserve the stored `managed_by`. `revision` is the
+/// revision currently stored.
 pub(super) fn may_try_again(wanted: &[RequestedChange], name: &str, revision: Option<u64>) -> bool {
     let mut wanted = wanted.iter();
     wanted.any(|one| {
@@ -296,8 +298,8 @@ pub(super) fn may_try_again(wanted: &[RequestedChange], name: &str, revision: Op
     })
 }
 
-/// The condition to send to the store. A put that keeps `managed_by` also requires that the
-/// revision it was copied from is still current.
+/// The condition to send to the store. A put without `managed_by` copies that field from the stored
+/// configuration, so it also requires that the stored revision has not changed since.
 fn guard(one: &RequestedChange, before: Option<&StoredConfig>) -> Condition {
     match (one.condition, before) {
         (Condition::None | Condition::Present, Some(stored)) if keeps_label(one) => {
@@ -338,7 +340,7 @@ pub(super) fn for_store(
     wanted.iter().map(change).collect()
 }
 
-/// Converts the store's outcomes to their form in the response.
+/// Converts the outcomes that the store reports to their JSON representation.
 pub(super) fn done(
     wanted: &[RequestedChange],
     configs: &Configs,

@@ -54,14 +54,14 @@ impl Tags {
         })
     }
 
-    /// The store condition for a change to revision `current`; `None` if the precondition already
-    /// fails.
+    /// The condition under which the store may change a configuration that is now at revision
+    /// `current`; `None` if the request's precondition already fails.
     pub(super) fn for_change(&self, current: Option<u64>) -> Option<Condition> {
         let as_now = current.map_or(Condition::Absent, Condition::Revision);
         let wanted = match &self.if_match {
             None => Condition::None,
             Some(List::Any) => Condition::Present,
-            // One of the tags must be the current one.
+            // One of the `If-Match` tags must name the current revision.
             Some(List::Of(tags)) => {
                 let tag = tag(current?);
                 let fits = tags.iter().any(|one| !one.is_weak && one.text == tag);
@@ -97,7 +97,7 @@ fn list(text: &str) -> Option<List> {
     if text.trim() == "*" {
         return Some(List::Any);
     }
-    // Our tags have no commas.
+    // Splitting at commas is safe, because the entity tags that this API issues contain none.
     let tags = text.split(',').map(str::trim).filter(|one| !one.is_empty());
     let tags: Option<Vec<Tag>> = tags
         .map(|one| {

@@ -46,7 +46,8 @@ pub(super) async fn targets(context: State<Context>, parts: Parts) -> Result<Res
     Ok(answers::data(&list))
 }
 
-/// The empty list that Grafana Agent gives for logs when it has no `logs` block.
+/// Responds with an empty list, as Grafana Agent's API for logs does when its configuration has no
+/// `logs` block.
 pub(super) async fn nothing(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     reads::may_read(&context, &parts).await?;
     Ok(answers::data(&Value::Array(Vec::new())))

@@ -1,6 +1,6 @@
 //! An index from job names to the stored configurations that define them.
 //!
-//! It is kept between requests, so that only changed texts are parsed again.
+//! It is kept between requests, so that only changed configurations are parsed again.
 
 use super::Validate;
 use ringscrape_service::claims::{Claims, difference};
@@ -11,17 +11,19 @@ use std::sync::Arc;
 /// Maps job names to the configurations that define them.
 #[derive(Debug, Default)]
 pub(super) struct JobIndex {
-    /// The rules under which the texts were parsed.
+    /// The validator with which the indexed configurations were parsed.
     rules: Option<Arc<dyn Validate>>,
     known: BTreeMap<Arc<str>, IndexedConfig>,
-    /// Two configurations can have the same job if two nodes stored them at once.
+    /// The configurations that define each job name. There can be several if two nodes stored them
+    /// at the same time.
     claims: Claims,
 }
 
 #[derive(Debug)]
 struct IndexedConfig {
     text: Arc<str>,
-    /// Empty if the configuration is invalid, since it then runs nowhere.
+    /// The configuration's job names. Empty if the configuration is invalid, since it then runs
+    /// nowhere.
     jobs: Vec<String>,
 }
 

@@ -10,9 +10,10 @@ use std::ops::Bound;
 const LIMIT_DEFAULT: usize = 1_000;
 /// Maximum page size.
 const LIMIT_MAX: usize = 10_000;
-/// Maximum page size with contents; lower because each text is parsed to redact its secrets.
+/// Maximum size of a page that includes the configurations' YAML; lower because each is parsed to
+/// redact its secrets.
 const CONTENTS_MAX: usize = 1_000;
-/// Bytes of contents after which a page ends early.
+/// A page ends early once the YAML in it reaches this many bytes.
 const CONTENT_BYTES_MAX: usize = 16 << 20;
 /// Any of these parameters selects the detailed, paginated list instead of plain names.
 const PARAMETERS: [&str; 8] = [
@@ -37,7 +38,7 @@ pub(super) struct Page {
     /// Lower-case text to search for in names and `managed_by`.
     search: String,
     managed_by: Option<String>,
-    /// Whether to include the texts.
+    /// Whether to include each configuration's YAML.
     pub(super) has_contents: bool,
     /// Whether to include the status.
     pub(super) has_status: bool,
@@ -135,7 +136,7 @@ pub(super) fn page(configs: &Configs, page: &Page) -> ListView {
 }
 
 fn view(config: &StoredConfig, has_contents: bool) -> ConfigView {
-    // A text stored by another program may be invalid YAML; its status reports the error.
+    // A configuration stored by another program may be invalid YAML; its status reports the error.
     let text = || scrub::scrubbed(&config.name, &config.text).unwrap_or_default();
     ConfigView {
         name: config.name.to_string(),

@@ -61,14 +61,14 @@ pub fn check_syntax(text: &str) -> Result<(), String> {
 pub(crate) enum Role {
     /// May list and read configurations.
     Read,
-    /// May also change them.
+    /// May list, read and change configurations.
     Write,
 }
 
 /// Validates the text of a configuration.
 pub trait Validate: Debug + Send + Sync {
-    /// Returns the configuration's job names, which must not clash with the node's file. Results
-    /// are cached.
+    /// Returns the configuration's job names, which must not clash with those in the node's
+    /// configuration file. Results are cached.
     ///
     /// # Errors
     /// All the problems found in the configuration.
@@ -93,7 +93,7 @@ pub struct Service {
     pub rules: Arc<dyn Validate>,
     /// Who may use the API.
     pub access: Arc<Access>,
-    /// Whether texts can be read, without their secrets.
+    /// Whether clients may read the YAML of stored configurations, with secrets redacted.
     pub is_readable: bool,
     /// Whether the cluster's own nodes hold the store, rather than an external service.
     pub is_embedded: bool,

@@ -24,7 +24,8 @@ use tokio::sync::oneshot;
 /// The path prefix before a configuration's name in read requests.
 pub(super) const CONFIGS: &str = "/agent/api/v1/configs/";
 
-/// Queries the control loop. A failure is wrapped in the agent's envelope, which clients expect.
+/// Queries the control loop. A failure is wrapped in Grafana Agent's JSON envelope, which clients
+/// expect.
 pub(super) async fn ask<T>(
     context: &Context,
     query: impl FnOnce(oneshot::Sender<T>) -> Query,
@@ -68,7 +69,7 @@ pub(super) fn tags(headers: &HeaderMap) -> Result<Tags, Refusal> {
     Tags::parse(field(header::IF_MATCH), field(header::IF_NONE_MATCH)).map_err(answers::bad_request)
 }
 
-/// [`authorize`] for a read.
+/// Checks that the caller may read, and returns the scraping service; `None` if the service is off.
 pub(super) async fn may_read(context: &Context, parts: &Parts) -> Result<Option<Service>, Refusal> {
     let allowed = authorize(context, parts, Role::Read).await?;
     Ok(allowed.map(|(service, _)| service))
@@ -112,7 +113,8 @@ pub(super) async fn list(context: State<Context>, parts: Parts) -> Result<Respon
     }
     let configs = known(&service, takes_stale, "failed to list configs")?;
     let has_status = page.as_ref().is_some_and(|page| page.has_status);
-    // The status changes without a new revision, so it is never answered with 304.
+    // The status of a configuration can change without a new revision, so a request that asks for
+    // it never gets 304 Not Modified.
     if !has_status && tags(&parts.headers)?.has_copy(configs.revision) {
         return Ok(not_modified(configs.revision));
     }
@@ -151,7 +153,7 @@ async fn add_status(context: &Context, view: &mut ListView) -> Result<(), Refusa
     Ok(())
 }
 
-/// The status of one configuration, even a deleted one that a node still has.
+/// The status of one configuration, even if it was deleted but a node still has it.
 pub(super) async fn status(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     may_read(&context, &parts)
         .await?

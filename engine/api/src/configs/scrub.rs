@@ -24,7 +24,7 @@ const SECRET_WORDS: [&str; 13] = [
     "consumer_key",
     "service_account_key",
 ];
-/// Exceptions to `SECRET_WORDS`.
+/// Keys that hold no secret although they contain one of the `SECRET_WORDS`.
 const OPEN_KEYS: [&str; 1] = ["token_url"];
 /// Mappings in which every value is a secret.
 const SECRET_MAPPINGS: [&str; 5] = [
@@ -65,7 +65,7 @@ pub fn without_secrets(text: &str) -> Result<String, String> {
 pub(super) fn difference(name: &str, old: &str, new: &str) -> String {
     let trees = tree(name, old).and_then(|old| Ok((old, tree(name, new)?)));
     let Ok((mut old_tree, mut new_tree)) = trees else {
-        return "one of the texts is not YAML\n".to_owned();
+        return "the old or the new configuration is not YAML\n".to_owned();
     };
     let are_same = yaml_text::text(&old_tree) == yaml_text::text(&new_tree);
     hide(&mut old_tree, false);
@@ -148,8 +148,8 @@ fn hide(node: &mut Node, is_secret: bool) {
     }
 }
 
-/// Redacts the user and query of every URL, since either may hold a token and reading the
-/// configuration file needs no role.
+/// Redacts the user name and query of every URL. Either may hold a token, and clients need no role
+/// to read the configuration file through the API.
 fn hide_users_and_queries(node: &mut Node) {
     match &mut node.value {
         Value::Null => {}

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 pub struct ListView {
     /// Names, sorted.
     pub configs: Vec<String>,
-    /// Details for each of `configs`. This and the following fields are set only if the request has
-    /// a list parameter.
+    /// Details of each listed configuration. This and the following fields are set only if the
+    /// request has a parameter for paging, filtering or details.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Vec<ConfigView>>,
     /// The store's revision.
@@ -32,20 +32,21 @@ pub struct ListView {
 pub struct ConfigView {
     /// The configuration's name.
     pub name: String,
-    /// The store's revision at its last change: its `ETag` without quotes.
+    /// The store's revision when the configuration was last changed. This is the configuration's
+    /// `ETag` without quotes.
     pub revision: u64,
-    /// The tool that manages it, if any.
+    /// The tool that manages the configuration, if any.
     pub managed_by: String,
-    /// Who changed it last.
+    /// Who changed the configuration last.
     pub changed_by: String,
     /// The time of the last change, Unix ms.
     pub changed_ms: i64,
-    /// The size of its text, in bytes.
+    /// The size of the configuration's text, in bytes.
     pub bytes: u64,
-    /// Its YAML without secrets, if asked for.
+    /// The configuration's YAML without secrets, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// Its status, if requested and known to some node.
+    /// The configuration's status, if requested and known to some node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<ConfigStatus>,
 }

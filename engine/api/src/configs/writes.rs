@@ -152,7 +152,7 @@ fn of_text(text: &str) -> Result<Vec<RequestedChange>, Refusal> {
     changes::of_batch(batch).map_err(|faults| answers::faults(&faults, true))
 }
 
-/// What kind of request it is, for messages.
+/// The kind of write request, which selects the wording of error messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Put,
@@ -219,7 +219,8 @@ async fn change(
                 Ok(applied) => break (configs, applied),
                 Err(error) => error,
             };
-            // Another change came first; retry with its `managed_by`.
+            // If another change came first, retry, so that the `managed_by` which that change
+            // stored is kept.
             let is_overtaken = matches!(&error, StoreError::Conflict { name, revision }
                 if changes::may_try_again(&wanted, name, *revision));
             let Some(pause_ms) = pauses.next().filter(|_| is_overtaken) else {
@@ -231,7 +232,8 @@ async fn change(
         };
         count(&shared.counters, &applied.outcomes);
         let (caller, revision) = (asked.caller.clone(), applied.revision);
-        // Thousands of audit lines would block the network thread.
+        // Write the audit log on a blocking thread: thousands of lines would stall the network
+        // thread.
         let changes = run_blocking(move || {
             let changes = changes::done(&wanted, &configs, &applied.outcomes);
             audit::made(&caller, &changes, revision);
@@ -239,7 +241,8 @@ async fn change(
         })
         .await?;
         wait_until_visible(&asked.service.store, revision).await;
-        // The next request may check job names only after this change is visible.
+        // Release the lock on the job names only now, so that the next request checks its job names
+        // against a cache that includes this change.
         drop(index);
         Ok(BatchView {
             revision,

@@ -71,7 +71,8 @@ fn step(input: &Labels, step: &Step) -> Value {
         let (before, after) = (input.get(name), output.get(name));
         (before != after).then(|| json!({"name": name, "before": before, "after": after}))
     });
-    // keepequal and dropequal compare with the target label.
+    // The actions `keepequal` and `dropequal` compare their input with the value of `target_label`,
+    // so show that label too.
     let compared = Some(&rule.target_label).filter(|_| rule.action.name().ends_with("equal"));
     let read = rule.source_labels.iter().flatten().chain(compared);
     json!({

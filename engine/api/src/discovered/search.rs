@@ -17,7 +17,7 @@ const STATES: [&str; 4] = ["active", "dropped", "invalid", "duplicate"];
 pub(super) struct Search {
     job: Option<String>,
     state: Option<String>,
-    /// Part of a label's value or of the URL, in lower case.
+    /// Lower-case text to search for in label values and the URL.
     text: Option<String>,
     target: Option<TargetQuery>,
     offset: usize,
@@ -113,8 +113,8 @@ impl Search {
             }
             page.len() > self.limit
         };
-        // The discovered form of each active target, by key. Others with the same key are
-        // duplicates.
+        // The labels of each active target before relabelling, by key. Other discovered targets
+        // with the same key are duplicates.
         let mut originals = HashMap::new();
         for replicas in active.chunk_by(|a, b| a.common_key == b.common_key) {
             let first = &replicas[0];

@@ -9,7 +9,8 @@ use ringscrape_model::cloud::SigV4;
 use ringscrape_model::http_client::Secret;
 use std::time::{Duration, SystemTime};
 
-/// The assumed lifetime of keys that do not expire. They are looked up again after half of it.
+/// The assumed lifetime of keys that do not expire. They are looked up again after half of this
+/// time.
 const STATIC_LIFE: Duration = Duration::from_secs(120);
 /// The credentials service of ECS.
 const CONTAINER_SERVICE: &str = "http://169.254.170.2";

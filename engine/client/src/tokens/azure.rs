@@ -145,7 +145,8 @@ async fn managed(
     let [endpoint, secret, older] =
         ["IDENTITY_ENDPOINT", "IDENTITY_HEADER", "MSI_ENDPOINT"].map(|name| machine.variable(name));
     let (mut request, version) = match (endpoint, secret, older) {
-        // App Service and Container Apps.
+        // Azure App Service and Container Apps provide a token endpoint and a secret in environment
+        // variables.
         (Some(endpoint), Some(secret), _) => {
             let mut request = Request::get(&endpoint)?;
             request.add("x-identity-header", &secret, true)?;

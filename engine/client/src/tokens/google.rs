@@ -76,7 +76,7 @@ pub(crate) async fn request(
         "service_account" => {
             let mut claims = jwt::claims(field("client_email")?, url)?;
             claims["scope"] = scope.into();
-            // Google treats `sub` as a request to impersonate a user.
+            // Remove the `sub` claim, which Google treats as a request to impersonate a user.
             claims
                 .as_object_mut()
                 .and_then(|claims| claims.remove("sub"));

@@ -27,8 +27,9 @@ pub(crate) struct Machine {
     pub(crate) remote: Transport,
     /// Connects to metadata services, never through a proxy.
     local: Transport,
-    /// Whether this serves a stored configuration, which may not read the environment, use metadata
-    /// services or see the body of an error response.
+    /// Whether the credentials are for a configuration from the scraping service's store. Such a
+    /// configuration may not read the environment, use metadata services or see the body of an
+    /// error response.
     is_stored: bool,
 }
 

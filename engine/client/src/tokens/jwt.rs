@@ -33,7 +33,8 @@ pub(super) fn claims(client: &str, audience: &str) -> Result<Value, String> {
     SystemRandom::new()
         .fill(&mut id)
         .map_err(|_| "cannot get random numbers from the system")?;
-    // Azure and STACKIT document the id as a UUID.
+    // Set the version and variant bits of a UUID: Azure and STACKIT document the token's id as a
+    // UUID.
     (id[6], id[8]) = (id[6] & 0x0f | 0x40, id[8] & 0x3f | 0x80);
     let id = [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| hex(&id[part]));
     let (now, id) = (unix_s(), id.join("-"));

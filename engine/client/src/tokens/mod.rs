@@ -28,7 +28,7 @@ pub(crate) struct Tokens {
 enum Kind {
     OAuth2(oauth2::Flow),
     Azure(Box<AzureAd>),
-    /// A file of credentials, and the scope.
+    /// Google's credentials file, if one is configured, and the OAuth scope.
     Google(Option<Source>, &'static str),
 }
 
@@ -73,7 +73,7 @@ impl Tokens {
 
     async fn current(&self) -> Result<Secret, String> {
         let machine = &self.machine;
-        // A token is fetched again when this secret changes.
+        // The configured secret, if any. A new token is fetched when it changes.
         let secret = match &self.kind {
             Kind::OAuth2(flow) => machine.files.text(flow.secret()).await?,
             _ => Secret::default(),

@@ -93,7 +93,8 @@ impl Flow {
         Ok(request)
     }
 
-    /// Builds a token request from the fields in `own`, `scopes` and `endpoint_params`.
+    /// Builds a token request whose form holds the fields in `own` and the configured `scopes` and
+    /// `endpoint_params`.
     fn request(&self, own: &[(&str, &str)]) -> Result<Request, String> {
         let scope = self.settings.scopes.join(" ");
         let more = &self.settings.endpoint_params;

@@ -49,7 +49,8 @@ impl<T: Clone> Renewal<T> {
             pause: PAUSE_MIN,
         });
         if state.next_fetch <= Instant::now() {
-            // If this fetch is cancelled, later callers keep using the value that is still valid.
+            // Postpone the next fetch before starting this one, so that if this one is cancelled,
+            // later callers keep using the cached value while it is valid.
             if let Ok((_, end)) = state.value {
                 state.next_fetch = end.min(Instant::now() + FETCH_TIMEOUT + PAUSE_MAX);
             }

@@ -222,8 +222,8 @@ fn application(fields: &Fields<'_>, proof: AzureProof) -> AzureIdentity {
     }
 }
 
-/// Reads a value that may contain only letters, digits and `signs`, as it goes into a URL or
-/// header.
+/// Reads a value that may contain only letters, digits and the characters in `signs`, because it
+/// goes into a URL or header.
 fn word(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
     let text = fields.non_empty(key)?;
     if !text

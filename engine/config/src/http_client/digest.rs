@@ -1,5 +1,5 @@
-//! Hashes the HTTP client keys as they are written, for use in the hash of a job or an endpoint.
-//! The order of keys does not matter. The result must stay the same across releases.
+//! Hashes the HTTP client settings as they are written in the YAML, for use in the hash of a job or
+//! an endpoint. The order of keys does not matter. The result must stay the same across releases.
 
 use super::is_client_key;
 use crate::section::Fields;
@@ -7,14 +7,14 @@ use crate::yaml::{Entry, Node, Value};
 use ringscrape_model::http_client::HttpClientConfig;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Hashes a job's client keys. File paths are left out, since they may differ between cluster
-/// nodes.
+/// Hashes a job's HTTP client settings. File paths are left out, since they may differ between
+/// cluster nodes.
 pub(super) fn of_job(fields: &Fields<'_>) -> Option<u64> {
     of_keys(fields, false)
 }
 
-/// Hashes an endpoint's client keys. File paths are included, so endpoints that read different
-/// credential files are distinct.
+/// Hashes an endpoint's HTTP client settings. File paths are included, so endpoints that read
+/// different credential files are distinct.
 pub(super) fn of_endpoint(fields: &Fields<'_>, client: &HttpClientConfig) -> Option<u64> {
     let keys = of_keys(fields, true);
     let url = url::Url::parse(fields.text("url").unwrap_or_default());
@@ -29,7 +29,8 @@ pub(super) fn of_endpoint(fields: &Fields<'_>, client: &HttpClientConfig) -> Opt
 }
 
 fn of_keys(fields: &Fields<'_>, with_paths: bool) -> Option<u64> {
-    // These two keys are left out to stay compatible with the hashes of release 0.1.
+    // `follow_redirects` and `enable_http2` are left out to stay compatible with the hashes of
+    // release 0.1.
     let counts =
         |key: &str| is_client_key(key) && !["follow_redirects", "enable_http2"].contains(&key);
     let entries: Vec<_> = fields

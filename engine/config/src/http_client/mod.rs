@@ -16,7 +16,7 @@ use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The key tables shared by jobs, discovery configurations and endpoints.
+/// The lists of YAML keys that jobs, discovery configurations and endpoints all accept.
 pub(crate) const SHARED: &[&Section] = &[&keys::CLIENT, &keys::CONNECTION];
 
 /// Whether `name` is an HTTP client key.
@@ -103,7 +103,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The value of `file_key`, or of the same key without `_file`.
+    /// Reads a setting that is given either as a file path under `file_key`, or inline under the
+    /// same key without `_file`.
     fn source(self, fields: &Fields<'_>, file_key: &'static str) -> Option<Source> {
         let key = file_key.trim_end_matches("_file");
         let inline = fields
@@ -113,8 +114,8 @@ impl<'a> Reader<'a> {
         at_most_one(fields, inline.into_iter().chain(file).collect())
     }
 
-    /// Like `source`, but trimmed for use in a header, since a YAML block scalar ends with a line
-    /// break.
+    /// Reads a setting that is given inline or as a file, for use in a header. An inline value is
+    /// trimmed, since a YAML block scalar ends with a line break.
     fn token(self, fields: &Fields<'_>, file_key: &'static str) -> Option<Source> {
         let mut source = self.source(fields, file_key)?;
         if let Source::Inline(text) = &mut source {
@@ -130,8 +131,8 @@ impl<'a> Reader<'a> {
             .map(|path| self.file_at(fields, key, path))
     }
 
-    /// Resolves a file path. All client files go through here, so that stored configurations cannot
-    /// use any.
+    /// Resolves a file path. Every file that an HTTP client's settings name is resolved here, so
+    /// this is where stored configurations are denied access to files.
     fn file_at(self, fields: &Fields<'_>, key: &'static str, path: &str) -> Source {
         self.refuse_stored(
             fields,

@@ -71,7 +71,8 @@ fn stored_configurations_use_nothing_of_the_node() {
     }
 }
 
-/// If this fails, endpoints of stored configurations lose their cursors.
+/// If this test fails, an upgrade makes the endpoints of stored configurations lose their saved
+/// positions in the write-ahead log.
 #[test]
 fn the_digest_never_changes() {
     let config = file(&endpoint(

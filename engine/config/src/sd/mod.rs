@@ -1,4 +1,5 @@
-//! Parses a job's `*_sd_configs`, using the key table of each kind of discovery.
+//! Parses a job's `*_sd_configs`, using the table of YAML keys that each kind of discovery
+//! declares.
 //!
 //! The kinds are defined in downstream crates and [`register`] their tables, so a change to a kind
 //! does not rebuild this crate and all its dependants.

@@ -1,4 +1,5 @@
-//! Reads a job's entries of the registered discovery kinds, with defaults filled in.
+//! Reads a job's `*_sd_configs` entries for the registered kinds of discovery, with defaults filled
+//! in.
 
 use super::schema::{Check, Http, NOT_STORED, Schema, SdConfig, find};
 use super::settings::{Key, REQUIRED, Setting, Settings, Type};
@@ -9,7 +10,8 @@ use crate::yaml::{Node, Value};
 use ringscrape_model::http_client::Secret;
 use std::sync::Arc;
 
-// The keys that an entry accepts in addition to those of its discovery kind.
+// Sets of keys that a `*_sd_configs` entry may accept in addition to the keys of its discovery
+// mechanism.
 const NO_KEYS: Section = Section::new("", &[]);
 const CLIENT_KEYS: Section = NO_KEYS.sharing(http_client::SHARED);
 
@@ -88,7 +90,7 @@ fn settings(fields: &Fields<'_>, keys: &[Key], reader: Reader<'_>) -> Settings {
     Settings(values)
 }
 
-/// The value of one key; `None` if it is empty, 0 or false.
+/// Reads the value of one key. Returns `None` if it is empty, 0 or false.
 fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting> {
     let name = key.name;
     let default = if key.default == REQUIRED {

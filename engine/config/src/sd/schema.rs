@@ -1,4 +1,5 @@
-//! The registry of discovery kinds, with the configuration schema of each.
+//! The registry of service discovery mechanisms, called kinds, with the configuration schema of
+//! each.
 
 use super::settings::{Key, Settings, Type};
 use crate::section::Problems;
@@ -30,12 +31,12 @@ pub struct Schema {
     pub keys: &'static [&'static [Key]],
     /// The HTTP client keys that the kind accepts.
     pub http: Http,
-    /// Checks the rules that the tables cannot express.
+    /// Checks the constraints that the declarations in `keys` cannot express.
     pub check: fn(&Check<'_>),
 }
 
-/// The name and configuration key of the only kind that discovers whole jobs. The key is at the top
-/// level of the file.
+/// The name and configuration key of the only discovery mechanism that produces whole scrape jobs
+/// instead of targets. The key is at the top level of the file.
 pub const MONITORS: &str = "kubernetes_monitors";
 
 impl Schema {
@@ -62,7 +63,8 @@ impl Hash for Schema {
     }
 }
 
-/// One entry of a registered kind. Jobs with equal entries share one running source.
+/// One item of a job's `*_sd_configs`, for a registered discovery mechanism. Jobs with equal items
+/// share one discovery task.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SdConfig {
     /// The kind of the entry.
@@ -71,20 +73,20 @@ pub struct SdConfig {
     pub settings: Settings,
     /// Credentials, TLS and proxy.
     pub http_client: Arc<HttpClientConfig>,
-    /// The most targets that the source may return; `None` means no limit.
+    /// The most targets that this entry may discover; `None` means no limit.
     pub targets_max: Option<u64>,
     /// The networks that may be connected to; `None` allows all.
     pub networks: Option<Arc<Networks>>,
 }
 
-/// The registered kinds, each with its key in a job.
+/// The registered kinds of discovery, each with its YAML key in a job.
 fn registry() -> MutexGuard<'static, Vec<(&'static str, &'static Schema)>> {
     static SCHEMAS: Mutex<Vec<(&str, &Schema)>> = Mutex::new(Vec::new());
     SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Makes a kind available to all configurations read from now on. Registering it again has no
-/// effect.
+/// Makes a kind of discovery available to all configurations read from now on. Registering it again
+/// has no effect.
 pub fn register(schema: &'static Schema) {
     let mut known = registry();
     if known.iter().all(|(_, other)| *other != schema) {
@@ -104,7 +106,8 @@ pub(crate) fn keys_of_job() -> Vec<&'static str> {
         .collect()
 }
 
-/// Whether any registered kind has a secret under this key.
+/// Whether any registered discovery mechanism has a configuration key called `name` that holds a
+/// secret.
 pub fn is_secret_key(name: &str) -> bool {
     let is_secret = |key: &Key| matches!(key.holds, Type::Secret) && key.name == name;
     let has_it = |table: &&[Key]| table.iter().any(is_secret);
@@ -160,7 +163,8 @@ impl Check<'_> {
         }
     }
 
-    /// Like [`Check::at_most_one`], but `keys` also conflict with the HTTP client's credentials.
+    /// Reports a problem if more than one way to authenticate is set, counting each of `keys` and
+    /// the HTTP client's credentials.
     pub fn at_most_one_credential(&self, keys: &[&str]) {
         for other in [
             "basic_auth",
@@ -197,7 +201,8 @@ impl Check<'_> {
             }
     }
 
-    /// Reports a problem at `path` if the entry is part of a stored configuration.
+    /// Reports a problem at `path` if the entry is part of a configuration submitted through the
+    /// scraping service's API.
     pub fn refuse_stored(&self, path: &str, what_to_do: &str) {
         if self.is_stored {
             self.refuse(path, &format!("{NOT_STORED}: {what_to_do}"));

@@ -6,13 +6,15 @@ use std::time::Duration;
 /// The type of a key's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Type {
-    /// Any text.
+    /// Any string.
     Text,
-    /// A text that is never shown. Stored configurations may give `${secret:NAME}`.
+    /// A string that is never shown. Configurations submitted through the scraping service's API
+    /// may give it as `${secret:NAME}`.
     Secret,
     /// An `http` or `https` URL.
     Url,
-    /// A path, relative to the configuration's folder. Stored configurations may not give one.
+    /// A path, relative to the configuration's folder. Not allowed in configurations submitted
+    /// through the scraping service's API.
     File,
     /// `true` or `false`.
     Flag,
@@ -22,17 +24,18 @@ pub enum Type {
     Port,
     /// A duration; 0 stands for the default.
     Duration,
-    /// One of these words.
+    /// A string that must be one of the listed words.
     Choice(&'static [&'static str]),
-    /// One of these words, ignoring case. The value is normalised to the spelling listed here.
+    /// A string that must be one of the listed words, ignoring case. It is normalised to the listed
+    /// spelling.
     ChoiceAnyCase(&'static [&'static str]),
-    /// A list of texts.
+    /// A list of strings.
     Texts,
-    /// A mapping of names to texts.
+    /// A mapping of names to strings.
     TextMap,
-    /// A mapping with these keys.
+    /// A mapping with the listed keys.
     Map(&'static [Key]),
-    /// A list of mappings with these keys.
+    /// A list of mappings, each with the listed keys.
     List(&'static [Key]),
 }
 
@@ -45,9 +48,9 @@ pub struct Key {
     pub holds: Type,
     /// The default as users would write it, empty for none, or [`REQUIRED`].
     pub default: &'static str,
-    /// Its description on the reference page.
+    /// The key's description on the reference page.
     pub effect: &'static str,
-    /// Whether stored configurations may set the key.
+    /// Whether configurations submitted through the scraping service's API may set the key.
     pub may_be_stored: bool,
 }
 
@@ -72,24 +75,24 @@ impl Key {
         Self { effect, ..self }
     }
 
-    /// Refuses the key in stored configurations.
+    /// Forbids the key in configurations submitted through the scraping service's API.
     pub const fn not_stored(mut self) -> Self {
         self.may_be_stored = false;
         self
     }
 }
 
-/// The key `refresh_interval` of a kind that polls.
+/// Declares the key `refresh_interval`, for a kind of discovery that polls.
 pub const fn refresh_interval(default: &'static str) -> Key {
     key("refresh_interval", Type::Duration, default).doc("Time between two refreshes.")
 }
 
-/// The key `port`, for kinds whose API returns hosts without ports.
+/// Declares the key `port`, for kinds of discovery whose API returns hosts without ports.
 pub const fn port(default: &'static str) -> Key {
     key("port", Type::Port, default).doc("The port in `__address__`.")
 }
 
-/// The key `filters` of Docker and AWS.
+/// The `filters` key that Docker and AWS discovery share.
 pub const FILTERS: Key = key(
     "filters",
     Type::List(&[
@@ -104,7 +107,7 @@ pub const FILTERS: Key = key(
 pub(crate) enum Setting {
     Text(String),
     Secret(Secret),
-    /// Kept as a secret because a URL may contain a password.
+    /// A URL. It is treated as a secret because it may contain a password.
     Url(Secret),
     File(String),
     /// A count, a port, milliseconds, or 1 for `true`.
@@ -118,7 +121,7 @@ pub(crate) enum Setting {
 /// The values of one mapping, with defaults filled in. An absent key reads as empty, 0 or false.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Settings(
-    /// Sorted by key, without empty values.
+    /// The keys and their values, sorted by key. Keys with an empty value are left out.
     pub(crate) Vec<(&'static str, Setting)>,
 );
 
@@ -132,7 +135,7 @@ impl Settings {
         self.get(key).is_some()
     }
 
-    /// A text, secret, URL, path or choice.
+    /// The value of a key that holds a string, secret, URL, path or choice.
     pub fn text(&self, key: &str) -> &str {
         match self.get(key) {
             Some(Setting::Text(text) | Setting::File(text)) => text,
@@ -141,7 +144,7 @@ impl Settings {
         }
     }
 
-    /// A count or a port.
+    /// The value of a key that holds a count or a port.
     pub fn count(&self, key: &str) -> u64 {
         match self.get(key) {
             Some(Setting::Number(number)) => *number,

@@ -60,7 +60,8 @@ fn places_are_those_of_the_file() {
     assert_eq!(items.map(|at| (at.line, at.column)), [(2, 5), (3, 5)]);
 }
 
-/// Expected values are what Prometheus 2.42 shows of such files.
+/// The expected values are what Prometheus 2.42 shows after loading YAML files that merge mappings
+/// with `<<`.
 #[test]
 fn mappings_are_merged_in_file_order() {
     reads("{<<: {a: 1, b: 2}, a: 3}", r#"{a: "3", b: "2"}"#);

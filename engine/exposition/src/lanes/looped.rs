@@ -42,16 +42,16 @@ impl Lanes {
         self
     }
 
-    /// The high bit of each lane, first lane lowest. It is set for selected and for non-ASCII
-    /// bytes.
+    /// Packs the high bit of each lane into an integer, with the first lane in the lowest bit. The
+    /// bit is set for lanes that a comparison selected and for non-ASCII bytes.
     #[inline(always)]
     pub(crate) fn bits(self) -> u32 {
         let bit = |bits, byte: &u8| bits << 1 | u32::from(byte >> 7);
         self.0.iter().rev().fold(0, bit)
     }
 
-    /// Converts the last `to` lanes, except the last `from`, from ASCII digits to their values, and
-    /// zeroes all other lanes.
+    /// Converts lanes `16 - to..16 - from` from ASCII digits to their values, and zeroes all other
+    /// lanes.
     #[inline(always)]
     pub(crate) fn digits(mut self, from: usize, to: usize) -> Self {
         let kept = super::last(from).iter().zip(super::last(to));

@@ -52,16 +52,16 @@ impl Lanes {
         Self(unsafe { _mm_or_si128(self.0, others.0) })
     }
 
-    /// The high bit of each lane, first lane lowest. It is set for selected and for non-ASCII
-    /// bytes.
+    /// Packs the high bit of each lane into an integer, with the first lane in the lowest bit. The
+    /// bit is set for lanes that a comparison selected and for non-ASCII bytes.
     #[inline(always)]
     pub(crate) fn bits(self) -> u32 {
         // SAFETY: x86-64 has SSE2.
         unsafe { _mm_movemask_epi8(self.0) as u32 }
     }
 
-    /// Converts the last `to` lanes, except the last `from`, from ASCII digits to their values, and
-    /// zeroes all other lanes.
+    /// Converts lanes `16 - to..16 - from` from ASCII digits to their values, and zeroes all other
+    /// lanes.
     #[inline(always)]
     pub(crate) fn digits(self, from: usize, to: usize) -> Self {
         let (from, to) = (Self::new(super::last(from)), Self::new(super::last(to)));

@@ -47,7 +47,7 @@ fn any_text() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Quotes and escapes a text.
+/// Quotes and escapes a string.
 fn quoted(text: &str) -> String {
     let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
     format!("\"{}\"", escaped.replace('\n', "\\n"))

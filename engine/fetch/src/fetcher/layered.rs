@@ -88,7 +88,8 @@ impl<D: Driver> Fetcher<D> {
         Ok(None)
     }
 
-    /// Starts waiting handshakes, up to `handshakes_max`.
+    /// Starts waiting TLS and proxy handshakes, as far as the limit on concurrent handshakes
+    /// allows.
     pub(super) fn admit(&mut self, now_ns: u64) {
         while let Some(id) = self.admission.grant(self.limits.handshakes_max, now_ns) {
             if let Some(exchange) = &mut self.entries[id as usize].exchange {

@@ -1,4 +1,4 @@
-//! Runs the steps of an exchange without blocking: connect, send, receive and follow a redirect.
+//! Runs the steps of a fetch without blocking: connect, send, receive and follow a redirect.
 
 use super::{Fetcher, Turn};
 use crate::channel::Channel;
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl<D: Driver> Fetcher<D> {
-    /// Runs the exchange's steps until it has to wait or has ended.
+    /// Runs the steps of a fetch until it has to wait or has ended.
     pub(super) fn advance<S: BodySink>(
         &mut self,
         id: u32,
@@ -84,7 +84,7 @@ impl<D: Driver> Fetcher<D> {
             exchange.tried += 1;
         }
         let error = exchange.connect_error.take();
-        Err(error.expect("BUG: there is at least one address"))
+        Err(error.expect("BUG: there was no address to connect to"))
     }
 
     /// Sends the rest of the request. Returns false if the socket would block.
@@ -126,7 +126,7 @@ impl<D: Driver> Fetcher<D> {
             return Err(connection_error(address, error, exchange));
         }
         let address = exchange.address().or(address);
-        let address = address.expect("BUG: a connection without an address");
+        let address = address.expect("BUG: the connection has no peer address");
         let errno = errno(error);
         let error = FetchError::Connect { address, errno };
         exchange.connect_error.get_or_insert(error);
@@ -138,7 +138,7 @@ impl<D: Driver> Fetcher<D> {
         Ok(())
     }
 
-    /// Fails an exchange, adding advice to the error.
+    /// Fails a fetch, adding troubleshooting advice to the error.
     pub(super) fn fail<S: BodySink>(
         &mut self,
         id: u32,
@@ -249,13 +249,14 @@ impl<D: Driver> Fetcher<D> {
         }
         let channel = self.entries[id as usize].channel.as_deref();
         if !exchange.has_response() && channel.is_none_or(Channel::is_reusable) {
-            // An exchange that holds no buffers need not count against `responses_max`.
+            // A fetch that holds no buffers need not count against the limit on concurrently read
+            // responses.
             self.release_slot(exchange);
         }
         Ok(Turn::Wait)
     }
 
-    /// Makes the exchange ready for a redirect's next hop.
+    /// Prepares `exchange` for the request to which a redirect leads.
     pub(super) fn redirect<S: BodySink>(
         &mut self,
         id: u32,
@@ -316,7 +317,7 @@ pub(super) fn connection_error(
     exchange: &Exchange,
 ) -> FetchError {
     FetchError::Connection {
-        address: address.expect("BUG: a connection without an address"),
+        address: address.expect("BUG: the connection has no peer address"),
         errno: errno(error),
         phase: exchange.phase(),
     }

@@ -32,7 +32,7 @@ pub(super) enum Chunked {
 }
 
 impl Chunked {
-    /// Before the first chunk.
+    /// The state before the first chunk.
     pub(super) const START: Chunked = Chunked::Size { size: 0, digits: 0 };
 
     /// Continues at `input[*pos]` and returns the next non-empty range of data. `None` means that

@@ -131,14 +131,15 @@ pub(super) fn read(bytes: &[u8], head: &mut Head) -> Result<(), ResponseError> {
         (_, false, Some(length)) => Framing::Length(length),
         (_, false, None) => Framing::Close,
     };
-    // Both framings at once, or chunked in HTTP/1.0, may be smuggling (RFC 9112 6.1, 6.3). Read the
-    // body but do not reuse the connection.
+    // Both `Content-Length` and chunked encoding, or chunked encoding in HTTP/1.0, may be an
+    // attempt at response smuggling (RFC 9112 6.1, 6.3). Read the body but do not reuse the
+    // connection.
     let doubtful = chunked && (length.is_some() || minor == 0);
     head.keep_alive = connection.keeps(minor) && !doubtful && head.framing != Framing::Close;
     Ok(())
 }
 
-/// Options of the `Connection` fields.
+/// The options found in the `Connection` headers.
 #[derive(Default)]
 struct Connection {
     close: bool,
@@ -154,7 +155,8 @@ impl Connection {
         }
     }
 
-    /// RFC 9112 9.3: persistent by default in 1.1, on request in 1.0.
+    /// Whether the connection stays open: by default in HTTP/1.1, and on request in HTTP/1.0 (RFC
+    /// 9112 9.3).
     fn keeps(&self, minor: u8) -> bool {
         !self.close && (minor > 0 || self.keep_alive)
     }

@@ -108,7 +108,7 @@ impl Buffers {
     fn data(&self, buffer: u16) -> *mut u8 {
         assert!(
             buffer < BUFFERS,
-            "BUG: the kernel gave a buffer it was not given"
+            "BUG: the kernel returned an unknown buffer id"
         );
         // SAFETY: `buffer` was checked above, so the offset is within the mapping.
         unsafe {

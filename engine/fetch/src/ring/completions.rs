@@ -8,7 +8,8 @@ use io_uring::cqueue;
 /// The maximum number of send buffers kept for reuse.
 const SEND_BUFFERS_MAX: usize = 256;
 
-/// The kind of an operation. User data holds it in the upper half and the slot in the lower half.
+/// The kind of an operation. The io_uring `user_data` holds it in the upper half, and the index of
+/// the connection's `Slot` in the lower half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub(super) enum Operation {
@@ -62,7 +63,7 @@ impl Uring {
         }
     }
 
-    /// Applies one completion to its slot and returns the resulting event.
+    /// Applies one completion to its connection's state and returns the resulting event.
     fn answered(
         &mut self,
         index: u32,
@@ -126,7 +127,7 @@ impl Uring {
                             return event(false, true);
                         }
                         Some(_) => self.buffers.give_back(buffer),
-                        // EOF also uses up a buffer.
+                        // The kernel takes a buffer even to report EOF, so return it.
                         None => {
                             slot.ended |= result >= 0;
                             self.buffers.give_back(buffer);
@@ -136,7 +137,8 @@ impl Uring {
                 }
                 match -result {
                     0 => slot.ended = true,
-                    // The fetcher will read directly, which re-arms the connection.
+                    // Report the connection as readable. The fetcher then reads it with recvmsg(2),
+                    // and that read also queues a new receive or poll operation.
                     libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => {
                         return event(false, true);
                     }

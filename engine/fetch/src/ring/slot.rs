@@ -40,7 +40,7 @@ pub(super) enum Connecting {
 pub(super) struct Slot {
     /// `None` once closed and no queued operation refers to the descriptor.
     pub(super) socket: Option<Socket>,
-    /// Whether the fetcher has closed it.
+    /// Whether the fetcher has closed the connection.
     pub(super) is_closed: bool,
     pub(super) token: u64,
     /// The connect's address, kept alive until its completion.
@@ -51,21 +51,22 @@ pub(super) struct Slot {
     /// Whether a send returned `WouldBlock` and needs an event.
     pub(super) wants_to_send: bool,
     pub(super) armed: Armed,
-    /// Operations without a final completion.
+    /// The number of this connection's io_uring operations whose final completion has not arrived.
     pub(super) operations: u32,
-    /// The driver's submission count when this slot's latest operation was queued.
+    /// The value of the driver's counter of io_uring submissions when this connection's latest
+    /// operation was queued.
     queued_at: u64,
     /// The `errno` with which the connection failed, if it did.
     pub(super) error: Option<i32>,
     /// The peer has closed its side.
     pub(super) ended: bool,
-    /// First and last of the filled buffers.
+    /// The ids of the first and last buffer in this connection's queue of filled receive buffers.
     first: u16,
     last: u16,
 }
 
 impl Slot {
-    /// Creates the slot of a connection whose connect is pending.
+    /// Creates the state of a connection whose connect is pending.
     pub(super) fn new(socket: Socket, token: u64, address: Box<SockAddr>) -> Slot {
         Slot {
             socket: Some(socket),
@@ -91,7 +92,7 @@ impl Slot {
         self.queued_at = submissions;
     }
 
-    /// Whether one of this slot's operations may still be in the submission queue.
+    /// Whether one of this connection's operations may still be in the submission queue.
     pub(super) fn queued_since(&self, submissions: u64) -> bool {
         self.operations > 0 && self.queued_at == submissions
     }

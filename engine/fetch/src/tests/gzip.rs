@@ -1,4 +1,5 @@
-//! Tests the gzip reader with arbitrary splits, every header form, and damage.
+//! Tests the gzip reader with arbitrarily split input, all optional header fields, and corrupted
+//! streams.
 
 use crate::fuzz::gunzip_whole;
 use crate::inflate::{Gunzip, GzipError};
@@ -99,7 +100,7 @@ fn several_members_and_what_is_not_one() {
     ] {
         assert_eq!(inflate(&mut gunzip, &stream, &[cut], 50), Err(error));
     }
-    // The reader is usable again after these errors.
+    // The gzip reader is usable again after it has rejected invalid streams.
     assert_eq!(inflate(&mut gunzip, &gzip(&a), &[3], 50), Ok(a));
 }
 

@@ -174,7 +174,8 @@ fn a_body_that_arrives_at_once_is_one_window() {
         let (given, result) = client.sink.take(0);
         result.unwrap();
         assert_eq!((given.windows, given.body), (1, body.clone()));
-        // Only the window was allocated, unless the body's end was signalled by a later close.
+        // The pool allocated only its 128 KiB scratch buffer. The exception is a body that ends by
+        // closing the connection, which has to be buffered until then.
         let pooled_bytes = client.fetcher.memory_use().pooled_bytes;
         assert!(pooled_bytes == 128 << 10 || matches!(form, Form::Close));
     }

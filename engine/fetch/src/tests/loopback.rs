@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-/// Makes each function a test on each driver.
+/// Generates a test for each listed function and each I/O driver (epoll and io_uring).
 macro_rules! on_every_driver {
     ($($name:ident)*) => {
         mod on_epoll {
@@ -70,7 +70,8 @@ fn a_connection_is_kept_between_scrapes<D: Loopback>() {
 }
 
 fn a_connection_closed_between_scrapes_is_replaced<D: Loopback>() {
-    // The client may notice the close before its next scrape, or only during it.
+    // The client may notice that the server has closed the connection before its next scrape, or
+    // only during that scrape.
     for hears in [true, false] {
         let (taken, wait_taken) = channel();
         let (closed, wait_closed) = channel();
@@ -337,7 +338,8 @@ fn two_thousand_at_once<D: Loopback>() {
 fn the_duration_ends_with_the_arrival_not_with_the_reading<D: Loopback>() {
     /// How long the simulated shard is busy before it reads the response.
     const BUSY_NS: u64 = 50_000_000;
-    /// The kernel starts timestamping some time after the first socket asks for it.
+    /// The most attempts. Several may be needed, because the kernel only starts to timestamp
+    /// packets some time after the first socket asks for it.
     const ROUNDS_MAX: usize = 40;
     let (sent, wait_sent) = channel();
     let server = Server::new(move |listener| {
@@ -396,7 +398,7 @@ fn bytes_end_a_wait_only_with_wake_on_readable<D: Loopback>() {
     client.fetcher.wait(Some(short), false).unwrap();
     assert!(begin.elapsed() >= short);
     client.fetcher.wait(None, true).unwrap();
-    // The waker ends both kinds of wait.
+    // The waker ends a wait even if that wait ignores socket events.
     let waker = client.fetcher.waker();
     let thread = std::thread::spawn(move || waker.end_wait());
     client.fetcher.wait(None, false).unwrap();

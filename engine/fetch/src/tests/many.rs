@@ -14,7 +14,8 @@ fn a_hundred_thousand_idle_connections() {
     assert_eq!(client.fetcher.connections(), TARGETS as usize);
     let held = client.fetcher.memory_use();
     let each = held.connections_bytes / TARGETS as usize;
-    // The vector may have grown to twice its length.
+    // The bound of 300 bytes per connection allows for the table of targets having twice the
+    // capacity that it needs.
     assert!(each <= 300, "{each} bytes");
     assert_eq!(held.bodies_bytes, 0);
     assert!(held.pooled_bytes <= 256 << 10, "{held:?}");
@@ -42,7 +43,8 @@ fn scraped_in_turn_most_connections_are_kept() {
             assert!(client.fetcher.connections() <= CONNECTIONS as usize);
         }
     }
-    // At best, all kept connections except one are reused in every round.
+    // In the best case, each round reuses all but one of the `CONNECTIONS` connections that stay
+    // open.
     assert!(reused >= 9 * (CONNECTIONS - 1), "{reused}");
 }
 

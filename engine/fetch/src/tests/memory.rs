@@ -20,7 +20,8 @@ fn lines(lengths: &[usize], open_end: bool) -> Vec<u8> {
 }
 
 proptest! {
-    /// For any framing, splits, pauses and budget, the sink gets the body once and nothing leaks.
+    /// For any framing, splitting, pauses and per-poll byte budget, the sink gets the body exactly
+    /// once and no memory leaks.
     #[test]
     fn the_sink_gets_the_body(
         lengths in prop::collection::vec(prop_oneof![4 => 0_usize..100, 1 => 0_usize..6000], 0..80),
@@ -89,7 +90,8 @@ fn limits_of_lines_and_bodies() {
         let error = client.sink.error(0);
         assert_eq!(error, FetchError::LineTooLong(200_000), "gzip: {zipped}");
 
-        // The carry limit allows one body that stalls inside a 150,000-byte line, but not two.
+        // The limit on buffered incomplete lines allows one body that stalls inside a 150,000-byte
+        // line, but not two.
         let mut data = respond(lines(&[4, 150_000], false));
         data.truncate(data.len() - if zipped { 12 } else { 1 });
         for id in [1, 2] {
@@ -367,7 +369,7 @@ fn only_progress_counts_as_activity() {
     client.sink.take(0).1.unwrap();
     assert_eq!(grown(&client), 0, "the end");
 
-    // A stalled response is no activity, however often it is polled.
+    // A stalled response does not raise the activity counter, however often it is polled.
     let part = response[..response.len() - 1].to_vec();
     client.script(vec![Act::Bytes(part)]);
     client.start(1, &["10.0.0.1:1"]);

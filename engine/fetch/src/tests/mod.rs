@@ -52,7 +52,7 @@ pub(super) fn gzip(content: &[u8]) -> Vec<u8> {
 
 const GZIP: &str = "Content-Encoding: gzip\r\n";
 
-/// The framing of a body.
+/// How the end of a response body is signalled.
 #[derive(Debug, Clone, PartialEq)]
 enum Form {
     Length,
@@ -60,7 +60,7 @@ enum Form {
     Close,
 }
 
-/// A whole response with status 200. Each header line in `fields` has its line end.
+/// Builds a whole response with status 200. Each header line in `fields` must end with CRLF.
 fn ok(fields: &str, body: &[u8]) -> Vec<u8> {
     framed(fields, body, &Form::Length)
 }

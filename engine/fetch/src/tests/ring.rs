@@ -52,7 +52,8 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
     // The fetcher may still be borrowing one buffer.
     let (free, slots) = client.fetcher.driver_mut().free_buffers_and_slots();
     assert!(free >= Uring::BUFFERS - 1 && slots == TARGETS);
-    // Connections that were read with recvmsg are re-armed, so their close is noticed.
+    // Connections that were read with recvmsg(2) get a new io_uring operation, so the client
+    // notices when the server closes them.
     done.send(()).unwrap();
     client.run_until(|client| client.fetcher.connections() == 0);
     client.poll_until(|client| {
@@ -68,7 +69,8 @@ fn unacknowledged_bytes(stream: &TcpStream) -> libc::c_int {
     bytes
 }
 
-/// A shard polls once per tick, so responses left behind by a poll would limit the scrape rate.
+/// A scraping thread polls only once per iteration of its loop, so responses that a poll leaves
+/// unread would limit the scrape rate.
 #[test]
 fn polling_goes_on_until_all_responses_that_have_arrived_are_read() {
     if !Uring::is_supported() {
@@ -136,8 +138,8 @@ fn connections_closed_in_every_phase_leave_nothing_behind() {
     let mut client = Client::<Uring>::new();
     for round in 0..ROUNDS {
         client.start(round, &[server.address]);
-        // In rounds without a poll nothing is submitted, and the next connection reuses the
-        // descriptor number.
+        // In rounds in which the fetcher is not polled, the queued operations are not submitted
+        // before the connection is closed, and the next connection may reuse its descriptor number.
         for _ in 0..round % 7 {
             let short = Some(Duration::from_micros(200));
             client.fetcher.wait(short, true).unwrap();
@@ -180,7 +182,7 @@ fn the_driver_ends_with_operations_under_way() {
         client.start(id, &[server.address]);
     }
     client.run_until(|_| wait_accepted.try_recv().is_ok());
-    // These connects are queued but not yet submitted.
+    // The following connects are queued in io_uring but not submitted to the kernel.
     for id in 20..30 {
         client.start(id, &[server.address]);
     }

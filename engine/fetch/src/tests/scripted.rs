@@ -20,7 +20,7 @@ const NOW: Now = Now {
 pub(super) enum Act {
     /// Bytes arrive.
     Bytes(Vec<u8>),
-    /// Nothing more for now; an event follows.
+    /// No data is available for now; a readiness event follows.
     Pause,
     /// The peer closes.
     Close,

@@ -168,7 +168,7 @@ impl<D: Loopback> Client<D> {
         }
     }
 
-    /// Polls until `happened`.
+    /// Polls until `happened` returns true.
     pub(crate) fn poll_until(&mut self, happened: impl Fn(&mut Client<D>) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !happened(self) {

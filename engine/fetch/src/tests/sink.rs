@@ -20,7 +20,7 @@ pub(crate) struct Lines {
     pub(crate) given: BTreeMap<u32, Delivered>,
     pub(crate) ended: usize,
     pub(crate) wanted: Vec<(u32, String, u16)>,
-    /// The sink leaves up to this many whole lines of each window unconsumed.
+    /// The sink leaves up to this many whole lines unconsumed in each call of `window`.
     pub(crate) lines_left: usize,
 }
 

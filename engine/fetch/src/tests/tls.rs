@@ -188,7 +188,8 @@ proptest! {
         let at = at.index(all_bytes);
         client.peers().damage = Some(bits.map_or(Damage::End(at), |bits| Damage::Flip(at, bits)));
         match client.fetch() {
-            // A few bytes before the key exchange are not authenticated.
+            // Corruption can go unnoticed only in a few unauthenticated bytes before the key
+            // exchange.
             Ok((got, _)) => {
                 prop_assert!(got == body && bits.is_some() && at < all_bytes - body.len());
             }

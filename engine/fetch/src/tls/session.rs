@@ -11,8 +11,9 @@ use ringscrape_client::rustls::pki_types::ServerName;
 use ringscrape_client::rustls::{ClientConfig, NamedGroup};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// After this time the next handshake is a full one. Resumption checks no certificate and renews
-/// its ticket, so an expired certificate would otherwise go unnoticed.
+/// When a TLS session reaches this age, the next handshake is a full one. A resumed handshake
+/// checks no certificate and renews the session ticket, so an expired certificate would otherwise
+/// never be noticed.
 const AGE_NS_MAX: u64 = 3_600_000_000_000;
 
 /// A target's resumable TLS session with one server.

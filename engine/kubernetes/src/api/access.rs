@@ -12,8 +12,8 @@ use tokio::time::Instant;
 /// Where Kubernetes puts `token`, `ca.crt` and `namespace` in each pod.
 pub(crate) const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The settings that decide which objects a source may see. Sources share data only if all of
-/// these are equal.
+/// The settings that decide which objects a discovery source may see. Sources share data only if
+/// all of these are equal.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Access {
     api_server: String,
@@ -61,8 +61,8 @@ pub(crate) fn server_url(text: &str, http: &HttpClientConfig) -> String {
     }
 }
 
-/// Builds a login from the pod's service account. The token and CA are passed as files, so the
-/// client picks up changes to them.
+/// Builds the API server's address and credentials from the pod's service account. The token and CA
+/// are passed as files, so the client picks up changes to them.
 fn in_cluster() -> Option<Login> {
     let host = std::env::var("KUBERNETES_SERVICE_HOST").ok()?;
     let port = std::env::var("KUBERNETES_SERVICE_PORT")
@@ -83,8 +83,8 @@ fn in_cluster() -> Option<Login> {
     })
 }
 
-/// One API server under one identity. All its clients share a login, so that a credential plugin
-/// runs once for them.
+/// An API server, accessed as one user. All its clients share their credentials, so that a
+/// credential plugin runs only once for all of them.
 pub(crate) struct Cluster {
     pub(super) access: Access,
     login: Mutex<Option<(Instant, Login)>>,

@@ -15,7 +15,8 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct ApiClient {
     cluster: Arc<Cluster>,
     api: Api,
-    /// The settings that `api` was built with; `None` forces a rebuild.
+    /// The HTTP client settings that the current API client was built with; `None` forces a
+    /// rebuild.
     http: Option<Arc<HttpClientConfig>>,
 }
 
@@ -73,7 +74,8 @@ impl ApiClient {
     }
 }
 
-/// Reads the next chunk of a body. Yields to other sources first, as a list can take many seconds.
+/// Reads the next chunk of a body. Yields to other discovery tasks first, as a list request can
+/// take many seconds.
 pub(super) async fn next_chunk(
     response: &mut Response,
     silence_max: Duration,

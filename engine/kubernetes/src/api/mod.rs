@@ -18,11 +18,12 @@ use std::time::Duration;
 struct Login {
     server: String,
     http: Arc<HttpClientConfig>,
-    /// How long the login may be used before it must be obtained again.
+    /// How long the credentials may be used before they must be obtained again.
     lifetime: Duration,
 }
 
-/// Wraps `text` as an inline value, or returns `None` if it is empty.
+/// Wraps `text` as a credential given inline instead of in a file, or returns `None` if it is
+/// empty.
 fn inline(text: String) -> Option<Source> {
     (!text.is_empty()).then(|| Source::Inline(Secret::new(text)))
 }

@@ -1,5 +1,5 @@
-//! Keeps a store in sync with the API server: one list, then watches that each resume from the last
-//! resource version.
+//! Keeps a local cache of objects (`Store`) in sync with the API server: one list request, then
+//! watches that each resume from the last resource version.
 //!
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
@@ -24,14 +24,15 @@ pub(crate) static FAILURES: Metric = Metric::counter(
 
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const PAGE_OBJECTS: &str = "500";
-/// The minimum `timeoutSeconds` of a watch; up to 9 s of jitter are added. It is shorter than other
-/// clients use, so that a dead connection is noticed within a minute.
+/// The minimum `timeoutSeconds` of a watch; up to 9 s of jitter are added. It is shorter than in
+/// other Kubernetes clients, so that a dead connection is noticed within a minute.
 const WATCH_SECONDS: u64 = 35;
 /// A watch that has lasted this long resets the backoff, even if it had no event.
 const STABLE: Duration = Duration::from_secs(10);
 /// The minimum time between the starts of two watches.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
-/// The size limit for the objects in one store, if it belongs to a stored configuration.
+/// The size limit for one cache of Kubernetes objects (`Store`), if its configuration was submitted
+/// through the scraping service's API.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Reflector {
@@ -43,8 +44,9 @@ pub(super) struct Reflector {
     /// for the newest state, which older servers read from etcd.
     version: String,
     must_list: bool,
-    /// Only for stored configurations: the store's size when the current request began, plus the
-    /// size of all objects received since.
+    /// The size in bytes of the cached objects when the current request began, plus the size of all
+    /// objects received since. Only tracked for configurations submitted through the scraping
+    /// service's API.
     stored_bytes: Option<usize>,
     has_warned_of_truncation: bool,
     failures: Arc<AtomicU64>,
@@ -110,8 +112,8 @@ impl Reflector {
                 }
                 self.must_list = true;
             }
-            // If watching is forbidden, listing may still work. Server errors do not trigger a new
-            // list.
+            // If the server refuses the watch (status 403 to 405), list again, since listing may
+            // still be allowed. Server errors (5xx) do not trigger a new list.
             self.must_list |= matches!(error.status, Some(403..=405));
             self.failures.fetch_add(1, Relaxed);
             let (what, advice) = (self.store.query.resource.plural(), self.advice(&error));
@@ -168,8 +170,8 @@ impl Reflector {
             } else {
                 String::new()
             };
-            // With `limit` and no `resourceVersionMatch`, the server would require exactly this
-            // version.
+            // Accept newer versions too. With `limit` and no `resourceVersionMatch`, the server
+            // would list at exactly the given resource version.
             let matching = if matches!(&*version, "" | "0") {
                 ""
             } else {

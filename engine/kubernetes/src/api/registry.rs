@@ -1,5 +1,5 @@
-//! Shares one store among all sources with the same access settings and query, whatever their jobs
-//! and roles.
+//! Shares one cache of Kubernetes objects (`Store`) among all discovery sources with the same
+//! access settings and query, whatever their jobs and roles.
 
 use super::access::{Access, Cluster};
 use super::client::ApiClient;
@@ -10,7 +10,8 @@ use ringscrape_discovery::prelude::{Duration, Source, lock};
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Notify;
 
-/// A store outlives its last source by at least this time, so a reload causes no new list.
+/// A `Store` is kept at least this long after its last subscriber is gone, so that a reload need
+/// not list the objects again.
 const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -30,8 +31,8 @@ pub(crate) fn client(source: &Source) -> ApiClient {
     ApiClient::new(cluster, source)
 }
 
-/// Subscribes to the store for `query`, starting a list and watch unless another source already
-/// has.
+/// Subscribes to the cache of the objects that `query` selects. Starts listing and watching them
+/// unless another discovery source already does.
 pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) -> Subscription {
     let (registry, key) = (source.shared::<Registry>(), (Access::of(source), query));
     let mut stores = lock(&registry.stores);
@@ -52,7 +53,7 @@ pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) ->
     Subscription::new(store, changed)
 }
 
-/// Completes once two consecutive checks find that only the reflector still holds the store.
+/// Completes when the object cache has had no subscribers at two consecutive checks.
 async fn unused(store: Weak<Store>) {
     let mut checks = 0;
     while checks < 2 {

@@ -1,5 +1,6 @@
-//! Holds the current objects and the last error of one query. A reflector updates it, and any
-//! number of sources subscribe to it.
+//! Caches the Kubernetes objects that one query selects, and the last error. A reflector, the task
+//! that lists and watches them, updates the cache, and any number of discovery sources subscribe to
+//! it.
 
 use crate::objects::resource::Resource;
 use crate::objects::table::Table;
@@ -16,7 +17,7 @@ pub(crate) struct Query {
     pub(crate) fields: String,
 }
 
-/// The objects of one query.
+/// The cache of the Kubernetes objects that one query selects.
 pub(crate) struct Store {
     pub(crate) query: Query,
     contents: Mutex<Contents>,
@@ -27,7 +28,7 @@ pub(crate) struct Contents {
     pub(crate) table: Table,
     /// A complete list has been read once.
     pub(crate) is_synced: bool,
-    /// Why the table may be out of date.
+    /// Why the cached objects may be out of date.
     pub(super) error: Option<String>,
     subscribers: Vec<Weak<Notify>>,
 }
@@ -55,21 +56,21 @@ impl Store {
         }
     }
 
-    /// Locks the contents. The lock is never contended, since reflectors and sources share one
-    /// thread.
+    /// Locks the contents. The lock is never contended, since the task that updates the cache and
+    /// the discovery sources that read it share one thread.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Contents> {
         lock(&self.contents)
     }
 }
 
-/// One source's use of a store.
+/// One discovery source's subscription to a `Store`.
 pub(crate) struct Subscription {
     pub(crate) store: Arc<Store>,
     reported: Option<String>,
 }
 
 impl Subscription {
-    /// `changed` is notified of each change of the objects or the error.
+    /// Subscribes to `store`. `changed` is notified whenever its objects or its error change.
     pub(super) fn new(store: Arc<Store>, changed: &Arc<Notify>) -> Self {
         store.lock().subscribers.push(Arc::downgrade(changed));
         Self {

@@ -10,7 +10,7 @@ use serde_json::Map;
 /// Why a `spec` cannot be converted.
 #[derive(Clone, PartialEq)]
 pub(super) enum SpecError {
-    /// A Secret or ConfigMap could not be fetched. The object keeps its previous jobs.
+    /// A Secret or ConfigMap could not be fetched. The Operator object keeps its previous jobs.
     Unavailable,
     /// The object is refused for this reason.
     Invalid(String),
@@ -43,7 +43,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("tokenRef", "token"),
 ];
 
-/// Fields that are copied unchanged: their keys are user-defined, or `jobs` reads them directly.
+/// Fields that are copied unchanged, either because their keys are user-defined or because the
+/// module `jobs` reads them directly.
 const VERBATIM: &[&str] = &[
     "labels",
     "params",
@@ -84,7 +85,7 @@ pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<
     }
     if field.ends_with("File") || field == "fileSDConfigs" {
         return Err(format!(
-            "`{field}`: objects may not read the agent's files: refer to a Secret, or write the \
+            "`{field}`: objects may not read ringscrape's files: refer to a Secret, or write the \
              job into the configuration file"
         )
         .into());

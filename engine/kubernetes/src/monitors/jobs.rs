@@ -40,7 +40,8 @@ pub(super) fn of(
     if endpoints.items("").len() > ENDPOINTS_MAX {
         return Err(format!("it has more than {ENDPOINTS_MAX} endpoints"));
     }
-    // Always select by relabelling: it finds the same targets, and lets all monitors share watches.
+    // Ignore `selectorMechanism` and always select by relabelling: it finds the same targets, and
+    // lets all monitors share watches.
     spec.remove("selector_mechanism");
     let mut jobs = Vec::new();
     for (index, endpoint) in endpoints.items("").iter().enumerate() {

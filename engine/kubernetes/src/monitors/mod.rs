@@ -20,15 +20,17 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use tokio::sync::{Notify, watch};
 
-/// How long changes to objects are batched before the jobs are rebuilt.
+/// How long changes to the Prometheus Operator's objects are batched before the jobs are rebuilt.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Passes defaults from the control loop to the source of `kubernetes_monitors`, and jobs back.
+/// Passes the global defaults from the control loop to the `kubernetes_monitors` task, and the
+/// generated jobs back.
 #[derive(Default)]
 pub struct MonitorJobs {
-    /// `None` while `kubernetes_monitors` is off.
+    /// The `global` settings that generated jobs inherit; `None` while `kubernetes_monitors` is
+    /// off.
     defaults: watch::Sender<Option<Global>>,
-    /// `None` until the objects have been read.
+    /// The generated jobs; `None` until the Prometheus Operator's objects have been read.
     jobs: Mutex<Option<Vec<Arc<ScrapeConfig>>>>,
     changed: Notify,
 }
@@ -130,8 +132,8 @@ pub(crate) async fn run(source: Source) {
     }
 }
 
-/// Returns all objects, or `None` while a first list is pending or none has succeeded. A kind whose
-/// list fails does not hold up the others.
+/// Returns all objects, or `None` while any initial list request is pending or none has succeeded.
+/// A resource type that cannot be listed does not hold up the others.
 fn objects(subscriptions: &mut [Subscription], source: &Source) -> Option<Vec<Arc<Record>>> {
     let (mut objects, mut is_pending, mut has_list) = (Vec::new(), false, false);
     for subscription in subscriptions {

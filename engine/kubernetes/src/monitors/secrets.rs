@@ -1,6 +1,6 @@
 //! Resolves an object's references to Secrets and ConfigMaps in its own namespace.
 //!
-//! They are fetched by name and not watched, so the agent needs no permission to list Secrets.
+//! They are fetched by name and not watched, so this process needs no permission to list Secrets.
 
 use super::fields::{self, SpecError};
 use crate::api::client::ApiClient;
@@ -16,7 +16,8 @@ pub(super) struct Secrets {
     refresh_interval: Duration,
     /// The cached Secrets and ConfigMaps, by API path.
     known: BTreeMap<String, Reading>,
-    /// Set when the API server fails. No more requests are sent until `end_round` clears it.
+    /// The API server's error, if it has failed during the current pass over the Operator's
+    /// objects. No more requests are sent until that pass ends (`end_round`).
     outage: Option<Error>,
 }
 
@@ -68,8 +69,8 @@ impl Secrets {
         })
     }
 
-    /// Fetches the object at `path` unless its cached values are fresh. They are kept if the server
-    /// is down.
+    /// Fetches the Secret or ConfigMap at `path` unless its cached values are fresh. If the server
+    /// is down, the cached values are kept.
     async fn refresh(&mut self, path: String, is_base64: bool) {
         let unread = || Reading {
             at: None,

@@ -1,8 +1,9 @@
 //! Validates a job generated from a Prometheus Operator object, and returns its settings.
 //!
-//! Users who may create such objects are not necessarily trusted with the agent's privileges. So
-//! the job is restricted like a stored configuration: no files, sockets, cloud identity of the node
-//! or link-local addresses. It inherits only the access to the cluster that the object came from.
+//! Users who may create such objects are not necessarily trusted with this process's privileges. So
+//! the job is restricted like a configuration submitted through the scraping service's API: no
+//! files, sockets, cloud identity of the node or link-local addresses. It inherits only the access
+//! to the cluster that the object came from.
 
 use ringscrape_config::{Config, Global, Problem, ScrapeConfig, read_instance};
 use ringscrape_discovery::prelude::*;
@@ -10,11 +11,11 @@ use ringscrape_model::networks::Networks;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// A `kubernetes_sd_configs` entry that has only these keys may use the agent's cluster
+/// A `kubernetes_sd_configs` entry that has only these keys may use this process's Kubernetes
 /// credentials.
 const SELECTING_KEYS: [&str; 4] = ["role", "namespaces", "selectors", "attach_metadata"];
-/// Limits per job, since each entry may hold a copy of all pods and each namespace needs
-/// connections.
+/// The most `kubernetes_sd_configs` entries and namespaces per job. Each entry may hold a copy of
+/// all pods, and each namespace needs its own connections.
 const ENTRIES_MAX: usize = 5;
 const NAMESPACES_MAX: usize = 100;
 

@@ -1,4 +1,5 @@
-//! The fields of a record, and the label that each one becomes.
+//! Lists the fields of a Kubernetes object that are kept in its compact `Record`, and the label
+//! that each one becomes.
 
 macro_rules! fields {
     ($($field:ident $label:literal,)*) => {
@@ -13,19 +14,20 @@ macro_rules! fields {
 // Each string is the label name after `__meta_kubernetes_`. An empty string means that the field is
 // not a label, or that the module `labels` builds its name.
 fields! {
-    // These begin a section.
+    // Each field in this group starts a section of the record, which holds the fields of one
+    // target, subset, port or endpoint address.
     Target "",
     Subset "",
     Port "",
     Member "",
-    // These have a key, which is appended to the label name.
+    // The fields in this group are entries of a map. The entry's key is appended to the label name.
     Label "",
     Annotation "",
     NodeAddress "node_address_",
     NodeCondition "node_condition_",
     Topology "endpointslice_endpoint_topology_",
     TopologyPresent "endpointslice_endpoint_topology_present_",
-    // All others are plain values.
+    // The remaining fields are plain values.
     Key "",
     Address "",
     Instance "",

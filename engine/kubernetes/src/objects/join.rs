@@ -14,19 +14,22 @@ use std::sync::Arc;
 
 /// The related objects and the options for a join.
 pub(crate) struct Related<'a> {
-    /// The tables in which related objects are looked up. Resources without a table are not
-    /// attached.
+    /// The tables in which related objects are looked up. A resource type without a table adds no
+    /// labels.
     pub(crate) tables: &'a [(Resource, &'a Table)],
-    /// `attach_metadata.job`, which needs no table.
+    /// Whether pods get the name of the Job that owns them as a label (`attach_metadata.job`). That
+    /// needs no lookup in a table.
     pub(crate) attaches_job: bool,
     /// If set, endpoints on other nodes are left out.
     pub(crate) own_node: Option<&'a str>,
 }
 
-/// A record with the records that add labels to its targets.
+/// An object's record, together with the records of the related objects that add labels to its
+/// targets.
 pub(super) struct Joined {
     pub(super) record: Arc<Record>,
-    /// The records attached to all targets, followed, for endpoints, by those of each address.
+    /// The records of the related objects that add labels. Those that apply to all targets come
+    /// first. For Endpoints and EndpointSlices, those that apply to a single address follow.
     pub(super) attached: Box<[Arc<Record>]>,
     endpoints: Option<Box<Endpoints>>,
     /// Whether a related object was missing. It may appear later.
@@ -36,7 +39,7 @@ pub(super) struct Joined {
 }
 
 struct Endpoints {
-    /// How many of `attached` belong to all targets.
+    /// How many leading records of `Joined::attached` apply to all targets.
     common: usize,
     members: Box<[Member]>,
     targets: Box<[EndpointTarget]>,
@@ -45,18 +48,21 @@ struct Endpoints {
 /// One address of an Endpoints or EndpointSlice object.
 struct Member {
     section: Position,
-    /// This address's range in `Joined::attached`.
+    /// The range in `Joined::attached` of the related objects that add labels to this address only.
     attached: std::ops::Range<u32>,
 }
 
 enum EndpointTarget {
-    /// An index into `members`, and a port that the endpoints object lists.
+    /// A target for a port that the endpoints object lists. Holds the index of the address in
+    /// `Endpoints::members`, and the port.
     Served(u32, Position),
-    /// An index into `members`, and a port that only the member's pod declares.
+    /// A target for a port that only the pod behind an address declares. Holds the index of the
+    /// address in `Endpoints::members`, and the port.
     Extra(u32, Position),
 }
 
-/// Collects the related records of one join.
+/// Looks up and collects the records of the objects that add labels to one object's targets, such
+/// as its node and namespace.
 struct Lookup<'a> {
     related: &'a Related<'a>,
     found: Vec<Arc<Record>>,
@@ -92,7 +98,8 @@ impl<'a> Lookup<'a> {
     fn endpoints(&mut self, record: &Record) -> Endpoints {
         let common = self.found.len();
         let (mut members, mut targets, mut ports) = (Vec::new(), Vec::new(), Vec::new());
-        // For each pod key: the pod, a member that refers to it, and its ports in the endpoints.
+        // For each pod key: the pod, the index of an address that refers to it, and those of its
+        // ports that the endpoints object lists.
         let mut pods = BTreeMap::new();
         for (field, section) in record.sections() {
             match field {
@@ -189,7 +196,8 @@ impl Joined {
         };
         let (mut has_targets, mut endpoints) = (true, None);
         if record.resource == Resource::Pod {
-            // Pods whose node is not in the table get no targets, which implements node selectors.
+            // A pod gets no targets if the nodes are watched and its node is not among them. This
+            // is how a selector for nodes filters pods.
             lookup.attach(Resource::Node, ("", record.get(Field::PodNode)));
             has_targets = !lookup.is_incomplete;
             lookup.attach_owner(record);
@@ -264,7 +272,7 @@ impl Joined {
                 );
             }
         }
-        // Only role `pod` has this label.
+        // Clear the container ID label, which only targets of role `pod` have.
         write_field(Field::ContainerId, &String::new, out);
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Splitter {
     is_in_string: bool,
     is_escaped: bool,
     object: Vec<u8>,
-    /// The text around the objects.
+    /// The input outside the extracted objects, such as a list's `metadata`.
     envelope: Vec<u8>,
 }
 
@@ -125,7 +125,8 @@ pub(crate) fn parse(resource: Resource, text: &[u8]) -> Result<Value, String> {
     value.map_err(|cause| format!("an object is not valid: {cause}"))
 }
 
-/// A deserialiser that keeps only the keys needed by the module `read` and by watch events.
+/// A deserialiser that keeps only the JSON keys that are needed to build records (module `read`)
+/// and to handle watch events.
 #[derive(Clone, Copy)]
 struct Pruned {
     keeps_spec: bool,

@@ -1,4 +1,4 @@
-//! Writes the `__meta_kubernetes_*` labels of a record.
+//! Writes the `__meta_kubernetes_*` labels of a Kubernetes object from its compact `Record`.
 
 use super::field::Field;
 use super::record::{Entry, Position, Record, split_key};
@@ -31,7 +31,8 @@ impl Record {
         }
     }
 
-    /// Writes the labels that this object adds when it is attached to another object's targets.
+    /// Writes the labels that this object adds to the targets of a related object, as a node does
+    /// for its pods.
     pub(super) fn write_attached(&self, out: &mut LabelWriter<'_>) {
         for entry in self.entries(Position::default()) {
             let is_attached = match entry.field {

@@ -81,8 +81,8 @@ fn protocol(port: &Value) -> &str {
     port["protocol"].as_str().unwrap_or("TCP")
 }
 
-/// Writes labels and annotations, guessing which values the pods of one controller can share. A
-/// wrong guess only costs memory.
+/// Writes labels and annotations, guessing which values are equal for all pods of one controller
+/// and so can be stored once. A wrong guess only costs memory.
 fn labels_and_annotations(resource: Resource, object: &Value, out: &mut Writer) {
     let metadata = &object["metadata"];
     let marks = [text(&metadata["name"]), text(&object["status"]["podIP"])];
@@ -130,8 +130,8 @@ fn node(node: &Value, out: &mut Writer) {
     );
     out.own(Instance, &node.text("metadata.name"));
     out.own(ProviderId, &node.text("spec.providerID"));
-    // In reverse, because the last value set wins and the label needs the first address of each
-    // type.
+    // Go through the addresses in reverse: each label needs the first address of its type, and the
+    // last value that is set wins.
     for address in addresses.iter().rev() {
         out.add(
             NodeAddress,
@@ -165,7 +165,7 @@ fn pod(pod: &Value, out: &mut Writer) {
         for container in spec.items(containers) {
             let name = text(&container["name"]);
             let ports = container.items("ports");
-            // A container without ports is one target.
+            // A container without ports still produces one target.
             for index in 0..ports.len().max(1) {
                 out.begin(Target);
                 if let Some(port) = ports.get(index) {

@@ -1,8 +1,9 @@
 //! A compact encoding that stores the fields of one Kubernetes object in a few hundred bytes.
 //!
-//! A record is a sequence of fields: a head, then sections such as one for each port. The
-//! *template* holds their order, their keys and the values that similar objects have in common, so
-//! the pods of a deployment share one template. Only the remaining values are stored per record.
+//! A record is a sequence of fields: first those of the object as a whole, then sections such as
+//! one for each port. The *template* holds their order, their keys and the values that similar
+//! objects have in common, so the pods of a deployment share one template. Only the remaining
+//! values are stored per record.
 
 use super::field::Field;
 use super::resource::Resource;
@@ -10,14 +11,15 @@ use ahash::AHashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Flag in a field's tag byte: the value is in the record's `own` buffer, not in the template.
+/// A flag in a field's tag byte. It means that the value is in the record's own buffer, not in the
+/// template that the record shares with those of similar objects.
 const OWN: u8 = 0x80;
 /// Marks the start of a packed hexadecimal digest in a value. This byte never occurs in UTF-8.
 const DIGEST: u8 = 0xff;
 const DIGEST_DIGITS: usize = 64;
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// One version of an object.
+/// One version of a Kubernetes object, in compact encoding.
 pub(crate) struct Record {
     pub(crate) resource: Resource,
     /// A sequence number that increases with each record that a [`Writer`] builds.
@@ -28,7 +30,7 @@ pub(crate) struct Record {
     is_outdated: AtomicBool,
 }
 
-/// The position of a field in a record. The default value is the start of the record.
+/// The position of a field in a record. `Position::default()` is the start of the record.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position {
     template: u32,
@@ -68,8 +70,8 @@ impl Record {
         self.get_in(Position::default(), field)
     }
 
-    /// Returns a field of `section`; empty if it is absent. Not for fields that may hold a packed
-    /// digest.
+    /// Returns a field of `section`; empty if it is absent. Do not use it for values that may end
+    /// in a SHA-256 digest, such as container IDs, because the digest is stored in binary.
     pub(super) fn get_in(&self, section: Position, field: Field) -> &str {
         let found = self.entries(section).find(|entry| entry.field == field);
         found.map_or("", |entry| as_text(entry.value))
@@ -105,7 +107,8 @@ impl Record {
         Some(Entry { field, key, value })
     }
 
-    /// An approximate upper bound on the record's memory use, including the join with its pods.
+    /// An approximate upper bound on the record's memory use. For endpoints it includes the targets
+    /// built from each pair of address and port.
     pub(crate) fn bytes(&self) -> usize {
         let count = |wanted| {
             self.sections()
@@ -137,24 +140,28 @@ pub(super) fn split_key(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or_default()
 }
 
-/// Builds the records of one store, one at a time, and deduplicates their templates.
+/// Builds the records of one `Store`, one at a time, and deduplicates their templates (the parts
+/// that similar objects share).
 #[derive(Default)]
 pub(crate) struct Writer {
     template: Vec<u8>,
     own: Vec<u8>,
     templates: AHashSet<Arc<[u8]>>,
-    /// The number of templates at which unused ones are next freed.
+    /// When the number of templates (the parts that similar records share) reaches this value, the
+    /// unused ones are freed.
     sweep_at: usize,
     serial: u64,
 }
 
 impl Writer {
-    /// Adds a value that similar objects probably share. It is stored in the template.
+    /// Adds a value that similar objects probably have too. It goes into the template, the part of
+    /// the record that they share.
     pub(super) fn shared(&mut self, field: Field, value: &str) {
         self.add(field, "", value, false);
     }
 
-    /// Adds a value that is specific to this object. The first must be [`Field::Key`].
+    /// Adds a value that is specific to this object. The first field added in this way must be
+    /// [`Field::Key`].
     pub(super) fn own(&mut self, field: Field, value: &str) {
         self.add(field, "", value, true);
     }
@@ -247,7 +254,8 @@ fn put(buffer: &mut Vec<u8>, bytes: &[u8]) {
     buffer.extend_from_slice(bytes);
 }
 
-/// Reads what [`put`] wrote at `at`, and moves past it.
+/// Reads the length-prefixed bytes at offset `at`, as [`put`] wrote them, and advances `at` past
+/// them.
 fn take<'a>(buffer: &'a [u8], at: &mut u32) -> &'a [u8] {
     let (mut length, mut shift) = (0, 0);
     loop {

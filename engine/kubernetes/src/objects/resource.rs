@@ -54,12 +54,12 @@ impl Resource {
         }
     }
 
-    /// The name in roles, labels and job names.
+    /// The resource's name as used in discovery roles, labels and job names.
     pub(crate) fn name(self) -> &'static str {
         self.names()[0]
     }
 
-    /// The name in paths and RBAC rules.
+    /// The plural name, as used in API paths and RBAC rules.
     pub(crate) fn plural(self) -> &'static str {
         self.names()[1]
     }

@@ -1,6 +1,8 @@
-//! Holds the current record of each object, updated from lists and watch events.
+//! Holds the current compact `Record` of each Kubernetes object, updated from lists and watch
+//! events.
 //!
-//! If only discarded fields of an object change, its record stays in place and causes no work.
+//! If an object changes only in fields that records do not keep, its record stays in place and
+//! causes no work.
 
 use super::record::Record;
 use ahash::AHashSet;
@@ -11,7 +13,8 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Table {
     records: AHashSet<ByKey>,
-    /// The highest serial number of any record that has been in the table.
+    /// The highest `Record::serial` of any record that has been in the table. Newer records have
+    /// higher numbers.
     pub(super) serial: u64,
 }
 

@@ -1,8 +1,9 @@
-//! Maintains a role's list of objects incrementally, replacing only those whose labels may have
-//! changed.
+//! Maintains the list of objects of one discovery role incrementally, replacing only those whose
+//! labels may have changed.
 //!
-//! A replaced record is marked as outdated, so one pass over the list finds the objects to join
-//! again. That takes milliseconds, and avoids reverse indexes from pods and nodes to their users.
+//! A replaced record is marked as outdated, so one pass over the list finds the objects whose
+//! related objects must be looked up again. That takes milliseconds, and avoids reverse indexes
+//! from pods and nodes to the objects that refer to them.
 
 use super::join::{Joined, Related};
 use super::record::Record;
@@ -14,9 +15,11 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct View {
     pub(crate) list: ObjectList,
-    /// The serial number of the role's table at the last update.
+    /// The highest record serial number in the role's table at the last update. Records with a
+    /// higher one are new.
     serial: u64,
-    /// The sum of the related tables' serial numbers at the last update.
+    /// The sum of the highest record serial numbers of the tables of related objects, at the last
+    /// update. It rises when a related object is added or changed.
     related_serials: u64,
 }
 

@@ -22,7 +22,8 @@ pub struct Labels(Arc<Packed>);
 #[derive(Default)]
 struct Packed {
     bytes: Box<[u8]>,
-    /// An unpacked copy, created lazily by `as_slice`.
+    /// The labels as separately allocated name-value pairs, created on the first call of
+    /// `as_slice`.
     pairs: OnceLock<Box<[Pair]>>,
 }
 
@@ -113,7 +114,8 @@ impl Hash for Labels {
 }
 
 impl Ord for Labels {
-    /// Orders like the lists of pairs, by ranking `END` below all other bytes.
+    /// Gives the same order as comparing the lists of name-value pairs, by ranking the terminator
+    /// `END` below all other bytes.
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = |byte: &u8| byte.wrapping_sub(END);
         self.0

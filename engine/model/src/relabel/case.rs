@@ -19,7 +19,8 @@ fn upper(c: char) -> char {
     if let (Some(single), None) = (full.next(), full.next()) {
         return single;
     }
-    // Greek letters with iota subscript have a single title case form; others stay as they are.
+    // Greek letters with an iota subscript map to their one-character title case form, as in Go.
+    // Other characters whose upper case has several characters stay unchanged.
     let code = c as u32;
     let simple = match code {
         0x1f80..=0x1f87 | 0x1f90..=0x1f97 | 0x1fa0..=0x1fa7 => code + 8,
@@ -33,7 +34,8 @@ fn lower(c: char) -> char {
     let mut full = c.to_lowercase();
     match (full.next(), full.next()) {
         (Some(single), None) => single,
-        // Capital I with dot above is the only character with a longer lower case.
+        // Capital I with dot above is the only character whose full lower case form has several
+        // characters.
         _ if c == '\u{130}' => 'i',
         _ => c,
     }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// results derived from rules survive a reload.
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
-    /// `None`: no rules.
+    /// The compiled rules, or `None` if there are none.
     inner: Option<Arc<Inner>>,
 }
 
@@ -50,7 +50,7 @@ pub enum Verdict {
 pub struct RuleError {
     /// Index of the rule.
     pub index: usize,
-    /// What is wrong with it, naming the field.
+    /// What is wrong with the rule, including the name of the faulty field.
     pub cause: String,
 }
 
@@ -115,9 +115,9 @@ impl Rules {
         Verdict::Keep
     }
 
-    /// Whether a rule may read or copy the value of label `name` (a source label, the target of
-    /// keepequal or dropequal, a name that a labelmap matches). Only labels for which this is false
-    /// may be passed as placeholders (`Value::Target`).
+    /// Whether a rule may read or copy the value of label `name`: as a source label, as the
+    /// `target_label` of keepequal or dropequal, or because a labelmap matches it. Only labels for
+    /// which this is false may be passed as placeholders (`Value::Target`).
     pub fn reads(&self, name: &str) -> bool {
         self.rules().iter().any(|rule| rule.reads(name))
     }

@@ -329,7 +329,7 @@ impl<'a> Translator<'a> {
             return Err(r"trailing backslash at end of expression".into());
         };
         let code = match next {
-            // A single digit is a back reference, which RE2 doesn't have.
+            // A backslash with a single digit is a back reference, which RE2 does not support.
             '1'..='7' if !matches!(self.peek(), Some('0'..='7')) => None,
             '0'..='7' => {
                 let mut code = next.to_digit(8).unwrap_or(0);
@@ -440,7 +440,7 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// `\d`, `\s`, `\w` and their opposites as ASCII classes.
+/// Translates `\d`, `\s`, `\w` and their negations into ASCII character classes.
 fn perl_class(name: char) -> Option<String> {
     let items = match name.to_ascii_lowercase() {
         'd' => "0-9",

@@ -56,7 +56,8 @@ thread_local! {
     static REGEX_LIMIT: Cell<usize> = const { Cell::new(REGEX_BYTES_MAX) };
 }
 
-/// Runs `work` with a different limit on the compiled size of expressions.
+/// Runs `work` with the compiled size of regular expressions limited to `bytes_max` instead of the
+/// default.
 pub fn with_regex_bytes_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     let before = REGEX_LIMIT.replace(bytes_max);
     let result = work();
@@ -215,6 +216,8 @@ fn is_legacy_template(template: &str) -> bool {
 }
 
 impl Rule {
+    /// Validates and compiles a rule.
+    ///
     /// # Errors
     /// The rule is one that Prometheus also rejects, or its regex compiles to more than 64 MiB.
     pub(super) fn new(config: RuleConfig, validation: Validation) -> Result<Self, String> {
@@ -223,7 +226,8 @@ impl Rule {
             (Matcher::Everything, vec![None, None])
         } else {
             let failed = |cause: String| format!("cannot parse `regex` {source:?}: {cause}");
-            // As in Prometheus, the anchors are added by string concatenation, so `a)(b` is valid.
+            // As in Prometheus, the expression is wrapped in `^(?s:...)$` by string concatenation,
+            // so even the unbalanced `a)(b` is valid.
             let translated = re2::translate(&format!("^(?s:{source})$")).map_err(failed)?;
             let regex = RegexBuilder::new(&translated.pattern)
                 .size_limit(REGEX_LIMIT.get())
@@ -244,7 +248,7 @@ impl Rule {
         })
     }
 
-    /// See `Rules::reads`.
+    /// Whether this rule may read or copy the value of label `name`.
     pub(super) fn reads(&self, name: &str) -> bool {
         match self.config.action {
             Action::LabelDrop | Action::LabelKeep => false,
@@ -328,7 +332,8 @@ impl Rule {
     }
 
     fn replace(&self, labels: &mut LabelsBuilder) {
-        // With an invalid name the rule is skipped, as in Prometheus.
+        // If the expanded `target_label` is not a valid name, the rule is skipped, as in
+        // Prometheus.
         if let Some((name, value)) = self.expand(&self.source(labels))
             && self.validation.allows_label(&name)
         {
@@ -337,7 +342,7 @@ impl Rule {
     }
 
     /// Replaces each match in `name`. Normally the only match is the whole name, but an expression
-    /// such as `a)|(b` can escape its anchors.
+    /// such as `a)|(b` closes the group that anchors it and so can match a part.
     fn replace_all(&self, name: &str) -> String {
         match &self.matcher {
             Matcher::Everything => self.replacement.expand(|_| name),
@@ -358,7 +363,7 @@ impl Rule {
             if self.matches(name) {
                 debug_assert!(
                     matches!(value, Value::Text(_)),
-                    "BUG: labelmap copies hole {name}"
+                    "BUG: labelmap copies {name}, whose value is a placeholder"
                 );
                 copies.push((self.replace_all(name), value.clone()));
             }

@@ -91,13 +91,14 @@ fn resolve(name: &str, group_names: &[Option<String>]) -> Option<usize> {
         .position(|have| have.as_deref() == Some(name))
 }
 
-/// Go's `unicode.IsLetter`, `unicode.IsDigit` (categories L and Nd), or `_`.
+/// Whether the character may occur in a group name: `_`, or a letter or digit as defined by Go's
+/// `unicode.IsLetter` and `unicode.IsDigit` (categories L and Nd).
 fn is_name_character(next: char) -> bool {
     if next.is_ascii() {
         return next.is_ascii_alphanumeric() || next == '_';
     }
     static NAME: std::sync::LazyLock<regex::Regex> = std::sync::LazyLock::new(|| {
-        regex::Regex::new(r"^[\pL\p{Nd}]$").expect("BUG: constant expression")
+        regex::Regex::new(r"^[\pL\p{Nd}]$").expect("BUG: a constant regex is invalid")
     });
     NAME.is_match(next.encode_utf8(&mut [0; 4]))
 }

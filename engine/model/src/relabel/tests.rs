@@ -76,7 +76,7 @@ fn replace_sets_deletes_and_skips() {
     // An unmatched group is empty; an empty result deletes the label.
     check(replace("a", "foo|(bar)", "d", "$1"), "a=foo d=1", "a=foo");
     check(replace("missing", "(.*)", "d", "$1"), "a=foo d=1", "a=foo");
-    // The target label is a template; an empty one skips the rule.
+    // `target_label` may refer to capture groups; if it expands to nothing, the rule is skipped.
     check(
         replace("a", "(f)(o*)", "l_$2", "$1"),
         "a=foo",
@@ -158,7 +158,8 @@ fn keep_drop_and_equality() {
 
 #[test]
 fn hashmod_is_bit_exact() {
-    // Expected values from the MD5 sum: last 8 bytes, big-endian, modulo.
+    // The expected values are the last 8 bytes of the MD5 sum, read as big-endian, modulo
+    // `modulus`.
     let config = |modulus| RuleConfig {
         source_labels: sources(&["a"]),
         target_label: "h".into(),

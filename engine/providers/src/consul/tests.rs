@@ -58,7 +58,7 @@ fn services_are_watched_until_they_leave_the_catalog() {
         "__address__=a:1 address=a dc=d health=passing service=web service_port=1 tags=,,",
     );
     server.assert_asked("GET /v1/health/service/web stale index=7&wait=120s");
-    // The index goes backwards when a snapshot is restored.
+    // Consul's index (`X-Consul-Index`) decreases when a snapshot is restored.
     server.on("GET /v1/health/service/web", indexed("2", on_node("b")));
     run.until(&|targets| addresses(targets) == ["b:1"]);
     server.on(

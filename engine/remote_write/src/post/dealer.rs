@@ -27,13 +27,13 @@ impl Dealer {
         }
     }
 
-    /// The limit that was most recently divided among the shards.
+    /// The limit on requests in flight that was most recently divided among the shards.
     pub(super) fn bound(&self) -> u32 {
         self.bound
     }
 
-    /// Divides `bound` among the shards, and notifies a shard if its share or the limit has
-    /// changed.
+    /// Divides `bound`, the limit on requests in flight, among the shards. Notifies a shard if its
+    /// share or the limit has changed.
     pub(super) fn deal(&mut self, bound: u32, shards: &[mpsc::UnboundedSender<PosterReply>]) {
         let changed = self.bound != bound;
         self.bound = bound;

@@ -53,7 +53,8 @@ fn series(request: &Request) -> Option<String> {
     Some(all.join(" "))
 }
 
-/// The contents of the fields with this number, in a message that has only length-delimited ones.
+/// Returns the contents of all protobuf fields with this number. `message` must have only
+/// length-delimited fields.
 fn fields(message: &[u8], number: u64) -> Vec<&[u8]> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Ok(tag) = get_varint(message, &mut at)

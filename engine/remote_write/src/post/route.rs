@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// A request in progress.
 pub type Posting = Pin<Box<dyn Future<Output = SendResult> + Send>>;
 
-/// A way to the receiver.
+/// A way of delivering requests to the receiver: directly, or through another node.
 pub trait Route: std::fmt::Debug + Send + Sync {
     /// Posts one request, without retries.
     fn post(self: Arc<Self>, request: Request) -> Posting;

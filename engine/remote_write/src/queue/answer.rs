@@ -4,8 +4,8 @@
 //!
 //! If a request was stored but its response was lost, the retry is refused as out of order.
 //! Prometheus stores a request completely or not at all, so resending a few of its records shows
-//! whether the first attempt was stored. After a restart the earlier request boundaries are
-//! unknown, so those records are checked one by one.
+//! whether the first attempt was stored. After a restart it is unknown how records were grouped
+//! into requests before, so records that may have been sent then are checked one by one.
 
 use super::negotiation::Verdict;
 use super::window::{Kind, RequestId, State};
@@ -15,18 +15,20 @@ use crate::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult, decide, is_out_of_
 use crate::stats::{DropCause, LastAnswer};
 use crate::wire::labels_text;
 
-/// The longest pause before a receiver that was not reached is tried again.
+/// The longest pause before retrying after a failure to connect to the receiver.
 const UNREACHED_PAUSE_MS: u64 = 2_000;
-/// The minimum time between two `Retrying` notices.
+/// The minimum time between two log messages that say that requests are being retried.
 const RETRYING_QUIET_MS: u64 = 60_000;
-/// The minimum time between two `NotWritten` notices.
+/// The minimum time between two log messages that say that the receiver wrote only part of a
+/// request.
 const UNWRITTEN_QUIET_MS: u64 = 10 * 60_000;
-/// The minimum time between two `Dropped` notices with the same cause.
+/// The minimum time between two log messages about samples dropped for the same cause.
 const GIVEN_UP_QUIET_MS: u64 = 60_000;
-/// An earlier attempt counts as stored once this many resent records, each of a different target,
-/// have been refused (see `check_arrival`).
+/// To test whether a request with a lost response was stored, single log records from it, each of a
+/// different target, are resent. The request counts as stored once this many of them are refused as
+/// out of order.
 const TEST_RECORDS: u32 = 2;
-/// How much of a series' labels or of a response a notice shows.
+/// The maximum number of bytes of a series' labels or of a response that a log message shows.
 const SHOWN_BYTES_MAX: usize = 300;
 
 impl ShardQueue {
@@ -63,7 +65,8 @@ impl ShardQueue {
                 return;
             }
             Verdict::FallBackToV1 => {
-                // A 2xx without `Written` headers may still have stored the samples.
+                // A 2xx response without the `X-Prometheus-Remote-Write-*-Written` headers causes
+                // the fallback to 1.0, but the receiver may still have stored the samples.
                 batch.payloads[0].may_have_arrived |= class == 2;
                 if !std::mem::replace(&mut self.fell_back, true) {
                     self.notice(Notice::FellBack {
@@ -98,7 +101,8 @@ impl ShardQueue {
                     !is_limited && !matches!(result, SendResult::Unreached(_));
                 let mut pause_ms = batch.backoff.pause_ms(retry_after_ms);
                 if matches!(result, SendResult::Unreached(_)) {
-                    // Connecting costs an absent receiver nothing, so notice its return quickly.
+                    // Connection attempts put no load on a receiver that is down, so retry often to
+                    // notice its return quickly.
                     let max_ms = UNREACHED_PAUSE_MS.max(self.endpoint.queue.backoff_min_ms);
                     pause_ms = pause_ms.min(max_ms);
                 }
@@ -159,7 +163,7 @@ impl ShardQueue {
     fn note_answer(&mut self, result: &SendResult, now: Now) {
         let (status, text) = match result {
             SendResult::Status { code, reason, .. } => (*code, reason.as_str()),
-            SendResult::TimedOut => (0, "no answer in time"),
+            SendResult::TimedOut => (0, "the request timed out"),
             SendResult::Failed(error) | SendResult::Unreached(error) => (0, error.as_str()),
         };
         let is_same = |last: &&LastAnswer| last.status == status;
@@ -176,8 +180,8 @@ impl ShardQueue {
         self.last_answer = Some(answer);
     }
 
-    /// Acknowledges the first payload. Samples that were not written, at least `refused_min`, are
-    /// counted as dropped for `cause`.
+    /// Handles the receiver's acknowledgement of the batch's first request body. Samples that it
+    /// did not write, at least `refused_min`, are counted as dropped for `cause`.
     fn acknowledged(
         &mut self,
         sequence: u64,
@@ -196,7 +200,8 @@ impl ShardQueue {
             && is_test_record
             && refused_min == 0
         {
-            // The test record was new to the receiver, so the earlier attempt had not arrived.
+            // This record was resent alone to test whether an earlier attempt at its request had
+            // been stored. The receiver accepted it, so that attempt had not been stored.
             rest.may_have_arrived = false;
         }
         let written = match result {
@@ -243,7 +248,7 @@ impl ShardQueue {
         batch
             .payloads
             .pop_front()
-            .expect("BUG: an empty batch is active")
+            .expect("BUG: an unfinished batch has no payload")
     }
 
     pub(super) fn end_payload(&mut self, sequence: u64) {
@@ -260,7 +265,8 @@ impl ShardQueue {
         }
     }
 
-    /// Drops the batch's first payload. Emits a rate-limited notice that names one of its series.
+    /// Drops the samples of the batch's first request body. Reports that in a rate-limited log
+    /// message that names one of their series.
     pub(super) fn give_up(
         &mut self,
         sequence: u64,
@@ -314,14 +320,15 @@ impl ShardQueue {
                 false => self.refused(sequence, DropCause::OutOfOrder, result, now),
             }
         } else if !payload.slices.iter().all(is_from_earlier_run) {
-            // Separate the records that an earlier run may have sent.
+            // Split off the records that may have been sent before the last restart.
             let resend_end = self.resend_end;
             let payload = self.take_payload(sequence);
             let is_from_earlier_run = |slice: &RecordSlice| slice.position < resend_end;
             let parts = payload.split_slices(&mut self.compressor, is_from_earlier_run);
             self.put_parts(sequence, parts);
         } else if payload.slices.len() > 1 {
-            // The request boundaries of the earlier run are unknown.
+            // How these records were grouped into requests before the restart is unknown, so halve
+            // the payload until each can be checked alone.
             let payload = self.take_payload(sequence);
             let parts = payload.halve_between_slices(&mut self.compressor);
             self.put_parts(sequence, parts);
@@ -332,9 +339,10 @@ impl ShardQueue {
         }
     }
 
-    /// Tests whether an earlier attempt at the first payload was stored. Resends the oldest record
-    /// of a target that has several in the payload, which is refused only if the newer ones are
-    /// stored. `refused` counts the test records refused so far.
+    /// Tests whether the receiver stored an earlier attempt to send the batch's first payload.
+    /// Picks a target that has several records in the payload and resends its oldest record alone:
+    /// the receiver refuses that record only if it has stored the newer ones. `refused` counts the
+    /// test records refused so far.
     fn check_arrival(&mut self, sequence: u64, refused: u32, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         batch.test_records_refused = None;
@@ -353,9 +361,9 @@ impl ShardQueue {
         }
     }
 
-    /// Handles an out-of-order payload with one record per target. A record counts as already
-    /// stored if a later payload of the same original request has a newer record of its target. The
-    /// other records are really out of order.
+    /// Handles a payload that was refused as out of order and has one record per target. A record
+    /// counts as already stored if a later payload, split from the same original request, has a
+    /// newer record of its target. The other records are really out of order.
     fn skip_stored_records(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get_mut(sequence);
         let later = batch.latest_sent_behind();
@@ -378,7 +386,7 @@ pub(super) fn answer_text(result: &SendResult) -> String {
         SendResult::Status { code, reason, .. } => {
             format!("{code}: {}", shown(reason)).trim_end().to_owned()
         }
-        SendResult::TimedOut => "no answer in time".to_owned(),
+        SendResult::TimedOut => "the request timed out".to_owned(),
         SendResult::Failed(error) | SendResult::Unreached(error) => shown(error),
     }
 }

@@ -20,15 +20,17 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// A batch with this many uncompressed bytes is worth sending early.
 const BATCH_BYTES_WORTH: usize = 64 << 10;
-/// The deadline of a batch that has `BATCH_BYTES_WORTH` bytes, or the last slice of a scrape.
+/// The shorter send deadline of a batch that is large enough to send early (`BATCH_BYTES_WORTH`),
+/// or holds the rest of a scrape begun in an earlier batch.
 const WORTH_DEADLINE_MS: u64 = 200;
-/// Bounds the work of one poll, so that scrapes are not delayed.
+/// The approximate maximum number of samples that one poll of the queue encodes, so that scrapes on
+/// the same thread are not delayed.
 const POLL_SAMPLES_MAX: u32 = 10_000;
 /// The maximum log reads in one `poll`, including reads of other endpoints' records.
 const POLL_READS_MAX: u32 = 1_024;
 /// The maximum batches in memory during an outage. Everything else waits in the log.
 const BATCHES_IN_OUTAGE_MAX: usize = 4;
-/// The pause before a log read that is pending is tried again.
+/// The pause before reading the log again when its next records cannot be read yet.
 pub(super) const PENDING_MS: u64 = 100;
 
 /// Why reading stopped.
@@ -37,14 +39,14 @@ pub(super) enum Filled {
     AtEnd,
     /// The open batch is full and cannot be sent until a response arrives or a pause ends.
     NoRoom,
-    /// The poll's budget is used up.
+    /// The limit on samples or log reads for one poll was reached.
     More,
     /// The log has more records, but they cannot be read yet.
     Pending,
 }
 
 impl ShardQueue {
-    /// Reads records into the open batch and sends full ones.
+    /// Reads records into the open batch, and sends each batch that becomes full.
     pub(super) fn fill<S: LogSource>(
         &mut self,
         source: &mut S,
@@ -76,7 +78,8 @@ impl ShardQueue {
                 }
                 Next::Record(entry) => {
                     let samples = self.add(entry.position, entry.end, &entry.scrape, now);
-                    // A record without samples costs about as much as ten samples.
+                    // Count each record as at least ten samples, since even one without samples
+                    // takes about that much work.
                     samples_left = samples_left.saturating_sub(samples.max(10));
                 }
             }
@@ -84,8 +87,8 @@ impl ShardQueue {
         Filled::More
     }
 
-    /// Adds the record, or its next slice, to the open batch if it fits. Returns the number of
-    /// samples processed.
+    /// Adds the record to the open batch if it fits, or its next part if it is too large for one
+    /// request. Returns the number of samples processed.
     pub(super) fn add(
         &mut self,
         position: Position,
@@ -109,7 +112,7 @@ impl ShardQueue {
         let was_empty = self.open.is_empty();
         let target = self.deriver.target(&scrape.target);
         if !was_empty && !fits(self.open.samples + (to - from)) {
-            // The slice may still fit once write relabelling has dropped some series.
+            // These samples may still fit once write relabelling has dropped some series.
             let kept = self.deriver.kept(scrape, &target, from..to);
             if kept > 0 && !fits(self.open.samples + kept) {
                 self.open.full = true;
@@ -129,7 +132,8 @@ impl ShardQueue {
         let key = scrape.target.key;
         let is_aside = self.window.is_aside(key) || self.unfiltered.contains(&key);
         let asked = match is_aside {
-            // No probe is needed: `drop_refused_series` filters this target before sending.
+            // Do not start a separate batch to retry this target's refused series. Its samples will
+            // go through `drop_refused_series`, which splits those series off before sending.
             true => 0,
             false => self.start_probe(position, scrape, &target, from..to, now),
         };
@@ -196,8 +200,8 @@ impl ShardQueue {
         to - from
     }
 
-    /// Queues a probe batch with the record's previously refused series that are due for another
-    /// try. Returns their number.
+    /// Queues a separate batch (a probe) with those of the record's previously refused series that
+    /// are due for another try. Returns their number.
     fn start_probe(
         &mut self,
         position: Position,
@@ -215,7 +219,8 @@ impl ShardQueue {
             return 0;
         };
         if range.end >= positions(scrape) {
-            // Postpone all due series, so that vanished ones are not searched for in every scrape.
+            // Postpone all series that are due for a retry, so that those the target no longer
+            // exposes are not looked for in every scrape.
             refused.postpone(due.iter().copied(), now.monotonic_ms);
         }
         let options = Options {
@@ -270,8 +275,9 @@ impl ShardQueue {
         Backoff::new(queue.backoff_min_ms, queue.backoff_max_ms)
     }
 
-    /// Counts `samples` unsent samples that were deleted from the log before `until`. Batches from
-    /// there that wait for a retry are dropped too; those in flight may still arrive.
+    /// Adds `samples` to the count of dropped samples, because the log's records before `until`
+    /// were deleted before they were sent. Batches that begin before `until` and wait for a retry
+    /// are dropped too; those in flight may still arrive.
     pub fn lose(&mut self, until: Position, cause: DropCause, samples: u64) {
         self.stats.drop_samples(cause, samples);
         for sequence in self.window.active().to_vec() {
@@ -282,7 +288,8 @@ impl ShardQueue {
         }
         self.held.lose(until);
         if !self.open.is_empty() && self.open.first < until {
-            // `samples` includes the open batch's samples before `until`; the rest is read again.
+            // Discard the batch being filled. Its samples before `until` are already counted in
+            // `samples`, and the later ones are read from the log again.
             self.open = OpenBatch::default();
             self.unfiltered.clear();
             self.read = until;
@@ -293,7 +300,7 @@ impl ShardQueue {
         }
     }
 
-    /// Frees cached labels that will not be needed again, as after a backlog.
+    /// Frees the cached labels and encodings that were needed only while sending a backlog.
     pub fn forget_derived(&mut self) {
         self.deriver.end_backlog();
     }
@@ -327,7 +334,8 @@ impl ShardQueue {
     }
 
     pub(super) fn close_is_due(&self, now: Now, filled: Filled) -> bool {
-        // Close early if no further record is expected before the deadline.
+        // If no further record is expected before the batch's send deadline, close the batch now
+        // instead of waiting.
         let until_ms = match filled {
             Filled::AtEnd => self.next_record_ms.max(now.monotonic_ms),
             _ => now.monotonic_ms,
@@ -370,8 +378,9 @@ impl ShardQueue {
             .window
             .push(&mut self.open, payloads, backoff, now.monotonic_ms);
         if !unfiltered.is_empty() {
-            // The search for these targets' refused series has ended, but this batch was encoded
-            // earlier and still contains them.
+            // This batch still contains series that the receiver refuses, because it was encoded
+            // before they were identified. Move their targets to a separate batch, where those
+            // series are filtered out.
             unfiltered.sort_unstable();
             unfiltered.dedup();
             let compressor = &mut self.compressor;

@@ -1,8 +1,9 @@
-//! Holds back the records of targets taken over from another node until that node has sent its own.
+//! Holds back the records of targets taken over from another node, until that node has sent the
+//! samples that it scraped from them.
 //!
-//! Samples must arrive in order, and the receiver may have been down when a target moved. So the
-//! reader skips the target's records from the handover on. Once the previous owner is done, a
-//! second pass over the log sends the skipped records.
+//! Samples must arrive in order, and the previous owner may still have unsent ones if the receiver
+//! was down when a target moved. So the log reader skips the target's records from the handover on.
+//! Once the previous owner is done, a second pass over the log sends the skipped records.
 
 use super::fill::Filled;
 use super::{Now, Request, ShardQueue};
@@ -11,26 +12,29 @@ use ahash::AHashMap;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;
 
-/// The maximum log reads of the second pass in one poll.
+/// The maximum number of log reads that one poll spends on sending records that were held back.
 const READS_MAX: u32 = 1_024;
-/// The approximate maximum number of samples that the second pass encodes in one poll.
+/// The approximate maximum number of samples from held-back records that one poll encodes.
 const SAMPLES_MAX: u32 = 10_000;
 
 /// A target whose records are held back until its previous owner has finished sending.
 #[derive(Debug)]
 struct Held {
-    /// Records before this position are in batches or acknowledged.
+    /// The target's records before this position have already been put into batches or
+    /// acknowledged.
     done: Position,
-    /// Pending handovers in order, each with the first record that it holds back.
+    /// The unfinished handovers of the target to this node, in log order: each one's ID and the
+    /// position from which it holds records back.
     handovers: VecDeque<(u64, Position)>,
-    /// The log position at which the target last moved here.
+    /// The log position at which the target last moved to this node.
     since: Position,
     /// The time of the oldest record that was skipped and has not been sent since.
     oldest_ms: Option<i64>,
 }
 
 impl Held {
-    /// Records before this position may be sent.
+    /// The log position before which the target's records may be sent, because no unfinished
+    /// handover holds them back.
     fn free_until(&self) -> Position {
         let end = Position::new(u64::MAX, 0);
         self.handovers.front().map_or(end, |(_, from)| *from)
@@ -42,7 +46,8 @@ impl Held {
 struct SecondPass {
     read: Position,
     slice: u32,
-    /// For each target, the position at which the pass ends.
+    /// For each target whose skipped records are being sent, the log position at which sending them
+    /// stops.
     targets: AHashMap<u64, Position>,
 }
 
@@ -51,12 +56,14 @@ struct SecondPass {
 pub(super) struct HeldTargets {
     targets: AHashMap<u64, Held>,
     pass: Option<SecondPass>,
-    /// Whether `release` has work to do.
+    /// Whether something has changed that may allow held-back records to be sent, so that `release`
+    /// must check again.
     has_changed: bool,
 }
 
 impl HeldTargets {
-    /// Whether the main reader must skip this record. If so, its age counts as lag.
+    /// Whether the normal pass over the log must skip this record because its target is held back.
+    /// If so, the record's age counts towards the endpoint's lag.
     pub(super) fn skips(&mut self, scrape: &Scrape, position: Position) -> bool {
         if self.targets.is_empty() {
             return false;
@@ -82,7 +89,8 @@ impl HeldTargets {
         self.targets.values().map(|held| held.done).min()
     }
 
-    /// Whether all held records wait for other nodes rather than for a second pass.
+    /// Whether all held-back records are still waiting for their targets' previous owners, so that
+    /// none can be sent now.
     pub(super) fn is_idle(&self) -> bool {
         self.pass.is_none() && !self.has_changed
     }
@@ -98,7 +106,8 @@ impl HeldTargets {
             since: from,
             oldest_ms: None,
         });
-        // After a restart, handovers are resumed in any order.
+        // After a restart, unfinished handovers are registered again in any order, so `from` may be
+        // earlier or later than the positions already stored for this target.
         held.done = held.done.min(from);
         held.since = held.since.max(from);
         let index = held.handovers.partition_point(|(_, other)| *other <= from);
@@ -112,7 +121,8 @@ impl HeldTargets {
         self.has_changed = true;
     }
 
-    /// Moves all held targets past the records before `until`, which were deleted from the log.
+    /// Stops waiting to send held-back records before `until`, because they were deleted from the
+    /// log.
     pub(super) fn lose(&mut self, until: Position) {
         for held in self.targets.values_mut() {
             held.done = held.done.max(until);
@@ -129,8 +139,8 @@ impl HeldTargets {
         })
     }
 
-    /// Stops holding targets that have caught up with `read`, and starts a second pass for the
-    /// rest.
+    /// Stops holding back targets whose handovers have ended and that have no skipped records
+    /// before `read`. Starts a second pass over the log for skipped records that may now be sent.
     fn release(&mut self, read: Position) {
         if self.pass.is_some() || !std::mem::take(&mut self.has_changed) {
             return;
@@ -141,7 +151,9 @@ impl HeldTargets {
             let all = self.targets.iter();
             all.filter(|(_, held)| held.done < held.free_until())
         };
-        // The reader has yet to skip these records, so a later pass must fetch them.
+        // For some released targets, the normal pass over the log has not yet reached the first
+        // held-back record. It will still skip their records, so check again later and send those
+        // in another pass.
         self.has_changed = free().any(|(_, held)| held.done >= read);
         let due = || free().filter(|(_, held)| held.done < read);
         self.pass = due()
@@ -154,7 +166,8 @@ impl HeldTargets {
             });
     }
 
-    /// Whether the second pass is to send this record.
+    /// Whether this record was held back earlier and is to be sent by the current second pass over
+    /// the log.
     fn wants(&self, target: u64, position: Position) -> bool {
         let pass = self.pass.as_ref();
         let until = pass.and_then(|pass| pass.targets.get(&target));
@@ -163,7 +176,8 @@ impl HeldTargets {
             .is_some_and(|(held, until)| (held.done..*until).contains(&position))
     }
 
-    /// Ends the second pass, which has caught up with the reader.
+    /// Ends the second pass over the log, which sends held-back records, once it has reached
+    /// `read`, the position of the normal pass.
     fn end_pass(&mut self, read: Position) {
         for (key, until) in self.pass.take().into_iter().flat_map(|pass| pass.targets) {
             if let Some(held) = self.targets.get_mut(&key) {
@@ -176,10 +190,12 @@ impl HeldTargets {
 }
 
 impl ShardQueue {
-    /// Holds back these targets' records from the position `from` on, until `let_go`.
+    /// Holds back these targets' records from the log position `from` on, until `let_go` is called
+    /// for this handover.
     pub fn hold(&mut self, handover: u64, targets: &[u64], from: Position) {
-        // A wait that is resumed after a restart may begin before the cursor. Those records are
-        // acknowledged, and the second pass must not send them again.
+        // A handover that is resumed after a restart may begin before the read position. The
+        // records in between are already acknowledged, so do not hold them back, or they would be
+        // sent again later.
         let from = match self.is_live {
             true => from.max(self.read),
             false => from,
@@ -189,14 +205,15 @@ impl ShardQueue {
         }
     }
 
-    /// Releases a handover's records: the previous owner has sent everything, or the wait is over.
+    /// Allows the records held back for this handover to be sent, because the previous owner has
+    /// sent all its samples or waiting for it has timed out.
     pub fn let_go(&mut self, handover: u64) {
         self.held.let_go(handover);
     }
 
-    /// Whether the receiver has everything logged before `end`. Held records of targets that this
-    /// node still owns do not count, since no other node waits for them. `at_end` is
-    /// `Polled::at_end` from the last poll.
+    /// Whether the receiver has everything logged before `end`. Held-back records of targets that
+    /// this node still owns do not count, since no other node waits for them. `at_end` says whether
+    /// the last poll read the log to its end.
     pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
         let open = (!self.open.is_empty()).then_some(self.open.first);
         let under_way = self.window.oldest().into_iter().chain(open).min();
@@ -212,7 +229,8 @@ impl ShardQueue {
         !self.held.is_empty()
     }
 
-    /// Runs the second pass, which adds records that are no longer held back to the open batch.
+    /// Reads the log a second time to add the records that were skipped, and are no longer held
+    /// back, to the batch being filled.
     pub(super) fn fill_held<S: LogSource>(
         &mut self,
         source: &mut S,
@@ -259,7 +277,8 @@ impl ShardQueue {
                 samples_left = samples_left.saturating_sub(1);
                 continue;
             }
-            // `add` works on the reader's position, so swap in that of the second pass.
+            // `add` advances the queue's normal read position, so temporarily replace that with the
+            // position of the second pass, which reads the held-back records.
             let place = (self.read, self.read_slice);
             (self.read, self.read_slice) = (read, slice);
             let samples = self.add(entry.position, entry.end, &entry.scrape, now);

@@ -48,12 +48,15 @@ use window::{State, Window};
 /// Metadata is first sent this long after the start, or after its interval if that is shorter.
 const METADATA_FIRST_MS: u64 = 10_000;
 /// The cursor is saved at most once a second, so after a crash more may have been sent than it
-/// records. Assume the rest of its segment plus this many bytes of the next.
+/// records. The rest of the cursor's log segment, and this many bytes of the next segment, are
+/// therefore treated as possibly sent.
 const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
-/// The smallest burst of the token bucket that limits the search for refused series.
+/// The minimum capacity of the token bucket that rate-limits the requests that bisect a refused
+/// request to find the offending series.
 const ISOLATION_BURST_MIN: f64 = 5.0;
 const REFUSED_SHOWN_MAX: usize = 20;
-/// How long small batches close early after a handover, whose last records may still be unread.
+/// How long batches are sent early, even if small, after targets are handed over to another node.
+/// That node waits for the targets' last records, which may not have been read from the log yet.
 const HURRY_MS: u64 = 2_000;
 const NOTICES_MAX: usize = 32;
 
@@ -71,16 +74,15 @@ pub struct Now {
 pub struct QueueOptions {
     /// The endpoint's settings.
     pub endpoint: Arc<Endpoint>,
-    /// Everything before this position is acknowledged. A new endpoint starts at the end of the
-    /// log.
+    /// Everything before this position is acknowledged. A new endpoint starts at the log's end.
     pub low_water: Position,
     /// The end of the latest record ever put in a request.
     pub highest_sent: Position,
-    /// The log position at which this process started writing. No earlier run sent anything after
-    /// it.
+    /// The log position at which this process started writing. No earlier process can have sent the
+    /// records after it.
     pub run_start: Position,
-    /// The rate limit for requests that search for refused series: the endpoint's limit divided by
-    /// the number of shards.
+    /// This shard's rate limit for requests that bisect a refused request to find the offending
+    /// series: the endpoint's limit divided by the number of shards.
     pub isolation_requests_per_s: f64,
 }
 
@@ -97,16 +99,17 @@ pub struct Request {
     pub attempt: u32,
     /// The number of samples in the request; 0 for a metadata request.
     pub samples: u32,
-    /// Whether earlier responses showed that the receiver accepts this form.
+    /// Whether the receiver is known to accept this protocol version and compression.
     pub is_form_known: bool,
 }
 
 /// The result of `ShardQueue::poll`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Polled {
-    /// There is more to read: poll again in this or the next tick.
+    /// Whether there is more to read, so that the shard should poll again soon.
     pub more: bool,
-    /// The log was read to its end. If `is_drained` also holds, everything is acknowledged.
+    /// Whether the log was read to its end. If `ShardQueue::is_drained` is also true, everything is
+    /// acknowledged.
     pub at_end: bool,
     /// The monotonic time at which to poll again even if no response or record arrives.
     pub wake_at_ms: Option<u64>,
@@ -127,7 +130,7 @@ pub enum Notice {
         /// The status and reason of the latest response, or the network error.
         answer: String,
     },
-    /// The receiver accepts requests again after `Retrying`.
+    /// The receiver accepts requests again, after a `Retrying` notice reported that it was failing.
     Recovered,
     /// The receiver does not support remote write 2.0, so this and all later requests use 1.0.
     FellBack {
@@ -166,7 +169,7 @@ pub struct ShardQueue {
     negotiation: ProtocolNegotiation,
     /// The log position at which reading continues: the start or end of a record.
     read: Position,
-    /// How many samples of the record at `read` are already in batches.
+    /// How many samples of the log record at the read position are already in batches.
     read_slice: u32,
     highest_sent: Position,
     /// Records before this position may have been sent before the last restart.
@@ -181,18 +184,21 @@ pub struct ShardQueue {
     metadata_ready: Vec<(Bytes, u32)>,
     metadata_in_flight: Option<(RequestId, u32)>,
     flushing: bool,
-    /// The monotonic time at which the next record is expected, set by `expect_none_before`.
+    /// The monotonic time at which the next log record is expected, as the shard has announced with
+    /// `expect_none_before`.
     next_record_ms: u64,
     /// Until this monotonic time, small batches close early instead of waiting for more samples.
     hurried_until_ms: u64,
-    /// Whether the current poll is before `hurried_until_ms`.
+    /// Whether small batches are sent early, because another node is taking over targets.
     is_hurried: bool,
     isolation_tokens: f64,
     isolation_tokens_at_ms: u64,
     isolation_requests_per_s: f64,
-    /// How many more refused requests the search for refused series may cause.
+    /// How many more requests may be refused while bisecting to find the series that the receiver
+    /// rejects. Accepted requests raise this number.
     search_credit: u32,
-    /// The compressed size of the batches set aside while refused series are searched for.
+    /// The compressed size of the separate batches that isolate or retry series that the receiver
+    /// refuses.
     bytes_apart: usize,
     /// Whether the last request belonged to a search for refused series. If only one request may be
     /// sent, searches and ordinary batches take turns.
@@ -202,21 +208,27 @@ pub struct ShardQueue {
     refusals: Refusals,
     /// Targets whose records are held back until their previous owner has finished sending.
     held: HeldTargets,
-    /// Whether the log being read is the current one. Only that is subject to handovers.
+    /// Whether the log being read is the one that the shard is writing, rather than one left by an
+    /// earlier process. Only in the current log are records held back until their target's previous
+    /// owner has finished sending.
     is_live: bool,
-    /// Targets whose refused series are still in the open batch.
+    /// Targets that have series in the batch being filled that the receiver is known to refuse, and
+    /// that must be filtered out before sending.
     unfiltered: Vec<u64>,
     /// The latest response. `last_error` is the latest one that was an error.
     last_answer: Option<LastAnswer>,
     last_error: Option<LastAnswer>,
-    /// For each cause: dropped samples not yet reported, and when the next notice may come.
+    /// For each cause of dropping samples: the number not yet reported in a log message, and the
+    /// earliest time for the next message.
     given_up: [(u32, u64); DropCause::ALL.len()],
     notices: Vec<Notice>,
-    /// During an outage: when the next `Retrying` notice may come.
+    /// During an outage of the receiver, the earliest time for the next log message about retries.
+    /// `None` otherwise.
     retrying_until_ms: Option<u64>,
-    /// Whether `FellBack` was reported.
+    /// Whether the fallback from remote write 2.0 to 1.0 has been reported.
     fell_back: bool,
-    /// When the next `NotWritten` notice may come.
+    /// The earliest time for the next log message that says that the receiver wrote only part of a
+    /// request.
     unwritten_quiet_until_ms: u64,
     stats: QueueStats,
 }
@@ -269,14 +281,15 @@ impl ShardQueue {
         }
     }
 
-    /// Starts with the form that an earlier run negotiated. Call it before the first poll.
+    /// Starts with the protocol version and compression that were negotiated before a restart. Call
+    /// it before the first poll.
     pub fn know_form(&mut self, form: Form) {
         self.negotiation.know(form);
     }
 
-    /// Tells the queue that the previous run ended during an outage, and so sent nothing beyond its
-    /// saved cursor. If the receiver refuses such records as out of order, they are lost, not
-    /// resent.
+    /// Tells the queue that the previous process stopped during an outage of the receiver, and so
+    /// sent nothing beyond its saved cursor. If the receiver refuses later records as out of order,
+    /// they count as lost rather than as duplicates.
     #[doc(hidden)]
     pub fn trust_cursor(&mut self) {
         self.resend_end = self.highest_sent;
@@ -300,7 +313,9 @@ impl ShardQueue {
         }
         let later_due = self.send_due(now, &mut free, out);
         self.bytes_apart = self.window.bytes_apart();
-        // Searches for refused series get half of the free requests now, and any left at the end.
+        // Requests that search for refused series may take half of the free request slots now,
+        // ahead of ordinary batches. At the end of the poll they may also take any slots that are
+        // still free.
         let mut reserved = match free {
             1 => u32::from(!self.was_apart),
             free => free.div_ceil(2),
@@ -318,7 +333,8 @@ impl ShardQueue {
             self.close(now, &mut free, out);
         }
         let apart_due = self.send_apart(now, &mut free, out);
-        // A batch that is overdue waits for a response or a pause, and these wake the shard.
+        // If the open batch's send deadline has passed, it needs no timer: it is waiting for a
+        // response or for the end of a pause, and both wake the shard.
         let deadline_ms = (!self.open.is_empty()).then(|| self.open_deadline_ms());
         let due_ms = [
             later_due,
@@ -335,7 +351,8 @@ impl ShardQueue {
         }
     }
 
-    /// Returns the endpoint's cursor as `(low_water, highest_sent)`.
+    /// Returns the endpoint's cursor: the log position before which everything is acknowledged, and
+    /// the end of the latest record ever put in a request.
     pub fn cursor(&self) -> (Position, Position) {
         let open = (!self.open.is_empty()).then_some(self.open.first);
         let held = self.held.first().filter(|_| self.is_live);
@@ -344,8 +361,8 @@ impl ShardQueue {
         (low_water, self.highest_sent)
     }
 
-    /// Continues in another log at its cursor; the queue must be drained. No earlier run sent
-    /// anything after `run_start`.
+    /// Switches to another log and continues at `cursor`; the queue must have no pending samples.
+    /// No earlier process can have sent the records after `run_start`.
     pub fn go_on_in(&mut self, cursor: (Position, Position), run_start: Position) {
         let (low_water, highest_sent) = cursor;
         self.read = low_water;
@@ -365,7 +382,8 @@ impl ShardQueue {
         self.hurried_until_ms = now.monotonic_ms + HURRY_MS;
     }
 
-    /// Whether everything read is acknowledged. Records held for a handover are ignored in a flush.
+    /// Whether everything read is acknowledged. After `flush`, records that wait for their target's
+    /// previous owner are ignored.
     pub fn is_drained(&self) -> bool {
         let is_held = self.is_live
             && match self.flushing {
@@ -375,8 +393,8 @@ impl ShardQueue {
         self.open.is_empty() && self.window.active().is_empty() && !is_held
     }
 
-    /// Sets whether the log being read is the current one, rather than one left by a run with a
-    /// different number of shards.
+    /// Sets whether the log being read is the current one, rather than one left by an earlier
+    /// process with a different number of shards.
     pub fn set_live(&mut self, is_live: bool) {
         self.is_live = is_live;
     }
@@ -389,7 +407,7 @@ impl ShardQueue {
         {
             self.deriver = Deriver::new(&endpoint);
         }
-        // The new labels or the new receiver may end the refusals.
+        // With new labels or a new receiver, series that were refused may be accepted.
         self.refusals.reset(|target| self.window.has_probe(target));
         self.size = SizeLimit::new(endpoint.queue.samples_per_send_max);
         self.paused_until_ms = 0;
@@ -407,7 +425,7 @@ impl ShardQueue {
         self.endpoint = endpoint;
     }
 
-    /// Counters and gauges.
+    /// Returns the queue's counters and gauges.
     pub fn stats(&self) -> QueueStats {
         let active = || self.window.active().iter().map(|at| self.window.get(*at));
         let mut stats = self.stats.clone();
@@ -443,7 +461,7 @@ impl ShardQueue {
         (self.last_answer.as_ref(), self.last_error.as_ref())
     }
 
-    /// Whether a search for refused series is under way.
+    /// Whether any batch is isolating or retrying series that the receiver refuses.
     pub fn is_searching(&self) -> bool {
         self.window.apart() > 0
     }
@@ -468,7 +486,7 @@ impl ShardQueue {
     }
 }
 
-/// The end of the records that an earlier run may have sent.
+/// The log position up to which records may have been sent before this process started.
 fn resend_end(highest_sent: Position, run_start: Position) -> Position {
     let sent_end = Position::new(highest_sent.segment + 1, SENT_AFTER_SAVE_BYTES);
     sent_end.min(run_start).max(highest_sent)

@@ -11,45 +11,50 @@ use crate::request::{Compression, Form, Message};
 use crate::retry::SendResult;
 use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
 
-/// Whether the receiver supports an optional form of request (zstd, or remote write 2.0).
+/// Whether the receiver supports an optional request format (zstd, or remote write 2.0).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Support {
     Unknown,
-    /// The form got an error and the fallback is being tried. If `is_clear`, a success of the
-    /// fallback proves that the form is unsupported.
+    /// A request in this format got an error, so the fallback (snappy or remote write 1.0) is being
+    /// tried. If `is_clear` is set, a success with the fallback proves that this format is
+    /// unsupported.
     Doubted {
         is_clear: bool,
     },
-    /// The fallback succeeded and this form gets a second try. Another error rules it out.
+    /// This format got an error that may have been temporary, and the fallback then succeeded. The
+    /// format gets a second try, and another error marks it as unsupported.
     Again,
     Taken,
     Refused,
 }
 
 impl Support {
-    /// Whether requests are currently sent in this form.
+    /// Whether requests are currently sent in this format.
     fn is_used(self) -> bool {
         matches!(self, Self::Unknown | Self::Again | Self::Taken)
     }
 
-    /// Updates the state from the response to a request in this form. Returns whether the request
-    /// should be retried in the fallback form.
+    /// Updates the state from the response to a request in this format. Returns whether the request
+    /// should be retried in the fallback format.
     fn answered(&mut self, code: u16) -> bool {
         *self = match (code, *self) {
             (200..=299, _) => Self::Taken,
-            // 415 Unsupported Media Type leaves no doubt.
+            // Status 415 (Unsupported Media Type) proves that the format is unsupported, as does an
+            // error on the second try.
             (415, _) | (400 | 406 | 500, Self::Again) => Self::Refused,
-            // Receivers that ignore `Content-Encoding` fail to decode the body.
+            // The format may be the cause: a receiver that ignores `Content-Encoding` fails to
+            // decode the body.
             (400 | 406, Self::Unknown) => Self::Doubted { is_clear: true },
             (500, Self::Unknown) => Self::Doubted { is_clear: false },
-            // This request was in flight together with the first one that failed.
+            // Keep the state: either the format is known to work, or an error for a concurrent
+            // request has already caused the fallback.
             (400 | 406 | 500, known) => known,
             _ => return false,
         };
         !self.is_used()
     }
 
-    /// Updates the state from the response to a request in the fallback form.
+    /// Updates the state from the response to a request in the fallback format.
     fn other_answered(&mut self, code: u16) {
         if let Self::Doubted { is_clear } = *self {
             *self = match (code, is_clear) {
@@ -64,9 +69,10 @@ impl Support {
 /// What a response implies about the request's protocol version and compression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The response concerns the request's content, not its form.
+    /// The response concerns the request's content, not its protocol version or compression.
     Content,
-    /// The form may be unsupported, so retry the request in the fallback form.
+    /// The protocol version or compression may be unsupported, so retry the request with the
+    /// fallback.
     TryOtherForm,
     /// The receiver does not support 2.0, so retry the request as 1.0.
     FallBackToV1,
@@ -91,7 +97,7 @@ impl ProtocolNegotiation {
         }
     }
 
-    /// Starts with the form that an earlier run negotiated.
+    /// Starts with the protocol version and compression that were negotiated before a restart.
     pub(super) fn know(&mut self, form: Form) {
         let known = |is_taken| {
             if is_taken {
@@ -117,7 +123,7 @@ impl ProtocolNegotiation {
         matches!(known, Support::Taken | Support::Refused)
     }
 
-    /// The form of the next request.
+    /// The protocol version and compression of the next request.
     pub(super) fn form(&self) -> Form {
         let is_second = self.message == ProtobufMessage::Version2;
         if is_second && self.second.is_used() {
@@ -128,7 +134,8 @@ impl ProtocolNegotiation {
         }
         Form::v1(match self.choice {
             CompressionChoice::Zstd => Compression::Zstd,
-            // A receiver too old for 2.0 is not offered zstd.
+            // A receiver that is too old for remote write 2.0 gets snappy, without trying zstd
+            // first.
             CompressionChoice::Auto if self.zstd.is_used() && !is_second => Compression::Zstd,
             _ => Compression::Snappy,
         })
@@ -154,8 +161,9 @@ impl ProtocolNegotiation {
         }
     }
 
-    /// Handles the response to a 2.0 request. A 2.0 receiver always sends `-Written` headers, so a
-    /// success without them means that the body was read as an empty 1.0 message.
+    /// Handles the response to a 2.0 request. A 2.0 receiver always sends the
+    /// `X-Prometheus-Remote-Write-*-Written` headers, so a success without them means that the
+    /// receiver read the body as an empty 1.0 message.
     fn second_answered(&mut self, code: u16, says_written: bool) -> Verdict {
         let is_refused = match code {
             200..=299 => !says_written,
@@ -208,7 +216,8 @@ mod tests {
     #[test]
     fn zstd_is_given_up_when_it_was_never_taken_or_is_not_supported() {
         use Verdict::{Content, TryOtherForm};
-        // Status codes for zstd requests, the last verdict, and the compression afterwards.
+        // Each case has the status codes for zstd requests, the verdict on the last one, and the
+        // compression used afterwards.
         for (codes, verdict, then) in [
             (&[204][..], Content, Zstd),
             (&[400], TryOtherForm, Snappy),
@@ -323,7 +332,8 @@ mod tests {
             (&[(429, false)], Content),
             (&[(204, true), (400, false)], Content),
             (&[(400, true), (400, false)], Content),
-            // A receiver that was replaced by an older one.
+            // The receiver supports 2.0 at first, and is then replaced by an older one that does
+            // not.
             (&[(204, true), (204, false)], FallBackToV1),
             (&[(204, true), (415, false)], FallBackToV1),
         ] {

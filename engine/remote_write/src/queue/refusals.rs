@@ -1,8 +1,9 @@
-//! Tracks the series that a receiver refuses, filters them out of blocks and schedules their
+//! Tracks the series that a receiver refuses, filters them out of requests and schedules their
 //! retries.
 //!
-//! A refused series is probed with the next scrape, in case only one sample was at fault, and then
-//! with growing pauses. Meanwhile its samples are dropped and counted.
+//! A refused series is tried again in a separate request (a *probe*) with the next scrape, in case
+//! only one sample was at fault, and then with growing pauses. Meanwhile its samples are dropped
+//! and counted.
 
 use crate::construct::Template;
 use crate::labels::{TargetLabels, put_labels};
@@ -14,14 +15,15 @@ use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, next_
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The pause after a series was refused twice; doubled each time.
+/// The pause before retrying a series that was refused twice. It doubles with each further refusal.
 const PAUSE_MS_MIN: u64 = 60_000;
 const PAUSE_MS_MAX: u64 = 15 * 60_000;
-/// How long to wait for the response to a probe before the series is tried again.
+/// How long to wait for the response to the retry of a refused series before trying it again.
 const PROBE_MS_MAX: u64 = 5 * 60_000;
 /// Refused series beyond this number are not remembered, and must be searched for again.
 const SERIES_MAX: usize = 100_000;
-/// The maximum filtered blocks cached per target. At the limit the cache is cleared.
+/// How many blocks of series, with the refused series removed, are cached per target. At the limit
+/// the cache is cleared.
 const BLOCKS_MAX: usize = 256;
 /// How many bytes of a refused series' labels are kept for the status page.
 const SHOWN_BYTES_MAX: usize = 300;
@@ -45,7 +47,7 @@ struct Refusal {
     pause_ms: u64,
 }
 
-/// A block without the refused series of a target.
+/// A copy of a block of series, without those that the receiver refuses for one target.
 #[derive(Debug)]
 struct FilteredBlock {
     block: Arc<Block>,
@@ -57,7 +59,8 @@ struct FilteredBlock {
 pub(super) struct TargetRefusals {
     /// Refusals by the hash of the series' labels as sent.
     series: AHashMap<u64, Refusal>,
-    /// Filtered blocks by block ID. `None` means that the block has no refused series.
+    /// Copies of blocks of series with the refused series removed, by block ID. `None` means that
+    /// the block has no refused series.
     blocks: AHashMap<Id, Option<FilteredBlock>>,
     /// No series is due for another try before this monotonic time.
     next_ms: u64,
@@ -133,8 +136,9 @@ impl Refusals {
         }
     }
 
-    /// Forgets all refusals. Those of a target with a pending probe become due instead, so that no
-    /// newer sample overtakes the probe.
+    /// Forgets which series were refused, except for targets that have a retry of refused series
+    /// under way (`has_probe`). Their refused series are only made due for another try: forgetting
+    /// them would let newer samples overtake the retry.
     pub(super) fn reset(&mut self, has_probe: impl Fn(u64) -> bool) {
         self.targets.retain(|target, _| has_probe(*target));
         self.series = 0;
@@ -170,7 +174,8 @@ impl TargetRefusals {
         (!due.is_empty()).then_some(due)
     }
 
-    /// Postpones the next try of these series until the response to the probe sets the real pause.
+    /// Postpones the next try of these series, because a retry of them is under way. The response
+    /// to that retry then sets the actual time of the next one.
     pub(super) fn postpone(&mut self, hashes: impl IntoIterator<Item = u64>, now_ms: u64) {
         for hash in hashes {
             if let Some(refusal) = self.series.get_mut(&hash) {
@@ -181,7 +186,8 @@ impl TargetRefusals {
         self.next_ms = times.min().unwrap_or(u64::MAX);
     }
 
-    /// Returns `own`, the template of `block`, without the refused series.
+    /// Removes the refused series from `own`, which holds the relabelled labels and cached
+    /// encodings of `block`.
     pub(super) fn leave_out(
         &mut self,
         block: &Arc<Block>,
@@ -204,7 +210,8 @@ impl TargetRefusals {
         let Some(rest) = rest else {
             return own;
         };
-        // The block may have been filtered while requests were 1.0, which needs no references.
+        // Build the symbol references for remote write 2.0 if they are missing, as when the block
+        // was filtered while 1.0 was in use.
         if own.references.is_some() && rest.references.is_none() {
             let family = |name: &str| known.and_then(|known| known.family(&block.families, name));
             rest.references = References::new(&rest.block, family).ok().map(Arc::new);

@@ -1,12 +1,13 @@
 //! Bisects a refused request to find the series that the receiver rejects.
 //!
-//! The request is first halved by target, with both halves in flight at once, which frees healthy
-//! targets after a few round trips. The series of each remaining target are then bisected at a
-//! limited rate, while its newer samples wait. `refusals` then omits the offending series from
-//! later requests.
+//! The request is first halved by target, with both halves in flight at once, so that targets
+//! without rejected series can continue after a few round trips. The series of each remaining
+//! target are then bisected at a limited rate, while its newer samples wait. The `refusals` module
+//! then omits the offending series from later requests.
 //!
-//! Each accepted request earns credit for refused ones. A receiver that refuses everything
-//! therefore costs `CREDIT` requests, and then one for each batch.
+//! Each refused request uses up credit and each accepted one earns some; without credit, a refused
+//! request is dropped instead of bisected. A receiver that refuses everything therefore gets
+//! `CREDIT` requests, and after that only one for each batch.
 
 use super::answer::answer_text;
 use super::size::SMALL_BYTES;
@@ -20,31 +21,37 @@ use ahash::AHashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The initial credit: how many refused requests searches may cause before any request succeeds.
+/// The initial credit: the number of refused requests that the search for bad series may cause
+/// before any request succeeds.
 pub(super) const CREDIT: u32 = 64;
 const CREDIT_PER_TAKEN: u32 = 4;
 const CREDIT_MAX: u32 = 1_024;
-/// Searches are abandoned if more than this many compressed bytes are waiting for them.
+/// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
+/// many compressed bytes.
 const BYTES_APART_MAX: usize = 32 << 20;
-/// If a batch has more payloads than this, as after an outage, its search skips the rate limit and
-/// is bounded only by credit.
+/// If a batch has more request bodies than this, as after an outage, the search for its refused
+/// series is not rate-limited. Only the budget of refused requests (`search_credit`) bounds it
+/// then.
 const PAYLOADS_BACKLOG: usize = 100;
-/// A search is abandoned if its batch has more payloads than this, since every poll visits them
-/// all.
+/// The search for a batch's refused series is abandoned if the batch has more request bodies than
+/// this, since every poll iterates over them all.
 const PAYLOADS_MAX: usize = 10_000;
-/// A 429 that lasts this long while other requests succeed is a series limit, not a rate limit.
+/// If a request keeps getting 429 for this long while other requests succeed, the cause is taken to
+/// be the tenant's limit on series, not a rate limit.
 const SERIES_LIMIT_MS: u64 = 30_000;
 /// How long a 429 must last to count as a series limit if no other request succeeds, which happens
 /// when every request contains new series.
 const SERIES_LIMIT_ALONE_MS: u64 = 90_000;
-/// Retries of a single series before it is dropped, since a rate limit may hit it by chance.
+/// How often a request with a single series is retried after a 429 before the series is dropped.
+/// Several tries are needed because a rate limit may refuse it by chance.
 const SERIES_LIMIT_ATTEMPTS: u32 = 3;
 /// How long a single small series is retried after a 413.
 const SINGLE_MS_MAX: u64 = 30_000;
 const SINGLE_PAUSE_MS: u64 = 250;
 
 impl ShardQueue {
-    /// Takes a rate-limit token for the batch's next request, or returns when to try again.
+    /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
+    /// if the request may be sent, and otherwise the time at which to try again.
     pub(super) fn search_wait(&mut self, sequence: u64, now: Now) -> Option<u64> {
         let batch = self.window.get(sequence);
         // Only the first attempt at a bisection step needs a token.
@@ -67,8 +74,9 @@ impl ShardQueue {
             || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
     }
 
-    /// Prepares a set-aside or probe batch and returns whether its next request can be sent. Loops
-    /// because dropping refused series may empty a payload and bring the next one to the front.
+    /// Prepares a batch that isolates or retries refused series, and returns whether its next
+    /// request can be sent. Loops because dropping refused series may empty a payload and bring the
+    /// next one to the front.
     pub(super) fn prepare_apart(&mut self, sequence: u64, now: Now) -> bool {
         while !self.window.is_ahead(sequence) {
             let batch = self.window.get(sequence);
@@ -137,7 +145,9 @@ impl ShardQueue {
         self.taken_at_ms = now.monotonic_ms;
         self.size.taken(now.monotonic_ms);
         self.search_credit = (self.search_credit + CREDIT_PER_TAKEN).min(CREDIT_MAX);
-        // Batches that are set aside retry refused series too.
+        // If the payload contained previously refused series, they are now accepted. Such series
+        // are retried in `Probe` batches, and also in the separate batch of a target with refused
+        // series, where `is_filtered` marks the payloads.
         if (is_probe || payload.is_filtered) && !self.refusals.is_empty() {
             each_labels(payload, |target, labels| {
                 self.refusals.accept(target, labels);
@@ -193,7 +203,8 @@ impl ShardQueue {
             .slices
             .iter()
             .all(|slice| slice.target == payload.slices[0].target);
-        // An out-of-order sample does not mean that the series' next sample will be refused.
+        // Do not remember a series as refused if its sample was out of order, since its next sample
+        // may well be accepted.
         let was_out_of_order = match result {
             SendResult::Status { reason, .. } => is_out_of_order(reason),
             _ => false,
@@ -204,7 +215,8 @@ impl ShardQueue {
             each_labels(payload, |target, labels| {
                 refusals.refuse(target, labels, &answer, now.monotonic_ms);
             });
-            // The open batch was encoded before these series were known.
+            // The open batch was encoded before these series were known to be refused, so it must
+            // be filtered later.
             let target = payload.slices[0].target;
             if self.open.targets.contains_key(&target) && !self.unfiltered.contains(&target) {
                 self.unfiltered.push(target);

@@ -7,8 +7,8 @@ use crate::stats::DropCause;
 use crate::v2::rewrite::fit_first_version;
 
 impl ShardQueue {
-    /// Sends the due retries and remaining payloads of ordinary batches. Returns when the next is
-    /// due.
+    /// Sends the retries and remaining request bodies of ordinary batches that are due. Returns the
+    /// time at which the next one is due.
     pub(super) fn send_due(
         &mut self,
         now: Now,
@@ -18,7 +18,8 @@ impl ShardQueue {
         self.send_some(now, free, out, false)
     }
 
-    /// Sends the due payloads of searches and probes. Returns when the next is due.
+    /// Sends the due payloads of batches that search for or retry refused series. Returns when the
+    /// next is due.
     pub(super) fn send_apart(
         &mut self,
         now: Now,
@@ -80,8 +81,9 @@ impl ShardQueue {
         let payload = batch
             .payloads
             .front_mut()
-            .expect("BUG: an empty batch is active");
-        // The payload may have been encoded before the fallback to this form.
+            .expect("BUG: an unfinished batch has no payload");
+        // The payload may have been encoded before a fallback to another protocol version or
+        // compression.
         let form = self.negotiation.form();
         if form.compression == Compression::Snappy || form.message == Message::V1 {
             payload.transform(form, &mut self.compressor);
@@ -131,7 +133,8 @@ impl ShardQueue {
         !is_empty
     }
 
-    /// Splits a payload that exceeds a size limit learned after it was encoded.
+    /// Splits the batch's first request body if it exceeds a size limit that a 413 response
+    /// revealed after the body was encoded.
     fn cut_to_size(&mut self, sequence: u64) {
         let batch = self.window.get_mut(sequence);
         let payload = &batch.payloads[0];
@@ -159,7 +162,7 @@ impl ShardQueue {
             .is_some_and(|due| due <= now.monotonic_ms)
         {
             let interval_ms = match self.metadata.is_empty() {
-                // No scrape has brought metadata yet, so look again soon.
+                // No scrape has provided metadata yet, so check again soon.
                 true => self
                     .endpoint
                     .metadata_interval_ms
@@ -167,10 +170,11 @@ impl ShardQueue {
                 false => self.endpoint.metadata_interval_ms.max(1),
             };
             self.metadata_due_ms = Some(now.monotonic_ms + interval_ms);
-            // The new round replaces any metadata requests still unsent.
+            // The new metadata requests replace any that are still unsent.
             self.metadata_ready.clear();
             self.metadata.end_round();
-            // Remote write 2.0 sends metadata with each series instead.
+            // Remote write 2.0 needs no separate metadata requests, because it sends metadata with
+            // each series.
             let requests = match self.negotiation.form().message {
                 Message::V1 => self.metadata.requests(),
                 Message::V2 => Vec::new(),

@@ -1,14 +1,17 @@
 //! Adapts the request size limit, in samples and bytes, to 413 responses.
 //!
-//! A proxy's size limit may be temporary or permanent. Each 413 halves our limit. After a pause
-//! each success doubles it again, and the pause grows whenever that leads to another 413.
+//! A proxy's size limit may be temporary or permanent. Each 413 halves our limit. After a pause,
+//! each accepted request doubles the limit again, and the pause grows whenever doubling leads to
+//! another 413.
 
 /// The initial pause after a 413 before the limit may grow again.
 const PAUSE_MS_MIN: u64 = 1_000;
-/// The longest pause before the limit grows. A permanent limit causes one 413 per pause.
+/// The longest pause after a 413 before the request size limit may grow again. If the receiver's
+/// limit is permanent, there is one 413 after each pause.
 const PAUSE_MS_MAX: u64 = 10 * 60_000;
 
-/// No real receiver has a limit below this many compressed bytes.
+/// No real receiver limits requests to fewer than this many compressed bytes, so a 413 for a
+/// smaller request is probably transient.
 pub(super) const SMALL_BYTES: usize = 4 << 10;
 
 /// The current size limit for requests.
@@ -17,7 +20,7 @@ pub(super) struct SizeLimit {
     /// The configured maximum number of samples per request.
     configured: u32,
     samples: u32,
-    /// Compressed bytes; `None`: no limit is known.
+    /// The limit on a request's compressed size in bytes, or `None` if no limit is known.
     bytes: Option<usize>,
     grows_at_ms: u64,
     pause_ms: u64,
@@ -58,7 +61,8 @@ impl SizeLimit {
         let Some(bytes_max) = self.bytes else {
             return samples;
         };
-        // Parts compress a little worse than the whole.
+        // Tolerate a third more than the limit. The parts of a split request compress a little
+        // worse than the whole, and should not be split again for that.
         let by_bytes = samples as usize * bytes_max / (bytes - bytes / 4).max(1);
         let fitting = u32::try_from(by_bytes).unwrap_or(u32::MAX);
         fitting.min(self.samples).clamp(1, samples.max(1))
@@ -69,7 +73,7 @@ impl SizeLimit {
         self.ratio = (bytes.saturating_mul(1_000) / raw_bytes.max(1)).clamp(1, 2_000);
     }
 
-    /// Notes a 413 and returns whether the limit shrank.
+    /// Records a 413 response to a request of this size, and returns whether the size limit shrank.
     pub(super) fn refused(&mut self, samples: u32, bytes: usize, now_ms: u64) -> bool {
         if std::mem::take(&mut self.has_grown) || self.pause_ms == 0 {
             self.pause_ms = (self.pause_ms * 2).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
@@ -82,7 +86,8 @@ impl SizeLimit {
         self.samples < before
     }
 
-    /// Records an accepted request, and doubles the limit if the pause has passed.
+    /// Records an accepted request, and doubles the size limit if the pause after the last 413 has
+    /// passed.
     pub(super) fn taken(&mut self, now_ms: u64) {
         let Some(bytes) = self.bytes else {
             return;

@@ -1,10 +1,11 @@
-//! Tracks unacknowledged batches, which of them may be in flight together, and the low-water mark.
+//! Tracks unacknowledged batches, which of them may be in flight together, and the low-water mark:
+//! the log position before which everything is acknowledged.
 //!
 //! Targets with refused series are *set aside* in batches of their own, where their newer samples
-//! queue up without delaying other targets. Such batches and probes are called *apart*; all others
-//! are *plain*.
+//! queue up without delaying other targets. A *probe* is a batch that retries refused series. Both
+//! kinds are called *apart*; all other batches are *plain*.
 //!
-//! Two batches in flight never share a target, except for slices of one record and probes. The
+//! Two batches in flight never share a target, except for parts of one log record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
 
 use crate::batch::{OpenBatch, Payload, RecordSlice, Span};
@@ -32,28 +33,33 @@ pub(super) enum State {
 pub(super) enum Kind {
     /// An ordinary batch of samples read from the log.
     Plain,
-    /// Holds targets with refused series; their newer samples are appended.
+    /// A separate batch for targets that have refused series, so that they do not delay other
+    /// targets. Newer samples of these targets are appended to it.
     Aside,
-    /// Retries previously refused series to see whether they are accepted. No other batch has them.
+    /// A batch that retries previously refused series to see whether they are now accepted. These
+    /// series are left out of all other batches.
     Probe,
 }
 
 /// A closed batch whose samples are not all acknowledged or dropped yet.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The remaining payloads, in order. Only the first is ever in flight.
+    /// The request bodies still to be sent, in order. Only the first is ever in flight.
     pub(super) payloads: VecDeque<Payload>,
     pub(super) state: State,
     /// The number of failed attempts to send the first payload.
     pub(super) attempt: u32,
     pub(super) backoff: Backoff,
     pub(super) kind: Kind,
-    /// Set while the first payload is a test record of `check_arrival`, to the number of test
-    /// records already refused.
+    /// Set while the first payload is a single log record that is resent to test whether the
+    /// receiver stored an earlier attempt at the whole request. Holds the number of test records
+    /// already refused.
     pub(super) test_records_refused: Option<u32>,
-    /// Whether the search has narrowed to one target and bisects its series.
+    /// Whether the search for refused series has narrowed to one target and is bisecting its
+    /// series.
     pub(super) is_searched: bool,
-    /// Since when the first payload has been answered with 429 or 413.
+    /// The time since which every attempt to send the first payload has been answered with 429 or
+    /// 413.
     pub(super) limited_since_ms: Option<u64>,
     pub(super) timestamp_ms_oldest: i64,
     pub(super) timestamp_ms_newest: i64,
@@ -61,7 +67,8 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// A batch without targets that is due at once. `timestamps_ms` are its oldest and newest.
+    /// Creates a batch that is due at once, with an empty `targets` list. `timestamps_ms` are its
+    /// oldest and newest timestamps.
     pub(super) fn new(
         kind: Kind,
         payloads: VecDeque<Payload>,
@@ -101,8 +108,8 @@ impl Batch {
         self.test_records_refused = None;
     }
 
-    /// For each target, its newest record in the payloads after the first that the receiver may
-    /// already have.
+    /// For each target, the log position of its newest record that the receiver may already have
+    /// stored. Only the payloads after the batch's first one are considered.
     pub(super) fn latest_sent_behind(&self) -> AHashMap<u64, Position> {
         let behind = self.payloads.iter().skip(1);
         let sent = behind.filter(|payload| payload.may_have_arrived);
@@ -129,18 +136,21 @@ pub(crate) struct Window {
     front: u64,
     /// The sequence numbers of unfinished batches, in ascending order.
     active: Vec<u64>,
-    /// For each target in an unfinished batch: the number of such batches and its span of records.
+    /// For each target in an unfinished batch: the number of unfinished batches that contain it,
+    /// and the log positions of its first and last record in them.
     targets: AHashMap<u64, (u32, Span)>,
-    /// Targets that are set aside, each with the batch that has its latest samples.
+    /// Targets that have a separate batch because of refused series, each with the sequence number
+    /// of the batch that has its latest samples.
     aside: AHashMap<u64, u64>,
-    /// The number of unfinished batches that are set aside or probes.
+    /// The number of unfinished batches that isolate or retry refused series (`Aside` and `Probe`).
     apart: usize,
-    /// Caches a positive result of `conflicts` until a batch finishes or a target is set aside.
+    /// Whether the batch being filled was found to share a target with an unfinished batch, and so
+    /// must wait. Cached until a batch finishes or a target is moved to a separate batch.
     blocked: bool,
 }
 
 impl Window {
-    /// Whether a target is set aside.
+    /// Whether the target's samples go into a separate batch because of refused series.
     pub(super) fn is_aside(&self, target: u64) -> bool {
         !self.aside.is_empty() && self.aside.contains_key(&target)
     }
@@ -158,19 +168,19 @@ impl Window {
         &self.active
     }
 
-    /// The number of unfinished batches that are set aside or probes.
+    /// The number of unfinished batches that isolate or retry refused series (`Aside` and `Probe`).
     pub(super) fn apart(&self) -> usize {
         self.apart
     }
 
     pub(super) fn get(&self, sequence: u64) -> &Batch {
         let slot = &self.slots[(sequence - self.front) as usize];
-        slot.as_ref().expect("BUG: an active batch is done")
+        slot.as_ref().expect("BUG: a finished batch was accessed")
     }
 
     pub(super) fn get_mut(&mut self, sequence: u64) -> &mut Batch {
         let slot = &mut self.slots[(sequence - self.front) as usize];
-        slot.as_mut().expect("BUG: an active batch is done")
+        slot.as_mut().expect("BUG: a finished batch was accessed")
     }
 
     /// The sequence number of the batch that is waiting for the response to request `id`.
@@ -185,7 +195,8 @@ impl Window {
         firsts.map(Batch::first).min()
     }
 
-    /// The compressed size of all batches that are set aside or probes.
+    /// The compressed size of all batches that isolate or retry refused series (`Aside` and
+    /// `Probe`).
     pub(super) fn bytes_apart(&self) -> usize {
         if self.apart == 0 {
             return 0;
@@ -205,7 +216,7 @@ impl Window {
     }
 
     /// Whether `open` must wait because one of its targets is in an unfinished batch. Targets that
-    /// are set aside do not count.
+    /// have a separate batch because of refused series do not count.
     pub(super) fn conflicts(&mut self, open: &OpenBatch) -> bool {
         self.blocked = self.blocked
             || open.targets.iter().any(|(key, span)| {
@@ -216,10 +227,11 @@ impl Window {
         self.blocked
     }
 
-    /// Whether the first payload of a set-aside or probe batch must wait, because another batch has
-    /// older samples of its targets.
+    /// Whether a batch that isolates or retries refused series must wait to send its first payload,
+    /// because another batch has older samples of the same targets.
     pub(super) fn is_ahead(&self, sequence: u64) -> bool {
-        // `targets` does not count probes.
+        // The number of batches that `self.targets` records for each target includes this batch,
+        // unless this is a retry of refused series (`Probe`).
         let own = u32::from(self.get(sequence).kind != Kind::Probe);
         let is_shared = |slice: &&RecordSlice| {
             let there = self.targets.get(&slice.target);
@@ -238,7 +250,8 @@ impl Window {
         })
     }
 
-    /// Adds the just-closed batch `open`, draining its targets. Returns its sequence number.
+    /// Adds `open`, which has just been closed, as an unfinished batch and takes over its list of
+    /// targets. Returns the batch's sequence number.
     pub(super) fn push(
         &mut self,
         open: &mut OpenBatch,
@@ -257,7 +270,7 @@ impl Window {
         self.add(Batch { targets, ..batch })
     }
 
-    /// Adds a batch whose targets need no registering, and returns its sequence number.
+    /// Adds a batch without updating `self.targets`, and returns its sequence number.
     pub(super) fn add(&mut self, batch: Batch) -> u64 {
         let sequence = self.front + self.slots.len() as u64;
         self.apart += usize::from(batch.kind != Kind::Plain);
@@ -266,8 +279,9 @@ impl Window {
         sequence
     }
 
-    /// Moves the samples of these targets to a new `Aside` batch and returns its sequence number.
-    /// The old batch is finished if it is empty then.
+    /// Moves the samples of these targets from batch `sequence` to a new, separate batch for
+    /// targets with refused series, and returns the new batch's sequence number. The old batch is
+    /// removed if that leaves it empty.
     pub(super) fn set_aside(
         &mut self,
         sequence: u64,
@@ -301,7 +315,8 @@ impl Window {
         aside
     }
 
-    /// Moves the samples of targets that are set aside from the open batch to their batches.
+    /// For each target that has a separate batch because of refused series, moves its samples from
+    /// the batch being closed into that separate batch.
     pub(super) fn pass_on(
         &mut self,
         open: &mut OpenBatch,
@@ -331,7 +346,8 @@ impl Window {
         self.distribute(own, &groups, compressor);
     }
 
-    /// Gives each batch the samples of its targets. Halving keeps the cost logarithmic.
+    /// Gives each batch in `groups` the samples of its targets. Splitting `groups` in half at each
+    /// step means that a sample is recompressed only a logarithmic number of times.
     fn distribute(
         &mut self,
         mut payloads: VecDeque<Payload>,
@@ -349,10 +365,10 @@ impl Window {
         }
     }
 
-    /// Removes an empty batch, which lets the low-water mark advance.
+    /// Removes an empty batch, which lets the acknowledged position in the log advance.
     pub(super) fn finish(&mut self, sequence: u64) {
         let slot = &mut self.slots[(sequence - self.front) as usize];
-        let batch = slot.take().expect("BUG: a batch is done twice");
+        let batch = slot.take().expect("BUG: a batch was finished twice");
         self.apart -= usize::from(batch.kind != Kind::Plain);
         self.active.retain(|active| *active != sequence);
         for (key, _) in batch.targets {
@@ -364,7 +380,8 @@ impl Window {
             }
             if self.aside.get(&key) == Some(&sequence) {
                 self.aside.remove(&key);
-                // Another slice of its record may be set aside as well.
+                // The target may still have another separate (`Aside`) batch, which holds a
+                // different part of the same log record. Its newer samples then go there.
                 if self.targets.contains_key(&key)
                     && let Some(other) = self.aside_with(key)
                 {

@@ -17,9 +17,9 @@ const SCRAPED_S: u64 = 600;
 #[derive(Debug, Default)]
 struct Counts {
     taken: u32,
-    /// Failed through a fault, and so had to be retried.
+    /// Requests that failed through an injected fault, and so had to be retried.
     failed: u32,
-    /// Refused for their content or size.
+    /// Requests that were refused because of their content or size.
     refused: u32,
 }
 
@@ -181,7 +181,8 @@ proptest! {
     }
 }
 
-/// These seeds put a fault in the middle of a search, or of the check whether a request arrived.
+/// With these seeds, a fault occurs during a search for refused series, or during the check whether
+/// an earlier request was stored.
 #[test]
 fn faults_during_a_search_lose_nothing() {
     for seed in [
@@ -193,7 +194,9 @@ fn faults_during_a_search_lose_nothing() {
     }
 }
 
-/// Sums over many seeds, because a fault can prolong a single search.
+/// Checks that refused requests add at most a fifth to the requests needed. The counts are summed
+/// over many seeds, because in a single run an injected fault can prolong the search for refused
+/// series.
 #[test]
 fn requests_are_a_fifth_more_than_needed_at_most() {
     let (mut needed, mut refused_all) = (0, 0);

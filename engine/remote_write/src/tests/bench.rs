@@ -73,7 +73,7 @@ impl Source {
     }
 }
 
-/// The labels of one series of a `source`.
+/// The labels of series number `index` of test target number `target`.
 pub(super) fn series_of(target: usize, index: usize) -> Vec<(String, String)> {
     vec![
         ("__name__".to_owned(), format!("m{index}")),
@@ -81,7 +81,7 @@ pub(super) fn series_of(target: usize, index: usize) -> Vec<(String, String)> {
     ]
 }
 
-/// What a receiver must get for a scrape of a `source`.
+/// The series that a receiver must get for this scrape of a test target.
 pub(super) fn expected_series(scrape: &Scrape) -> impl Iterator<Item = TimeSeries> {
     let values = scrape.values.iter().enumerate();
     values.map(|(index, value)| TimeSeries {

@@ -1,4 +1,5 @@
-//! Checks that a constructed request decompresses to exactly the bytes of the encoded one.
+//! Checks that a request written directly in compressed form decompresses to exactly the bytes that
+//! `encode` produces.
 
 use super::model::{
     LabelMap, Plain, block, contradictory, label_map, layout, map, plain, scrape, target, whole,
@@ -16,21 +17,24 @@ use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The same request written uncompressed, as snappy, as zstd, and as zstd from packs.
+/// The same request written in four ways: uncompressed, as snappy, as zstd, and as zstd from blocks
+/// encoded in advance (`Pack`s).
 #[derive(Default)]
 struct Batch {
     raw: Vec<u8>,
     snappy: (Constructor, SnappyStream),
     zstd: (Constructor, ZstdStream),
-    /// The zstd stream written from packs (precoded blocks).
+    /// The encoder and zstd stream that write the request from series compressed in advance
+    /// (`Pack`s).
     packed: (Constructor, ZstdStream),
     builder: EditsBuilder,
     kept: AHashMap<Id, Arc<Edits>>,
 }
 
 impl Batch {
-    /// Writes the samples of `range` in all forms. `keep` selects the blocks whose edits are
-    /// cached.
+    /// Writes the samples of `range` to each version of the request: uncompressed, snappy, zstd,
+    /// and zstd from series compressed in advance. `keep` selects the blocks whose label
+    /// differences (`Edits`) are cached.
     fn add(
         &mut self,
         scrape: &Scrape,
@@ -77,7 +81,8 @@ impl Batch {
         self.add(scrape, all, Options::default(), |_| keeps_edits)
     }
 
-    /// Ends the request and checks that all forms agree. Returns the raw, snappy and zstd sizes.
+    /// Ends the request and checks that all compressed versions decompress to the uncompressed one.
+    /// Returns the uncompressed, snappy and zstd sizes.
     fn finish(&mut self) -> [usize; 3] {
         let snappy = self.snappy.1.finish();
         let decoded = snap::raw::Decoder::new().decompress_vec(&snappy).unwrap();
@@ -111,7 +116,7 @@ fn of_another(plain: &Plain, value: &str, timestamp_ms: i64) -> Scrape {
     scrape
 }
 
-/// The scrape of a target whose labels have the same lengths but differ in some letters.
+/// A copy of the scrape for a target whose labels have the same lengths but differ in some letters.
 fn of_a_replica(scrape: &Scrape, letters: u64, values: u64) -> Scrape {
     let mut scrape = scrape.clone();
     let mut changes = (0..64).cycle().map(|bit| letters >> bit & 1 == 1);
@@ -185,7 +190,8 @@ proptest! {
         batch.finish();
     }
 
-    /// Edits work on bytes, so entries need not be valid labels.
+    /// The differences between series' labels are computed on raw bytes, so the encoding must also
+    /// work for bytes that are not valid labels.
     #[test]
     fn blocks_of_any_bytes(
         entries in prop::collection::vec(prop::collection::vec(0_u8..3, 0..40), 1..8),
@@ -206,7 +212,7 @@ proptest! {
     }
 }
 
-/// A layout of `len` realistic series for one of two kinds of target.
+/// A list of `len` realistic series, for one of two kinds of target.
 fn like_targets(kind: usize, len: usize) -> Arc<Layout> {
     let names = ["instance".to_owned(), "job".to_owned()];
     let series: Vec<LabelMap> = (0..len)
@@ -237,7 +243,8 @@ proptest! {
             let instance = format!("host-{instance:06}.example:9100");
             for (value, at) in values.iter_mut().zip(0..) {
                 let is_changed = changed.rotate_left(at) & 7 == 0;
-                // Some of the highest bits, so that some values are short.
+                // Keep only a varying number of high bits, so that some values have few non-zero
+                // bytes.
                 let bits = bits.rotate_left(at) & (u64::MAX << (at * 5 % 64));
                 *value = if is_changed { f64::from_bits(bits) } else { *value };
             }
@@ -283,7 +290,8 @@ fn without(block: &Block, is_dropped: impl Fn(u32) -> bool) -> Arc<Block> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Slices begin and end both inside a pack's zstd blocks and at their boundaries.
+    /// Writes ranges of series that were compressed in advance (as a `Pack`). Some ranges begin and
+    /// end inside a zstd block, others at block boundaries.
     #[test]
     fn slices_of_packed_blocks(
         lens in prop::array::uniform2(1_usize..1_600),
@@ -329,7 +337,8 @@ proptest! {
     }
 }
 
-/// A label longer than a zstd block must be split, because no length code can express it.
+/// A label longer than a zstd block must be split, because zstd cannot encode a literal or match of
+/// that length.
 #[test]
 fn labels_longer_than_a_block() {
     let random = |n: u32| char::from(b'0' + (n.wrapping_mul(0x9e37_79b1) >> 26) as u8);

@@ -276,7 +276,8 @@ pub(super) fn decode_v2(raw: &[u8]) -> (WriteRequest, Vec<String>) {
     (request, symbols)
 }
 
-/// Decodes an uncompressed request of either version, recognising 2.0 by its leading symbol.
+/// Decodes an uncompressed request of either version. A 2.0 request is recognised by starting with
+/// the symbol table.
 pub(super) fn decode_any(raw: &[u8]) -> WriteRequest {
     match raw.first() {
         Some(0x22) => decode_v2(raw).0,

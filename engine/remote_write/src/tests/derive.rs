@@ -1,4 +1,5 @@
-//! Checks derived templates against external labels and write relabelling on plain label sets.
+//! Checks that the cached relabelling of blocks gives the same labels as applying external labels
+//! and write relabelling to plain label sets.
 
 use super::decode::{TimeSeries, decode};
 use super::model::{
@@ -48,7 +49,8 @@ fn rule() -> impl Strategy<Value = RuleConfig> {
                 action,
                 ..RuleConfig::default()
             };
-            // Some actions refuse settings that they do not use.
+            // Some relabelling actions reject settings that they do not use, so try several
+            // variants of the rule to find a valid one.
             let candidates = [
                 full.clone(),
                 RuleConfig {
@@ -133,7 +135,7 @@ proptest! {
         prop_assert_eq!(counts.relabel_dropped as usize, all - expected.len());
         prop_assert_eq!(&series, &expected);
 
-        // Another target with the same label names shares the blocks.
+        // A second target with the same label names uses the same blocks of series.
         let mut sibling = plain;
         let labels: LabelMap = sibling.scrape.target.labels.iter().map(|(name, value)| {
             let value = other.get(&**name).cloned().unwrap_or_else(|| value.to_string());

@@ -46,7 +46,7 @@ proptest! {
         prop_assert_eq!(counts.end, total);
         let count: usize = expected.iter().map(|series| series.exemplars.len()).sum();
         prop_assert_eq!(counts.exemplars as usize, count);
-        // Debug text, because NaN values of exemplars are not equal to themselves.
+        // Compare the `Debug` output, because NaN values of exemplars are not equal to themselves.
         let decoded = decode(&raw);
         prop_assert!(decoded.metadata.is_empty());
         prop_assert_eq!(format!("{:?}", decoded.series), format!("{expected:?}"));
@@ -106,7 +106,8 @@ proptest! {
         prop_assert_eq!(format!("{:?}", decode(&raw).series), format!("{floats:?}"));
     }
 
-    /// The log's reader rejects a record that contradicts its layout, but the encoder copes too.
+    /// The log's reader rejects a record that does not match its list of series, but the encoder
+    /// must handle one too.
     #[test]
     fn missing_values_and_entries_are_counted(
         mut plain in plain(),

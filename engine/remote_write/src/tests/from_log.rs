@@ -21,7 +21,7 @@ fn options() -> LogOptions {
         segment_bytes_min: 5_000,
         definition_ratio: 2,
         keyframe_every: 4,
-        // Only a few records fit, so a reader that is behind reads files.
+        // Only a few records fit in memory, so a reader that is behind has to read files.
         tail_bytes_max: 3_000,
         salt: 5,
         ..LogOptions::default()
@@ -43,7 +43,7 @@ struct World {
     wants_other: bool,
     read_files: bool,
     at_end: bool,
-    /// The (target, timestamp) of each record that a restart may have interrupted between slices.
+    /// The (target, timestamp) of each record that may have been only partly sent at a restart.
     cut: Vec<(String, i64)>,
 }
 
@@ -96,7 +96,7 @@ impl World {
         self.read_files |= self.reader.is_behind();
         for request in requests {
             for series in decode_body(&request.body).series {
-                // After a restart, the acknowledged slices of a partly sent record are resent.
+                // After a restart, the acknowledged parts of a partly sent record are resent.
                 let record = (series.labels[1].1.clone(), series.samples[0].1);
                 if self.cut.contains(&record) && self.sent.contains(&series) {
                     continue;
@@ -107,7 +107,8 @@ impl World {
         }
     }
 
-    /// Polls without read errors, and releases what is acknowledged.
+    /// Polls, asserts that there were no read errors, and lets the log release the acknowledged
+    /// records.
     fn send(&mut self) {
         self.poll();
         assert!(self.reader.take_error().is_none());
@@ -131,7 +132,8 @@ impl World {
         panic!("not drained: {:?}", self.queue.cursor());
     }
 
-    /// Stops cleanly and starts again. Recovery finishes only after a few more records.
+    /// Stops the log cleanly and reopens it. Its recovery is completed only after a few more
+    /// records have been appended.
     fn restart(&mut self) {
         self.log.close();
         self.write();
@@ -248,7 +250,8 @@ fn files_and_memory_are_both_read() {
 fn a_file_that_cannot_be_read_holds_back_and_one_that_is_gone_is_passed_over() {
     let mut world = World::new(3);
     let begin = world.log.end();
-    // The last segment must be open, so that the log ends where its last record does.
+    // Keep appending until the last segment has a record and is still being written, so that the
+    // log's end position is the end of its last record.
     while world.log.stats().records < 600 || world.log.end().offset == 0 {
         world.now_ms += 1;
         world.append();

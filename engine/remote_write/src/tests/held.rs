@@ -37,7 +37,7 @@ fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
         bench.scrape(&moved);
         bench.scrape(&own);
     };
-    // This scrape is from before the target moved away and came back.
+    // This scrape is logged before the target moves to another node and back.
     scrape(&mut bench);
     bench.queue.hold(7, &[1], bench.log.end());
     let held_from = bench.log.end();
@@ -49,7 +49,8 @@ fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
     assert_eq!(times(&first, "t2").len(), 6);
     assert_eq!(bench.queue.cursor().0, held_from);
     assert!(!bench.queue.is_drained());
-    // Another node waits for held records only if their target has moved on.
+    // Another node has to wait for this node's held-back records only if their target has since
+    // left this node.
     let end = bench.log.end();
     assert!(bench.queue.has_sent(end, true, &|_| true));
     assert!(!bench.queue.has_sent(end, true, &|_| false));
@@ -122,7 +123,8 @@ fn waits_may_be_resumed_in_any_order() {
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(64) })]
 
-    /// Handovers begin and end in any order, and no sample is sent before its release.
+    /// Checks that, in whatever order handovers begin and end, every sample arrives once and in
+    /// order, and no held-back sample is sent before its handover ends.
     #[test]
     fn every_sample_comes_once_and_in_order(seed: u64) {
         let mut rng = Rng(seed);

@@ -1,4 +1,4 @@
-//! Has a receiver refuse some series and checks how long the other series are delayed.
+//! Makes a receiver refuse some series, and checks how long the other series are delayed.
 
 use super::bench::{Bench, Source, name, source, status};
 use super::decode::decode_body;
@@ -16,7 +16,8 @@ const ANSWER_MS: u64 = 20;
 /// Whether the receiver refuses a target's series in a given round of scrapes.
 type Refused = fn(target: u64, series: u64, round: u64) -> bool;
 
-/// The longest time from a scrape to its arrival, by target, over ten rounds.
+/// Returns, for each target, the longest time from a scrape to its arrival at the receiver, over
+/// ten rounds of scrapes.
 fn lags(refused: Refused, series: u64) -> (BTreeMap<u64, u64>, Bench) {
     let mut settings = endpoint();
     settings.queue.batch_send_deadline_ms = DEADLINE_MS;

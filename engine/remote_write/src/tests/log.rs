@@ -8,7 +8,7 @@ use ringscrape_wal::tail::Entry;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A log in memory; each run of the process begins a segment.
+/// An in-memory log. Each simulated start of the process begins a new segment.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) entries: Vec<Entry>,
@@ -67,7 +67,7 @@ pub(super) fn dir() -> &'static Path {
     Path::new("/wal/shard-000")
 }
 
-/// Writes and syncs the pending bytes, as the log's driver does.
+/// Writes and syncs the log's pending bytes, as the log's I/O code does in production.
 pub(super) fn write_out(log: &mut ShardLog, storage: &MemoryStorage, now_ms: i64) {
     for write in log.take_writes(now_ms) {
         if let Write::Bytes {

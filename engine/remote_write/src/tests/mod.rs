@@ -1,4 +1,5 @@
-//! Tests the sender against plain models and scripted receivers.
+//! Tests the remote write sender against simple reference models and receivers with scripted
+//! responses.
 
 mod anything;
 mod bench;

@@ -92,8 +92,8 @@ fn field(tag: u8, content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Builds a block from the labels of `series`. Each of `target_names` becomes a hole, unless the
-/// series has its own label of that name.
+/// Builds a log block (`Block`) from the labels of `series`. Each of `target_names` becomes a
+/// placeholder for that target label, unless the series has its own label of that name.
 pub(super) fn block(
     target_names: &[String],
     series: &[LabelMap],
@@ -149,12 +149,14 @@ pub(super) fn whole(block: &Arc<Block>) -> Run {
 #[derive(Debug, Clone)]
 pub(super) struct Plain {
     pub(super) scrape: Scrape,
-    /// Labels by position: series of the values, then those of the staleness markers.
+    /// The labels of each sample in the scrape: first those of the values, then those of the
+    /// staleness markers.
     pub(super) labels: Vec<LabelMap>,
 }
 
 impl Plain {
-    /// What a receiver must get, in order, without write relabelling.
+    /// The series that a receiver must get for this scrape, in order, if there is no write
+    /// relabelling.
     pub(super) fn expected(&self, exemplars: bool) -> Vec<TimeSeries> {
         let scrape = &self.scrape;
         let none = OptionalColumns::default();
@@ -230,7 +232,8 @@ fn sides(values: u32) -> impl Strategy<Value = OptionalColumns> {
     (
         prop::collection::btree_map(0..values.max(1), timestamp(), 0..4),
         prop::collection::vec(exemplar, 0..4),
-        // Any histogram content will do, so use a single varint in field 1.
+        // The content of a histogram does not matter to these tests, so use a single varint in
+        // protobuf field 1.
         prop::collection::btree_map(0..values.max(1), 0_u8..128, 0..2),
         prop::collection::btree_set(0..values.max(1), 0..3),
     )
@@ -273,7 +276,8 @@ fn sides(values: u32) -> impl Strategy<Value = OptionalColumns> {
         })
 }
 
-/// Generates a scrape of one target from runs of random blocks, some of them staleness markers.
+/// Generates a scrape of one target from ranges of series in random blocks. Some ranges are
+/// staleness markers.
 pub(super) fn plain() -> impl Strategy<Value = Plain> {
     let blocks = prop::collection::vec(prop::collection::vec(label_map(1..5), 1..8), 1..4);
     let cuts = prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 4);
@@ -328,7 +332,8 @@ pub(super) fn plain() -> impl Strategy<Value = Plain> {
     )
 }
 
-/// A scrape that may lack values, or have staleness markers beyond the end of their block.
+/// Generates an inconsistent scrape, which may lack values or have staleness markers for series
+/// beyond the end of their block.
 pub(super) fn contradictory() -> impl Strategy<Value = Scrape> {
     (plain(), 0_usize..4, any::<bool>()).prop_map(|(Plain { mut scrape, .. }, cut, beyond)| {
         let len = scrape.values.len().saturating_sub(cut);

@@ -17,13 +17,14 @@ struct Model {
     now_us: u64,
     /// When each worker is free.
     free_at_us: Vec<u64>,
-    /// The requests in flight, as (end time, start time, load).
+    /// The requests in flight, as (end time, start time, outcome). The outcome is 0 for success, 1
+    /// for a 429 and 2 for a failure.
     flights: BinaryHeap<Reverse<(u64, u64, u8)>>,
     random: u64,
     retry_after_us: Option<u64>,
 }
 
-/// The counts of one `run`.
+/// Request statistics collected during one call of `Model::run`.
 #[derive(Debug, Default)]
 struct Seen {
     taken: u64,
@@ -31,7 +32,7 @@ struct Seen {
     failed: u64,
     slowest_us: u64,
     bound_max: u32,
-    /// Requests sent while a pause was in force.
+    /// The number of requests sent while the sender should have been pausing.
     sent_in_pause: u64,
 }
 
@@ -134,13 +135,15 @@ proptest! {
         seed in any::<u64>(),
     ) {
         let mut model = Model::new(Pace::new(1, 50), workers, service_us, seed);
-        // Give the limit enough time to grow, whatever the service time.
+        // Give the concurrency limit enough time to grow, however long the receiver takes per
+        // request.
         model.run(200 * service_us);
         let time_us = 200 * service_us;
         let seen = model.run(time_us);
         let possible = time_us * workers as u64 / (service_us + service_us / 8);
         prop_assert!(seen.taken * 10 >= possible * 8, "{seen:?} of {possible}");
-        // The tolerated delay, plus what a limit that is one too high adds.
+        // Allow for the extra latency that the sender tolerates, plus the additional wait while the
+        // concurrency limit is one too high.
         let longest_us = 3 * (service_us + DELAY_US.max(service_us));
         prop_assert!(seen.slowest_us <= longest_us, "{seen:?}, allowed {longest_us}");
     }
@@ -176,7 +179,8 @@ proptest! {
         model.limit = limit;
         model.run(40 * SECOND_US);
         let seen = model.run(300 * SECOND_US);
-        // The limit is probed twice a minute. A second request may start before the 429 arrives.
+        // Twice a minute the sender tries to exceed the receiver's limit. Each try may get two
+        // 429s, because a second request may start before the first 429 arrives.
         let probes = 300 * SECOND_US / CEILING_US + 1;
         prop_assert!(seen.limited <= 2 * probes, "{seen:?}");
         let possible = 300 * SECOND_US * limit as u64 / 22_500;

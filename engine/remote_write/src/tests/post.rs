@@ -1,4 +1,5 @@
-//! Tests the poster against an HTTP server on loopback with scripted responses.
+//! Tests `Poster`, which sends the requests, against an HTTP server on loopback with scripted
+//! responses.
 
 use super::bench::retry_after;
 use super::model::endpoint;
@@ -117,7 +118,8 @@ fn request(id: u64, body: &'static str, attempt: u32) -> ShardRequest {
 }
 
 impl Running {
-    /// The shard's next result, skipping allowances.
+    /// Waits for the result of the shard's next request, skipping messages about the shard's share
+    /// of the concurrency limit.
     async fn ended(&mut self, shard: usize) -> (RequestId, SendResult) {
         loop {
             match self.answers[shard].recv().await.unwrap() {
@@ -176,7 +178,7 @@ fn headers_are_those_of_remote_write_1_0() {
             ("user-agent", "ringscrape/1.2.3"),
             ("x-scope-orgid", "tenant"),
             ("content-length", "2"),
-            // ada:hunter2-secret
+            // The Base64 encoding of `ada:hunter2-secret`.
             ("authorization", "Basic YWRhOmh1bnRlcjItc2VjcmV0"),
         ] {
             let values: Vec<_> = first.get_all(name).iter().collect();
@@ -305,7 +307,7 @@ fn never_more_requests_than_the_endpoint_allows() {
         ids.sort_unstable();
         assert_eq!(ids, [0, 1, 2, 3, 4, 5]);
         assert_eq!(server.in_flight_max.load(Ordering::SeqCst), 2);
-        // The poster ends when its channel closes.
+        // The sending task ends when its request channel closes.
         drop(poster.requests);
         poster.run.await.unwrap();
     });

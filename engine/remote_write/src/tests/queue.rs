@@ -20,7 +20,8 @@ fn a_small_batch_waits_for_the_deadline_and_a_full_one_does_not() {
 
     bench.scrape(&b);
     assert!(bench.poll().is_empty());
-    // The batch becomes full, but must wait because `a` is still in flight.
+    // The batch becomes full, but cannot be sent while a request with samples of target `a` is
+    // still in flight.
     bench.scrape(&a);
     assert!(bench.poll().is_empty());
     assert_eq!(bench.queue.stats().samples_pending, 14);
@@ -31,7 +32,7 @@ fn a_batch_worth_a_request_waits_200_ms() {
     let mut large = endpoint();
     large.queue.samples_per_send_max = 20_000;
     let mut bench = Bench::new(large);
-    // 15,000 samples of some 53 bytes: more than 64 KiB.
+    // 15,000 samples of about 53 bytes each make a batch of more than 64 KiB.
     let big = source(1, 15_000);
     bench.scrape(&big);
     assert!(bench.poll().is_empty());
@@ -82,7 +83,7 @@ fn a_batch_goes_on_filling_while_no_request_is_free() {
     bench.scrape(&sources[1]);
     bench.scrape(&sources[2]);
     assert!(bench.poll_with(0).is_empty());
-    // The fourth would be 12 samples: it goes to the next batch.
+    // A fourth scrape would make 12 samples, which is too many, so it goes into the next batch.
     bench.scrape(&sources[3]);
     let request = bench.one();
     assert_eq!(request.samples, 9);
@@ -281,7 +282,7 @@ fn metadata_that_fails_is_sent_in_the_next_round() {
             bench.answer(&request, &status(code, ""));
         }
     }
-    // At 10, 70, 130 and 190 s.
+    // Metadata is sent at 10, 70, 130 and 190 s.
     assert_eq!(rounds, 4);
     let stats = bench.queue.stats();
     assert_eq!((stats.metadata_failed, stats.metadata_sent), (1, 3));

@@ -1,4 +1,5 @@
-//! Tests how the queue splits, searches and drops requests that a receiver refuses.
+//! Tests how the queue handles a request that the receiver refuses: it splits the request to find
+//! the offending series, and drops their samples.
 
 use super::bench::{Bench, Source, name, small, source, status};
 use super::decode::{TimeSeries, decode_body};
@@ -48,7 +49,8 @@ fn requests_fit_after_one_was_too_large_and_grow_again() {
     bench.scrape(&source(2, 1_000));
     let second = bench.run(receiver);
     assert!((4..8).contains(&second), "{second}");
-    // A transient fault refuses everything, down to single series.
+    // Simulate a transient fault: the receiver refuses every request, even one with a single
+    // series.
     let mut refusals = 40;
     bench.scrape(&source(3, 1_000));
     for _ in 0..400 {
@@ -83,7 +85,8 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(series, "{__name__=\"m777\", target=\"t1\"}");
     assert_eq!(answer, "400: label value too long");
 
-    // The series is now omitted and probed separately: with the next scrape, then after a minute.
+    // The refused series is now left out of normal requests. It is retried in a request of its own:
+    // first with the next scrape, then after a minute.
     for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 1)] {
         bench.now_ms += pause_ms;
         bench.scrape(&big);
@@ -103,7 +106,8 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(bench.queue.stats().series_refused, 0);
 }
 
-/// A queue whose receiver has refused the series `refused` once. Its target fills three requests.
+/// Returns a queue whose receiver has refused the series `refused` once, and the target of that
+/// series. One scrape of the target fills three requests.
 fn after_a_refusal(refused: &str) -> (Bench, Source) {
     let (mut bench, large) = (Bench::new(small()), source(1, 25));
     bench.queue.flush();
@@ -175,7 +179,8 @@ fn the_search_is_limited_in_requests_a_second() {
             bench.answer(&request, &status(400, "no"));
         }
     }
-    // The token bucket allows a burst of 5, and then 5 per second.
+    // The rate limit on requests that search for refused series allows a burst of 5, and then 5 per
+    // second.
     assert!((10..=16).contains(&count), "{count}");
 }
 

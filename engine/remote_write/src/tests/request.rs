@@ -1,4 +1,5 @@
-//! Checks which method compresses each of a series of requests, and that every body is correct.
+//! Checks which compression method is chosen for each of several consecutive requests, and that
+//! every body is correct.
 
 use super::model::{self, LabelMap, block, endpoint, layout, map, whole};
 use crate::derive::Deriver;
@@ -8,14 +9,16 @@ use ringscrape_wal::definition::Prefer;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
 
-/// How many requests the library compresses before construction is tried again.
+/// How many requests go through the compression library before the sender tries again to write a
+/// request directly in compressed form.
 const SEARCHED: usize = 64;
 
-/// How many requests written from packs are compared before packs are judged.
+/// How many requests are built from series compressed in advance (`Pack`), and compared in size
+/// with the compression library's output, before one of the two methods is chosen.
 const COMPARED: usize = 8;
 
 /// A scrape of several families that share the same random-looking object names. Each family is a
-/// separate block, so construction cannot match the names across families.
+/// separate block, so only the library compressor can match the names across families.
 fn scrape(families: usize, objects: usize) -> Scrape {
     let name = |object: usize| {
         let word = |n: usize| (object + n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 7;
@@ -43,10 +46,11 @@ enum Way {
 }
 use Way::{Constructed, Packed, Searched};
 
-/// Makes this many requests of the scrape, with rising timestamps, and returns their methods.
+/// Encodes `scrape` as a request `requests` times, with rising timestamps, and returns how each
+/// request was compressed.
 fn ways(request: &mut OpenRequest, scrape: &mut Scrape, requests: usize) -> Vec<Way> {
-    // Share one compressor across calls, just as a queue keeps its compressor when the form
-    // changes.
+    // Share one compressor across calls, just as a queue keeps its compressor when the protocol
+    // version or compression changes.
     thread_local!(static COMPRESSOR: RefCell<Compressor> = RefCell::default());
     let mut deriver = Deriver::new(&endpoint());
     let target = deriver.target(&scrape.target);
@@ -83,7 +87,8 @@ fn and_searched(others: &[Way], searched: usize) -> Vec<Way> {
 
 #[test]
 fn what_repeats_far_away_is_searched_and_now_and_then_compared() {
-    // With zstd, blocks that came twice are packed until that proves to be worse.
+    // With zstd, a block of series that was seen twice is compressed in advance (`Packed`), until
+    // that proves worse than using the compression library.
     let packed = [vec![Constructed, Searched], vec![Packed; COMPARED]].concat();
     for (compression, first) in [(Compression::Snappy, vec![]), (Compression::Zstd, packed)] {
         let mut scrape = scrape(10, 100);
@@ -99,7 +104,8 @@ fn what_repeats_far_away_is_searched_and_now_and_then_compared() {
     }
 }
 
-/// Pod names repeat their container names. The match search finds this, and the pack retains it.
+/// Pod names repeat their container names. The compressor finds these repeats, and they are kept
+/// when the block of series is compressed in advance (`Pack`).
 #[test]
 fn what_repeats_within_a_block_is_packed() {
     // The splitmix64 finaliser (Steele, Lea, Flood 2014) makes consecutive names unrelated.
@@ -142,7 +148,8 @@ fn what_repeats_close_by_is_constructed() {
     }
 }
 
-/// After a change of form, as when a receiver refuses zstd, earlier comparisons no longer apply.
+/// After the compression format changes, as when a receiver refuses zstd, the compression methods
+/// are compared by output size again at once.
 #[test]
 fn another_form_is_compared_at_once() {
     let mut far = scrape(10, 100);

@@ -39,7 +39,8 @@ fn no_request_is_repeated_after_a_4xx() {
     }
 }
 
-/// A documented deviation: the samples are not at fault, and an operator can fix the cause.
+/// These 4xx responses are retried, which is a documented deviation from the specification: the
+/// samples are not at fault, and an operator can fix the cause.
 #[test]
 fn errors_of_address_credentials_and_timing_are_retried() {
     for code in [401, 402, 403, 404, 405, 407, 408, 410, 425] {
@@ -52,7 +53,7 @@ fn errors_of_address_credentials_and_timing_are_retried() {
 fn requests_are_repeated_after_a_5xx_with_growing_pauses() {
     for code in [500, 502, 503, 504] {
         let repeated = repeated(small(), &status(code, ""));
-        // 30 ms, doubled up to 5 s.
+        // The pause starts at 30 ms and doubles up to 5 s.
         assert!((10..25).contains(&repeated), "{code}: {repeated}");
     }
 }
@@ -61,7 +62,7 @@ fn requests_are_repeated_after_a_5xx_with_growing_pauses() {
 #[test]
 fn a_receiver_that_is_not_reached_is_tried_every_two_seconds() {
     let away = SendResult::Unreached("connection refused".to_owned());
-    // 30 ms, doubled up to 2 s.
+    // The pause starts at 30 ms and doubles up to 2 s.
     let repeated = repeated(small(), &away);
     assert!((30..40).contains(&repeated), "{repeated}");
 }
@@ -96,8 +97,9 @@ fn samples_of_a_series_are_in_flight_one_after_the_other() {
     assert!(next.series[0].samples[0].1 > decode_body(&again.body).series[0].samples[0].1);
 }
 
-/// "Senders … can assume that no samples were written" without the headers. Such a 2xx comes from a
-/// receiver that does not support 2.0, so the request is resent as 1.0.
+/// Without the `-Written` response headers, "Senders … can assume that no samples were written". A
+/// 2xx without them comes from a receiver that does not support 2.0, so the request is resent as
+/// 1.0.
 #[test]
 fn in_2_0_a_missing_header_means_that_nothing_is_written() {
     let mut bench = Bench::new(version_2());
@@ -108,7 +110,8 @@ fn in_2_0_a_missing_header_means_that_nothing_is_written() {
     assert_eq!(bench.queue.stats().samples_sent, 10);
 }
 
-/// "… -Written headers … the number of successfully written": this applies to error responses too.
+/// The `-Written` response headers give "the number of successfully written" samples, in error
+/// responses too.
 #[test]
 fn in_2_0_the_headers_say_what_is_written() {
     for code in [200, 400] {
@@ -124,8 +127,8 @@ fn in_2_0_the_headers_say_what_is_written() {
     assert_eq!(bench.dropped(DropCause::Refused), 1);
 }
 
-/// "MUST NOT interpret the error message": unless the text is a known receiver's, only the status
-/// code decides what is sent next.
+/// Senders "MUST NOT interpret the error message". Unless the message is recognised as that of a
+/// known receiver, only the status code decides what is sent next.
 #[test]
 fn texts_do_not_decide() {
     for reason in ["", "try again", "please retry later", "503"] {

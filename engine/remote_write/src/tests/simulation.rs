@@ -106,7 +106,8 @@ struct World {
     faults_percent: u64,
     saved: (Position, Position),
     saved_at_ms: u64,
-    /// The low-water mark at the last `check_mark`.
+    /// The queue's low-water mark (the log position before which everything has been sent) at the
+    /// last call of `check_mark`.
     checked: Position,
     targets: Vec<Source>,
     /// Samples that are in the log for this endpoint.
@@ -224,14 +225,16 @@ impl World {
         }
     }
 
-    /// Checks that concurrent requests share a target only for different series of the same scrape.
+    /// Checks that two requests in flight contain the same target only if they hold different
+    /// series of the same scrape.
     fn check_no_target_twice(&self, series: &[TimeSeries]) {
         let identity = |series: &TimeSeries| (series.labels[1].1.clone(), series.samples[0].1);
         for flight in &self.flights {
             for there in &flight.series {
                 for here in series {
                     let (a, b) = (identity(there), identity(here));
-                    // Refused series are probed separately, so they are exempt.
+                    // Refused series are retried in separate requests, so this check does not apply
+                    // to them.
                     let is_apart = [here, there]
                         .iter()
                         .any(|series| self.receiver.poisoned.contains(&series.labels));
@@ -256,7 +259,8 @@ impl World {
                     retry_after_ms = self.rng.chance(30).then(|| self.rng.below(2_000));
                 } else {
                     (code, reason) = match self.receiver.take(flight.request.form, &flight.series) {
-                        // The samples are stored, but the response says otherwise.
+                        // Inject a fault: the samples are stored, but the response reports an
+                        // error.
                         (204, _) if faulty => (code, ""),
                         answer => answer,
                     };
@@ -279,7 +283,8 @@ impl World {
         }
     }
 
-    /// Checks that every sample before the low-water mark is stored at the receiver or was refused.
+    /// Checks that every sample before the queue's low-water mark (the log position before which
+    /// everything has been sent) is stored at the receiver or was refused.
     fn check_mark(&mut self) {
         let (low_water, highest_sent) = self.queue.cursor();
         assert!(low_water <= self.log.end() && highest_sent <= self.log.end());
@@ -370,10 +375,11 @@ fn new_queue(
     endpoint.queue.samples_per_send_max = 10;
     endpoint.queue.batch_send_deadline_ms = 500;
     endpoint.queue.requests_in_flight_max = REQUESTS_MAX;
-    // Keep the backoff short, so that a search delayed by many failures does not time out.
+    // Keep the backoff short, so that a search for refused series does not time out when many
+    // failures delay it.
     endpoint.queue.backoff_max_ms = 200;
     let mut options = queue_options(endpoint, cursor, run_start);
-    // High enough that searches never exhaust their budget.
+    // A rate limit this high is never reached by searches for refused series.
     options.isolation_requests_per_s = 1_000.0;
     ShardQueue::new(options, now)
 }
@@ -436,7 +442,8 @@ fn what_had_arrived_is_not_taken_for_lost() {
     simulate(13_932_482_310_204_845_792).expect("everything arrives");
 }
 
-/// With this seed, a batch split after a restart still holds a sample of a series already refused.
+/// With this seed, a batch that is split after a restart still holds a sample of a series that the
+/// receiver has already refused.
 #[test]
 fn a_probe_waits_for_older_samples_of_its_series() {
     simulate(6_708_633_649_828_910_823).expect("everything arrives");

@@ -1,4 +1,5 @@
-//! Makes a part of a segment unreadable and checks that the records around it are sent.
+//! Makes a byte range of a log segment unreadable and checks that the records before and after it
+//! are sent.
 
 use super::log::{dir, write_out};
 use super::model::{layout, scrape};

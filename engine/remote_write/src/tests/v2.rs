@@ -1,4 +1,5 @@
-//! Checks that a 2.0 request holds the same samples as the 1.0 request, whole and in slices.
+//! Checks that a remote write 2.0 request holds the same samples as the 1.0 request, whether a
+//! scrape is encoded whole or in several ranges.
 
 use super::decode::{Metadata as Decoded, TimeSeries, WriteRequest, decode, decode_v2};
 use super::model::{
@@ -18,7 +19,7 @@ use ringscrape_wal::scrape::{Scrape, SideTimestamp};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The same samples in both versions.
+/// A remote write 1.0 request and a 2.0 request that are filled with the same samples.
 struct Both {
     deriver: Deriver,
     metadata: Metadata,
@@ -48,7 +49,8 @@ impl Both {
         let counts = self
             .second
             .encode(scrape, &known.labels, range.clone(), options, second);
-        // Where `bytes_max` stops differs by version, so encode the same range without a limit.
+        // The two versions reach `bytes_max` at different samples. So encode as 1.0, without a size
+        // limit, exactly the range that the 2.0 request took.
         let plain = Options {
             bytes_max: 0,
             ..options
@@ -72,7 +74,7 @@ impl Both {
 }
 
 fn text(series: &[TimeSeries]) -> String {
-    // Debug text, because NaN values of exemplars are not equal to themselves.
+    // Compare the `Debug` output, because NaN values of exemplars are not equal to themselves.
     format!("{series:?}")
 }
 
@@ -121,7 +123,8 @@ proptest! {
         }
     }
 
-    /// Where `bytes_max` stops must depend on the content, not on the symbols already in the table.
+    /// The sample at which encoding reaches `bytes_max` must depend only on the scrape, not on the
+    /// symbols that are already in the symbol table.
     #[test]
     fn slices_are_the_same_whatever_came_before(
         plain in plain(),
@@ -190,7 +193,7 @@ fn series_have_the_metadata_of_their_family() {
         "g", "g_sum", "c_total", "o_total", "h_bucket", "h_sum", "unlike", "stranger",
     ]);
     let first = block(&job, &series, &families);
-    // The second block of a large family.
+    // The second block of a large family, which has no metadata of its own.
     let second = block(&job, &names(&["h_bucket", "h_count"]), &[]);
     let mut both = Both::new(&endpoint(), Compression::Snappy);
     for block in [&first, &second] {
@@ -275,7 +278,7 @@ fn symbols_stay_while_they_are_used_and_go_when_they_are_not() {
     let (count, len) = request(&mut both, &one, 0);
     assert_eq!(count, 1 + 1 + 200 + 4);
     for number in 1..30 {
-        // The table may still contain the `instance` values of earlier requests.
+        // The symbol table may still contain the `instance` values of earlier requests.
         let (symbols, _) = request(&mut both, &one, number);
         assert!(symbols <= count + 29, "{symbols}");
     }

@@ -42,7 +42,8 @@ fn metadata_goes_with_the_series_and_in_no_request_of_its_own() {
     assert!(metadata.len() == 10 && metadata.iter().all(|it| it.kind == 0));
 }
 
-/// Batches are resent at once and in order. Later ones use 1.0 too, with separate metadata.
+/// If the receiver supports only remote write 1.0, the batches sent as 2.0 are resent as 1.0, at
+/// once and in order. Later batches use 1.0 too, with metadata in separate requests.
 #[test]
 fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
     for (refusal, text) in [
@@ -115,7 +116,7 @@ fn what_a_receiver_has_not_written_is_counted_and_said_once() {
         answer: "200:".to_owned(),
     };
     assert_eq!(bench.queue.take_notices(), [notice]);
-    // A count above the number of samples is capped.
+    // If the `-Written` header reports more samples than were sent, only those sent are counted.
     bench.send(&source(0, 10), &written(200, "", u64::MAX));
     assert_eq!(bench.queue.stats().samples_sent, 31);
 }

@@ -18,9 +18,10 @@ const WINDOW: usize = 64;
 /// The maximum size of the varint that holds a series' length.
 const HEAD_LEN_MAX: usize = 4;
 
-/// Series that are sampled to choose between the previous series and the previous row.
+/// The number of series sampled to choose what to diff against: the previous series, or the same
+/// series in an earlier target's scrape.
 const TRIED: usize = 16;
-/// The choice is made again after this many series.
+/// The choice of what to diff against is made again after this many series.
 const TRIED_FOR: u32 = 256;
 /// The estimated compressed size of a series whose length differs from the one it is compared with.
 const UNLIKE_COST: u32 = 24;
@@ -34,15 +35,18 @@ pub(super) struct Row {
     pub(super) distance: usize,
 }
 
-/// Compresses the encoded `series` into `sink`. `rows` lists the scrapes in it, in order.
+/// Compresses the encoded `series` into `sink`. `rows` lists where each scrape starts in `series`,
+/// in order.
 pub(super) fn write<S: Sink>(sink: &mut S, series: &mut Buffer, rows: &[Row]) {
     let end = series.len();
-    // A window may reach beyond the end.
+    // Use the padded buffer, because a comparison of `WINDOW` bytes may reach beyond the last
+    // series.
     let bytes = series.with_room();
     let (mut before, mut before_len) = (0, 0);
     let mut rows = rows.iter().peekable();
-    // The distance to the similar row, the chosen offset (0 for the previous series), and the
-    // number of series until the next choice.
+    // `distance` is how many bytes back a similar earlier scrape lies. `chosen` is the distance
+    // that series are diffed at, or 0 to diff against the previous series. `left` is the number of
+    // series until that choice is made again.
     let (mut distance, mut chosen, mut left) = (0, 0, 0);
     let mut at = 0;
     while at < end {
@@ -100,8 +104,8 @@ fn like_before<S: Sink>(
     }
 }
 
-/// Whether the next few series compress better against the row `distance` bytes earlier than
-/// against their predecessors.
+/// Whether the next few series compress better against the earlier scrape `distance` bytes back
+/// than against their predecessors.
 fn row_costs_less(bytes: &[u8], mut before: usize, mut at: usize, distance: usize) -> bool {
     let far = if distance < 1 << 16 { 3 } else { 5 };
     let (mut near_cost, mut row_cost) = (0, 0);
@@ -164,8 +168,8 @@ fn equal(bytes: &[u8], (old, new): (usize, usize), len: usize) -> usize {
     at.min(len)
 }
 
-/// Writes the `len` bytes at `new` as literals and matches against those `distance` earlier, at
-/// `old`.
+/// Writes the `len` bytes at offset `new` as literals and matches, by comparing them with the bytes
+/// at offset `old`, which is `distance` bytes earlier.
 #[inline]
 fn compare<S: Sink>(
     sink: &mut S,

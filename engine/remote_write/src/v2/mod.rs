@@ -1,13 +1,13 @@
 //! Encodes scrapes as remote write 2.0 requests, whose labels refer to a symbol table.
 //!
-//! In reading order: `symbols` is a request's symbol table. `references` interns a block's strings
-//! once, and `resolved` maps them to the open request's symbol numbers. `series` encodes a scrape,
-//! `request` assembles the body and `alike` compresses it. `rewrite` reads or splits a finished
-//! request, or converts it to 1.0.
+//! The modules, in reading order: `symbols` is a request's symbol table. `references` interns the
+//! strings of a block of series once, and `resolved` maps them to the symbol numbers of the request
+//! being built. `series` encodes a scrape, `request` assembles the body and `alike` compresses it.
+//! `rewrite` reads or splits a finished request, or converts it to 1.0.
 //!
 //! Source: Prometheus remote write specification 2.0,
-//! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>, and
-//! prometheus/prometheus prompb/io/prometheus/write/v2/types.proto.
+//! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>, and prometheus/prometheus
+//! prompb/io/prometheus/write/v2/types.proto.
 
 pub(super) mod alike;
 pub(super) mod request;

@@ -19,28 +19,32 @@ use std::sync::Arc;
 
 /// A symbol table larger than this is not kept for the next request.
 const SYMBOLS_BYTES_MAX: usize = 1 << 20;
-/// Approximate limit on the memory of resolved references kept for the next request.
+/// The approximate memory limit for the encoded label references (`Resolved`) that are cached for
+/// the next request.
 const RESOLVED_BYTES_MAX: usize = 8 << 20;
-/// The symbol table is kept if at most one in this many of its bytes is unused. Its compressed form
-/// is reused if at most one in this many bytes is new.
+/// The symbol table is kept for the next request if at most `1 / UNUSED_KEPT` of its bytes are
+/// unused. Its compressed form is reused if at most the same fraction of its bytes is new.
 const UNUSED_KEPT: usize = 8;
-/// How many recent scrapes are searched for one with the same layout and size as the current one.
+/// How many recent scrapes are searched for one with the same series and size as the current
+/// scrape, which can then be compressed as a diff against it.
 const KINDS_COMPARED: usize = 16;
-/// Unused symbols are removed before sending if they exceed one in this many bytes of the table.
+/// Unused symbols are removed before sending if they make up more than `1 / UNUSED_SENT` of the
+/// symbol table's bytes.
 const UNUSED_SENT: usize = 4;
 
 /// A request that is being written.
 #[derive(Debug, Default)]
 pub(crate) struct SymbolRequest {
     series: Series,
-    /// `timeseries` fields.
+    /// The request's encoded `timeseries` fields.
     out: Buffer,
     snappy: SnappyStream,
     /// A cached, compressed prefix of the symbol table, and its uncompressed length.
     first_symbols: (Bytes, usize),
-    /// The scrapes in `out`.
+    /// Where each scrape's series start in the encoded output, `out`.
     rows: Vec<Row>,
-    /// For each scrape in `out`: its layout ID, number of samples and size in bytes.
+    /// For each scrape in the request: the ID of its list of series (`Layout`), its number of
+    /// samples and its size in bytes.
     kinds: Vec<(Id, u32, usize)>,
 }
 
@@ -53,7 +57,8 @@ impl SymbolRequest {
         }
     }
 
-    /// Writes the samples at `range` of a scrape: see `Series::encode`.
+    /// Adds the samples of a scrape whose indices are in `range` to the request. See
+    /// `Series::encode`.
     pub(crate) fn encode(
         &mut self,
         scrape: &Scrape,

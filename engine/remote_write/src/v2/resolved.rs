@@ -1,4 +1,5 @@
-//! Encodes the label references of a block's entries with the open request's symbol numbers.
+//! Encodes the labels of a block's series as symbol numbers of the remote write 2.0 request that is
+//! being built.
 
 use super::symbols::Symbols;
 use super::{TAG_HELP, TAG_METADATA, TAG_TYPE, TAG_UNIT};
@@ -15,16 +16,17 @@ const UNKNOWN: u32 = u32::MAX;
 /// The metadata index of a series without metadata.
 const NO_METADATA: u32 = u32::MAX;
 
-/// The end offsets of one series in `Resolved::bytes` and `Resolved::holes`.
+/// Where one series ends in `Resolved::bytes` (its encoded labels) and in `Resolved::holes` (its
+/// placeholders for target labels).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) bytes_end: u32,
     pub(super) holes_end: u32,
-    /// The index of the series' field in `Resolved::metadata`, or `NO_METADATA`.
+    /// The index of the series' encoded metadata in `Resolved::metadata`, or `NO_METADATA`.
     metadata: u32,
 }
 
-/// A range of a block's entries, with labels and metadata encoded as symbol numbers.
+/// A range of a block's series, with labels and metadata encoded as symbol numbers.
 #[derive(Debug)]
 pub(super) struct Resolved {
     /// Packed symbol references, excluding the target's labels, followed by `ROOM` bytes of
@@ -33,16 +35,17 @@ pub(super) struct Resolved {
     /// The offsets in `bytes` at which the references to the target's labels are inserted.
     pub(super) holes: Vec<Hole>,
     pub(super) entries: Vec<Entry>,
-    /// `metadata` fields.
+    /// The encoded protobuf `metadata` fields, one per metric family.
     metadata: Vec<Vec<u8>>,
-    /// The distinct symbol numbers that these entries use.
+    /// The distinct symbol numbers that these series use.
     numbers: Vec<u32>,
     /// The last request for which these symbols were marked as used.
     request: u32,
 }
 
 impl Resolved {
-    /// Assigns symbol numbers to the strings of `entries`. `scratch` is a reusable buffer.
+    /// Assigns symbol numbers to the strings of the series in the range `entries`. `scratch` is a
+    /// reusable buffer.
     pub(super) fn new(
         references: &References,
         entries: Range<u32>,
@@ -126,7 +129,7 @@ impl Resolved {
         }
     }
 
-    /// Marks all its symbols as used by the current request.
+    /// Marks all symbols that these series refer to as used by the current request.
     pub(super) fn mark(&mut self, symbols: &mut Symbols) {
         if self.request != symbols.request() {
             self.request = symbols.request();
@@ -136,7 +139,8 @@ impl Resolved {
         }
     }
 
-    /// Where entry `index` begins in `bytes` and in `holes`.
+    /// Where series `index` begins in `bytes` (the encoded labels) and in `holes` (the placeholders
+    /// for target labels).
     pub(super) fn start(&self, index: u32) -> (usize, usize) {
         match index.checked_sub(1) {
             None => (0, 0),

@@ -15,7 +15,8 @@ use crate::wire::{
 };
 use std::ops::Range;
 
-/// The first byte of `Histogram.start_timestamp`, field 17; `Sample.start_timestamp` is field 3.
+/// The first byte of the protobuf tag of `Histogram.start_timestamp`, which is field 17. In a
+/// `Sample`, the start timestamp is field 3.
 const TAG_HISTOGRAM_START: u64 = 0x88;
 const TAG_SAMPLE_START: u64 = 0x18;
 

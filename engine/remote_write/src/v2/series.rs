@@ -1,9 +1,9 @@
 //! Encodes a scrape as the `timeseries` fields of a remote write 2.0 request.
 //!
-//! As in 1.0, every sample becomes one `TimeSeries` message: label references (with the target's
-//! inserted at the holes), one sample or native histogram, exemplars and metadata. A block's
-//! strings are resolved to symbol numbers on first use, and the result is copied for every further
-//! target that has the block.
+//! As in 1.0, every sample becomes one `TimeSeries` message: label references (including those of
+//! the target's labels), one sample or native histogram, exemplars and metadata. The strings of a
+//! block of series are resolved to symbol numbers on first use, and the result is copied for every
+//! further target that shares the block.
 
 use super::resolved::{ROOM, Resolved};
 use super::symbols::Symbols;
@@ -20,7 +20,8 @@ use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The approximate size of a 1.0 series excluding its labels, used to apply `bytes_max`.
+/// The approximate size of a remote write 1.0 series excluding its labels. Used to estimate when a
+/// request reaches its size limit, `Options::bytes_max`.
 const SAMPLE_BYTES: usize = 40;
 
 /// The symbol references of a target's labels, resolved on demand.
@@ -69,7 +70,8 @@ impl TargetReferences {
 #[derive(Debug, Default)]
 pub(super) struct Series {
     pub(super) symbols: Symbols,
-    /// Cached resolved entries, keyed by (`References` ID, first entry, number of entries).
+    /// A cache of series whose labels are encoded as symbol numbers. The key is the ID of a block's
+    /// interned strings (`References`), the index of the first series and the number of series.
     resolved: AHashMap<(Id, u32, u32), Resolved>,
     resolved_cost: usize,
     target: TargetReferences,
@@ -86,14 +88,14 @@ impl Series {
         self.resolved_cost = 0;
     }
 
-    /// Approximate memory used by the cached resolved entries.
+    /// The approximate memory, in bytes, of the cache of encoded label references.
     pub(super) fn cost(&self) -> usize {
         self.resolved_cost
     }
 
-    /// Writes the samples at `range` (within `0..positions(scrape)`): see `encode::encode`. The
-    /// point at which `Options::bytes_max` stops it depends on the content, not on the symbol
-    /// table.
+    /// Writes the samples of a scrape whose indices are in `range`, like `encode::encode` does for
+    /// 1.0. Stops early at the size limit `Options::bytes_max`, at a sample that depends only on
+    /// the scrape and not on the symbol table.
     pub(super) fn encode(
         &mut self,
         out: &mut Buffer,
@@ -132,8 +134,8 @@ impl Series {
                 continue;
             };
             let key = (references.id, first, len);
-            // Number the target's labels first: every series has them, and small varints are
-            // shorter.
+            // Give the target's labels the lowest symbol numbers: every series refers to them, and
+            // small numbers make shorter varints.
             for label in &references.labels {
                 let labels = &scrape.target.labels;
                 self.target.resolve(*label, labels, &mut self.symbols);
@@ -164,7 +166,8 @@ impl Series {
         counts
     }
 
-    /// Removes and returns the cached entries for `key`, or resolves them if they are not cached.
+    /// Takes the encoded label references for `key` out of the cache, or encodes them if they are
+    /// not cached.
     fn resolve(&mut self, references: &References, key: (Id, u32, u32)) -> Resolved {
         if let Some(mut resolved) = self.resolved.remove(&key) {
             resolved.mark(&mut self.symbols);
@@ -176,7 +179,7 @@ impl Series {
         new
     }
 
-    /// Writes the series of `part`.
+    /// Writes one range of a scrape's series, described by `part`, to `out`.
     fn part(
         &mut self,
         out: &mut Buffer,
@@ -350,13 +353,13 @@ impl Series {
     }
 }
 
-/// A range of entries to be written, with the scrape they belong to.
+/// A range of series to be written, with the scrape they belong to.
 struct Part<'a> {
     scrape: &'a Scrape,
     options: Options,
-    /// Indices into the `Resolved`.
+    /// The range of the series in `Resolved::entries`.
     entries: Range<u32>,
-    /// The position in the scrape of the first entry.
+    /// The index of the first of these series within the scrape.
     position: u32,
 }
 

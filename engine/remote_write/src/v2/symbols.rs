@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Debug, Clone, Copy)]
 struct Symbol {
-    /// The start of the symbol's string in `fields`.
+    /// The offset at which the symbol's string starts in the encoded table, `Symbols::fields`.
     start: u32,
     end: u32,
     /// The last request that used the symbol.
@@ -19,7 +19,7 @@ struct Symbol {
 /// A symbol table. Symbol 0 is always the empty string.
 #[derive(Debug)]
 pub(super) struct Symbols {
-    /// `symbols` fields in the order of their numbers.
+    /// The encoded protobuf `symbols` fields, in order of symbol number.
     fields: Vec<u8>,
     symbols: Vec<Symbol>,
     /// Symbol numbers by the hash of their string.
@@ -28,7 +28,7 @@ pub(super) struct Symbols {
     others: AHashMap<Box<str>, u32>,
     /// A counter that identifies the current request.
     request: u32,
-    /// How many bytes of `fields` the current request uses.
+    /// How many bytes of the encoded symbol table the current request uses.
     used_len: usize,
 }
 
@@ -80,7 +80,7 @@ impl Symbols {
         &self.fields
     }
 
-    /// How many bytes of `fields` the current request uses.
+    /// How many bytes of the encoded symbol table the current request uses.
     pub(super) fn used_len(&self) -> usize {
         self.used_len
     }

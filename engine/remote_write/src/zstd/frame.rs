@@ -36,7 +36,7 @@ pub(super) struct FrameCoder {
 }
 
 impl FrameCoder {
-    /// Discards the open frame.
+    /// Discards the frame that is being written.
     pub(super) fn clear(&mut self) {
         self.at = 0;
     }
@@ -62,8 +62,8 @@ impl FrameCoder {
             self.end(BLOCK_CODED, end);
             return;
         }
-        // Compression did not shrink the block, so store it raw. That needs the frame decoded, but
-        // happens only rarely, for short blocks.
+        // Compression did not shrink the block, so store it raw. Recovering its bytes requires
+        // decoding the frame so far, but this happens only rarely, for short blocks.
         self.literals.start();
         self.sequences.undo(latest);
         let mut source = self.content(before);
@@ -72,8 +72,8 @@ impl FrameCoder {
         self.raw(&source[before..]);
     }
 
-    /// Writes the literals section at `start`, then the sequences section unless it is precoded.
-    /// Returns the end offset.
+    /// Writes the literals section at `start`, then the sequences section unless that was encoded
+    /// in advance. Returns the end offset.
     ///
     /// The work is mostly variable shifts, so using BMI2 where available saves a quarter of the
     /// time.
@@ -86,7 +86,7 @@ impl FrameCoder {
     ) -> usize {
         #[cfg(target_arch = "x86_64")]
         if is_x86_feature_detected!("bmi2") && is_x86_feature_detected!("lzcnt") {
-            // SAFETY: both features were detected above.
+            // SAFETY: the CPU features that `sections_bmi2` requires were detected above.
             return unsafe { self.sections_bmi2(code, sequences, literals, start) };
         }
         self.sections_inline(code, sequences, literals, start)
@@ -123,8 +123,9 @@ impl FrameCoder {
         }
     }
 
-    /// Writes block number `block` with precoded sequences from `fixed`. The caller guarantees that
-    /// the result is smaller than the uncompressed block.
+    /// Writes a block from `literals` and block number `block` of `fixed`, which holds sequences
+    /// that were encoded in advance. The caller guarantees that the result is smaller than the
+    /// uncompressed block.
     pub(super) fn fixed_block(&mut self, fixed: &Fixed, block: usize, literals: &[u8]) {
         let start = self.begin(2 * literals.len() + fixed.len(block) + HEAD_LEN_MAX);
         let code = match fixed.literals() {
@@ -136,7 +137,8 @@ impl FrameCoder {
         self.end(BLOCK_CODED, end);
     }
 
-    /// Whether `distance` is the most recent match offset, so that a precoded block can repeat it.
+    /// Whether `distance` is the most recent match offset, so that a block encoded in advance can
+    /// use it as a repeat offset.
     pub(super) fn is_at(&self, distance: usize) -> bool {
         self.at > 0 && self.sequences.is_at(distance)
     }

@@ -17,7 +17,8 @@ const LOG_MIN: u32 = 5;
 struct Change {
     /// Adding this to the state gives the number of bits to write, in the upper 16 bits.
     bits: u32,
-    /// Adding this to the state's unwritten bits gives the index of the next state in `states`.
+    /// To get the index of the next state in `Fse::states`, shift the written bits out of the
+    /// current state and add this.
     place: i32,
 }
 
@@ -26,7 +27,8 @@ struct Change {
 pub(super) struct Fse {
     log: u32,
     changes: [Change; SYMBOLS_MAX],
-    /// The next states, grouped by symbol. Each symbol has as many as its entry in `shares`.
+    /// The next states, grouped by symbol. Each symbol has as many states as its normalised count
+    /// in `shares`.
     states: Vec<u16>,
     /// Each symbol's normalised count, which is its number of states. 0 means it cannot be encoded.
     shares: [u16; SYMBOLS_MAX],
@@ -35,7 +37,8 @@ pub(super) struct Fse {
 
 impl Fse {
     /// Builds a table for `counts` with an accuracy log of at most `log_max`. If only one symbol
-    /// occurs, the table uses RLE mode: the symbol takes no bits and is its own description.
+    /// occurs, the table uses RLE mode: the symbol takes no bits, and the table description is just
+    /// that symbol.
     pub(super) fn new(counts: &Counts, log_max: u32) -> Self {
         let present = counts.iter().filter(|count| **count > 0).count();
         let mut shares = [0; SYMBOLS_MAX];
@@ -64,7 +67,8 @@ impl Fse {
             .enumerate()
             .filter(|(_, share)| *share > 0)
         {
-            // Encoding writes low bits of the state until the rest is in `share..2 * share`.
+            // Encoding a symbol shifts out low bits of the state until the remainder is in
+            // `share..2 * share`, where `share` is the symbol's normalised count.
             let bits_max = log - u32::from(share).ilog2();
             changes[symbol] = Change {
                 bits: (bits_max << 16).wrapping_sub(u32::from(share) << bits_max),
@@ -156,9 +160,13 @@ fn divide(counts: &Counts, size: u32, shares: &mut [u16; SYMBOLS_MAX]) {
             left -= i32::from(*share);
         }
     }
-    // The rounding error goes to the largest shares, where it costs least.
+    // Correct the rounding error by adjusting the largest normalised counts, where a change costs
+    // least.
     while left != 0 {
-        let largest = shares.iter_mut().max().expect("BUG: no symbols");
+        let largest = shares
+            .iter_mut()
+            .max()
+            .expect("BUG: the FSE table has no symbols");
         let change = left.max(-(i32::from(*largest) / 4).max(1));
         *largest = (i32::from(*largest) + change) as u16;
         left -= change;
@@ -175,7 +183,8 @@ fn describe(shares: &[u16; SYMBOLS_MAX], log: u32) -> Vec<u8> {
     while left > 0 {
         let share = u32::from(shares[symbol]);
         symbol += 1;
-        // The value is in `0..=left + 1`, and the smallest values take one bit fewer.
+        // With `left` states still unassigned, the number to write is in `0..=left + 1`. The
+        // smallest numbers take one bit fewer.
         let number = share + 1;
         let len = (left + 1).ilog2() + 1;
         let short = (1 << len) - 1 - (left + 1);
@@ -189,7 +198,8 @@ fn describe(shares: &[u16; SYMBOLS_MAX], log: u32) -> Vec<u8> {
         bits.flush();
         left -= share;
         if share == 0 {
-            // Write how many further symbols have a zero share, as 2-bit repeat counts.
+            // Write how many further symbols have a normalised count of zero, as 2-bit repeat
+            // counts.
             let mut more = shares[symbol..]
                 .iter()
                 .take_while(|share| **share == 0)

@@ -80,12 +80,13 @@ impl Huffman {
     pub(super) fn stream(&self, bytes: &[u8], out: &mut [u8], at: usize) -> Option<usize> {
         let mut bits = Bits::new(out, at);
         let mut least = u32::MAX;
-        // Five codes are at most 55 bits.
+        // Five Huffman codes take at most 55 bits, so they can be written between two flushes of
+        // the bit writer.
         let (first, parts) = bytes.as_rchunks::<5>();
         for part in parts.iter().rev() {
             let [e, d, c, b, a] = part.map(|byte| self.entries[usize::from(byte)]);
             least = least.min(a).min(b).min(c).min(d).min(e);
-            // Join the codes in pairs to shorten the dependency chain.
+            // Concatenate the codes in pairs, so that the CPU can work on the pairs in parallel.
             let (pair, pair_len) = join(a, b);
             let (other, other_len) = join(c, d);
             bits.put(pair | other << pair_len, pair_len + other_len);
@@ -145,7 +146,8 @@ fn lens(counts: &Counts) -> Option<[u8; 256]> {
 /// count, so the first is the deepest.
 fn depths(leaves: &[u32]) -> [u8; 256] {
     let len = leaves.len();
-    // The counts of the internal nodes, which are also created in ascending order.
+    // The counts of the tree's internal nodes. Like the leaves, they are in ascending order,
+    // because each new node joins the two smallest.
     let mut joined = [u32::MAX; 257];
     let mut parents = [0_u8; 512];
     let (mut leaf, mut next) = (0, 0);

@@ -18,10 +18,11 @@ const STREAMS_LEN_MIN: usize = 256;
 /// The length and number of the chunks sampled to check whether the Huffman table still fits.
 const LOOK_LEN: usize = 64;
 const LOOKS: usize = 32;
-/// The maximum number of blocks that skip sampling after the table has proved good.
+/// The maximum number of blocks that are written without checking the Huffman table against a
+/// sample of their literals, once the table has proved good.
 const TRUST_MAX: usize = 15;
-/// The weight of a new sample in the byte counts. Older counts decay by `1 / SEEN_PARTS` per
-/// sample.
+/// The weight that a newly sampled byte gets in the byte counts. Older counts decay by `1 /
+/// SEEN_PARTS` each time the literals are sampled.
 const SEEN_UNIT: u32 = 8;
 const SEEN_PARTS: u32 = 8;
 /// A new Huffman table must save at least this many bytes to be worth building.
@@ -38,7 +39,8 @@ pub(super) enum Kind {
     Values,
 }
 
-/// A cached Huffman table for literals that hardly change between uses. Built on first use.
+/// A cached Huffman table for a set of literals that is written many times with hardly any change.
+/// Built on first use.
 #[derive(Debug, Default)]
 pub(super) struct KnownCode(Mutex<Option<Arc<CachedTable>>>);
 
@@ -52,7 +54,8 @@ struct CachedTable {
     made_of: (usize, usize),
 }
 
-/// The table is rebuilt once the compression ratio exceeds this percentage of its initial value.
+/// A cached Huffman table is rebuilt once the ratio of compressed to raw size exceeds this
+/// percentage of the ratio when the table was built.
 const WORSE_PERCENT: usize = 106;
 
 impl KnownCode {
@@ -63,8 +66,8 @@ impl KnownCode {
             .clone()
     }
 
-    /// Drops the cached table if compressing `literals` bytes to `coded` is much worse than at
-    /// first.
+    /// Drops the cached Huffman table if it compressed `literals` bytes to `coded` bytes, and that
+    /// ratio is much worse than when the table was built.
     fn check(&self, known: &CachedTable, literals: usize, coded: usize) {
         let (len, became) = known.made_of;
         if coded * len * 100 > became * literals * WORSE_PERCENT {
@@ -91,7 +94,8 @@ impl CachedTable {
     }
 }
 
-/// Identifies a Huffman table: the adaptive one of a `Kind`, or a cached one by its ID.
+/// Identifies a Huffman table: either the adaptive table for one `Kind` of literals, or a cached
+/// table by its ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Kind(Kind),
@@ -104,9 +108,9 @@ struct Current {
     huffman: Option<Huffman>,
     /// Whether the latest literals were stored raw because Huffman coding did not save space.
     is_raw: bool,
-    /// Byte counts of the samples, weighted towards the recent ones.
+    /// Byte counts of the sampled literals, weighted towards the recent ones.
     seen: Counts,
-    /// The number of consecutive samples that found no better table.
+    /// How many times in a row sampling the literals found no better table.
     looks: usize,
     /// How many more literal bytes may be written before sampling again.
     trusted: usize,
@@ -125,8 +129,8 @@ impl Default for Current {
 }
 
 impl Current {
-    /// Whether the current table is nearly as good as a new one, judging by `counts`, a sample of
-    /// one chunk in `step`.
+    /// Whether the current Huffman table is nearly as good as a new one. `counts` holds the byte
+    /// counts of every `step`-th chunk of the literals.
     fn is_good(&self, counts: &Counts, step: usize, is_described: bool) -> bool {
         let Some(huffman) = &self.huffman else {
             return false;
@@ -136,8 +140,9 @@ impl Current {
         known.is_some_and(|known| known <= self.enough(counts, step))
     }
 
-    /// Builds a new table in which every byte has a code. Uses the long-term counts if they suit
-    /// the sample `counts` (one chunk in `step`) well enough, and otherwise the sample alone.
+    /// Builds a new Huffman table in which every byte has a code. `counts` holds the byte counts of
+    /// every `step`-th chunk of the literals. The table is built from the long-term byte counts if
+    /// that encodes these literals well enough, and otherwise from `counts` alone.
     fn renew(&mut self, counts: &Counts, step: usize) {
         let with_rare = |seen: &Counts| seen.map(|seen| seen.max(SEEN_UNIT / 2));
         let enough = self.enough(counts, step);
@@ -148,7 +153,8 @@ impl Current {
         self.huffman = Huffman::new(&seen);
     }
 
-    /// The highest cost of the current table at which building a new one is not worthwhile.
+    /// The coded size up to which the current Huffman table is kept, because building a new one
+    /// would not pay off.
     fn enough(&self, counts: &Counts, step: usize) -> u64 {
         let own = cost::entropy(counts) * step as u64 + self.description();
         own + (own / 20).max((MAKING_BYTES * 8) << cost::SHIFT)
@@ -159,15 +165,16 @@ impl Current {
         (description.map_or(0, <[u8]>::len) as u64 * 8) << cost::SHIFT
     }
 
-    /// Adds a sample to the decaying byte counts.
+    /// Adds the byte counts of newly sampled literals to the long-term counts, whose older part
+    /// decays.
     fn see(&mut self, counts: &Counts) {
         for (seen, count) in self.seen.iter_mut().zip(counts) {
             *seen = *seen - *seen / SEEN_PARTS + count * SEEN_UNIT;
         }
     }
 
-    /// Updates the sampling backoff after writing `len` literals. `is_new` means the coding
-    /// changed.
+    /// After writing `len` literals, sets how many more may be written before the Huffman table is
+    /// checked again. `is_new` means that the way of encoding the literals has just changed.
     fn written(&mut self, len: usize, is_raw: bool, is_new: bool) {
         self.looks = if is_new { 0 } else { self.looks + 1 };
         self.trusted = len * self.looks.min(TRUST_MAX);
@@ -178,7 +185,7 @@ impl Current {
 /// Writes the literals sections of successive blocks.
 #[derive(Debug, Default)]
 pub(super) struct LiteralsCoder {
-    /// Indexed by `Kind`.
+    /// The adaptive Huffman table for each kind of literals, indexed by `Kind`.
     codes: [Current; 2],
     /// The Huffman table most recently written to the open frame, which later blocks can reuse.
     described: Option<Owner>,
@@ -235,7 +242,7 @@ impl LiteralsCoder {
         end.unwrap_or_else(|| raw(literals, out, at))
     }
 
-    /// Like `write`, but with the cached Huffman table `code`.
+    /// Writes a literals section at `at` with the cached Huffman table `code`, and returns its end.
     #[inline(always)]
     pub(super) fn write_known(
         &mut self,
@@ -338,7 +345,8 @@ fn head(out: &mut [u8], at: usize, bits: u64, len: usize) -> usize {
 }
 
 fn counts<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Counts {
-    // Two tables alternate, so that a repeated byte does not wait for the previous increment.
+    // Count alternately into two arrays, so that the CPU need not wait for the previous increment
+    // when a byte repeats.
     let mut counts = [[0_u32; 256]; 2];
     for piece in pieces {
         let pairs = piece.chunks_exact(2);

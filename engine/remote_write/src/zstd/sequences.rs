@@ -23,7 +23,7 @@ const MATCH_LEN_MIN: u32 = 3;
 /// One in this many sequences is sampled to decide whether new FSE tables would be better.
 const LOOKS: usize = 4;
 
-/// A sequence as three codes and their extra bits.
+/// A zstd sequence as its literal length, offset and match length codes, and their extra bits.
 #[derive(Debug, Clone, Copy, Default)]
 struct Coded {
     literal: u8,
@@ -89,8 +89,8 @@ const MATCH_CODES: [(u32, u32); 53] = codes(
     ],
 );
 
-/// Builds a (baseline, extra bits) table: `plain` codes without extra bits, then one per `open`
-/// entry.
+/// Builds a table of (baseline, number of extra bits) for each length code. The first `plain` codes
+/// have no extra bits, and `open` lists the number of extra bits of each remaining code.
 const fn codes<const N: usize>(plain: u32, open: &[u32]) -> [(u32, u32); N] {
     let mut all = [(0, 0); N];
     let mut code = 0;
@@ -149,9 +149,9 @@ struct Slot {
 const MODE_AS_BEFORE: u8 = 3;
 
 impl Slot {
-    /// Keeps or rebuilds the table, writes its description to `out` unless it is repeated, and
-    /// returns the mode. `looked` holds sampled counts, and `present` has a bit for each symbol
-    /// that occurs.
+    /// Keeps or rebuilds the FSE table, writes its description to `out` unless the previous block's
+    /// table is repeated, and returns the compression mode. `looked` holds the symbol counts of a
+    /// sample of the sequences, and `present` has a bit set for each symbol that occurs.
     fn choose(
         &mut self,
         looked: &mut fse::Counts,
@@ -182,7 +182,7 @@ impl Slot {
         if std::mem::replace(&mut self.is_described, true) {
             return MODE_AS_BEFORE;
         }
-        let fse = self.fse.as_ref().expect("BUG: no code was made");
+        let fse = self.fse.as_ref().expect("BUG: the FSE table was not built");
         out.extend_from_slice(fse.description());
         fse.mode()
     }
@@ -196,7 +196,8 @@ const LOGS_MAX: [u32; 3] = [9, 8, 9];
 pub(super) struct SequencesCoder {
     slots: [Slot; 3],
     latest: Latest,
-    /// The ID of the `Fixed` whose tables the previous sequences section used, if any.
+    /// If the previous sequences section was encoded in advance (`Fixed`), the ID of that `Fixed`,
+    /// whose FSE tables the decoder then still has.
     fixed: Option<u64>,
     coded: Vec<Coded>,
     head: Vec<u8>,
@@ -231,8 +232,8 @@ impl SequencesCoder {
         self.latest.0[0] as usize == distance
     }
 
-    /// Writes the precoded section of `block` at `at` and returns its end. `out` must have room for
-    /// `Fixed::len` bytes.
+    /// Writes the sequences section of `block`, which was encoded in advance, at `at` and returns
+    /// its end. `out` must have room for `Fixed::len` bytes.
     pub(super) fn write_fixed(
         &mut self,
         fixed: &Fixed,
@@ -295,7 +296,7 @@ impl SequencesCoder {
         out[at..start].copy_from_slice(&self.head);
         let codes = self.slots.each_ref().map(|slot| slot.fse.as_ref());
         let [Some(literals), Some(offsets), Some(matches)] = codes else {
-            panic!("BUG: no codes were chosen");
+            panic!("BUG: an FSE table for the sequences is missing");
         };
         stream(
             &self.coded,
@@ -363,7 +364,7 @@ struct Section {
     count: Vec<u8>,
     /// The coded bit stream.
     stream: Vec<u8>,
-    /// The repeat offsets after this block, or `None` if it leaves them unchanged.
+    /// The repeat offsets after this block, or `None` if the block leaves them unchanged.
     latest: Option<Latest>,
 }
 
@@ -383,7 +384,8 @@ impl Fixed {
         Self::new(blocks, Some(Latest([u32::MAX; 3])))
     }
 
-    /// `latest` holds the initial repeat offsets. With `None`, every match repeats the last offset.
+    /// Encodes the sequences of `blocks` in advance. `latest` holds the initial repeat offsets. If
+    /// it is `None`, every match repeats the most recent offset.
     fn new(blocks: &[&[Sequence]], latest: Option<Latest>) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
         let mut counts = [[0; SYMBOLS_MAX]; 3];

@@ -24,11 +24,11 @@ pub(crate) struct ZstdStream {
     len: usize,
 }
 
-/// A zstd block with precoded sequences, and the literals to write it with.
+/// A zstd block whose sequences were encoded in advance, together with its literals.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Part<'a> {
     pub(crate) fixed: &'a Fixed,
-    /// The index of the block in `fixed`.
+    /// The index of this block among the blocks encoded in advance in `fixed`.
     pub(crate) block: usize,
     pub(crate) literals: &'a [u8],
     /// The uncompressed size.
@@ -52,13 +52,14 @@ impl ZstdStream {
         body
     }
 
-    /// Whether no block is open and `distance` is the most recent match offset, so that a precoded
-    /// block can repeat it.
+    /// Whether the stream is between blocks and `distance` is the most recent match offset, so that
+    /// a block encoded in advance can use it as a repeat offset.
     pub(crate) fn is_at(&self, distance: usize) -> bool {
         self.literal_len + self.match_len + self.block_len == 0 && self.frame.is_at(distance)
     }
 
-    /// Writes a block with precoded sequences. The caller must have ended the open block.
+    /// Writes a block whose sequences were encoded in advance. The caller must have ended the
+    /// previous block.
     pub(crate) fn part(&mut self, part: Part<'_>) {
         self.frame
             .fixed_block(part.fixed, part.block, part.literals);
@@ -105,7 +106,7 @@ impl ZstdStream {
     fn cut_match(&mut self) {
         assert!(
             self.match_len >= COPY_LEN_MIN,
-            "BUG: a match that is too short"
+            "BUG: a match is shorter than the minimum length"
         );
         self.cut_literals();
         while self.match_len > 0 {
@@ -126,7 +127,7 @@ impl ZstdStream {
         self.match_distance = 0;
     }
 
-    /// Ends blocks until the remaining pending literals fit into one.
+    /// Ends as many blocks as needed for the remaining buffered literals to fit into one block.
     fn cut_literals(&mut self) {
         while self.block_len + self.literal_len > BLOCK_LEN_MAX {
             self.end_block_but(self.block_len + self.literal_len - BLOCK_LEN_MAX);
@@ -174,7 +175,7 @@ impl Sink for ZstdStream {
 
     #[inline]
     fn copy(&mut self, len: usize, distance: usize) {
-        assert!(distance <= self.len, "BUG: a match before the beginning");
+        assert!(distance <= self.len, "BUG: a match starts before the frame");
         if self.match_distance != distance {
             self.end_match();
             self.match_distance = distance;

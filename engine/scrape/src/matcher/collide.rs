@@ -1,9 +1,12 @@
-//! Finds the series of a layout that have the same labels after relabelling.
+//! Finds the sample lines of a body that have the same labels after relabelling.
 //!
-//! Of one series' samples without a timestamp, only the first is kept. Samples with explicit
-//! timestamps are all kept here and judged by their times later. If all series have holes for the
-//! same target labels, the result is valid for every target of the `Shape`. Otherwise it is
-//! computed with this target's label values filled in.
+//! If a series has several samples without a timestamp, only the first is kept. Samples with
+//! explicit timestamps are all kept here, and their timestamps are checked later.
+//!
+//! Series are stored with placeholders for the target's labels. If all series use the same
+//! placeholders, the result is valid for every target with the same label names and the same values
+//! in the labels that rules read (the same `Shape`). Otherwise it is computed with this target's
+//! label values filled in.
 
 use super::derive::Derivation;
 use super::derived_block::Pattern;
@@ -16,48 +19,50 @@ use std::collections::HashSet;
 /// A sample line whose final labels equal those of an earlier line in the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Same {
-    /// Raw index of this line.
+    /// The index of this line among the body's sample lines.
     pub(crate) raw: u32,
-    /// Raw index of the first line with these labels.
+    /// The index of the first sample line with these labels.
     pub(crate) first: u32,
-    /// Whether the line is dropped as a duplicate: it has no timestamp, and an earlier line of the
-    /// series has none either or has the same text.
+    /// Whether the line is dropped as a duplicate. That is the case if it has no timestamp, and an
+    /// earlier line of the same series either has no timestamp or has the same text.
     pub(crate) duplicate: bool,
     /// Whether the line has no timestamp and repeats the series text of an earlier line.
     pub(crate) again: bool,
 }
 
-/// The label collisions in a layout.
+/// The sample lines of a body that have the same labels as another series after relabelling.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Collisions {
-    /// The lines that repeat an earlier series, sorted by raw index.
+    /// The lines that repeat an earlier series, in body order.
     pub(crate) same: Box<[Same]>,
-    /// Sample lines that collide with an automatic series, as pairs of raw index and the automatic
-    /// series' index. Sorted, without duplicates.
+    /// Sample lines that have the same labels as an automatic series such as `up`, as pairs of line
+    /// index and the automatic series' index. Sorted, without duplicates.
     pub(crate) automatic: Box<[(u32, u32)]>,
-    /// Whether this result is valid for all targets of the same `Shape`.
+    /// Whether this result is valid for all targets with the same `Shape`: the same label names,
+    /// and the same values where rules read them.
     pub(crate) shared: bool,
 }
 
 impl Collisions {
-    /// The collision entry of line `raw`, or `None` if it is the first line of its series.
+    /// How sample line `raw` repeats an earlier series, or `None` if it is the first line of its
+    /// series.
     pub(crate) fn get(&self, raw: u32) -> Option<&Same> {
         let found = self.same.binary_search_by_key(&raw, |same| same.raw);
         found.ok().map(|index| &self.same[index])
     }
 }
 
-/// The layout that is checked for collisions.
+/// The lines of a body that are checked for equal labels after relabelling.
 pub(super) struct Subject<'a> {
     pub(super) derivation: &'a Derivation,
     pub(super) runs: &'a [TextRun],
-    /// The raw indices of lines with an explicit timestamp, in ascending order.
+    /// The indices of the sample lines with an explicit timestamp, in ascending order.
     pub(super) stamped: &'a [u32],
     pub(super) target: &'a wal::Target,
     pub(super) hasher: &'a RandomState,
 }
 
-/// A sample line that may collide.
+/// A sample line that may have the same labels as another.
 #[derive(Clone, Copy)]
 struct Member<'a> {
     hash: u64,
@@ -67,8 +72,8 @@ struct Member<'a> {
     kept: u32,
 }
 
-/// Whether collisions are independent of the target's label values, and so equal for all targets of
-/// the `Shape`.
+/// Whether the set of lines with equal labels is independent of the target's label values, so that
+/// it can be shared by all targets that share `derivation`.
 pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
     let mut pattern: Option<&[u16]> = None;
     for run in runs {
@@ -87,9 +92,9 @@ pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
     !like || pattern.is_none_or(|holes| holes.iter().copied().eq(derivation.shape.holes()))
 }
 
-/// Finds the collisions in a layout. `fresh` lists the ascending ranges of new lines, if the other
-/// lines are known not to collide with each other. It is only used if the result is valid for all
-/// targets of the `Shape`. Otherwise, or with `None`, all lines are checked.
+/// Finds the lines of a body that have equal labels after relabelling. `fresh` lists the ascending
+/// ranges of new lines, if the other lines are known to differ from each other. All lines are
+/// checked if `fresh` is `None` or if the result depends on the target's label values.
 pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Collisions {
     let shared = is_shared(subject.derivation, subject.runs);
     let mut members = match fresh {
@@ -130,7 +135,8 @@ fn all_members<'a>(subject: &Subject<'a>, shared: bool) -> Vec<Member<'a>> {
     members
 }
 
-/// Returns the entries in `fresh`, plus any other entries that share a hash with one of them.
+/// Returns the new sample lines, whose ranges `fresh` lists, plus any other lines whose labels have
+/// the same hash as one of them.
 fn among_fresh<'a>(subject: &Subject<'a>, fresh: &[(u32, u32)]) -> Vec<Member<'a>> {
     let mut members = Vec::new();
     let is_fresh = |raw: u32| {
@@ -192,11 +198,11 @@ fn among_fresh<'a>(subject: &Subject<'a>, fresh: &[(u32, u32)]) -> Vec<Member<'a
     members
 }
 
-/// Keeps the members whose hash occurs more than once, plus a few false positives.
+/// Keeps the lines whose hash occurs more than once, plus a few false positives.
 fn retain_repeated(members: &mut Vec<Member<'_>>) {
     let slots = (members.len() * 8).next_power_of_two().max(64);
     let place = |member: &Member<'_>| (member.hash >> 3) as usize & (slots - 1);
-    // Two bits for each slot: seen once, and seen again.
+    // Two bit sets indexed by hash: seen once, and seen again.
     let mut once = vec![0u64; slots / 64];
     let mut again = vec![0u64; slots / 64];
     let mut repeated = false;

@@ -1,4 +1,6 @@
-//! Relabels a text block into series, for one set of scrape rules and one `Shape` of target labels.
+//! Turns a block of exposed lines into relabelled series. The result is shared by all targets that
+//! have the same scrape rules, the same label names, and the same values in the labels that rules
+//! read (the same `Shape`).
 //!
 //! Source of the semantics: Prometheus scrape/scrape.go `mutateSampleLabels`,
 //! `resolveConflictingExposedLabels`, `verifyLabelLimits`.
@@ -57,19 +59,20 @@ impl SeriesRules {
     }
 }
 
-/// Scrape rules bound to one `Shape` of target labels, with a cache of the blocks relabelled under
-/// them.
+/// Relabels blocks of exposed lines and caches the results. Shared by all targets that have the
+/// same scrape rules, the same label names, and the same values in the labels that rules read (the
+/// same `Shape`).
 #[derive(Debug)]
 pub(crate) struct Derivation {
     /// Unique in this process; never reused.
     pub(crate) id: Id,
     pub(crate) rules: SeriesRules,
     pub(crate) shape: Shape,
-    /// The automatic series, which have only a name and the target's labels.
+    /// The automatic series (`up`, `scrape_*`), which have only a name and the target's labels.
     pub(crate) automatic: Arc<wal::Block>,
-    /// The layout of a scrape that yields the automatic series only.
+    /// The list of series for a log record that holds only the automatic series (`up`, `scrape_*`).
     pub(crate) automatic_layout: Arc<wal::Layout>,
-    /// The layout of a record that holds nothing but staleness markers.
+    /// An empty list of series, for a log record that holds nothing but staleness markers.
     pub(crate) empty_layout: Arc<wal::Layout>,
     /// The relabelled blocks, keyed by the text block's id.
     pub(super) blocks: RefCell<HashMap<Id, Rc<DerivedBlock>, RandomState>>,
@@ -161,7 +164,8 @@ impl Derivation {
             families: families(block.dialect, lines),
             ..builder.finish()
         };
-        // The hashes ignore holes: they are compared only between series with the same holes.
+        // The hashes leave out the placeholders for target labels, so they are compared only
+        // between series with the same placeholders.
         let series = wal.labels.get();
         let ids = (0..wal.labels.count())
             .map(|index| hasher.hash_one(&series.bytes[series.entry(index).0]) as u32);
@@ -177,8 +181,8 @@ impl Derivation {
         }
     }
 
-    /// The fast path without rules: adds an entry and returns its metric name. Returns `None` if
-    /// its labels are invalid or conflict with the target's.
+    /// The fast path without rules: adds the series of line `index` and returns its metric name.
+    /// Returns `None` if its labels are invalid or conflict with the target's.
     fn push_plain<'a, 'b>(
         &self,
         block: &TextBlock,
@@ -196,8 +200,8 @@ impl Derivation {
         name.map(|label| &*label.value)
     }
 
-    /// Parses one entry's labels, merges in the target's and relabels them. Returns `Ok(false)` if
-    /// a rule dropped the entry.
+    /// Parses one sample line's labels, merges in the target's and relabels them. Returns
+    /// `Ok(false)` if a rule dropped the series.
     fn series(
         &self,
         block: &TextBlock,
@@ -316,7 +320,7 @@ fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), Reject> {
     }
 }
 
-/// The indices of the target labels that `labels` holds as holes, in name order.
+/// The indices of the target labels that `labels` holds as placeholders, in name order.
 fn holes(labels: &LabelsBuilder) -> impl Iterator<Item = u16> + '_ {
     labels.iter().filter_map(|(_, value)| match value {
         Value::Target(index) => Some(*index),

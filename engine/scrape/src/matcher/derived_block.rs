@@ -1,18 +1,20 @@
-//! The result of relabelling a text block: maps each line to its series in the log.
+//! The result of relabelling a block of exposed lines: maps each line to its series in the
+//! write-ahead log.
 
 use super::RC_BYTES;
 use super::usage::Usage;
 use ringscrape_wal::definition as wal;
 use std::sync::Arc;
 
-/// The target labels for which the series of a block have holes (placeholders).
+/// Which target labels the series of a block have placeholders for. The placeholders are filled in
+/// for each target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pattern {
     /// The block has no series.
     Nothing,
-    /// All series have holes for these target labels, in ascending order.
+    /// All series have placeholders for these target labels, in ascending order.
     Same(Box<[u16]>),
-    /// The series have different holes.
+    /// The series differ in which target labels they have placeholders for.
     Mixed,
 }
 
@@ -28,26 +30,31 @@ pub(crate) enum Reject {
 /// The series that relabelling produced from a text block.
 #[derive(Debug)]
 pub(crate) struct DerivedBlock {
-    /// The log blocks that hold the kept series. There is one, unless the series were regrouped.
+    /// The blocks of series, as stored in the log, that hold the series that relabelling kept.
+    /// There is only one, unless the `regroup` module has sorted the series by object (such as a
+    /// pod).
     pub(crate) blocks: Box<[Arc<wal::Block>]>,
-    /// If the series were regrouped, maps each kept index to an index into `blocks` and an entry of
-    /// that block. Otherwise empty.
+    /// If the `regroup` module has sorted the series by object (such as a pod), holds for each
+    /// series an index into `blocks` and the series' index in that block. Otherwise empty.
     pub(super) places: Box<[(u16, u16)]>,
     pub(super) usage: Usage,
-    /// The number of kept entries before each text entry, followed by the total. `None` if all are
-    /// kept.
+    /// For each line of the text block, how many earlier lines relabelling kept, followed by the
+    /// total. `None` if all are kept.
     pub(super) kept_before: Option<Box<[u32]>>,
-    /// Keyed hash of each kept entry's template without its holes.
+    /// A keyed hash of each kept series' encoded labels, without the placeholders for target
+    /// labels.
     pub(crate) ids: Box<[u32]>,
     pub(crate) pattern: Pattern,
-    /// The kept indices of entries that have the name of an automatic series.
+    /// The indices, among the kept series, of those that have the name of an automatic series such
+    /// as `up`.
     pub(crate) automatic_like: Box<[u32]>,
-    /// The text entries that fail the scrape and why, in ascending order.
+    /// The indices of the lines that fail the scrape, in ascending order, each with the reason.
     pub(crate) rejects: Box<[(u32, Reject)]>,
 }
 
 impl DerivedBlock {
-    /// The log block and the entry in it that hold the series with index `kept`.
+    /// Returns the block, as stored in the log, that holds a series, and the series' index in that
+    /// block. `kept` is the series' index among those that relabelling kept.
     #[inline]
     pub(crate) fn series(&self, kept: u32) -> (&Arc<wal::Block>, u32) {
         match self.places.get(kept as usize) {
@@ -56,8 +63,8 @@ impl DerivedBlock {
         }
     }
 
-    /// The number of kept entries before text entry `index`. If that entry is kept, this is its
-    /// kept index.
+    /// The number of lines before line `index` that relabelling kept. If line `index` is kept too,
+    /// this is its index among the kept series.
     #[inline]
     pub(crate) fn kept_before(&self, index: u32) -> u32 {
         match &self.kept_before {
@@ -66,7 +73,8 @@ impl DerivedBlock {
         }
     }
 
-    /// The kept index of text entry `index`, if it is kept.
+    /// The index of line `index` among the series that relabelling kept, or `None` if it was
+    /// dropped.
     #[inline]
     pub(crate) fn kept(&self, index: u32) -> Option<u32> {
         match &self.kept_before {
@@ -78,8 +86,9 @@ impl DerivedBlock {
         }
     }
 
-    /// Whether to compress the labels for speed or for size. Regrouped blocks are large enough to
-    /// be pre-encoded for requests, so they favour size.
+    /// Whether to compress the labels for speed or for size. Blocks whose series were sorted by
+    /// object (see `regroup`) are large enough to be pre-encoded for remote write requests, so they
+    /// favour size.
     pub(super) fn prefer(&self) -> wal::Prefer {
         match self.places.is_empty() {
             true => wal::Prefer::Speed,
@@ -87,7 +96,7 @@ impl DerivedBlock {
         }
     }
 
-    /// Whether every text entry is kept.
+    /// Whether relabelling kept every line.
     #[inline]
     pub(crate) fn all_kept(&self) -> bool {
         self.kept_before.is_none()

@@ -1,20 +1,22 @@
-//! Guesses a new target's layout by matching the start of its body against other targets' layouts.
+//! Guesses which lines a new target exposes, by matching the start of its body against the cached
+//! lines (`Layout`) of other targets.
 //!
-//! Replicas of one program expose the same text, so only the first has to be parsed. A body that
-//! matches only in part is cut into blocks as if it had been parsed whole, so that its own replicas
-//! can share them.
+//! Replicas of one program expose the same text, so only the first has to be parsed. If a body
+//! matches only in part, its text is split into the same blocks as if all of it had been parsed, so
+//! that targets with the same body can share these blocks.
 
 use super::scratch::{Segment, Source};
 use super::tables::Recent;
 use super::walk::Matcher;
 
 impl Matcher {
-    /// Supplies layouts of other targets that the body may match.
+    /// Supplies the cached lines (`Layout`) of other targets, which the body may match.
     pub(crate) fn guess(&mut self, guesses: Recent) {
         self.guesses = Some(guesses);
     }
 
-    /// Selects the most recent layout whose first line matches the start of the body.
+    /// Of the cached bodies of other targets in `guesses`, selects the most recent one whose first
+    /// line matches the start of `window`.
     pub(super) fn choose(&mut self, guesses: &Recent, window: &[u8]) {
         let guesses = guesses.borrow();
         let mut like = guesses.iter().rev().filter(|layout| {
@@ -32,8 +34,8 @@ impl Matcher {
         }
     }
 
-    /// Discards a guessed layout and marks all entries as new, as if the whole body had been
-    /// parsed.
+    /// Discards the expected lines that were guessed from another target, and marks all lines read
+    /// as new, as if the whole body had been parsed.
     pub(crate) fn forget_guess(&mut self) {
         let Some(layout) = self.expect.take_if(|_| self.guessed) else {
             return;

@@ -1,6 +1,6 @@
-//! A compact form of a text block that keeps hashes instead of most of its text.
+//! A compact form of a block of exposed lines that keeps hashes instead of most of its text.
 //!
-//! A block that targets do not share would hold each series twice, as exposed text and as labels.
+//! A block that only one target uses would hold each series twice, as exposed text and as labels.
 //! So its lines are matched by a keyed hash instead, and rebuilt from their labels when the text is
 //! needed. Comments and lines that cannot be rebuilt keep their text.
 
@@ -13,16 +13,16 @@ use std::rc::Rc;
 
 /// The maximum number of distinct label orders in one block.
 const ORDERS_MAX: usize = 250;
-/// A value in `Syntax::orders` meaning that the entry's text is stored verbatim.
+/// A value in `Syntax::orders` meaning that the line's text is stored verbatim.
 const KEPT: u8 = u8::MAX;
-/// A flag in `Order::labels` meaning that the value was exposed without the `.0` added by
-/// normalisation.
+/// A flag in `Order::labels` meaning that normalisation appended `.0` to the label's value, as in
+/// `le="1.0"` for an exposed `le="1"`.
 const SHORT: u8 = 0x80;
 
 /// The lines of a block, in a form from which their text can be rebuilt.
 #[derive(Debug)]
 pub(crate) struct Hashed {
-    /// Length of each prefix.
+    /// For each sample line, the length of the text before its value.
     pub(super) lens: Box<[u16]>,
     syntax: Rc<Syntax>,
     derived: Rc<DerivedBlock>,
@@ -32,25 +32,27 @@ pub(crate) struct Hashed {
 /// share it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Syntax {
-    /// For each entry, an index into `order_table`, or `KEPT`.
+    /// For each sample line, an index into `order_table`, or `KEPT` if its text is stored verbatim.
     orders: Box<[u8]>,
     order_table: Box<[Order]>,
-    /// Text stored verbatim, sorted by entry: leading comments, or a whole prefix.
+    /// Text stored verbatim, in line order: a line's leading comments, or everything before its
+    /// value.
     stored: Box<[Stored]>,
     bytes: Box<[u8]>,
 }
 
-/// The verbatim text of one entry.
+/// The text of one sample line that is stored verbatim.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Stored {
     entry: u32,
     /// The exclusive end offset in `Syntax::bytes`.
     end: u32,
-    /// Start and end of the series in the prefix, if the whole prefix is kept.
+    /// The start and end of the name and labels in the stored text, or `None` if only the comments
+    /// are stored.
     series: Option<(u32, u32)>,
 }
 
-/// The order in which an entry's labels were exposed, as indices into their sorted list.
+/// The order in which a line's labels were exposed, as indices into their sorted list.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Order {
     labels: Vec<u8>,
@@ -59,7 +61,8 @@ struct Order {
 
 impl Hashed {
     /// Builds the hashed form of `lines`. Returns `None` if more than `kept_max` bytes of text
-    /// would have to be stored, or if a prefix is too long or does not end in a space.
+    /// would have to be stored, or if the text before a value is too long or does not end in a
+    /// space.
     pub(super) fn new(
         dialect: Dialect,
         lines: &Lines,
@@ -132,7 +135,8 @@ impl Hashed {
         })
     }
 
-    /// Appends the text before an entry's value. Returns the range of the series within that text.
+    /// Appends the text before the value of sample line `entry`. Returns the range of the name and
+    /// labels within that text.
     pub(super) fn push_prefix(&self, entry: u32, out: &mut Vec<u8>) -> (u32, u32) {
         let (base, syntax) = (out.len(), &*self.syntax);
         if let Ok(place) = syntax.stored.binary_search_by_key(&entry, |own| own.entry) {
@@ -147,7 +151,10 @@ impl Hashed {
         let order = usize::from(syntax.orders[entry as usize]);
         if let Some(order) = syntax.order_table.get(order) {
             let written = write_series(order, &self.derived, entry, out);
-            debug_assert!(written.is_some(), "BUG: it was written before");
+            debug_assert!(
+                written.is_some(),
+                "BUG: cannot rebuild a line from its labels"
+            );
         }
         // The series ends before the trailing space.
         (start, (out.len() - base) as u32 - 1)

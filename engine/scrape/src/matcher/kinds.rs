@@ -1,8 +1,9 @@
 //! Determines the metric type under which the labels of each new line are parsed.
 //!
-//! `le="1"` becomes `le="1.0"` under the TYPE histogram, and `quantile` likewise under summary. As
-//! in Prometheus, a series keeps the type under which it was first seen for as long as the target
-//! exposes it. So adding, removing or moving a TYPE line renames no series.
+//! `le="1"` is normalised to `le="1.0"` if the TYPE is histogram, and so is `quantile` if the TYPE
+//! is summary. As in Prometheus, a series keeps the type under which it was first seen for as long
+//! as the target exposes it. So adding, removing or moving a TYPE line does not change the labels
+//! of any series.
 
 use super::layout::Layout;
 use super::scratch::{Segment, Source};
@@ -10,7 +11,8 @@ use super::text_block::{Fresh, bound_labels};
 use ahash::AHashSet;
 use ringscrape_wal::definition::FamilyKind;
 
-/// Sets the type of all entries of `fresh`. `old` is the target's previous layout.
+/// Sets the metric type of all newly parsed lines in `fresh`. `old` holds the lines of the target's
+/// previous body.
 pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fresh) {
     let mut groups = [
         FamilyKind::Unknown,
@@ -44,8 +46,9 @@ pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fr
     }
 }
 
-/// Returns the group that already contains the series of entry `index`, or else the group of the
-/// current TYPE. If no TYPE line is missing, only the first group is searched, and it is empty.
+/// Returns the index in `groups` of the metric type to parse line `index` under: the type under
+/// which its series is already known, or else the current TYPE. This is cheap if the body has all
+/// its TYPE lines, because then only the series of unknown type are searched, and there are none.
 fn group_of(groups: &mut [Group<'_>; 3], fresh: &Fresh, index: u32, in_force: FamilyKind) -> usize {
     let series = fresh.series(index);
     let (has_le, has_quantile) = bound_labels(series);
@@ -62,7 +65,7 @@ fn group_of(groups: &mut [Group<'_>; 3], fresh: &Fresh, index: u32, in_force: Fa
 struct Group<'a> {
     kind: FamilyKind,
     old: Option<&'a Layout>,
-    /// New entries that are not in `series` yet.
+    /// The indices of new lines that have not been added to the set `series` yet.
     new: Vec<u32>,
     series: Option<AHashSet<Vec<u8>>>,
 }

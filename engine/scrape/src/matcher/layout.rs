@@ -1,4 +1,5 @@
-//! A body's layout: its runs of text blocks, and how its lines map to the series of a log record.
+//! A body's layout: its lines without their values, stored as ranges (runs) of shared text blocks,
+//! and how these lines map to the series of a log record.
 
 use super::collide::{Collisions, Same};
 use super::derive::Derivation;
@@ -16,42 +17,46 @@ pub(crate) struct Layout {
     pub(crate) derivation: Rc<Derivation>,
     pub(crate) dialect: Dialect,
     pub(crate) runs: Box<[TextRun]>,
-    /// The raw index at which each run begins, in ascending order.
+    /// For each run (a range of lines in a text block), the index in the body of its first sample
+    /// line. In ascending order.
     starts: Box<[u32]>,
     len: u32,
-    /// The raw indices of the samples with an honoured explicit timestamp, in ascending order.
+    /// The indices of the sample lines with an honoured explicit timestamp, in ascending order.
     pub(crate) stamped: Box<[u32]>,
     /// The lines whose labels collide after relabelling.
     pub(crate) collisions: Collisions,
     /// The text after the last sample line, or `None` if the scrape failed.
     pub(crate) tail: Option<Box<[u8]>>,
-    /// How many entries relabelling kept, colliding ones included.
+    /// The number of sample lines that relabelling kept, including those that repeat another line's
+    /// labels.
     pub(crate) kept: u32,
     log_id: Id,
     logged: OnceCell<Logged>,
 }
 
-/// The part of a layout that is logged.
+/// The sample lines of a layout that are written to the log, and their order in the record.
 #[derive(Debug)]
 pub(crate) struct Logged {
-    /// The ranges of raw indices whose values are logged, in ascending order.
+    /// The ranges of sample lines whose values are logged, in ascending order.
     pub(crate) ranges: Box<[(u32, u32)]>,
     /// The position of each logged value in the record. Empty if the values keep the body's order.
     pub(crate) order: Box<[u32]>,
     /// Sum of the ranges' lengths.
     pub(crate) len: u32,
-    /// The series of the logged values, followed by the automatic series as the last run.
+    /// The series of the logged values, followed by the automatic series (`up`, `scrape_*`).
     pub(crate) layout: Arc<wal::Layout>,
 }
 
-/// Maps ascending raw indices to positions in the record, before `Logged::order` is applied.
+/// Maps the indices of sample lines, queried in ascending order, to indices among the values that
+/// are logged. Any reordering of the values (`Logged::order`) is not applied yet.
 pub(crate) struct Positions<'a> {
     ranges: &'a [(u32, u32)],
     before: u32,
 }
 
 impl Positions<'_> {
-    /// The position of a sample, if it is logged. `raw` must not decrease between calls.
+    /// The index of sample line `raw` among the record's values, if it is logged. `raw` must not
+    /// decrease between calls.
     pub(crate) fn of(&mut self, raw: u32) -> Option<u32> {
         while let Some(&(from, to)) = self.ranges.first() {
             if raw < to {
@@ -107,8 +112,9 @@ impl Layout {
         self.len
     }
 
-    /// Returns the run that holds raw index `raw`, and the entry within its block. For `raw == len`
-    /// it returns the number of runs and 0.
+    /// Returns the index of the run (a range of lines in a text block) that holds sample line
+    /// `raw`, and the line's index in that block. If `raw` is one past the last line, returns the
+    /// number of runs and 0.
     pub(crate) fn locate(&self, raw: u32) -> (usize, u32) {
         if raw >= self.len {
             return (self.runs.len(), 0);
@@ -117,7 +123,9 @@ impl Layout {
         (run, self.runs[run].from + (raw - self.starts[run]))
     }
 
-    /// Raw index of entry `entry` of run `run`; `len` past the last run.
+    /// The inverse of `locate`: the index in the body of line `entry` of a text block. `run`
+    /// selects the range of lines that refers to that block. Returns the number of lines if `run`
+    /// is past the last range.
     #[inline]
     pub(crate) fn raw(&self, run: usize, entry: u32) -> u32 {
         match self.runs.get(run) {
@@ -144,14 +152,16 @@ impl Layout {
         self.runs[run].block.series(entry, out)
     }
 
-    /// The series that a sample line became, if it was not dropped.
+    /// The series of sample line `raw`, as a block of series and an index in it. `None` if
+    /// relabelling dropped the line.
     pub(crate) fn kept(&self, raw: u32) -> Option<(&Arc<wal::Block>, u32)> {
         let (run, entry) = self.locate(raw);
         let derived = &self.runs[run].derived;
         derived.kept(entry).map(|index| derived.series(index))
     }
 
-    /// The hash of the constant labels of a sample line's series, if it was not dropped.
+    /// The hash of a sample line's final labels, without the placeholders for target labels. `None`
+    /// if relabelling dropped the line.
     pub(crate) fn labels_hash(&self, raw: u32) -> Option<u32> {
         let (run, entry) = self.locate(raw);
         let derived = &self.runs[run].derived;
@@ -185,7 +195,7 @@ impl Layout {
         self.stamped.binary_search(&raw).is_ok()
     }
 
-    /// The lowest raw index with the same final labels.
+    /// The index of the first sample line that has the same final labels as line `raw`.
     pub(crate) fn canonical(&self, raw: u32) -> u32 {
         self.collisions.get(raw).map_or(raw, |same| same.first)
     }
@@ -195,14 +205,14 @@ impl Layout {
         self.collisions.get(raw).is_some_and(|same| same.duplicate)
     }
 
-    /// The number of samples that count towards `sample_limit`: the kept lines, minus exact
-    /// repeats.
+    /// The number of samples that count towards `sample_limit`: the lines that relabelling kept,
+    /// minus exact repeats of a line.
     pub(crate) fn counted(&self) -> u32 {
         let again = self.collisions.same.iter().filter(|same| same.again);
         self.kept - again.count() as u32
     }
 
-    /// How many entries relabelling kept before raw index `to`.
+    /// The number of sample lines before line `to` that relabelling kept.
     pub(crate) fn kept_before(&self, to: u32) -> u32 {
         let mut kept = 0;
         for (run, start) in self.runs.iter().zip(&self.starts) {
@@ -215,13 +225,14 @@ impl Layout {
         kept
     }
 
-    /// The logged part of the layout, built on first use. No entry may be one that fails the
-    /// scrape.
+    /// The lines that are written to the log and their order, built on first use. The layout must
+    /// contain no line that fails the scrape.
     pub(crate) fn logged(&self) -> &Logged {
         self.logged.get_or_init(|| self.build_logged())
     }
 
-    /// Returns a mapper from raw indices to record positions. Query it in ascending order.
+    /// Returns a mapper from sample line indices to indices of the record's values. Query it in
+    /// ascending order.
     pub(crate) fn positions(&self) -> Positions<'_> {
         Positions {
             ranges: &self.logged().ranges,
@@ -242,8 +253,8 @@ impl Layout {
         for (run, &start) in self.runs.iter().zip(&self.starts) {
             let mut from = run.from;
             while from < run.to {
-                // Take the longest range without a duplicate, or a single entry if relabelling
-                // drops entries of this block.
+                // Take the longest range of lines that contains no duplicate. If relabelling drops
+                // some lines of this block, take only one line at a time.
                 let raw = start + (from - run.from);
                 while duplicates.next_if(|same| same.raw < raw).is_some() {}
                 let mut to = match duplicates.peek() {
@@ -294,13 +305,14 @@ impl Layout {
         }
     }
 
-    /// Whether the log blocks hold the series in a different order from the body.
+    /// Whether the series are stored in the log in a different order from that of the body's lines.
     pub(crate) fn is_regrouped(&self) -> bool {
         self.runs.iter().any(|run| !run.derived.places.is_empty())
     }
 
-    /// Appends the `len` series of `ranges` to `runs`, sorted by block, and returns the new
-    /// position of each. Series with several samples come last, in body order.
+    /// Appends the `len` series of the line ranges `ranges` to `runs`, sorted by the block that
+    /// holds them, and returns the new position of each. Series with several samples come last, in
+    /// body order.
     fn sort_by_block(
         &self,
         ranges: &[(u32, u32)],
@@ -328,7 +340,9 @@ impl Layout {
         order.into()
     }
 
-    /// Whether this layout has the given derivation, runs and timestamped lines.
+    /// Whether this layout was relabelled by the relabelling cache (`Derivation`) with ID
+    /// `derivation`, consists of the line ranges `runs`, and has explicit timestamps on exactly the
+    /// lines `stamped`.
     pub(super) fn equals(&self, derivation: Id, runs: &[TextRun], stamped: &[u32]) -> bool {
         self.derivation.id == derivation
             && *self.stamped == *stamped
@@ -354,8 +368,8 @@ impl Layout {
     }
 }
 
-/// Appends the entries `from..to` of `block`, extending the last run if they are contiguous with
-/// it.
+/// Appends the series `from..to` of `block` to the list of ranges `runs`, extending the last range
+/// if they directly follow it.
 pub(crate) fn push_run(runs: &mut Vec<wal::Run>, block: &Arc<wal::Block>, from: u32, to: u32) {
     match runs.last_mut() {
         Some(last) if Arc::ptr_eq(&last.block, block) && last.to == from => last.to = to,

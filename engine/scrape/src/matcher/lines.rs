@@ -3,16 +3,16 @@
 /// The text of a block.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
-    /// The concatenated prefixes (the text before each value).
+    /// The text before the value of each sample line, including preceding comments, concatenated.
     pub(crate) text: Box<[u8]>,
-    /// The exclusive end offset of each prefix in `text`.
+    /// For each sample line, the exclusive end offset of its part of `text`.
     pub(crate) ends: Box<[u32]>,
-    /// The start and end offsets in `text` of each entry's series (name and labels).
+    /// The start and end offsets in `text` of each sample line's name and labels.
     pub(crate) series: Box<[(u32, u32)]>,
 }
 
 impl Lines {
-    /// Where entry `index` begins in `text`.
+    /// The offset in `text` at which sample line `index` begins.
     #[inline]
     pub(crate) fn start(&self, index: u32) -> usize {
         match index {
@@ -21,19 +21,20 @@ impl Lines {
         }
     }
 
-    /// Everything before the value of entry `index`.
+    /// Everything before the value of sample line `index`.
     #[inline]
     pub(crate) fn prefix(&self, index: u32) -> &[u8] {
         &self.text[self.start(index)..self.ends[index as usize] as usize]
     }
 
-    /// Name and labels of entry `index` as exposed.
+    /// The name and labels of sample line `index` as exposed.
     pub(crate) fn series(&self, index: u32) -> &[u8] {
         let (start, end) = self.series[index as usize];
         &self.text[start as usize..end as usize]
     }
 
-    /// The start and end offsets of the series within the entry's prefix.
+    /// The start and end offsets of the name and labels, relative to the start of sample line
+    /// `index` and its comments.
     pub(super) fn series_in_prefix(&self, index: u32) -> (u32, u32) {
         let base = self.start(index) as u32;
         let (start, end) = self.series[index as usize];

@@ -1,19 +1,20 @@
-//! Matches a body against the layout of the previous scrape, to read its values without parsing
+//! Matches a body against the lines of the previous scrape, to read its values without parsing
 //! labels.
 //!
 //! Two scrapes of one target differ in their values, but hardly ever in the text around them. So
 //! the text is stored once (`TextBlock`, shared by all targets of a shard), its relabelled form is
-//! stored once per kind of target (`DerivedBlock`), and a target holds a list of runs through such
-//! blocks (`Layout`). A scrape compares the body with the expected text and parses only the number
-//! after it.
+//! stored once per kind of target (`DerivedBlock`), and a target holds a `Layout`: a list of
+//! *runs*, which are ranges of lines in such blocks. A scrape compares the body with the expected
+//! text and parses only the number after it.
 //!
-//! **Indices.** A *raw index* numbers the sample lines of a layout, in the order of the body,
-//! dropped ones included. A *kept index* numbers the entries of one block that relabelling kept. A
-//! *position* numbers the values of a logged scrape.
+//! **Terms.** An *entry* is one sample line with the comments before it, and its *prefix* is all
+//! its text before the value. A *raw index* numbers the sample lines of a layout, in the order of
+//! the body, dropped ones included. A *kept index* numbers the entries of one block that
+//! relabelling kept. A *position* numbers the values of a logged scrape.
 //!
 //! **Memory.** Blocks that targets do not share are compacted (`usage`, `sweep`): hashes replace
-//! their text (`hashed`) and their labels are compressed. The series of a large body are sorted by
-//! object first (`regroup`).
+//! their text (`hashed`) and their labels are compressed. The series of a large body are first
+//! sorted by the object that they describe, such as a pod (`regroup`).
 //!
 //! Failures are handled in `body_reader`. See also `staleness`, `limits` and `timestamps`.
 

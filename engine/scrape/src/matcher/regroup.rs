@@ -1,8 +1,10 @@
-//! Reorders the new series of a large body into log blocks grouped by object, such as a pod.
+//! Reorders the new series of a large body so that those that describe the same object, such as a
+//! pod, are stored next to each other in the log.
 //!
 //! An exporter lists one family after another, so the name and id of a pod recur only every few
 //! thousand lines. That is too far apart for the compression of a block or a request to exploit.
-//! With each object's series adjacent, such labels are stored once in memory, the log and requests.
+//! With each object's series adjacent, the labels that name the object are stored only once in
+//! memory, in the log and in requests.
 
 use super::derived_block::DerivedBlock;
 use super::template::{BlockBuilder, Label, constant_labels};
@@ -15,7 +17,8 @@ use std::sync::Arc;
 /// A block is closed once it holds this many bytes of labels.
 const BLOCK_BYTES_SOFT: usize = 1 << 20;
 
-/// When and how series are regrouped.
+/// The thresholds that decide when and how series are reordered by the object (such as a pod) that
+/// they describe.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Regrouping {
     /// Series are only regrouped if at least this many are new.
@@ -23,8 +26,8 @@ pub(crate) struct Regrouping {
     /// A label counts as far from its previous occurrence if more than this many series lie between
     /// them.
     pub(crate) near: u32,
-    /// The minimum saving per series, in bytes of far-apart label values, for regrouping to be
-    /// applied.
+    /// Series are only regrouped if that saves at least this many bytes per series. The saving is
+    /// measured in bytes of label values that repeat too far apart to be compressed.
     pub(crate) gain_min: i64,
     /// The maximum number of series in a regrouped block.
     pub(crate) block_len: u16,
@@ -42,8 +45,8 @@ impl Default for Regrouping {
 }
 
 impl Regrouping {
-    /// Moves the series of `derived`, which were just derived from `texts`, into regrouped blocks
-    /// if that saves enough.
+    /// Moves the series of `derived`, the relabelled form of `texts`, into new blocks grouped by
+    /// object (such as a pod), if that saves enough.
     pub(super) fn apply(self, texts: &[&Rc<TextBlock>], derived: &mut [DerivedBlock]) {
         let sources: Vec<_> = derived
             .iter()
@@ -94,14 +97,17 @@ impl Regrouping {
         }
     }
 
-    /// Returns the series indices in their new order, or `None` if that saves too little. Series
-    /// are grouped by the value of their costliest label, as measured by `far_bytes`.
+    /// Returns the series indices in their new order, or `None` if reordering saves too little.
+    /// Series are grouped by the value of the label that has the most bytes repeating too far apart
+    /// to be compressed (see `far_bytes`).
     fn order(self, series: &[&[u8]]) -> Option<Vec<u32>> {
         let table = LabelTable::new(series);
         let mut order: Vec<u32> = (0..series.len() as u32).collect();
         let costs = table.far_bytes(&order, self.near);
         let cost = |label: &u32| costs[table.labels[*label as usize].0];
-        // Each object is represented by its first series. Series without an object come last.
+        // Group the series by the object, such as a pod, that they describe. It is named by the
+        // label that compresses worst. Objects are sorted by their first series, and series without
+        // an object come last.
         let (mut objects, mut by_label) = (Vec::<Vec<u32>>::new(), AHashMap::new());
         let mut others = Vec::new();
         for number in order.drain(..) {
@@ -125,8 +131,9 @@ impl Regrouping {
     }
 }
 
-/// Adds the metadata of a text block to the new blocks of the lines that carry comments, so that it
-/// is sent for as long as the target exposes one of these lines.
+/// Copies a text block's metric metadata to each regrouped block that received one of its lines
+/// preceded by comments (HELP, TYPE or UNIT). The metadata is then sent for as long as the target
+/// exposes one of these lines.
 fn copy_families(
     text: &TextBlock,
     derived: &DerivedBlock,

@@ -1,12 +1,13 @@
-//! Data structures for finding a line that has moved: the set of matched entries and a hash index
-//! of the layout.
+//! Data structures for finding a line that has moved since the previous scrape: the set of lines
+//! already matched, and a hash index of the expected lines.
 
 use super::layout::Layout;
 
 /// The maximum number of hash table probes. A line that is not found within them counts as new.
 const PROBES_MAX: usize = 64;
 
-/// A bit set of the raw indices already matched. It stays empty while a body follows its layout.
+/// A bit set of the expected sample lines that were already matched. It stays empty while the body
+/// has its lines in the expected order.
 #[derive(Debug, Default)]
 pub(crate) struct Used {
     words: Vec<u64>,
@@ -56,7 +57,8 @@ impl Used {
         (word >> (index % 64)).trailing_zeros().min(64 - index % 64)
     }
 
-    /// The first index at or after `index` that is not in the set. Gives up after 64 words.
+    /// The first index at or after `index` that is not in the set. Gives up after scanning 64 `u64`
+    /// words of the set.
     pub(crate) fn next_free(&self, index: u32) -> Option<u32> {
         let first = index as usize / 64;
         for at in first..first + 64 {
@@ -72,12 +74,12 @@ impl Used {
     }
 }
 
-/// The raw indices of one layout by prefix hash. Built when a line is neither the expected one nor
-/// near it.
+/// A hash table that finds an expected sample line by the text before its value. It is built when a
+/// line of the body is neither the next expected one nor one of the few after that.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Pairs of hash and raw index plus one, where zero marks a free slot. The length is a power of
-    /// two.
+    /// Pairs of hash and line index plus one, where zero marks a free slot. The length is a power
+    /// of two.
     slots: Vec<(u32, u32)>,
 }
 
@@ -97,7 +99,7 @@ impl Index {
         !self.slots.is_empty()
     }
 
-    /// Indexes all entries of `layout`.
+    /// Indexes all sample lines of `layout`.
     pub(crate) fn build(&mut self, layout: &Layout) {
         let capacity = (layout.len() as usize * 2).next_power_of_two().max(16);
         self.slots.clear();
@@ -115,7 +117,7 @@ impl Index {
         }
     }
 
-    /// The first raw index with this hash for which `accept` returns true.
+    /// The index of the first sample line with this hash for which `accept` returns true.
     pub(crate) fn find(&self, hash: u32, mut accept: impl FnMut(u32) -> bool) -> Option<u32> {
         for slot in self.probe(hash) {
             let (have, raw) = self.slots[slot];

@@ -4,22 +4,23 @@ use super::resync::{Index, Used};
 use super::text_block::Fresh;
 use ringscrape_exposition::Exemplar;
 
-/// Where consecutive entries of a body came from.
+/// Whether consecutive sample lines of a body were already known or are new.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// The entries match the expected layout, starting at this raw index.
+    /// The lines were already known: they match the expected lines, starting at this index.
     Old(u32),
-    /// The entries are new, starting at this index of `Scratch::fresh`.
+    /// The lines are new. They are stored in the buffer of new lines, `Scratch::fresh`, starting at
+    /// this index.
     New(u32),
 }
 
-/// Consecutive entries of a body with one origin. Segments cover the body without gaps, from raw
-/// index 0.
+/// A range of a body's sample lines that are either all known or all new (see `Source`). Segments
+/// cover the body without gaps, from line 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Segment {
-    /// Raw index of the first entry, in the body.
+    /// The index of the segment's first line among the body's sample lines.
     pub(crate) at: u32,
-    /// The number of entries, never 0.
+    /// The number of sample lines, never 0.
     pub(crate) len: u32,
     pub(crate) source: Source,
 }
@@ -28,7 +29,7 @@ pub(crate) struct Segment {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawExemplar {
     pub(crate) raw: u32,
-    /// Start and end of the labels in the arena.
+    /// The start and end offsets of the labels in `Scratch::arena`.
     pub(crate) labels: (usize, usize),
     pub(crate) value: f64,
     pub(crate) timestamp_ms: Option<i64>,
@@ -48,11 +49,12 @@ impl RawExemplar {
     }
 }
 
-/// A native histogram of a sample line, or why the scrape fails if the line is kept.
+/// A sample line's native histogram, or the error that fails the scrape unless relabelling drops
+/// the line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RawHistogram {
     pub(crate) raw: u32,
-    /// Encoded as in the log.
+    /// The histogram in the encoding of the write-ahead log, or the reason why it is rejected.
     pub(crate) form: Result<Box<[u8]>, HistogramFault>,
 }
 
@@ -73,19 +75,20 @@ const FRESH_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Scratch {
     /// The value of each sample line.
     pub(crate) values: Vec<f64>,
-    /// Pairs of raw index and explicit timestamp, sorted by index.
+    /// Pairs of sample line index and explicit timestamp, sorted by index.
     pub(crate) stamps: Vec<(u32, i64)>,
-    /// Pairs of raw index and start timestamp, sorted by index.
+    /// Pairs of sample line index and start timestamp, sorted by index.
     pub(crate) starts: Vec<(u32, i64)>,
     pub(crate) exemplars: Vec<RawExemplar>,
     pub(crate) arena: Vec<u8>,
-    /// The native histograms, sorted by raw index. Their lines' entries in `values` are unused.
+    /// The native histograms, in body order. A line with a native histogram also has an element in
+    /// `values`, which is unused.
     pub(crate) histograms: Vec<RawHistogram>,
     /// The number of classic histograms that could not be converted and were dropped.
     pub(crate) invalid_histograms: u32,
     pub(crate) segments: Vec<Segment>,
     pub(crate) fresh: Fresh,
-    /// An empty spare buffer that is swapped with `fresh`.
+    /// An empty spare buffer that is swapped with the buffer of new lines, `fresh`.
     pub(super) fresh_spare: Fresh,
     pub(crate) tail: Vec<u8>,
     pub(super) used: Used,

@@ -1,15 +1,17 @@
-//! The shape of a target's labels, which is the key under which targets share relabelled series.
+//! Defines `Shape`: a target's label names, and the label values that relabelling rules can read.
+//! Targets with the same `Shape` share their relabelled series.
 
 use ringscrape_model::labels::Value;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::Target;
 
-/// The sorted names of a target's labels, with the values of those that a rule can read. Targets
-/// of one shape share blocks, templates and layouts.
+/// The sorted names of a target's labels, with the values of those that a relabelling rule can
+/// read. Targets with the same `Shape` share their relabelled series and their cached lines
+/// (`Layout`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Shape {
     /// The labels, sorted by name. A value is text if a metric relabelling rule can read or copy
-    /// it, and a hole otherwise.
+    /// it, and a placeholder otherwise.
     pub(crate) labels: Box<[(Box<str>, Value)]>,
 }
 
@@ -32,7 +34,7 @@ impl Shape {
         }
     }
 
-    /// The indices of the labels that are holes, in ascending order.
+    /// The indices of the labels whose values are placeholders, in ascending order.
     pub(crate) fn holes(&self) -> impl Iterator<Item = u16> + '_ {
         self.labels.iter().filter_map(|(_, value)| match value {
             Value::Target(index) => Some(*index),

@@ -1,5 +1,5 @@
-//! Memory management of a shard's tables: frees unused blocks, compacts unshared ones and reports
-//! usage.
+//! Manages the memory of a shard's cache of exposed text and labels (`Tables`): frees unused
+//! blocks, compacts unshared ones and reports usage.
 
 use super::RC_BYTES;
 use super::hashed::Syntax;
@@ -8,10 +8,11 @@ use super::{Layout, Scratch, TextRun};
 use ringscrape_wal::definition::{Block, Family, Id, StoredLabels};
 use std::rc::Rc;
 
-/// The minimum number of queued lines that are compacted after each scrape.
+/// After each scrape, at least this many lines are compacted, if that many are waiting for
+/// compaction.
 const LINES_PER_STEP: usize = 256;
-/// A new target with at least this many series is compacted immediately, without waiting for
-/// replicas.
+/// If a new target has at least this many series, its cached text and labels are compacted
+/// immediately, without waiting for other targets that might share them.
 const LARGE_SERIES_MIN: u32 = 20_000;
 
 /// Memory use in bytes by purpose, excluding allocator overhead.
@@ -21,9 +22,9 @@ pub struct MemoryUse {
     pub text_bytes: usize,
     /// Hashes of lines whose text was dropped, and the data needed to rebuild that text.
     pub hashed_bytes: usize,
-    /// Labels after relabelling, which the log shares.
+    /// Labels after relabelling. The write-ahead log refers to the same memory.
     pub derived_bytes: usize,
-    /// The lists of runs that make up layouts.
+    /// The layouts: each body's list of line ranges in text blocks.
     pub layout_bytes: usize,
     /// Scratch buffers kept for reuse by later scrapes.
     pub scratch_bytes: usize,
@@ -31,9 +32,9 @@ pub struct MemoryUse {
     pub text_blocks: usize,
     /// How many text blocks keep hashes instead of their text.
     pub hashed_blocks: usize,
-    /// How many derived blocks there are.
+    /// How many relabelled blocks (`DerivedBlock`) there are.
     pub derived_blocks: usize,
-    /// How many layouts there are.
+    /// How many distinct cached bodies (`Layout`) there are.
     pub layouts: usize,
 }
 
@@ -63,7 +64,8 @@ impl Tables {
         self.texts_to_drop.clear();
         self.labels_to_compress.clear();
         for layout in self.layouts.values().flatten() {
-            // The tables hold one reference. A scrape in progress counts as one more target.
+            // Subtract the reference that `self.layouts` holds. A scrape in progress counts as one
+            // more target.
             let targets = (Rc::strong_count(layout) - 1) as u32;
             for run in &layout.runs {
                 run.block.usage.count(layout.id(), targets);
@@ -83,10 +85,11 @@ impl Tables {
         }
     }
 
-    /// Releases a layout that a target no longer uses, and frees it if no other target does. Under
-    /// churn, waiting for a sweep would retain one layout per scrape.
+    /// Releases the cached lines (`layout`) that a target no longer uses, and frees them if no
+    /// other target uses them. If this waited for the periodic `sweep`, a target whose series keep
+    /// changing would leave one layout behind per scrape.
     pub(crate) fn release(&mut self, layout: Rc<Layout>) {
-        // The tables and the argument hold one reference each.
+        // `self.layouts` and the argument hold one reference each.
         if Rc::strong_count(&layout) > 2 {
             return;
         }
@@ -96,23 +99,26 @@ impl Tables {
         }
     }
 
-    /// Schedules compaction after a target's first scrape. A large layout is compacted at the end
-    /// of this scrape, a small one if none of the next new targets shares it. Waiting for a sweep
-    /// would keep the text of all targets in memory at once, and leave a fragmented heap.
+    /// Schedules the compaction of cached text after a target's first scrape. A large layout is
+    /// compacted at the end of this scrape, a small one only if none of the next few new targets
+    /// shares it. Waiting for the periodic `sweep` would keep the text of all targets in memory at
+    /// once, and leave a fragmented heap.
     pub(crate) fn compact_early(&mut self, layout: &Layout) {
         let is_large = layout.len() >= LARGE_SERIES_MIN;
         let recent = self.recent();
         let recent = recent.borrow();
         let runs = match recent.first() {
             _ if is_large => &layout.runs,
-            // Three references (the tables, this list and one target) mean that it is unshared.
+            // No other target shares the layout if it has exactly three references: from
+            // `self.layouts`, from `recent` and from its own target.
             Some(oldest) if recent.len() == RECENT_MAX && Rc::strong_count(oldest) == 3 => {
                 &oldest.runs
             }
             _ => return,
         };
         for run in runs {
-            // Two references (the tables and this run) mean that the block is unshared.
+            // No other layout shares the text block if it has exactly two references: from
+            // `self.texts` and from `run`.
             if is_large || Rc::strong_count(&run.block) == 2 {
                 self.compact_soon(run);
             }
@@ -120,15 +126,16 @@ impl Tables {
     }
 
     /// If most of the `old` layout was compacted, schedules the blocks added in `new` for
-    /// compaction at the end of this scrape. Otherwise targets with churn would hold their text for
-    /// two sweeps. Blocks with ids up to `before` already existed and may be shared, so they are
-    /// skipped.
+    /// compaction at the end of this scrape. Otherwise a target whose series keep changing would
+    /// hold its new text until `sweep` has run twice. Blocks with ids up to `before` already
+    /// existed and may be shared, so they are skipped.
     pub(crate) fn compact_changes(&mut self, old: &Layout, new: &Layout, before: Id) {
         let hashed = old.runs.iter().filter(|run| run.block.is_hashed());
         if hashed.map(|run| run.to - run.from).sum::<u32>() <= old.len() / 2 {
             return;
         }
-        // Ids increase over time, and new blocks are created in body order.
+        // Block ids increase over time, and new blocks are created in body order. So each new block
+        // has a higher id than all blocks before it in the body.
         let mut newest = before;
         for run in &new.runs {
             if run.block.id > newest {
@@ -156,8 +163,9 @@ impl Tables {
         }
     }
 
-    /// Compacts queued blocks in proportion to the `scraped` lines, which spreads the work over an
-    /// interval. Texts go first, because dropping them reads the labels.
+    /// Compacts some of the queued blocks, in proportion to the number of lines just `scraped`,
+    /// which spreads the work over a scrape interval. Line text is dropped before labels are
+    /// compressed, because dropping it needs to read the labels.
     pub(super) fn compact_some(&mut self, scraped: usize) {
         let mut left = 2 * scraped + LINES_PER_STEP;
         while left > 0

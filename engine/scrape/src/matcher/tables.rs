@@ -1,4 +1,5 @@
-//! The tables in which one shard's targets share text blocks, relabelled blocks and layouts.
+//! The caches through which one shard's targets share blocks of exposed text, their relabelled
+//! series, and the line lists of whole bodies (`Layout`).
 
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
@@ -26,7 +27,8 @@ const SCRATCH_KEPT: usize = 8;
 /// A scratch buffer with room for more samples than this is not kept.
 const SCRATCH_SAMPLES_MAX: usize = 1 << 18;
 
-/// One shard's interned text blocks, derivations and layouts. Not shared between threads.
+/// One shard's shared text blocks, relabelling caches (`Derivation`) and layouts. Not shared
+/// between threads.
 #[derive(Debug, Default)]
 pub struct Tables {
     hasher: RandomState,
@@ -46,8 +48,8 @@ pub struct Tables {
     pub(super) bytes_freed: usize,
 }
 
-/// The layouts of the most recent new targets, newest last. The next new target may match one of
-/// them.
+/// The cached lines (`Layout`) of the most recent new targets, newest last. The body of the next
+/// new target may match one of them.
 pub(crate) type Recent = Rc<RefCell<Vec<Rc<Layout>>>>;
 
 /// The maximum number of layouts in `Recent`.
@@ -57,13 +59,13 @@ pub(super) const RECENT_MAX: usize = 8;
 pub(crate) struct Parts<'a> {
     pub(crate) dialect: Dialect,
     pub(crate) runs: Vec<TextRun>,
-    /// The raw indices of lines with an honoured explicit timestamp, in ascending order.
+    /// The indices of the sample lines with an honoured explicit timestamp, in ascending order.
     pub(crate) stamped: Vec<u32>,
     /// The text after the last sample line, or `None` if the scrape failed.
     pub(crate) tail: Option<&'a [u8]>,
     pub(crate) target: &'a wal::Target,
-    /// If set, the ascending ranges of new lines. All other lines are known not to collide with
-    /// each other.
+    /// If set, the ascending ranges of new lines. All other lines are known to have distinct
+    /// labels.
     pub(crate) fresh: Option<Vec<(u32, u32)>>,
 }
 
@@ -73,7 +75,8 @@ impl Tables {
         Self::default()
     }
 
-    /// Creates empty tables whose records allocate their values from `pool`.
+    /// Creates empty tables. The value vectors of the log records that they produce are allocated
+    /// from `pool`.
     pub fn with_pool(pool: Rc<ScrapePool>) -> Self {
         Self {
             pool,
@@ -101,7 +104,8 @@ impl Tables {
         self.recent.clone()
     }
 
-    /// Remembers the first layout of a target.
+    /// Remembers the lines (`layout`) of a target's first scrape, so that the bodies of later new
+    /// targets can be matched against them.
     pub(crate) fn note_recent(&self, layout: &Rc<Layout>) {
         let mut recent = self.recent.borrow_mut();
         recent.retain(|known| known.id() != layout.id());
@@ -111,7 +115,8 @@ impl Tables {
         recent.push(layout.clone());
     }
 
-    /// Returns a scratch buffer for reuse, and runs one step of compaction.
+    /// Takes back a scratch buffer for reuse, and compacts some of the blocks that are queued for
+    /// compaction.
     pub(crate) fn give_scratch(&mut self, mut scratch: Scratch) {
         self.compact_some(scratch.values.len());
         self.bytes_freed += scratch.free_large();
@@ -120,7 +125,8 @@ impl Tables {
         }
     }
 
-    /// The derivation for `target` under `rules`.
+    /// Returns the `Derivation`, which relabels text blocks and caches the results, for `target`
+    /// under `rules`.
     pub(crate) fn derivation(
         &mut self,
         target: &wal::Target,
@@ -136,8 +142,8 @@ impl Tables {
         made.clone()
     }
 
-    /// Converts `segments` to runs: slices of the `old` layout's blocks, and blocks interned from
-    /// `fresh`.
+    /// Converts `segments` to runs (ranges of lines in text blocks). Known lines refer to the `old`
+    /// layout's blocks, and new lines to blocks interned from `fresh`.
     pub(crate) fn runs(
         &mut self,
         derivation: &Derivation,
@@ -184,7 +190,7 @@ impl Tables {
                         entry = layout.runs.get(run).map_or(0, |next| next.from);
                     }
                 }
-                (Source::Old(_), None) => debug_assert!(false, "BUG: a segment of no layout"),
+                (Source::Old(_), None) => debug_assert!(false, "BUG: matched lines lack a layout"),
                 (Source::New(from), _) => {
                     let end = from + segment.len;
                     let first =
@@ -202,8 +208,9 @@ impl Tables {
         runs
     }
 
-    /// Relabels and regroups the blocks in `texts` that are new to `derivation`, if they have
-    /// enough lines in total.
+    /// Relabels the blocks in `texts` that `derivation` has not cached yet and sorts their series
+    /// by object, such as a pod (see `regroup`). Does nothing unless these blocks have enough lines
+    /// in total.
     fn derive_together(&self, derivation: &Derivation, mut texts: Vec<&Rc<TextBlock>>) {
         let mut known = derivation.blocks.borrow_mut();
         let mut seen = ahash::AHashSet::new();
@@ -221,9 +228,9 @@ impl Tables {
         }
     }
 
-    /// Interns the new text as blocks, each returned with the index of its first entry. A block
-    /// that this layout already uses is copied, because no entry of a block may occur twice in a
-    /// layout.
+    /// Stores the new lines in `fresh` as blocks, reusing equal blocks that already exist. Returns
+    /// each block with the index of its first line. A block that this layout already uses is not
+    /// reused, because no line of a block may occur twice in a layout.
     fn intern_fresh(
         &mut self,
         dialect: Dialect,
@@ -248,8 +255,8 @@ impl Tables {
             let block = match found {
                 Some(block) => {
                     if old.is_none() && fresh.len() < SERIES_PER_TARGET_MIN {
-                        // The block is shared after all, so restore its text, which is faster to
-                        // compare than hashes.
+                        // A second target uses this block. If its text was replaced by hashes,
+                        // restore the text, which is faster to compare.
                         block.lines();
                     }
                     block.clone()
@@ -280,7 +287,8 @@ impl Tables {
         hasher.finish()
     }
 
-    /// Returns the layout of `parts` under `derivation`, reusing an equal one if it exists.
+    /// Returns the layout for `parts`, as relabelled by `derivation`. Reuses an equal layout if one
+    /// exists.
     pub(crate) fn layout(&mut self, derivation: &Rc<Derivation>, parts: Parts<'_>) -> Rc<Layout> {
         let hash = self.layout_hash(derivation, &parts.runs, &parts.stamped);
         let known = self.layouts.entry(hash).or_default();
@@ -316,7 +324,8 @@ impl Tables {
         layout
     }
 
-    /// Defragments `runs` by cutting their entries into blocks again, as if the text were new.
+    /// Defragments the line ranges `runs` by splitting their lines into blocks again, as if the
+    /// text were new.
     pub(crate) fn rebuilt(
         &mut self,
         derivation: &Derivation,

@@ -1,7 +1,9 @@
-//! Encodes and decodes series labels as templates with holes for the target's labels.
+//! Encodes and decodes series labels as templates, with placeholders ("holes") for the target's
+//! labels.
 //!
-//! The form is `wal::definition::Block`: per label `0x0a len { 0x0a len name 0x12 len value }`,
-//! protobuf `Label`s as field 1 of a `TimeSeries` of remote write 1.0, sorted by name.
+//! The encoding is that of `wal::definition::Block`. Labels are sorted by name, and each is a
+//! protobuf `Label` as field 1 of a remote write 1.0 `TimeSeries`: `0x0a len { 0x0a len name 0x12
+//! len value }`.
 
 use super::lines::Lines;
 use ringscrape_base::varint::{put_varint, varint_len};
@@ -18,7 +20,8 @@ pub(crate) struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// Creates a builder with capacity for the series of `lines`, each with `holes` holes.
+    /// Creates a builder with capacity for the series of `lines`, each with `holes` placeholders
+    /// for target labels.
     pub(super) fn with_capacity(lines: &Lines, holes: usize) -> Self {
         let count = lines.ends.len();
         Self {
@@ -37,8 +40,8 @@ impl BlockBuilder {
         self.end_entry();
     }
 
-    /// Adds the series of `exposed` labels and the target's `own` ones, both sorted by name.
-    /// Returns `false` and adds nothing if names conflict or the metric name is missing.
+    /// Adds a series made of the `exposed` labels and the target's labels `own`, both sorted by
+    /// name. Returns `false` and adds nothing if names conflict or the metric name is missing.
     pub(crate) fn push_plain(
         &mut self,
         exposed: &[Exposed<'_>],
@@ -101,7 +104,7 @@ impl BlockBuilder {
         });
     }
 
-    /// The block; `families` are left empty.
+    /// Returns the finished block, without metric metadata (its `families` field is empty).
     pub(crate) fn finish(self) -> Block {
         Block {
             id: next_id(),
@@ -116,9 +119,10 @@ impl BlockBuilder {
     }
 }
 
-/// Writes a canonical encoding of entry `index` of `block`, so that equal bytes mean equal series.
-/// With a target, its labels are filled in. Without one, each hole is written as a zero byte and
-/// its two-byte index, which cannot be confused with a label's leading `0x0a`.
+/// Writes a canonical encoding of series `index` of `block`, so that equal bytes mean equal series.
+/// With a target, its labels are filled in. Without one, each placeholder for a target label is
+/// written as a zero byte and its two-byte index, which cannot be confused with a label's leading
+/// `0x0a`.
 pub(crate) fn write_identity(
     block: &Block,
     index: u32,
@@ -153,7 +157,7 @@ pub(crate) fn write_identity(
     out.extend_from_slice(&block.bytes[from..range.end]);
 }
 
-/// The labels of entry `index` of `block` for one target, or `None` if the encoding is corrupt.
+/// The labels of series `index` of `block` for one target, or `None` if the encoding is corrupt.
 pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<Labels> {
     let mut bytes = Vec::new();
     write_identity(block, index, Some(target), &mut bytes);
@@ -168,7 +172,7 @@ pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<La
 /// The name and the value of a label.
 pub(super) type Label<'a> = (&'a [u8], &'a [u8]);
 
-/// Decodes the labels of one series' template, which exclude the holes.
+/// Decodes one series' encoded labels, which exclude the placeholders for target labels.
 pub(super) fn constant_labels(mut bytes: &[u8]) -> impl Iterator<Item = Label<'_>> {
     std::iter::from_fn(move || read_label(&mut bytes))
 }

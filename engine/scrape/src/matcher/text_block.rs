@@ -1,4 +1,5 @@
-//! Immutable blocks of exposed text, built from parsed sample lines and cut at metric families.
+//! Immutable blocks of exposed text. They are built from parsed sample lines, and split where a
+//! metric family begins.
 
 use super::RC_BYTES;
 use super::derived_block::DerivedBlock;
@@ -13,21 +14,22 @@ use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, Hasher};
 use std::rc::Rc;
 
-/// A block ends at the next metric family once it has this many entries.
+/// A block ends at the next metric family once it has this many sample lines.
 const ENTRIES_SOFT: usize = 32;
-/// A block has at most this many entries.
+/// A block has at most this many sample lines.
 const ENTRIES_HARD: usize = 1000;
 /// A block is closed once it holds this many bytes of text.
 const TEXT_BYTES_SOFT: usize = 1 << 20;
-/// Longest prefix (comments and series of one sample) that is accepted, in bytes.
+/// The maximum size in bytes of the text before a sample's value: the preceding comments, the
+/// metric name and the labels.
 pub(crate) const PREFIX_BYTES_MAX: usize = 64 << 20;
 
-/// The metric types associated with an entry.
+/// The metric types associated with a sample line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct EntryKind {
-    /// The TYPE that the entry's comments declare. It also applies to the following entries.
+    /// The TYPE declared by the comments before this line. It also applies to the following lines.
     pub(crate) declared: Option<FamilyKind>,
-    /// The TYPE under which the entry's labels are parsed, if they depend on it (`le`, `quantile`).
+    /// The TYPE under which the line's labels are parsed, if they depend on it (`le`, `quantile`).
     pub(crate) used: Option<FamilyKind>,
 }
 
@@ -38,40 +40,41 @@ pub(crate) struct TextBlock {
     pub(crate) id: Id,
     /// The grammar that the text follows.
     pub(crate) dialect: Dialect,
-    /// Keyed hash of each prefix.
+    /// For each sample line, a keyed hash of the text before its value.
     pub(crate) hashes: Box<[u64]>,
-    /// The metric types of each entry, parallel to `hashes`.
+    /// The metric types of each sample line, parallel to `hashes`.
     pub(crate) kinds: Box<[EntryKind]>,
     pub(super) usage: Usage,
     form: RefCell<Form>,
-    /// Set once dropping the text turned out to save too little.
+    /// Set once replacing the text with hashes has turned out to save too little memory.
     keeps_text: Cell<bool>,
-    /// Marks the block as used by the layout that is being built.
+    /// Identifies the latest pass of building a layout that used this block, so that one layout
+    /// does not use the block twice.
     pub(super) taken: Cell<Option<Id>>,
 }
 
-/// Consecutive entries of a text block.
+/// Consecutive sample lines of a text block.
 #[derive(Debug, Clone)]
 pub(crate) struct TextRun {
     pub(crate) block: Rc<TextBlock>,
     pub(crate) derived: Rc<DerivedBlock>,
-    /// First entry (inclusive).
+    /// The index in the block of the first line.
     pub(crate) from: u32,
-    /// Last entry (exclusive).
+    /// The index in the block after the last line.
     pub(crate) to: u32,
 }
 
 /// How the lines of a block are matched.
 #[derive(Debug, Clone)]
 pub(crate) enum Form {
-    /// By their text.
+    /// The lines are matched by their text.
     Text(Rc<Lines>),
-    /// By the hashes of their prefixes.
+    /// The lines are matched by the hash of the text before each value.
     Hashed(Rc<Hashed>),
 }
 
 impl TextBlock {
-    /// How many entries there are.
+    /// How many sample lines there are.
     pub(crate) fn len(&self) -> u32 {
         self.hashes.len() as u32
     }
@@ -102,7 +105,8 @@ impl TextBlock {
         matches!(*self.form.borrow(), Form::Hashed(_))
     }
 
-    /// Drops the text if most of it can be rebuilt from `derived`. Returns the bytes freed.
+    /// Drops the text if most of it can be rebuilt from the labels in `derived`. Returns the bytes
+    /// freed.
     pub(super) fn drop_text(
         &self,
         derived: &Rc<DerivedBlock>,
@@ -121,7 +125,8 @@ impl TextBlock {
         lines.text.len()
     }
 
-    /// Like `drop_text`, but with no limit on how much text has to be kept.
+    /// Drops the text that can be rebuilt from the labels, like `drop_text`, but even if most of
+    /// the text cannot be rebuilt and has to be kept.
     #[cfg(test)]
     pub(super) fn drop_any_text(
         &self,
@@ -139,7 +144,8 @@ impl TextBlock {
         given.is_some()
     }
 
-    /// Appends the text before the value of entry `index`. Returns the series' range within it.
+    /// Appends the text before the value of sample line `index`. Returns the range of the name and
+    /// labels within it.
     pub(crate) fn push_prefix(&self, index: u32, out: &mut Vec<u8>) -> (u32, u32) {
         match &*self.form.borrow() {
             Form::Text(lines) => {
@@ -150,14 +156,15 @@ impl TextBlock {
         }
     }
 
-    /// Name and labels of entry `index` as exposed. Overwrites `out`.
+    /// The name and labels of sample line `index` as exposed. Overwrites `out`.
     pub(crate) fn series<'a>(&self, index: u32, out: &'a mut Vec<u8>) -> &'a [u8] {
         out.clear();
         let (start, end) = self.push_prefix(index, out);
         &out[start as usize..end as usize]
     }
 
-    /// Whether `prefix`, whose hash is `hash`, is everything before the value of entry `index`.
+    /// Whether `prefix`, whose hash is `hash`, is everything before the value of sample line
+    /// `index`.
     pub(crate) fn is_prefix(&self, index: u32, hash: u64, prefix: &[u8]) -> bool {
         hash == self.hashes[index as usize]
             && match &*self.form.borrow() {
@@ -166,7 +173,8 @@ impl TextBlock {
             }
     }
 
-    /// Whether `rest` starts with the prefix of entry `index` and has more bytes after it.
+    /// Whether `rest` starts with the text before the value of sample line `index`, and has more
+    /// bytes after it.
     pub(crate) fn begins(&self, index: u32, rest: &[u8], hasher: &RandomState) -> bool {
         match &*self.form.borrow() {
             Form::Text(lines) => {
@@ -199,36 +207,38 @@ impl TextBlock {
     }
 }
 
-/// A parsed entry that is not part of a block yet.
+/// A parsed sample line that is not part of a block yet.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// End (exclusive) in `Fresh::text`.
+    /// The exclusive end offset of this line's text in `Fresh::text`.
     end: usize,
-    /// Start of the series, relative to the start of the prefix.
+    /// The offset of the metric name and labels, counted from the start of the line and its
+    /// comments.
     series_start: u32,
-    /// Length of the series.
+    /// The length in bytes of the metric name and labels.
     series_len: u32,
     hash: u64,
-    /// Whether the entry's labels depend on the current TYPE.
+    /// Whether the line's labels depend on the current TYPE.
     kind_matters: bool,
     kind: EntryKind,
 }
 
-/// The new entries of a body in order, with the boundaries of their future blocks.
+/// The sample lines of a body that were not known from an earlier scrape, in order, with the
+/// boundaries of the blocks that they will form.
 #[derive(Debug, Default)]
 pub(crate) struct Fresh {
     text: Vec<u8>,
     entries: Vec<Entry>,
-    /// The index of each block's first entry, ascending from 0.
+    /// The index of each block's first line, ascending from 0.
     cuts: Vec<u32>,
     /// Where the text of the last block begins.
     block_start: usize,
-    /// Scratch space for one entry's prefix.
+    /// Scratch space for the text before one line's value.
     prefix: Vec<u8>,
 }
 
 impl Fresh {
-    /// Removes all entries and keeps the memory.
+    /// Removes all lines and keeps the memory.
     pub(crate) fn clear(&mut self) {
         self.text.clear();
         self.entries.clear();
@@ -236,7 +246,7 @@ impl Fresh {
         self.block_start = 0;
     }
 
-    /// How many entries there are.
+    /// How many sample lines there are.
     pub(crate) fn len(&self) -> u32 {
         self.entries.len() as u32
     }
@@ -249,7 +259,8 @@ impl Fresh {
             + self.prefix.capacity()
     }
 
-    /// Adds a parsed piece. `hash` is the hash of its prefix.
+    /// Adds a parsed sample line with its comments. `hash` is the hash of the text before its
+    /// value.
     pub(crate) fn push(&mut self, dialect: Dialect, piece: &Piece<'_>, hash: u64) {
         let start = piece.series.as_ptr() as usize - piece.prefix.as_ptr() as usize;
         let declared = || {
@@ -274,7 +285,7 @@ impl Fresh {
         self.push_parts(piece.prefix, entry);
     }
 
-    /// Adds entry `index` of a block.
+    /// Adds sample line `index` of `block`.
     pub(crate) fn push_entry(&mut self, block: &TextBlock, index: u32) {
         let mut prefix = std::mem::take(&mut self.prefix);
         prefix.clear();
@@ -292,27 +303,27 @@ impl Fresh {
         self.prefix = prefix;
     }
 
-    /// Adds entry `index` of `other`.
+    /// Adds sample line `index` of `other`.
     pub(crate) fn push_from(&mut self, other: &Fresh, index: u32) {
         self.push_parts(other.prefix(index), other.entries[index as usize]);
     }
 
-    /// The TYPE that the comments of entry `index` declare.
+    /// The TYPE declared by the comments before sample line `index`.
     pub(super) fn declared_kind(&self, index: u32) -> Option<FamilyKind> {
         self.entries[index as usize].kind.declared
     }
 
-    /// Whether the labels of entry `index` depend on a TYPE.
+    /// Whether the labels of sample line `index` depend on a TYPE.
     pub(super) fn kind_matters(&self, index: u32) -> bool {
         self.entries[index as usize].kind_matters
     }
 
-    /// Sets the TYPE under which the labels of entry `index` are parsed.
+    /// Sets the TYPE under which the labels of sample line `index` are parsed.
     pub(super) fn set_kind(&mut self, index: u32, kind: FamilyKind) {
         self.entries[index as usize].kind.used = Some(kind);
     }
 
-    /// Name and labels of entry `index` as exposed.
+    /// The name and labels of sample line `index` as exposed.
     pub(super) fn series(&self, index: u32) -> &[u8] {
         let entry = &self.entries[index as usize];
         &self.prefix(index)[entry.series_start as usize..][..entry.series_len as usize]
@@ -336,13 +347,13 @@ impl Fresh {
         });
     }
 
-    /// The blocks' entry ranges, in order.
+    /// The range of lines of each future block, in order.
     pub(crate) fn cuts(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
         let ends = self.cuts.iter().skip(1).copied().chain([self.len()]);
         self.cuts.iter().copied().zip(ends)
     }
 
-    /// Keyed hash of the entries `from..to`.
+    /// A keyed hash of the sample lines `from..to`.
     pub(crate) fn hash(&self, hasher: &RandomState, from: u32, to: u32) -> u64 {
         let mut hash = hasher.build_hasher();
         for entry in &self.entries[from as usize..to as usize] {
@@ -351,17 +362,17 @@ impl Fresh {
         hash.finish()
     }
 
-    /// The text of the entries `from..to`.
+    /// The text of the sample lines `from..to`, without their values.
     pub(crate) fn text(&self, from: u32, to: u32) -> &[u8] {
         &self.text[self.start(from)..self.start(to)]
     }
 
-    /// Everything before the value of entry `index`.
+    /// Everything before the value of sample line `index`.
     pub(crate) fn prefix(&self, index: u32) -> &[u8] {
         self.text(index, index + 1)
     }
 
-    /// Whether the entries `from..to` equal the entries of `block`.
+    /// Whether the sample lines `from..to` equal those of `block`.
     pub(crate) fn equals(&self, from: u32, to: u32, block: &TextBlock) -> bool {
         let entries = &self.entries[from as usize..to as usize];
         let alike = entries.len() == block.hashes.len()
@@ -383,7 +394,7 @@ impl Fresh {
             }
     }
 
-    /// Makes a block of the entries `from..to`.
+    /// Makes a block of the sample lines `from..to`.
     pub(crate) fn block(&self, dialect: Dialect, from: u32, to: u32) -> TextBlock {
         let base = self.start(from);
         let entries = &self.entries[from as usize..to as usize];
@@ -416,12 +427,14 @@ impl Fresh {
     }
 }
 
-/// Whether the labels of a series depend on the current TYPE.
+/// Whether a series has an `le` or `quantile` label, whose value is normalised depending on the
+/// current TYPE.
 fn has_bound_label(dialect: Dialect, series: &[u8]) -> bool {
     may_have_bound_label(series) && exposition::kind_matters(dialect, series)
 }
 
-/// A cheap pre-check that avoids parsing most series.
+/// Whether a series may have an `le` or `quantile` label. This cheap check avoids parsing most
+/// series.
 fn may_have_bound_label(series: &[u8]) -> bool {
     bound_labels(series) != (false, false)
 }
@@ -440,7 +453,7 @@ pub(super) fn bound_labels(series: &[u8]) -> (bool, bool) {
     (le, quantile)
 }
 
-/// The keyed hash under which a prefix is looked up.
+/// The keyed hash under which a line is looked up. `prefix` is the text before its value.
 pub(crate) fn prefix_hash(hasher: &RandomState, prefix: &[u8]) -> u64 {
     hasher.hash_one(prefix)
 }

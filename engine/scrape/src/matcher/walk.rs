@@ -1,9 +1,10 @@
-//! The matcher: reads a body's values and finds where it differs from the expected layout.
+//! The matcher: reads a body's values and finds where its text differs from the expected lines (a
+//! `Layout`).
 //!
-//! It follows the layout entry by entry, comparing the text and parsing the number. On a mismatch
-//! it first compares a few entries ahead (lines were removed), then parses the line and looks it up
-//! in the whole layout (the line moved), and otherwise treats it as new. No entry is matched twice,
-//! so the second of two equal lines is new.
+//! It follows the layout line by line, comparing the text and parsing the number. On a mismatch it
+//! first compares a few lines ahead (lines were removed), then parses the line and looks it up in
+//! the whole layout (the line moved), and otherwise treats it as new. No expected line is matched
+//! twice, so the second of two equal lines is new.
 
 use super::layout::Layout;
 use super::scratch::{Scratch, Segment, Source};
@@ -13,9 +14,10 @@ use ahash::RandomState;
 use ringscrape_exposition::{self as exposition, Dialect, Next, ParseError, Piece};
 use std::rc::Rc;
 
-/// How many of the following entries are compared after a mismatch.
+/// How many of the following expected lines are compared after a mismatch.
 const LOOK_AHEAD: u32 = 32;
-/// A shorter look-ahead for when the layout has been indexed.
+/// How many of the following expected lines are compared after a mismatch, once a hash index of all
+/// expected lines has been built.
 const LOOK_AHEAD_INDEXED: u32 = 4;
 
 /// A syntax error in a body, with its position.
@@ -48,37 +50,40 @@ fn newlines(bytes: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', bytes).count() as u64
 }
 
-/// Matches one body against a layout.
+/// Matches one body against the lines that it is expected to have (a `Layout`).
 #[derive(Debug)]
 pub(crate) struct Matcher {
     pub(super) dialect: Dialect,
-    /// The layout that the body is expected to follow.
+    /// The lines that the body is expected to have.
     pub(crate) expect: Option<Rc<Layout>>,
-    /// Layouts of other targets, one of which the body may follow.
+    /// The cached lines of other targets, one of which may expose the same lines as this body.
     pub(super) guesses: Option<Recent>,
-    /// Whether `expect` was guessed from another target's layout.
+    /// Whether the expected lines were guessed from another target, rather than taken from this
+    /// target's previous scrape.
     pub(crate) guessed: bool,
-    /// The expected entry: a run and an entry of its block.
+    /// The position of the next expected line: `run` is the index of a range of lines in `expect`,
+    /// and `entry` is the line's index in the text block of that range.
     pub(super) run: usize,
     pub(super) entry: u32,
-    /// The raw index in `expect` at which the current segment of matched entries begins.
+    /// The index in `expect` of the line at which the current stretch of matched lines begins.
     open: u32,
-    /// Whether matching has jumped backwards, so that entries ahead may already be used.
+    /// Whether matching has jumped backwards, so that expected lines ahead may already have been
+    /// matched.
     has_jumped_back: bool,
     ended: bool,
     pub(super) hasher: RandomState,
     /// Bytes of the body so far.
     pub(crate) consumed: u64,
-    /// Entries that were found where they were expected.
+    /// The number of sample lines that were found where they were expected.
     pub(crate) matched: u32,
-    /// Entries that the parser read.
+    /// The number of sample lines that the parser read.
     pub(crate) parsed: u32,
     pub(crate) scratch: Scratch,
 }
 
-/// The result of comparing the input with the expected entry.
+/// The result of comparing the input with the expected line.
 enum Found {
-    /// The input starts with the entry's prefix, which has this length.
+    /// The input starts with the expected text before the value, which has this length.
     Prefix(usize),
     NeedMore,
     Differs,
@@ -91,7 +96,8 @@ enum Stop {
 }
 
 impl Matcher {
-    /// Creates a matcher. `expect` is ignored unless it has the same dialect.
+    /// Creates a matcher. The expected lines, `expect`, are ignored unless they are in the same
+    /// exposition format (dialect) as the body.
     pub(crate) fn new(
         mut scratch: Scratch,
         hasher: RandomState,
@@ -132,15 +138,16 @@ impl Matcher {
         self.ended
     }
 
-    /// Reads whole pieces from the start of `window` and returns the bytes consumed. The rest is an
-    /// incomplete piece, with which the next window must begin. If `last` is set, the body ends
-    /// with `window` and everything is consumed.
+    /// Reads whole sample lines, each with its comments, from the start of `window` and returns the
+    /// bytes consumed. The rest is incomplete, and the next window must begin with it. If `last` is
+    /// set, the body ends with `window` and everything is consumed.
     ///
     /// # Errors
     /// The body has a syntax error. The samples read before it are kept.
     pub(crate) fn feed(&mut self, window: &[u8], last: bool) -> Result<usize, BodyError> {
         if self.consumed == 0 && window.is_empty() && last {
-            // An empty body is a success without samples, whatever its grammar says.
+            // An empty body is a successful scrape without samples, even in a format that requires
+            // `# EOF`.
             self.ended = true;
         }
         if self.ended {
@@ -273,8 +280,8 @@ impl Matcher {
         }
     }
 
-    /// Matches one block's entries from `entry` up to `limit`, starting at offset `at` of the
-    /// window. Returns the entry and offset reached, and the reason if it stopped early.
+    /// Matches the lines `entry..limit` of one text block against the input, starting at offset
+    /// `at` of `window`. Returns the line and offset reached, and the reason if it stopped early.
     #[inline(always)]
     fn follow_block(
         &mut self,
@@ -310,10 +317,12 @@ impl Matcher {
         (entry, at, None)
     }
 
-    /// Searches the next few entries for one that `rest` starts with, and jumps to it if found.
+    /// Searches the next few expected lines for one that `rest` starts with, and jumps to it if
+    /// found.
     fn look_ahead(&mut self, layout: &Layout, rest: &[u8]) -> bool {
         let (mut run, mut entry) = (self.run, self.entry);
-        // Once the index is built, a look-up is cheaper than many comparisons.
+        // Compare fewer lines once the hash index of the expected lines exists, because a look-up
+        // in it is cheaper than many comparisons.
         let entries = match self.scratch.index.is_built() {
             true => LOOK_AHEAD_INDEXED,
             false => LOOK_AHEAD,
@@ -343,13 +352,13 @@ impl Matcher {
         false
     }
 
-    /// Records a parsed piece, as either a known entry that has moved or a new entry.
+    /// Records a parsed sample line, as either a known line that has moved or a new one.
     fn take(&mut self, expect: Option<&Layout>, piece: &Piece<'_>) -> Result<(), ParseError> {
         if piece.prefix.len() > PREFIX_BYTES_MAX {
             return Err(ParseError {
                 offset: 0,
                 reason: format!(
-                    "comments and series of one sample exceed {PREFIX_BYTES_MAX} bytes"
+                    "one sample's comments, name and labels exceed {PREFIX_BYTES_MAX} bytes"
                 ),
                 near: String::new(),
             });
@@ -404,14 +413,15 @@ impl Matcher {
         })
     }
 
-    /// Makes `raw` the next expected entry. The current segment must have been closed.
+    /// Makes line `raw` of the layout the next expected one. The current `Segment` of matched lines
+    /// must have been closed.
     fn jump(&mut self, layout: &Layout, raw: u32) {
         self.has_jumped_back |= raw < self.open;
         (self.run, self.entry) = layout.locate(raw);
         self.open = raw;
     }
 
-    /// Advances to the next expected entry.
+    /// Advances to the next expected line.
     fn step(&mut self, layout: &Layout) {
         self.entry += 1;
         if self.entry == layout.runs[self.run].to {
@@ -420,7 +430,7 @@ impl Matcher {
         }
     }
 
-    /// Ends the current segment before raw index `raw` of the layout.
+    /// Ends the current `Segment` of matched lines before line `raw` of the layout.
     fn close_at(&mut self, raw: u32) {
         if raw > self.open {
             let len = raw - self.open;
@@ -444,7 +454,8 @@ impl Matcher {
         self.open = raw;
     }
 
-    /// Ends the current segment. Afterwards `scratch.segments` covers all values.
+    /// Ends the current range of matched lines. Afterwards the ranges in `scratch.segments` cover
+    /// all sample lines read.
     pub(crate) fn close(&mut self) {
         if let Some(layout) = self.expect.take() {
             self.close_at(layout.raw(self.run, self.entry));

@@ -8,10 +8,10 @@ use crate::matcher::{HistogramFault, RawExemplar, RawHistogram};
 use ringscrape_exposition::bound;
 use ringscrape_model::names::Validation;
 
-/// The bytes of generated text that any body is allowed, however small it is.
+/// The number of bytes of text that may be generated from any protobuf body, however small it is.
 const TEXT_BYTES_FREE: usize = 16 << 20;
-/// The additional text allowed per byte of the body. Every bucket line repeats its histogram's
-/// labels.
+/// How many more bytes of text may be generated for each byte of the protobuf body. The text is
+/// larger because every bucket line repeats its histogram's labels.
 const TEXT_PER_BYTE: usize = 64;
 
 /// The job's settings for histograms and start timestamps.
@@ -55,8 +55,8 @@ struct FamilyText {
 }
 
 impl Lines {
-    /// Raises the limit on text for a message of this size, so that a small body cannot expand
-    /// without bound.
+    /// Raises the limit on generated text in proportion to a message's size. The limit keeps a
+    /// small body from expanding without bound.
     pub(super) fn grant(&mut self, message_bytes: usize) {
         let more = message_bytes.saturating_mul(TEXT_PER_BYTE);
         self.text_bytes_max = self
@@ -98,7 +98,8 @@ impl Lines {
         comment("# TYPE ", &|out| {
             out.extend_from_slice(kind.word().as_bytes());
         });
-        // A unit is not escaped.
+        // Unlike the help text, a unit is written without escaping, so one that contains a newline
+        // is left out.
         if !unit.is_empty() && !unit.contains('\n') {
             comment("# UNIT ", &|out| out.extend_from_slice(unit.as_bytes()));
         }
@@ -210,7 +211,8 @@ impl Lines {
         let first = self.out.exemplars.len();
         for exemplar in histogram.exemplars.iter().chain(&of_buckets) {
             let exemplar = Exemplar::read(exemplar).map_err(|error| error.to_string())?;
-            // Without a timestamp a new exemplar cannot be told from an old one.
+            // Keep only exemplars that have a timestamp, because without one a new exemplar cannot
+            // be told from one already sent.
             if exemplar.timestamp_ms.is_some() {
                 self.put_exemplar(raw, &exemplar)?;
             }
@@ -240,7 +242,7 @@ impl Lines {
         Ok(())
     }
 
-    /// Appends a line and returns its raw index.
+    /// Appends a line and returns its index among the sample lines.
     ///
     /// # Errors
     /// The generated text would exceed its limit.

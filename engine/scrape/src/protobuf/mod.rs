@@ -44,9 +44,9 @@ struct Fault {
 pub(super) struct Reader {
     options: Options,
     lines: Lines,
-    /// The start of an incomplete message.
+    /// The bytes received so far of a message that is still incomplete.
     pending: Vec<u8>,
-    /// Bytes of the body before `pending`.
+    /// The number of body bytes that precede the incomplete message in `pending`.
     offset: u64,
 }
 
@@ -92,7 +92,8 @@ impl Reader {
             if !last {
                 return Ok(());
             }
-            // An empty body gets no `# EOF`, so that the matcher also sees it as empty.
+            // Do not add `# EOF` to the text generated from an empty body, so that the matcher also
+            // sees the body as empty.
             let offset = self.offset;
             let text = &mut self.lines.out.text;
             text.extend_from_slice(if offset == 0 { b"" } else { b"# EOF\n" });

@@ -145,7 +145,8 @@ fn check_whole(exposed: &Histogram<'_>, both: &Both<u64>) -> Result<(), Histogra
     let found = all.try_fold(exposed.zero_count, |sum, &(_, count)| {
         sum.checked_add(count)
     });
-    // Observations of NaN are in no bucket.
+    // NaN observations are counted but fall in no bucket. So if the sum is NaN, the buckets may
+    // hold fewer observations than the count.
     let fits = match found {
         None => false,
         Some(found) if exposed.sum.is_nan() => found <= exposed.count,
@@ -205,8 +206,8 @@ impl<T: Copy + AddAssign> Both<T> {
     }
 }
 
-/// Returns an empty histogram with the same schema and bounds as the encoded histogram `form`, for
-/// use as a zero sample.
+/// Returns an empty histogram with the same schema and bounds as the encoded histogram `form`, to
+/// be written at the series' start timestamp.
 pub(crate) fn zero_form(form: &[u8]) -> Box<[u8]> {
     let mut out = Vec::new();
     for field in Fields::new(form).map_while(Result::ok) {

@@ -98,7 +98,7 @@ impl Classic {
         for &(bound, count) in &*buckets {
             if count.is_nan() || count < below {
                 return Err(format!(
-                    "the bucket up to {bound} is not cumulative: {count} after {below}"
+                    "bucket counts are not cumulative: le={bound} has {count}, less than {below}"
                 ));
             }
             below = count;

@@ -1,5 +1,6 @@
-//! Checks that matching, full parsing and the plain model give the same record, for random bodies,
-//! edits, rules, failures and windows, and for targets that share their blocks.
+//! Checks that three implementations give the same record: matching against the previous scrape's
+//! lines, parsing every line, and the reference model. Uses random bodies, edits, rules, failures
+//! and chunk sizes, and targets that share their cached text.
 
 use super::generate::{Ending, Line, Step, apply, lines, render, scrape_rules, step};
 use super::{STEP_MS, regroup_everything, target};
@@ -11,12 +12,14 @@ use ringscrape_exposition::Dialect;
 use ringscrape_model::settings::ScrapeRules;
 use std::sync::Arc;
 
-/// The state of one target in each of the three implementations.
+/// The state of one target in each of the three implementations: matching against cached lines,
+/// parsing every line, and the reference model.
 struct Trio {
     matched: TargetState,
     parsed: TargetState,
     model: Model,
-    /// Whether series are regrouped, so that body order only holds within each series.
+    /// Whether series are sorted by object for the log (see `regroup`). If so, only the samples of
+    /// one series keep their order from the body.
     is_regrouped: bool,
 }
 
@@ -132,7 +135,8 @@ impl Trio {
     }
 }
 
-/// The outcome's error without its quoted text, whose length depends on the window sizes.
+/// The outcome's error without its quoted text, whose length depends on how the body was split into
+/// chunks.
 pub(super) fn place(outcome: &Outcome) -> Option<ScrapeError> {
     let mut error = outcome.error.clone();
     if let Some(ScrapeError::Parse { near, .. }) = &mut error {
@@ -249,7 +253,8 @@ fn case(
         report.body_bytes = body.len() as u64;
         let text = String::from_utf8_lossy(&body).replace('\0', "\\0");
         story.push_str(&format!("--- {number} at {now_ms}\n{text}"));
-        // First scrape a similar body from another target, whose layout new targets may then guess.
+        // First scrape a similar body from another target, so that new targets may be matched
+        // against its cached lines.
         let mut other = lines.clone();
         other.truncate(lines.len() - lines.len() / 4);
         other.extend_from_slice(&lines[lines.len() / 2..]);

@@ -1,4 +1,4 @@
-//! Generates random bodies, edits, rules and steps.
+//! Generates random test input: bodies, edits to them, scrape rules and sequences of scrapes.
 
 use super::relabel;
 use crate::Failure;

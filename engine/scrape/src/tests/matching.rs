@@ -1,4 +1,5 @@
-//! Checks how many lines take the fast path, what replicas share and what a layout costs.
+//! Checks how many lines are matched without parsing, what targets with equal bodies share, and how
+//! much memory the cached lines take.
 
 use super::*;
 use crate::matcher::Tables;
@@ -65,7 +66,8 @@ fn only_changed_lines_are_parsed() {
     lines.insert(700, moved);
     assert_eq!(counts(&mut h, &lines), (973, 1));
     assert_eq!((h.stats().stale_markers, h.stats().series_added), (0, 0));
-    // With two families swapped, one line is parsed to locate each of the three parts.
+    // With two families swapped, the body has three stretches of known lines. One line is parsed to
+    // locate each.
     let family = lines.split_off(900);
     lines.splice(400..400, family);
     let (matched, parsed) = counts(&mut h, &lines);
@@ -84,7 +86,7 @@ fn only_changed_lines_are_parsed() {
     // A failed scrape in between does not affect matching.
     h.fail();
     assert_eq!(counts(&mut h, &lines), (875, 0));
-    // Neither does a truncated body.
+    // A truncated body does not affect matching either.
     let cut = lines[..400].concat() + "broken{";
     h.scrape(&cut);
     assert_eq!(counts(&mut h, &lines), (875, 0));
@@ -155,7 +157,8 @@ fn replicas_share_everything() {
 
 #[test]
 fn a_hostile_body_costs_no_more_than_its_lines() {
-    // Start with identical lines, which all collide. Then shift them to force lookups.
+    // Start with identical lines, which all have the same hash. Then shift them by inserting a
+    // line, so that they must be looked up by hash.
     let mut h = Harness::new(ScrapeRules::default());
     let mut body = "m 1\n".repeat(50_000);
     h.scrape(&body);

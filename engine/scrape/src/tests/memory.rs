@@ -1,4 +1,5 @@
-//! Scrapes large and churning bodies and checks the records and the memory that the tables keep.
+//! Scrapes large bodies and bodies whose series keep changing, and checks the records and the
+//! memory that the caches (`Tables`) keep.
 
 use super::*;
 use crate::matcher::MemoryUse;

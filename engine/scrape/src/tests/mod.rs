@@ -1,5 +1,5 @@
 //! The shared harness of the scrape tests, which port Prometheus' own tests or compare with the
-//! model.
+//! reference model.
 
 mod converted;
 mod differential;
@@ -65,7 +65,8 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     Labels::from_pairs(pairs.iter().copied())
 }
 
-/// Forces regrouping of even a few new series, whether or not it saves anything.
+/// Makes `tables` reorder even a few new series by object (see `regroup`), whether or not that
+/// saves anything.
 fn regroup_everything(tables: &mut Tables) {
     let regrouping = &mut tables.regrouping;
     (regrouping.series_min, regrouping.near) = (2, 1);
@@ -93,7 +94,7 @@ impl Harness {
         }
     }
 
-    /// A harness whose rules differ from the defaults by `change`.
+    /// A harness with the default scrape rules, modified by `change`.
     fn with(change: impl FnOnce(&mut ScrapeRules)) -> Self {
         let mut rules = ScrapeRules::default();
         change(&mut rules);

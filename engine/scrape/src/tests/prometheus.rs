@@ -56,7 +56,8 @@ fn test_scrape_loop_run_creates_stale_markers_on_sample_limit() {
 fn test_scrape_loop_run_creates_stale_markers_on_sample_limit_with_disappearing_series() {
     let mut h = Harness::with(|rules| rules.sample_limit = 3);
     h.scrape("a 1\nb 1\nc 1\n");
-    // `x` is first seen in a scrape that is rolled back; `c` is beyond the limit now.
+    // `x` is first seen in a scrape that fails for exceeding `sample_limit`, and pushes `c` beyond
+    // that limit.
     let over = h.scrape("x 1\na 1\nb 1\nc 1\n");
     assert_eq!(stale(&over), ["c"]);
     assert_eq!(automatic(&over), [0.0, 4.0, 4.0, 1.0]);
@@ -200,7 +201,7 @@ fn openmetrics_without_eof_fails() {
 fn test_label_limits() {
     // The limits are on the number of labels, the length of names and the length of values.
     for (limits, instance, body, is_exceeded) in [
-        // __name__, instance and job count.
+        // `__name__`, `instance` and `job` count towards the label limit.
         ((4, 0, 0), "i", "m{a=\"1\"} 1\n", false),
         ((4, 0, 0), "i", "m{a=\"1\",b=\"2\"} 1\n", true),
         ((0, 8, 0), "i", "m{name=\"value\"} 1\n", false),

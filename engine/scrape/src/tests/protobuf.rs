@@ -231,7 +231,7 @@ fn an_exemplar_of_a_native_histogram_is_sent_once() {
     };
     assert_eq!(names(&[("a", 50), ("b", 60), ("c", 70)]), ["a", "b", "c"]);
     assert!(names(&[("a", 50), ("b", 60), ("c", 70)]).is_empty());
-    // New exemplars have replaced the newest one.
+    // The target has replaced its newest exemplar with two newer ones.
     assert_eq!(
         names(&[("a", 50), ("b", 60), ("d", 80), ("e", 80)]),
         ["d", "e"]
@@ -379,8 +379,9 @@ fn names_and_texts_that_are_not_valid_fail_the_scrape() {
     );
 }
 
-/// A line shorter than the hashed line expected in its place is only matched once more input
-/// arrives. Its value must not get mixed up meanwhile.
+/// If only the hash of an expected line is stored, and the body has a shorter line instead, the
+/// matcher must wait for more input before it can compare the two. The value of the shorter line
+/// must still end up with the right series.
 #[test]
 fn values_stay_with_their_series_where_texts_are_known_by_hash_only() {
     let body = |paths: &[(&str, f64)]| {

@@ -67,7 +67,8 @@ fn series_that_collide_after_relabelling_are_counted() {
     assert_eq!(exposed(&record), [("m".into(), 1.0)]);
     assert_eq!(automatic(&record), [1.0, 2.0, 2.0, 2.0]);
     assert_eq!(h.stats().duplicates, 1);
-    // The second line now provides the series, so there is no staleness marker.
+    // Both lines are relabelled to the same series. The first is gone but the second remains, so
+    // there is no staleness marker.
     let record = h.scrape("m{n=\"2\"} 2\n");
     assert_eq!(exposed(&record), [("m".into(), 2.0)]);
     assert!(stale(&record).is_empty());

@@ -1,9 +1,9 @@
 //! Works around a glommio bug by periodically waking each executor's main task from another thread.
 //!
-//! If the kernel deschedules glommio 0.9 between setting its preemption timer and running a task,
-//! it sleeps although tasks are ready (`run_task_queues`), possibly for ever. Any wake-up from
-//! another thread ends that sleep, but the same can happen again at once. One thread does this for
-//! all executors.
+//! If the kernel deschedules a glommio 0.9 executor between setting its preemption timer and
+//! running a task (in glommio's `run_task_queues`), the executor goes to sleep although tasks are
+//! ready, possibly for ever. Any wake-up from another thread ends that sleep, but the bug can
+//! strike again at once. One thread sends the wake-ups for all executors.
 
 use futures_util::task::AtomicWaker;
 use std::future::poll_fn;
@@ -15,14 +15,14 @@ use std::time::Duration;
 
 /// How often a task that waits is woken.
 const WAKE_INTERVAL: Duration = Duration::from_millis(200);
-/// After this many wake-ups without a poll, the pauses between them start to double. glommio panics
-/// once a task has 32,767 unhandled wake-ups.
+/// If a task has been woken this many times without being polled, the pauses between further
+/// wake-ups start to double. glommio panics once a task has 32,767 unhandled wake-ups.
 const STEADY_WAKES_MAX: u64 = 1_000;
 
 /// The state of a main task, shared between its executor and the waking thread.
 #[derive(Default)]
 pub(super) struct MainTask {
-    /// Registered on every poll.
+    /// The task's waker, registered each time the task is polled.
     waker: AtomicWaker,
     /// Whether the task is being polled. One poll of an idle shard can last for hours, and wake-ups
     /// are not handled meanwhile.
@@ -77,7 +77,8 @@ fn start_waking() -> Result<mpsc::Sender<Watch>, String> {
 struct Watch {
     task: Weak<MainTask>,
     waker: Waker,
-    /// Ticks that the task has spent waiting since its last poll.
+    /// For how many wake-up intervals (`WAKE_INTERVAL`) the task has been waiting since it was last
+    /// polled.
     ticks: u64,
 }
 
@@ -123,8 +124,8 @@ mod tests {
         }
     }
 
-    /// Polls a task once, taking `during` ticks, then leaves it pending for `after` ticks. Returns
-    /// the number of wake-ups.
+    /// Simulates a task with one poll that lasts `during` wake-up intervals, after which it is
+    /// pending for `after` intervals. Returns how often it was woken.
     fn wakes(during: u64, after: u64) -> u64 {
         let (task, wakes) = (Arc::<MainTask>::default(), Arc::<Wakes>::default());
         let mut watch = Watch::of(&task);

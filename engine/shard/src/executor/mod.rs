@@ -103,7 +103,7 @@ impl Thread {
 /// Runs the future that `main` returns on a new thread, pinned to `core` if given.
 ///
 /// # Errors
-/// The thread or its ring cannot be created.
+/// The thread or its io_uring instance cannot be created.
 pub(crate) fn start<F: Future<Output = ()> + 'static>(
     io: Io,
     name: &str,
@@ -169,15 +169,16 @@ fn start_glommio<F: Future<Output = ()> + 'static>(
         threads.push(thread.map_err(|error| error.to_string())?);
         match starts.recv_timeout(START_TIMEOUT) {
             Ok((number, true)) => return Ok(Thread::Uring(threads.swap_remove(number))),
-            // An executor that lost the race also reports `false`. It is only a failure if no
-            // executor has picked up `main`.
+            // An executor reports `false` if it did not pick up `main`, which also happens if
+            // another executor was faster. So this is only a failure if `main` has not been picked
+            // up at all.
             Ok((_, false)) if main.lock().is_ok_and(|main| main.is_some()) => {
-                return Err("its executor did not start".to_owned());
+                return Err("the shard's executor did not start".to_owned());
             }
             _ => {}
         }
     }
-    Err("its executor stalled on every start attempt".to_owned())
+    Err("the shard's executor stalled on every start attempt".to_owned())
 }
 
 /// Reports, when dropped, whether an executor has started its task.
@@ -189,7 +190,7 @@ struct Start {
 
 impl Drop for Start {
     fn drop(&mut self) {
-        // The receiver is gone if another executor won the race.
+        // The channel is closed if another executor has already picked up the task.
         let _ = self.started.send((self.number, self.has_begun));
     }
 }
@@ -264,7 +265,7 @@ pub(crate) async fn sleep(time: Duration) {
 /// If `work` panics.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = blocking_erased(Box::new(move || Box::new(work()))).await;
-    *done.downcast().expect("BUG: the result is that of `work`")
+    *done.downcast().expect("BUG: wrong result type from `work`")
 }
 
 type AnyResult = Box<dyn Any + Send>;
@@ -370,7 +371,8 @@ mod tests {
         for round in 0..400 {
             // Wait for three loop iterations, because the first two may predate the last signal.
             let id = [next_turn(), next_turn(), next_turn()][0];
-            // About one signal in a hundred hits the race window in glommio's loop.
+            // Vary the delay. About one signal in a hundred arrives at the point in glommio's loop
+            // where being descheduled stalls the executor.
             std::thread::sleep(Duration::from_micros(round % 100));
             pthread_kill(id, nix::sys::signal::SIGUSR1).expect("the thread runs");
         }

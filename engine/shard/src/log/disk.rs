@@ -1,4 +1,4 @@
-//! Defines the file operations that the log's driver needs, so that tests can supply a faulty disk.
+//! Defines the file operations that writing the log needs, so that tests can supply a faulty disk.
 
 use ringscrape_wal::error::WriteFailure;
 use ringscrape_wal::storage::Storage;

@@ -1,8 +1,9 @@
 //! Writes the pending bytes of a shard's log to segment files and syncs them.
 //!
-//! Writing, syncing and thinning are separate tasks, so that a slow sync does not delay writes to
-//! the page cache. The shard's loop wakes them through [`Driver::poll`], so they need no wake-ups
-//! of their own. No task borrows the log across an await.
+//! Writing, syncing and thinning (rewriting a segment without its acknowledged records) are
+//! separate tasks, so that a slow sync does not delay writes to the page cache. The shard's loop
+//! wakes them through [`Driver::poll`], so they need no wake-ups of their own. No task borrows the
+//! log across an await.
 //!
 //! After a failed write or sync the segment is abandoned and records stay in memory. A failed fsync
 //! is never repeated, because the kernel may have dropped the pages. `retry.rs` resumes writing.
@@ -39,11 +40,12 @@ const STOP_ATTEMPTS: u32 = 3;
 pub struct DriverOptions {
     /// The shard's directory; `prepare` has created it.
     pub dir: PathBuf,
-    /// The first segment of this run, as returned by `prepare`.
+    /// The number of the first segment that this run writes, as returned by `prepare`.
     pub first_segment: u64,
     /// When to sync.
     pub sync: SyncPolicy,
-    /// How long the cursor of a removed endpoint is kept (milliseconds). Usually 24 h.
+    /// How long the cursor (read position in the log) of a removed endpoint is kept, in
+    /// milliseconds. Usually 24 h.
     pub cursor_keep_ms: i64,
     /// The wall clock, milliseconds since the Unix epoch.
     pub now_ms: fn() -> i64,
@@ -68,9 +70,10 @@ struct Shared<D: Disk> {
     /// The number of running operations, including recovery.
     active: Cell<u32>,
     pace: RefCell<Pace>,
-    /// Housekeeping is due.
+    /// Whether it is time to delete segments and save the cursors.
     housekeeping_due: Cell<bool>,
-    /// Tracks which endpoints have been warned about as being close to a size or age limit.
+    /// For which endpoints a warning has been logged that their backlog is close to a size or age
+    /// limit.
     cap_alarms: RefCell<CapAlarms>,
     /// The cursor file, opened by the first save.
     cursor_file: RefCell<Option<Rc<D::File>>>,
@@ -128,7 +131,7 @@ impl<D: Disk> Driver<D> {
             stop: Cell::new(false),
             writing: Gate::default(),
             syncing: Gate::default(),
-            // `run` starts with the recovery.
+            // Start at 1: `run` begins by recovering the log, which counts as a running operation.
             active: Cell::new(1),
             pace: RefCell::new(pace),
             housekeeping_due: Cell::new(false),
@@ -145,7 +148,8 @@ impl<D: Disk> Driver<D> {
         self.0.poll(now)
     }
 
-    /// Whether work is due or running, so that the shard must yield to its executor.
+    /// Whether disk work is due or running. If so, the shard must yield to its executor so that the
+    /// work can proceed.
     pub fn is_busy(&self) -> bool {
         let gates = [&self.0.writing, &self.0.syncing, &self.0.thin.gate];
         self.0.active.get() > 0 || gates.iter().any(|gate| gate.is_open())
@@ -277,7 +281,8 @@ impl<D: Disk> Shared<D> {
         self.write_last().await;
     }
 
-    /// Writes the last records without waiting for a running sync, which may be slow.
+    /// Writes the remaining records at shutdown, without waiting for a running sync, which may be
+    /// slow.
     async fn write_last(&self) {
         if self.log.borrow().suspended() && !self.resume(true).await {
             return;
@@ -337,7 +342,8 @@ impl<D: Disk> Shared<D> {
                 self.suspend("write to", failed);
                 return;
             }
-            // The sync loop or the log may have abandoned the segment during the await.
+            // During the await, a failed sync or a disk that is too slow may have caused the
+            // segment to be abandoned.
             if self.log.borrow().suspended() {
                 self.close_current();
                 return;
@@ -375,7 +381,7 @@ impl<D: Disk> Shared<D> {
             } => {
                 let open = self.current.borrow().clone();
                 let Some(open) = open.filter(|open| open.segment == segment) else {
-                    // The sync loop has abandoned this segment.
+                    // The task that syncs the log has abandoned this segment after a failure.
                     return Ok(());
                 };
                 let end = offset + bytes.len() as u32;

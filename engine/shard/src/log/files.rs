@@ -1,4 +1,4 @@
-//! Performs the driver's file operations, through io_uring or on helper threads.
+//! Performs the log's file operations, through io_uring or on helper threads.
 
 use super::disk::{Disk, Failed};
 use crate::executor;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The owner's group may read the log.
+/// Permissions of the log's files: the owner may read and write, and the group may read.
 const MODE: u32 = 0o640;
 
 /// The real file system, accessed through the shard's executor.
@@ -81,8 +81,8 @@ impl Disk for FileSystem {
         synced.map_err(|error| Failed::of(WriteFailure::Sync, error))
     }
 
-    /// Always uses a helper thread. On some file systems glommio's directory handle fails with
-    /// EBADF after its probe for polled I/O.
+    /// Syncs a directory, always on a helper thread. glommio is avoided here: it tests a directory
+    /// handle for polled I/O, and on some file systems the handle then fails with EBADF.
     async fn sync_dir(&self, dir: &Path) -> Result<(), Failed> {
         let dir = dir.to_owned();
         let synced = self.blocking(move |storage| storage.sync_dir(&dir)).await;

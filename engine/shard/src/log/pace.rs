@@ -1,7 +1,8 @@
-//! Decides when the log's next write, sync and housekeeping round are due.
+//! Decides when the log's next write, sync and housekeeping round (deleting segments, saving
+//! cursors) are due.
 //!
-//! Each write costs several wake-ups. Writes are therefore rare while all endpoints keep up: an
-//! acknowledged record need not survive a crash.
+//! Each write wakes the thread several times. Writes are therefore rare while all endpoints keep
+//! up: a record that the receivers have acknowledged need not survive a crash.
 
 use super::SyncPolicy;
 use ringscrape_wal::scrape::Position;
@@ -21,20 +22,20 @@ const LAG: Duration = Duration::from_millis(500);
 /// How often cursors are saved and segments deleted.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The part of a log's state that decides what is due.
+/// The facts about a log that decide when its next write, sync and housekeeping are due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogState {
     pub(super) pending_bytes: u64,
     /// Writing has failed and is retried after a pause.
     pub(super) suspended: bool,
-    /// Recovery has finished.
+    /// Whether the segments and cursors of previous runs have been loaded into the log.
     pub(super) adopted: bool,
     /// Cursors have moved since they were saved.
     pub(super) cursors_moved: bool,
     /// There are bytes in files that were not synced.
     pub(super) unsynced: bool,
     pub(super) end: Position,
-    /// The slowest endpoint's low-water mark.
+    /// The position before which every endpoint has acknowledged all of its records.
     pub(super) low_water: Option<Position>,
 }
 
@@ -71,7 +72,8 @@ impl Pace {
         }
     }
 
-    /// Returns the work that is due at `now`, and records it as done.
+    /// Returns which of writing, syncing and housekeeping are due at `now`, and records them as
+    /// done.
     pub(super) fn due(&mut self, now: Instant, view: LogState) -> DueWork {
         if now >= self.mark.0 + LAG {
             self.lagging = view.low_water.is_none_or(|mark| mark < self.mark.1);
@@ -170,7 +172,7 @@ mod tests {
             low_water: Some(position(0)),
             ..view()
         };
-        // Detecting the lag takes a second.
+        // It takes a second to detect that the endpoint lags; only then do writes become frequent.
         assert_eq!(writes(lags, 2_000), [250, 1_000, 1_250, 1_500, 1_750]);
     }
 

@@ -10,16 +10,18 @@ use tracing::error;
 
 /// The pause before a failed directory is tried again.
 pub(super) const RETRY_MS: u64 = 10_000;
-/// How long live samples wait for an unreadable directory, so that an operator can fix it.
+/// How long the sending of new samples waits for an unreadable old directory, so that an operator
+/// can fix it.
 pub(crate) const UNREADABLE_WAIT_MS: u64 = 120_000;
 
 #[derive(Debug)]
 pub(super) struct Dir {
     pub(super) generation: u64,
     pub(super) path: PathBuf,
-    /// `None` before it is opened, during maintenance, and after it is fully sent.
+    /// The open log. `None` before it is opened, during maintenance, and after it is fully sent.
     pub(super) log: Option<Backlog>,
-    /// The result of `OldShardLogs::marks` for each endpoint. It stays available during
+    /// For each endpoint: its previous identities, and the position before which it gets all
+    /// records (`start_at: oldest`). Copied from the log, so that they stay available during
     /// maintenance.
     pub(super) marks: HashMap<String, Marks>,
     /// Each endpoint's backlog when the log was last open.
@@ -28,7 +30,7 @@ pub(super) struct Dir {
     pub(super) retry_at_ms: u64,
     /// When opening first failed.
     pub(super) failing_since_ms: Option<u64>,
-    /// Endpoints no longer wait for this directory.
+    /// Whether the directory has been unreadable for so long that endpoints no longer wait for it.
     pub(super) is_skipped: bool,
     /// The number of unreadable files.
     pub(super) unreadable: u64,
@@ -52,7 +54,8 @@ impl Dir {
         }
     }
 
-    /// Takes the log out for maintenance.
+    /// Takes the log out of this struct, so that the blocking thread can save its cursors and
+    /// delete segments.
     pub(super) fn take_log(&mut self) -> Option<Backlog> {
         let log = self.log.take()?;
         let cursors = log.cursors().iter();
@@ -101,7 +104,8 @@ impl Dir {
         }
     }
 
-    /// Whether the wait is over, so that unreadable files are skipped.
+    /// Whether the directory has been unreadable for `UNREADABLE_WAIT_MS`, so that its unreadable
+    /// files are skipped.
     pub(super) fn is_wait_over(&self, now_ms: u64) -> bool {
         self.failing_since_ms
             .is_some_and(|since_ms| now_ms >= since_ms + UNREADABLE_WAIT_MS)

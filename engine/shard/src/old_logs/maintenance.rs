@@ -65,7 +65,7 @@ pub(super) fn open_dir(
     }
 }
 
-/// Saves the cursors and deletes the segments that are acknowledged or beyond the caps.
+/// Saves the cursors and deletes the segments that are acknowledged or exceed a size or age limit.
 pub(super) fn maintain(
     mut backlog: Backlog,
     now_ms: i64,
@@ -79,7 +79,7 @@ pub(super) fn maintain(
         Err(error) => (false, Some(error)),
     };
     if is_done && let Some(generation) = backlog.dir().parent() {
-        // This only succeeds for the last directory of a generation.
+        // Removing the parent directory succeeds only once all shard directories in it are gone.
         let _ = std::fs::remove_dir(generation);
     }
     Maintained {

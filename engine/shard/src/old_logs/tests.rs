@@ -26,7 +26,7 @@ fn old_logs_in(dir: &Path, shard: usize, shard_count: usize, generations: &[u64]
         bytes_max: 0,
         age_ms_max: 0,
     };
-    // The receiver is dropped, so reports fail and stay unsent.
+    // Drop the receiving end, so that every report to the control loop fails.
     let (reports, _) = mpsc::channel(8);
     OldShardLogs::new(shard, shard_count, &logs, caps, reports)
 }
@@ -107,7 +107,8 @@ impl Fixture {
         self.maintain_after(1_000);
     }
 
-    /// The endpoint's next stage, assuming that all other shards have finished.
+    /// What the endpoint reads or waits for after `stage`, assuming that all other shards have
+    /// finished.
     fn next(&mut self, stage: Stage) -> Stage {
         if let Stage::Waiting(generation) = stage {
             self.old_logs.mark_sent_by_all("e".into(), generation);
@@ -180,7 +181,7 @@ fn the_readable_part_of_a_directory_is_sent_and_the_rest_stays() {
     assert!(broken.symlink_metadata().is_ok());
 }
 
-/// A sender that reads the only old log for `e`.
+/// A `Sender` for endpoint `e` that reads the only old log.
 fn sender(old_logs: &OldShardLogs) -> Sender {
     let text = "remote_write: [{url: 'http://e/'}]";
     let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
@@ -268,7 +269,8 @@ fn what_is_left_counts_all_logs_also_while_one_is_worked_on() {
     assert_eq!(of_live.bytes, of_both.bytes - of_old_logs.bytes);
 }
 
-/// The stages of an endpoint when every shard finishes every stage at once.
+/// The steps (opening or reading a directory, waiting, reading the live log) that an endpoint goes
+/// through if the other shards never keep it waiting.
 fn stages(old_logs: &mut OldShardLogs) -> Vec<Stage> {
     let mut stage = old_logs.first_stage();
     let mut stages = vec![stage];

@@ -7,29 +7,30 @@
 
 use ringscrape_cluster::slot::Slots;
 
-/// A scrape is stamped with its slot's time if it starts late by at most the interval divided by
-/// this.
+/// A scrape gets its scheduled time as its timestamp if it starts late by at most the scrape
+/// interval divided by this number.
 const STAMP_TOLERANCE_DIVISOR: i64 = 10;
 
-/// A target's progress through its slots.
+/// A target's progress through its slots (scheduled scrape times).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotProgress {
-    /// The last slot that was scraped or dropped.
+    /// The number of the last slot (scheduled scrape) that was scraped or skipped.
     last: i64,
 }
 
-/// A target's next slot.
+/// A target's next slot (scheduled scrape).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Next {
     /// The slot number.
     pub number: i64,
     /// When to begin, in ms since the Unix epoch; may be the present or the past.
     pub at_ms: i64,
-    /// Slots dropped because the previous scrape took longer than the interval.
+    /// The number of scheduled scrapes skipped because the previous scrape took longer than the
+    /// interval.
     pub overrun: u64,
 }
 
-/// The slot of a scrape that is starting.
+/// The slot (scheduled time) and timestamp of a scrape that is starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Begun {
     /// The slot number.
@@ -40,7 +41,8 @@ pub struct Begun {
     pub timestamp_ms: i64,
     /// How late the scrape starts, in ms.
     pub late_ms: u64,
-    /// Slots missed since the previous scrape because they were not started in time.
+    /// The number of scheduled scrapes since the previous scrape that were missed because they were
+    /// not started in time.
     pub missed: u64,
 }
 
@@ -60,8 +62,9 @@ impl SlotProgress {
         }
     }
 
-    /// Skips to the first slot at or after `now_ms`, without repeating a slot. `anew` discards the
-    /// progress, because it refers to other slot times or another node's assignment.
+    /// Skips to the first slot (scheduled scrape) at or after `now_ms`, without repeating a slot.
+    /// Set `anew` to forget the last slot used, as is needed when the schedule has changed or the
+    /// slots are taken over from a crashed node.
     pub fn no_earlier_than(self, slots: &Slots, anew: bool, now_ms: i64) -> SlotProgress {
         let fresh = SlotProgress::starting_at(slots, now_ms);
         match anew {
@@ -77,8 +80,8 @@ impl SlotProgress {
         self.last.saturating_sub(before.last).max(0).unsigned_abs()
     }
 
-    /// The next slot of an idle target: the one after the last, or the current one if that is
-    /// later.
+    /// The next slot (scheduled scrape) of a target that is not being scraped: the slot after the
+    /// last one used, or the current slot if that is later.
     pub fn next(&self, slots: &Slots, now_ms: i64) -> Next {
         let number = slots.number_at(now_ms).max(self.last.saturating_add(1));
         Next {
@@ -88,8 +91,8 @@ impl SlotProgress {
         }
     }
 
-    /// Starts the current slot. Returns `None` if none is due, after an early wake-up or a clock
-    /// step. Call [`SlotProgress::next`] again in that case.
+    /// Starts the scrape of the current slot. Returns `None` if no slot is due, as after an early
+    /// wake-up or a step of the clock. Call [`SlotProgress::next`] again in that case.
     pub fn begin(&mut self, slots: &Slots, now_ms: i64) -> Option<Begun> {
         let number = slots.number_at(now_ms);
         if number <= self.last {
@@ -111,9 +114,9 @@ impl SlotProgress {
         })
     }
 
-    /// Ends the running scrape and returns the next slot. A slot that came meanwhile is still used
-    /// if it can start on time. So a target whose timeout equals its interval is tried in every
-    /// slot.
+    /// Ends the running scrape and returns the next slot (scheduled scrape). A slot that came due
+    /// meanwhile is still used if it can start on time. So a target whose timeout equals its
+    /// interval is tried in every slot.
     pub fn finish(&mut self, slots: &Slots, now_ms: i64) -> Next {
         let current = slots.number_at(now_ms);
         let fresh = now_ms.saturating_sub(slots.time_ms(current)) <= tolerance_ms(slots);
@@ -130,7 +133,7 @@ impl SlotProgress {
     }
 }
 
-/// How late a scrape may start and still be stamped with its slot's time, in ms.
+/// How late a scrape may start and still get its scheduled time as its timestamp, in ms.
 fn tolerance_ms(slots: &Slots) -> i64 {
     slots.interval_ms() as i64 / STAMP_TOLERANCE_DIVISOR
 }
@@ -158,7 +161,7 @@ mod tests {
         let mut back = progress.no_earlier_than(&slots, false, 165_000);
         assert_eq!(back.next(&slots, 165_000).at_ms, 170_000);
         assert_eq!(back.begin(&slots, 170_000).unwrap().missed, 0);
-        // A target that returns immediately does not repeat its last slot.
+        // A target that is removed and at once added again does not repeat its last slot.
         let at_once = progress.no_earlier_than(&slots, false, 100_000);
         assert_eq!(at_once.next(&slots, 100_000).at_ms, 110_000);
     }

@@ -50,7 +50,8 @@ struct Node {
     /// The neighbours in the slot's list. In a free node, `next` links the free list.
     next: u32,
     previous: u32,
-    /// `level * SLOTS + slot`; `u16::MAX` if free.
+    /// The index of the slot whose list holds this node, `level * SLOTS + slot`; `u16::MAX` if the
+    /// node is free.
     list: u16,
 }
 
@@ -76,8 +77,9 @@ pub struct Wheel {
     lists: Box<[List]>,
     /// Per level, a bit for each slot that holds a timer.
     occupied: [u64; LEVELS],
-    /// The cached result of [`Wheel::next_deadline`]. Changes to later timers do not invalidate it,
-    /// because every scrape sets and cancels timers and a search may walk a long list.
+    /// The cached result of [`Wheel::next_deadline`]. It is kept when timers with later deadlines
+    /// change, because every scrape sets and cancels timers, and computing it again may walk a long
+    /// list.
     found_ms: Cell<Option<u64>>,
 }
 
@@ -203,7 +205,8 @@ impl Wheel {
         if level == 0 {
             return Some(start_ms);
         }
-        // Scanning a short list is cheaper than waking up just to move timers down a level.
+        // Scan the slot's list for the exact deadline. For a short list that is cheaper than waking
+        // up at the start of the slot just to move its timers down a level.
         let mut earliest_ms = u64::MAX;
         let mut index = self.lists[level * SLOTS + slot].first;
         for _ in 0..SCAN_MAX {
@@ -391,7 +394,8 @@ mod tests {
                     (Some(next), Some(earliest)) => {
                         prop_assert!(next <= earliest);
                         prop_assert!(next >= model.now_ms);
-                        // Near deadlines are exact.
+                        // If the earliest deadline is on the wheel's lowest level, `next_deadline`
+                        // must return it exactly.
                         if earliest >> LEVEL_BITS == model.now_ms >> LEVEL_BITS {
                             prop_assert_eq!(next, earliest);
                         }

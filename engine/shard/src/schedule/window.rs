@@ -1,7 +1,8 @@
-//! Limits a target's schedule to the slots before the time at which another node takes over.
+//! Limits a target's schedule to the slots (scheduled scrape times) before `until_ms`, the time at
+//! which another node takes over.
 //!
-//! Each node applies `until_ms` by its own clock. A scrape never starts for a slot of another node,
-//! however late it is. A running scrape is finished.
+//! Each node applies `until_ms` by its own clock. However late a node wakes up, it never starts a
+//! scrape for another node's slot. A scrape that is already running is finished.
 
 use super::slots::{Next, SlotProgress};
 use ringscrape_cluster::slot::Slots;
@@ -11,7 +12,7 @@ use ringscrape_cluster::slot::Slots;
 pub struct Finished {
     /// The next slot that this node owns, if any.
     pub next: Option<Next>,
-    /// Slots dropped because the scrape took longer than the interval.
+    /// The number of scheduled scrapes skipped because the scrape took longer than the interval.
     pub overrun: u64,
 }
 

@@ -1,7 +1,8 @@
-//! Receives the logs of nodes that stop with a backlog, and sends them in their place.
+//! Receives (adopts) the logs of nodes that stop with a backlog, and sends them on their behalf.
 //!
-//! An adopted log is a storage directory of its own, with its cursors and its waits for earlier
-//! owners. Nodes that waited for it on its writer ask this node instead, so order is kept.
+//! An adopted log is a storage directory of its own. It includes the cursors, and the list of
+//! samples held back until earlier owners have sent theirs. Nodes that hold back newer samples
+//! until this log is sent ask this node instead of the original one, so samples stay in order.
 
 use super::gossip::GossipPeers;
 use super::log_files::AdoptedDir;
@@ -24,14 +25,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tracing::{error, info, warn};
 
-/// The most logs that a node takes. Each has as many threads as its writer had shards.
+/// The maximum number of logs that a node adopts from stopping nodes. Each log needs one thread for
+/// each shard of the node that wrote it.
 const LOGS_MAX: usize = 8;
-/// An incomplete log is deleted if no part has come for this long.
+/// An incompletely received log is deleted if no data has arrived for this long.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a log is kept for an endpoint that is no longer configured, as a node's own log is.
+/// How long an adopted log is kept for an endpoint that is no longer configured. A node keeps its
+/// own log equally long.
 const MISSING_KEPT_FOR: Duration = Duration::from_hours(24);
 
-/// The logs that this node has adopted.
+/// The logs that this node has taken over (adopted) from stopping nodes, to send them on their
+/// behalf.
 #[derive(Clone)]
 pub(super) struct Adopted {
     pub(super) dir: AdoptedDir,
@@ -47,14 +51,16 @@ pub(super) struct Adopted {
 struct Table {
     incoming: BTreeMap<String, Incoming>,
     logs: BTreeMap<String, Log>,
-    /// The last figures of logs that are sent, so that counters do not fall.
+    /// The final counters of logs that are completely sent, kept so that the metrics do not fall.
     finished: Vec<EndpointFigures>,
 }
 
 struct Incoming {
     manifest: Arc<Manifest>,
     heard_at: Instant,
-    /// The moves of other logs that were announced meanwhile, which its copied waits do not know.
+    /// The old and new locations of other logs that moved between nodes while this log was being
+    /// received. This log may wait for them, and its copied `handovers.json` still names the old
+    /// locations.
     moves: Vec<(Source, Source)>,
 }
 
@@ -63,17 +69,18 @@ struct Log {
     predecessors: Predecessors,
     marks: Marks,
     figures: Vec<EndpointFigures>,
-    /// Gets a message if the log is stopped, or fails, before it is sent.
+    /// Gets a message if sending the log stops or fails before everything is sent.
     stopped: Option<oneshot::Receiver<()>>,
 }
 
-/// A stopped log that is not completely sent.
+/// An adopted log that this node has stopped sending before it was finished.
 pub(super) struct Unsent {
     pub(super) manifest: Arc<Manifest>,
     pub(super) predecessors: Predecessors,
 }
 
-/// Runs file operations on a blocking thread. The error is for another node's log.
+/// Runs file operations on a blocking thread. The error is a string, so that another node can log
+/// it.
 pub(super) async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
@@ -127,7 +134,7 @@ impl Adopted {
         self.endpoints.send_replace(endpoints.to_vec());
     }
 
-    /// The hash of the settings of each of these endpoints.
+    /// The hash of each given endpoint's settings, by endpoint identity.
     pub(super) fn hashes<'a>(&self, of: impl Iterator<Item = &'a str>) -> BTreeMap<String, u64> {
         let endpoints = self.endpoints.borrow();
         let found = of.filter_map(|name| endpoints.iter().find(|one| one.identity == name));
@@ -135,16 +142,16 @@ impl Adopted {
         found.map(hashed).collect()
     }
 
-    /// Like `hashes`, for all endpoints.
+    /// The hash of each configured endpoint's settings, by endpoint identity.
     pub(super) fn all_hashes(&self) -> BTreeMap<String, u64> {
         let hashed = |one: &Arc<Endpoint>| (one.identity.clone(), endpoint_hash(one));
         self.endpoints.borrow().iter().map(hashed).collect()
     }
 
-    /// Prepares to receive a log.
+    /// Prepares to receive a log that another node offers.
     ///
     /// # Errors
-    /// Why this node does not take it.
+    /// The reason why this node does not take the log.
     pub(super) async fn offer(&self, manifest: Manifest) -> Result<(), String> {
         if *self.is_closed.borrow() {
             return Err(STOPPING.to_owned());
@@ -156,9 +163,11 @@ impl Adopted {
         {
             let mut table = self.table();
             if table.logs.contains_key(&log) || table.incoming.contains_key(&log) {
-                return Err("it has this log already".to_owned());
+                return Err("the node has this log already".to_owned());
             } else if table.logs.len() + table.incoming.len() >= LOGS_MAX {
-                return Err(format!("it has adopted {LOGS_MAX} logs already"));
+                return Err(format!(
+                    "the node already holds {LOGS_MAX} logs of other nodes"
+                ));
             }
             let incoming = Incoming {
                 manifest: manifest.clone(),
@@ -176,7 +185,7 @@ impl Adopted {
         prepared
     }
 
-    /// Deletes an incoming log once its parts have stopped coming.
+    /// Deletes an incompletely received log once its data has stopped arriving.
     async fn expire(self, log: String) {
         let heard_at = || self.table().incoming.get(&log).map(|one| one.heard_at);
         while let Some(at) = heard_at() {
@@ -194,12 +203,13 @@ impl Adopted {
         let incoming = table
             .incoming
             .get_mut(log)
-            .ok_or("it expects no such log")?;
+            .ok_or("the node is not receiving a log with this id")?;
         incoming.heard_at = Instant::now();
         Ok(incoming.manifest.clone())
     }
 
-    /// Stores a part of an incoming log at a file index and an offset.
+    /// Stores a chunk of an incoming log. `at` is the file's index in the manifest and the offset
+    /// in that file.
     pub(super) async fn store(
         &self,
         log: &str,
@@ -210,7 +220,7 @@ impl Adopted {
         on_disk(move || dir.write_part(&manifest, at, &part)).await
     }
 
-    /// Takes over a complete log. From now on its writer may delete it.
+    /// Takes over a completely received log. From now on the node that sent it may delete its copy.
     pub(super) async fn commit(&self, log: &str) -> Result<(), String> {
         if *self.is_closed.borrow() {
             return Err(STOPPING.to_owned());
@@ -221,7 +231,8 @@ impl Adopted {
         let started = self.start(manifest.clone()).await;
         let incoming = self.table().incoming.remove(log);
         let predecessors = started.inspect_err(|_| drop(self.dir.delete(log)))?;
-        // `close` may have missed the log, which would then stay on a disk that is thrown away.
+        // If this node began to stop meanwhile, `close` may not have seen the log and nobody would
+        // pass it on. Refuse it, or it would stay on a disk that is thrown away.
         if *self.is_closed.borrow() {
             return Err(STOPPING.to_owned());
         }
@@ -230,7 +241,7 @@ impl Adopted {
         }
         info!(
             node = manifest.origin,
-            log, "adopted the unsent log of a node that stops"
+            log, "adopted the unsent log of a stopping node"
         );
         Ok(())
     }
@@ -277,7 +288,8 @@ impl Adopted {
     ) -> Result<bool, RunError> {
         let mut endpoints = self.endpoints.subscribe();
         endpoints.mark_changed();
-        // Since when an endpoint that lacks the log has not been configured here.
+        // Set while an endpoint for which the log has unsent samples is not configured on this
+        // node: the time when that began.
         let mut missing_since = None;
         while !*self.is_closed.borrow() {
             if endpoints.has_changed().unwrap_or(false) {
@@ -303,7 +315,9 @@ impl Adopted {
             let Some(figures) = sender.poll().await? else {
                 continue;
             };
-            // Later owners wait for this log, and through it for the logs that it waits for.
+            // Even with nothing left to send, this log is not finished while it waits for older
+            // logs of the same targets. Later owners of those targets wait only for this log, and
+            // would otherwise overtake the older ones.
             if lacking(&figures).is_empty() && predecessors.is_empty() && missing_since.is_none() {
                 return Ok(true);
             }
@@ -324,17 +338,18 @@ impl Adopted {
         }
         let (dir, name) = (self.dir.clone(), log.clone());
         match on_disk(move || dir.delete(&name)).await {
-            Ok(()) => info!(node, log, samples, "an adopted log is sent"),
+            Ok(()) => info!(node, log, samples, "finished sending an adopted log"),
             Err(error) => error!(
                 node,
-                log, error, "cannot delete an adopted log that is sent"
+                log, error, "cannot delete an adopted log after sending it"
             ),
         }
     }
 
-    /// Answers a later owner's question about a log; `None` if it is sent.
+    /// Answers a node that now owns some targets of an adopted log and asks how far the log has
+    /// been sent. Returns `None` if it is completely sent.
     pub(super) async fn answer(&self, log: &str, question: Question) -> Option<Answer> {
-        let refused = || Answer::Refused("it cannot answer now".to_owned());
+        let refused = || Answer::Refused("the node cannot answer now".to_owned());
         let is_sending = |log: &&Log| !log.figures.is_empty();
         let marks = self
             .table()
@@ -361,20 +376,22 @@ impl Adopted {
         Some(answer.unwrap_or_else(refused))
     }
 
-    /// The waits of all adopted logs.
+    /// For each adopted log, the tracker that holds its samples back until the targets' previous
+    /// owners have sent older ones.
     pub(super) fn predecessors(&self) -> Vec<Predecessors> {
         let table = self.table();
         Vec::from_iter(table.logs.values().map(|log| log.predecessors.clone()))
     }
 
-    /// Remembers the move of a log for the logs that are still incoming.
+    /// Records that a log has moved between nodes. The logs that are still being received may have
+    /// to wait until it is sent, and need its new location.
     pub(super) fn note_move(&self, from: &Source, to: &Source) {
         for incoming in self.table().incoming.values_mut() {
             incoming.moves.push((from.clone(), to.clone()));
         }
     }
 
-    /// The nodes that wrote the logs.
+    /// The names of the nodes that wrote the adopted logs.
     pub(super) fn origins(&self) -> Vec<String> {
         let table = self.table();
         Vec::from_iter(table.logs.values().map(|log| log.manifest.origin.clone()))
@@ -405,7 +422,7 @@ impl Adopted {
         addends.collect()
     }
 
-    /// Refuses further logs, stops sending, and returns the logs that are not sent.
+    /// Refuses further logs, stops sending, and returns the logs that are not completely sent.
     pub(super) async fn close(&self) -> Vec<Unsent> {
         self.is_closed.send_replace(true);
         let take = |log: &mut Log| {

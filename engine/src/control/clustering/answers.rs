@@ -38,7 +38,8 @@ impl Clustering {
             return;
         }
         match requests::split(bytes) {
-            // Anything but a tagged reply tells the node that the releases differ.
+            // Send an empty reply. Because it does not start with the `requests::TAG` byte, the
+            // other node concludes that this release does not support its request.
             None => reply(Ok(Vec::new())),
             Some((Request::Report { digests }, _)) => {
                 let report = self.fitness.report_for(&digests, jobs);

@@ -1,5 +1,5 @@
 //! Continues the series of targets that come to this node: by a handover, after a crash, or by
-//! replacing a target with the same labels. Ends those that no node continues.
+//! replacing a target with the same labels. Marks as stale the series that no node continues.
 
 use super::gossip::GossipPeers;
 use super::handover::{self, by_shard};
@@ -20,22 +20,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::debug;
 
-/// How long a handed-over target may be unknown here before its series are ended. A handover comes
-/// at most the lead time of a change before that takes effect.
+/// How long a handed-over target may be unknown here before its series are marked stale. A handover
+/// can arrive early, by at most the time between agreeing on a change and its taking effect.
 const UNCLAIMED_AFTER: Duration = Duration::from_secs(4);
-/// With more jobs, searching all of them for each handed-over target would take too long.
+/// With more jobs than this, searching all of them for each handed-over target would take too long.
 const JOBS_SEARCHED_MAX: usize = 100;
 const ASSIGNED_KEPT_FOR: Duration = Duration::from_secs(1);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The targets that come to this node.
+/// Keeps the series of targets that move to this node continuous and in order.
 pub(super) struct Arrivals {
     peers: Arc<GossipPeers>,
     predecessors: Predecessors,
     marks: Marks,
-    /// The last scrapes of handed-over targets that this node's jobs lack, and when to end them.
+    /// The last scrapes of handed-over targets that no job here has, and when to mark their series
+    /// stale.
     unclaimed: VecDeque<(Instant, Vec<Arc<Scrape>>)>,
-    /// The cached result of `assigned`, and when it was made.
+    /// The cached keys of the targets assigned to this node, and when they were collected.
     assigned: Option<(Instant, AHashSet<u64>)>,
 }
 
@@ -50,7 +51,8 @@ impl Arrivals {
         }
     }
 
-    /// Holds back the targets of the handover `id`, and passes their last scrapes to the shards.
+    /// Holds back the samples of the targets in handover `id`, and passes their last scrapes to the
+    /// shards.
     pub(super) async fn take(&self, from: &str, id: u64, scrapes: &[Arc<Scrape>], shards: &Shards) {
         let keys = scrapes.iter().map(|scrape| scrape.target.key);
         let targets = by_shard(keys, shards.len());
@@ -60,8 +62,9 @@ impl Arrivals {
         }
     }
 
-    /// Finds the handed-over targets that this node's jobs lack. If another target has the same
-    /// labels, forwards the series to its owner in `view`. Otherwise they are ended soon.
+    /// Finds the handed-over targets that no job on this node has. If another target has the same
+    /// labels, forwards the series to the node that owns that target according to `view`. Otherwise
+    /// the series are marked stale soon.
     pub(super) fn redirect(
         &mut self,
         (from, id): (&str, u64),
@@ -104,7 +107,8 @@ impl Arrivals {
         }
     }
 
-    /// The keys of the targets that were assigned to this node a moment ago.
+    /// The keys of the targets assigned to this node. The set is cached, so it may be slightly out
+    /// of date.
     fn assigned(&mut self, jobs: &Jobs) -> &AHashSet<u64> {
         self.assigned
             .take_if(|(at, _)| at.elapsed() > ASSIGNED_KEPT_FOR);
@@ -112,13 +116,14 @@ impl Arrivals {
         &self.assigned.get_or_insert_with(fresh).1
     }
 
-    /// When `end_unclaimed` has work to do.
+    /// When to next mark as stale the series of handed-over targets that no job on this node has.
     pub(super) fn due(&self) -> Option<Instant> {
         self.unclaimed.front().map(|(due, _)| *due)
     }
 
-    /// Ends the series that are still unclaimed at `now`. Older releases hand over no route; their
-    /// series are ended only if all jobs here have the same one.
+    /// Marks as stale the series of handed-over targets that no job on this node has by `now`. A
+    /// handover from an older release does not say which endpoints get the series, so they are
+    /// marked only if all jobs here send to the same endpoints.
     pub(super) fn end_unclaimed(&mut self, now: Instant, jobs: &Jobs, shards: &Shards) {
         while let Some((_, scrapes)) = self.unclaimed.pop_front_if(|(due, _)| *due <= now) {
             let only_route = jobs.only_route();
@@ -132,15 +137,16 @@ impl Arrivals {
                 let targets = ended.len();
                 debug!(
                     targets,
-                    "handed-over targets no longer exist; ending their series"
+                    "handed-over targets no longer exist; marking their series stale"
                 );
                 shards.end_series(ended);
             }
         }
     }
 
-    /// Holds back the targets that `changes` takes over from crashed nodes, in case these return
-    /// with a backlog. `before` is the timeline without the crash. Call it before assigning them.
+    /// Holds back the samples of the targets that `changes` takes over from crashed nodes, in case
+    /// those nodes return with a backlog. `before` is the ownership before the crash was known.
+    /// Call it before assigning the targets.
     pub(super) async fn hold_orphans(
         &self,
         changes: &[Change],
@@ -160,18 +166,20 @@ impl Arrivals {
             }
         }
         for (owner, keys) in by_owner {
-            // No mark has this id, so the node will answer with the end of its logs.
+            // Make up a handover id. The crashed node has recorded no log position under it, so if
+            // the node returns and is asked, it answers with the current end of its logs.
             let id = keys[0] ^ clock::now_us();
             let targets = by_shard(keys, shards.len());
             (self.predecessors.follow(owner, id, targets, Cause::Crash)).await;
         }
     }
 
-    /// Orders the samples of targets that discovery has replaced by others with the same labels.
-    /// Call it before assigning them.
+    /// Keeps in order the samples of targets that discovery has replaced by others with the same
+    /// labels. Call it before assigning the new targets.
     ///
-    /// Both owners notice the replacement themselves, since a handover could come after the first
-    /// new scrape. The key of an old target is the id of the mark.
+    /// The old and the new owner each notice the replacement themselves, since a handover could
+    /// come after the first new scrape. The old owner records the end of its logs under the old
+    /// target's key, and the new owner asks for it by that key.
     pub(super) async fn hold_replacements(&self, jobs: &mut Jobs, view: &View, shards: &Shards) {
         let me = &*self.peers.me;
         let mut ended_here = BTreeSet::new();
@@ -188,7 +196,8 @@ impl Arrivals {
                 keys.push(new.key.0);
             }
         }
-        // The mark comes before this node's own holds, so that no two nodes wait for each other.
+        // Record the end of the logs before holding anything back here, so that no two nodes wait
+        // for each other.
         if !ended_here.is_empty() {
             task::spawn(self.marks.record(ended_here).await);
         }

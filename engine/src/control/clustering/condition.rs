@@ -1,4 +1,4 @@
-//! Presents how this node fares: as metrics, and as the answer to `/api/v1/cluster/fitness`.
+//! Presents this node's health: as metrics, and as the answer to `/api/v1/cluster/fitness`.
 
 use crate::control::shards::{Shards, collect};
 use crate::metrics::{EndpointFigures, Exposition};
@@ -7,16 +7,17 @@ use ringscrape_metrics::table::*;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_shard::orders::Order;
 
-/// The cluster's part of this node's condition.
+/// The health data of this node that the clustering code has. The shards have the rest.
 pub(in crate::control) struct Condition {
-    /// For each cause, whether the node has given up targets because of it.
+    /// Each reason for giving up targets (the `cause` label), and whether it currently applies to
+    /// this node.
     pub(super) causes: [(&'static str, bool); 5],
     pub(super) relayed: u64,
     pub(super) recent_crashes: usize,
     pub(super) slots_missed_by_restart: u64,
-    /// The nodes whose logs this node sends.
+    /// The nodes whose unsent logs this node has adopted and is sending.
     pub(super) origins: Vec<String>,
-    /// The figures of those logs.
+    /// The counters and backlogs of the adopted logs, by endpoint.
     pub(in crate::control) adopted: Vec<EndpointFigures>,
 }
 
@@ -32,7 +33,8 @@ impl Condition {
         out.sample(&SLOTS_MISSED, &[("cause", "restart")], missed);
     }
 
-    /// Asks the shards for the rest. The returned future gives `None` if one does not answer.
+    /// Asks the shards for their part of the node's health data. The returned future gives `None`
+    /// if a shard does not answer.
     pub(super) async fn complete(
         self,
         (name, problems): (String, Vec<String>),

@@ -18,7 +18,8 @@ use tracing::{error, info};
 /// How often to log the targets for which no node has capacity.
 const REFUSALS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The timers and channels around the pure [`Learner`].
+/// Polls the shards for target costs (samples per second) on a timer, and passes them to
+/// [`Learner`], which decides what costs to publish and does no I/O itself.
 pub(super) struct CostWatch {
     learner: Learner,
     /// `--cluster.samples-per-second-max`; 0 = no limit.
@@ -47,7 +48,8 @@ impl CostWatch {
         self.learner.published(self.budget)
     }
 
-    /// Notes the costs that other members publish. Polls early if a heavy target has moved here.
+    /// Records the costs that other members publish. Polls the shards early if an expensive target
+    /// has moved here.
     pub(super) fn observe(&mut self, timeline: &Timeline) {
         if self
             .learner
@@ -91,7 +93,8 @@ impl CostWatch {
         }
     }
 
-    /// Whether it is time for [`log_refused`]. If so, restarts the interval.
+    /// Whether it is time to log the targets for which no node has capacity ([`log_refused`]). If
+    /// so, restarts the interval.
     pub(super) fn take_refusal_check(&mut self, timeline: &Timeline) -> bool {
         let now = Instant::now();
         let is_due = self.refusals_due <= now && timeline.view_at(i64::MAX).has_budgets();
@@ -102,7 +105,8 @@ impl CostWatch {
     }
 }
 
-/// Logs the targets that fit into no budget. Visits all targets, so it uses a blocking thread.
+/// Logs the targets that fit within no node's limit of samples per second. Visits all targets, so
+/// it uses a blocking thread.
 pub(super) fn log_refused(fleet: Fleet) {
     crate::task::blocking(move || {
         let (targets, first) = refused_targets(&fleet);

@@ -1,7 +1,9 @@
-//! Checks whether this node is clearly worse off than its peers, and says what it should give up.
+//! Checks whether this node is clearly less healthy than its peers, and decides which targets it
+//! should give up.
 //!
-//! A node looks at itself every few seconds. It asks several peers only while it has a symptom, and
-//! otherwise one now and then, to notice that its discovery has gone stale.
+//! A node checks itself every few seconds. It asks several peers for their health only while it has
+//! a problem itself. Otherwise it asks a single peer now and then, to notice if its own discovery
+//! results have gone stale.
 
 mod findings;
 mod judge;
@@ -31,21 +33,26 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
-/// The pause while something waits for the verdict, for at most `URGENT_FOR`.
+/// The shorter pause between health checks that applies while a decision waits for the comparison
+/// with the peers: whether to apply a suspicious discovery update, or whether a node that keeps
+/// crashing may take targets. It applies for at most `URGENT_FOR`.
 const URGENT_PAUSE: Duration = Duration::from_millis(300);
 const URGENT_FOR: Duration = Duration::from_secs(5);
-/// How often a node without symptoms compares its targets with one peer's.
+/// How often a healthy node compares its targets with one peer's.
 const SAMPLE_PAUSE: Duration = Duration::from_secs(20);
-/// How many peers a verdict rests on. A larger cluster is sampled.
+/// The most peers that this node compares itself with. In a larger cluster they are chosen at
+/// random.
 const PEERS_MAX: usize = 12;
-/// While some peers do not answer, an update is applied after this many checks without objection.
+/// A discovery update that removes most of a job's targets needs the peers' confirmation. While
+/// some peers do not answer, it is applied after this many checks in a row in which the others do
+/// not contradict it.
 const CLEAR_ROUNDS: u32 = 3;
 /// The most problems that are listed or logged at once.
 const PROBLEMS_MAX: usize = 20;
 /// A receiver that has failed for this long is reported as a problem.
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);
 
-/// This node's fitness.
+/// The state of the checks that compare this node's health with that of its peers.
 pub(super) struct Fitness {
     peers: Arc<GossipPeers>,
     links: Links,
@@ -56,29 +63,30 @@ pub(super) struct Fitness {
     finished: mpsc::Sender<Round>,
     urgent_until: Instant,
     sampled_at: Instant,
-    /// Whether the last sampled peer had other targets.
+    /// Whether the peer in the last routine comparison had discovered other targets than this node.
     has_seen_difference: bool,
-    /// Whether this node wants a share of the targets, its fitness aside.
+    /// Whether this node would take a share of the targets if it were healthy.
     is_willing: bool,
     /// Whether this node is in a crash loop, and does not know yet if its peers are too.
     awaits_verdict: bool,
-    /// The sum of the shards' conditions.
+    /// The shards' health counters, summed.
     condition: Condition,
     is_log_failing: bool,
-    /// The jobs that have a source with an error.
+    /// The jobs for which a discovery source reports an error.
     failing_jobs: BTreeSet<JobId>,
-    /// Updates that would remove most targets of a job, until the peers confirm that.
+    /// Discovery updates that would remove most targets of a job. They are held back until the
+    /// peers confirm the removal.
     doubted: BTreeMap<JobId, Doubted>,
-    /// Updates that are no longer doubted.
+    /// Discovery updates that were held back and may now be applied.
     confirmed: Vec<JobUpdate>,
     findings: Findings,
 }
 
 struct Doubted {
     update: JobUpdate,
-    /// Whether the running check began after the update came.
+    /// Whether the running comparison with the peers began after this discovery update arrived.
     is_asked: bool,
-    /// The checks in a row in which the peers did not contradict it.
+    /// The number of checks in a row in which the peers did not contradict this discovery update.
     clear_rounds: u32,
 }
 
@@ -107,10 +115,12 @@ impl Fitness {
         }
     }
 
-    /// Whether the node is to be an active member, given that it is otherwise willing to.
+    /// Whether the node should be an active member, one that takes targets. `is_willing` says
+    /// whether it would be active if it were healthy.
     ///
-    /// A node in a crash loop is active without jobs. Until it is active it does not replace the
-    /// entry of its previous run, and that would keep its share.
+    /// A node in a crash loop stays active, but announces no jobs, and so gets no targets. If it
+    /// were inactive, it would not replace the membership entry of its previous run, and that entry
+    /// would keep its targets.
     pub(super) fn is_active(&mut self, is_willing: bool) -> bool {
         self.is_willing = is_willing;
         is_willing && !self.awaits_verdict && (!self.is_unfit() || self.is_in_crash_loop())
@@ -120,7 +130,8 @@ impl Fitness {
         (self.findings.confirmed()).any(|fault| *fault == Fault::CrashLoop)
     }
 
-    /// Whether there are jobs whose discovery has not answered, and it has given up all of them.
+    /// Whether this node has left at least one job to its peers, and every job whose discovery has
+    /// not answered is among those.
     pub(super) fn has_given_up_silent(&self, jobs: &Jobs) -> bool {
         let given_up = self.given_up();
         let mut silent = jobs.found().filter(|job| !job.has_answered);
@@ -140,7 +151,7 @@ impl Fitness {
         self.findings.confirmed().filter_map(job).collect()
     }
 
-    /// The jobs that this node is fit to scrape.
+    /// The jobs that this node is healthy enough to scrape.
     pub(super) fn fit_jobs(&self, all: Arc<[JobVersion]>) -> Arc<[JobVersion]> {
         let given_up = self.given_up();
         if self.is_in_crash_loop() {
@@ -152,9 +163,10 @@ impl Fitness {
         kept.copied().collect()
     }
 
-    /// Keeps back an update that would remove most of a job's targets. If it were wrong, their
-    /// series would be marked stale although other nodes can continue them. `before` is the job's
-    /// number of targets so far, or `None` if no peer could tell.
+    /// Returns the discovery update, or holds it back if it would remove most of a job's targets:
+    /// if the update were wrong, their series would be marked stale although other nodes can
+    /// continue them. `before` is the job's number of targets so far, or `None` if no peer could
+    /// confirm the update.
     pub(super) fn admit(&mut self, update: JobUpdate, before: Option<usize>) -> Option<JobUpdate> {
         let id = JobId::new(&update.job_name);
         self.confirmed.retain(|one| one.job_name != update.job_name);
@@ -177,12 +189,14 @@ impl Fitness {
         None
     }
 
-    /// The updates that were kept back and may now be applied.
+    /// Takes the discovery updates that were held back until the peers confirmed them, and may now
+    /// be applied.
     pub(super) fn take_confirmed(&mut self) -> Vec<JobUpdate> {
         std::mem::take(&mut self.confirmed)
     }
 
-    /// This node's report for a peer whose groups of jobs have these digests.
+    /// This node's health report for a peer. `digests` has a hash for each group of the peer's
+    /// jobs; groups that are the same on this node are left out.
     pub(super) fn report_for(&self, digests: &[u64], jobs: &Jobs) -> Report {
         self.report(jobs).without_jobs_like(digests)
     }
@@ -225,7 +239,7 @@ impl Fitness {
         }
     }
 
-    /// Starts a check if one is due. Its result comes through `rounds`.
+    /// Starts a health check if one is due. Its result arrives on the `rounds` channel.
     pub(super) fn check_if_due(&mut self, shards: &Shards, jobs: &Jobs, discovery: &Discovery) {
         if self.due.take_if(|due| *due <= Instant::now()).is_none() {
             return;
@@ -251,7 +265,8 @@ impl Fitness {
         let finished = self.finished.clone();
         task::spawn(async move {
             let (conditions, peers) = join(conditions, round::ask_peers(&peers, count, &own)).await;
-            // A receiver may be back while this node's sender still waits to retry.
+            // If a peer reaches a receiver that fails here, probe the receiver first: it may have
+            // recovered while this node is still waiting to retry.
             let is_in_doubt = |identity: &str| {
                 let mut reports = peers.iter().flat_map(|(_, report)| report);
                 reports.any(|peer| judge::can_relay(&own, peer, identity))
@@ -263,13 +278,14 @@ impl Fitness {
                 is_full,
                 peers,
             };
-            // The control loop may have ended.
+            // Ignore the error: the control loop may have ended.
             let _ = finished.send(round).await;
         });
     }
 
-    /// Draws the conclusions of a check. With `has_budgets` the peers may lack room for more
-    /// targets, so a node that can send through them keeps its own.
+    /// Acts on the result of a health check. `has_budgets` means that nodes limit their samples per
+    /// second, so the peers may lack room for more targets. A node that cannot reach a receiver
+    /// then keeps its targets, and only relays its requests through a peer.
     pub(super) fn conclude(&mut self, round: Round, jobs: &Jobs, has_budgets: bool) {
         if let Some(conditions) = &round.conditions {
             self.note_conditions(conditions);
@@ -320,7 +336,8 @@ impl Fitness {
         self.condition = sum;
     }
 
-    /// Sends through a peer that reaches the receiver, if this node does not.
+    /// For each receiver that this node cannot reach but a peer can, sends the requests through
+    /// that peer.
     fn choose_relays(&self, own: &Report, round: &Round) {
         for link in self.links.all() {
             let able = round.peers.iter().filter(|(_, report)| {
@@ -341,7 +358,7 @@ impl Fitness {
         for problem in describe_all(after.difference(&before), jobs) {
             warn!(
                 problem,
-                "this node is worse off than its peers and gives up targets"
+                "this node is less healthy than its peers and gives up targets"
             );
         }
         for fault in before.difference(&after).take(PROBLEMS_MAX) {
@@ -349,7 +366,8 @@ impl Fitness {
         }
     }
 
-    /// For each cause, whether this node has given up targets because of it.
+    /// Each reason for giving up targets (the `cause` label), and whether it currently applies to
+    /// this node.
     pub(super) fn causes(&self) -> [(&'static str, bool); 5] {
         let has = |cause| self.findings.confirmed().any(|one| one.cause() == cause);
         Fault::CAUSES.map(|cause| (cause, has(cause)))
@@ -374,7 +392,7 @@ impl Fitness {
     }
 }
 
-/// For each of the first faults, a phrase that follows the node's name.
+/// Describes up to `PROBLEMS_MAX` faults, each as a phrase to put after the node's name.
 fn describe_all<'a>(faults: impl Iterator<Item = &'a Fault>, jobs: &Jobs) -> Vec<String> {
     let first = faults.take(PROBLEMS_MAX);
     first.map(|fault| describe(fault, jobs)).collect()
@@ -385,7 +403,7 @@ fn describe(fault: &Fault, jobs: &Jobs) -> String {
         Fault::Receiver(identity) => return format!("cannot send to the endpoint {identity}"),
         Fault::Log => return "cannot write its log: check its disk".to_owned(),
         Fault::Targets => return "could not reach most of its targets".to_owned(),
-        Fault::CrashLoop => return "keeps crashing: see why it was ended".to_owned(),
+        Fault::CrashLoop => return "keeps crashing: check why it exits".to_owned(),
         Fault::Discovery(id, symptom) => (id, symptom),
     };
     let name = jobs.name_of(JobId(*id)).unwrap_or("(removed)");
@@ -393,6 +411,6 @@ fn describe(fault: &Fault, jobs: &Jobs) -> String {
         Symptom::Silent => format!("has no answer from the discovery of job {name}"),
         Symptom::Shrunk => format!("discovers far fewer targets of job {name} than its peers"),
         Symptom::Failing => format!("has an error in the discovery of job {name}"),
-        Symptom::Differs => format!("discovers other targets of job {name} than its peers"),
+        Symptom::Differs => format!("disagrees with its peers on the targets of job {name}"),
     }
 }

@@ -13,13 +13,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest that `forget` waits for the failure detector; less than the command line's timeout.
+/// How long a request to forget a member waits for the failure detector to find it unresponsive.
+/// Shorter than the timeout of the command that makes the request.
 const FORGET_WAIT_MS_MAX: u64 = 10_000;
 const FORGET_POLL: Duration = Duration::from_millis(100);
 /// An inactive member counts as running if it was heard from within this time.
 const HEARD_MS: i64 = 30_000;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Notices in flight; a node may open 64 streams.
+/// The most notifications that are sent to other nodes at once; a node may open only 64 streams.
 const NOTICES_AT_ONCE: usize = 16;
 
 /// The control loop's handle to the gossip thread.
@@ -27,7 +28,8 @@ pub(crate) struct Gossip {
     pub(crate) thread: GossipThread,
     pub(crate) options: ClusterOptions,
     pub(crate) messages: mpsc::Receiver<FromGossip>,
-    /// The sending side of `messages`, for requests that this node addresses to itself.
+    /// The sending side of the channel from the gossip thread. Requests that this node addresses to
+    /// itself are put there directly.
     pub(crate) loopback: mpsc::WeakSender<FromGossip>,
 }
 

@@ -1,8 +1,8 @@
-//! Target handover: sends the last scrape of each moving target to its new owner, and decodes
-//! received handovers for the shards.
+//! Sends the last scrape of each moving target to its new owner (a handover), and decodes received
+//! handovers for the shards.
 //!
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
-//! slot, at most one interval away.
+//! scrape of the target, at most one interval away.
 
 use super::gossip::GossipPeers;
 use super::marks::Marks;
@@ -23,8 +23,9 @@ use tracing::{error, warn};
 const GATHER: Duration = Duration::from_millis(50);
 /// Maximum number of targets in one handover stream.
 const TARGETS_PER_STREAM_MAX: usize = 2_000;
-/// A handover is retried for at least this many attempts and this long. The pause is short, because
-/// the new owner cannot keep the targets' samples in order until the handover arrives.
+/// A handover is retried until both the minimum number of attempts and the minimum time are
+/// reached. The pause between attempts is short, because the new owner cannot keep the targets'
+/// samples in order until the handover arrives.
 const TRIES_MIN: u32 = 5;
 const RETRY_TIME_MIN: Duration = Duration::from_millis(800);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -33,7 +34,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(in crate::control) struct Outgoing {
     gossip: Arc<GossipPeers>,
     marks: Marks,
-    /// The queue of each new owner's task, which ends when its queue is dropped.
+    /// For each new owner, the queue of the task that sends handovers to it. The task ends when its
+    /// queue is dropped.
     nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Vec<Arc<Scrape>>>>,
     counts: Arc<Counts>,
 }
@@ -74,7 +76,7 @@ impl Outgoing {
             task::spawn(sending.run(receiver));
             sender
         });
-        // The task runs as long as its queue exists.
+        // Sending cannot fail, because the receiving task runs for as long as its queue exists.
         let _ = node.send(scrapes);
     }
 

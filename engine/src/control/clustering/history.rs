@@ -18,7 +18,7 @@ const CRASH_MEMORY_MS: i64 = 3_600_000;
 pub(super) struct History {
     pub(super) moves: MoveLog,
     pub(super) counts: EventCounts,
-    /// The name and time of each recent crash, to tell it from a planned leave.
+    /// The node name and time of each recent crash, to tell crashes from planned leaves.
     crashes: BTreeSet<(Arc<str>, i64)>,
 }
 
@@ -47,7 +47,10 @@ impl History {
                 info!(id = format_args!("{:016x}", founder.id), "cluster found");
             }
             Event::Resumed { former } => {
-                info!(former, "this node goes on where it was before its restart");
+                info!(
+                    former,
+                    "this node resumes its membership from before its restart"
+                );
             }
             Event::Isolated(true) => warn!(
                 "this node reaches fewer than half of the members seen in the last hour; their \
@@ -59,7 +62,7 @@ impl History {
                 self.counts.standstills += 1;
                 warn!(
                     pause = ?Duration::from_millis(late_ms),
-                    "the process stood still; scraping is paused until another node responds"
+                    "the process stalled; scraping is paused until another node responds"
                 );
             }
             Event::GoOn => {

@@ -1,5 +1,5 @@
-//! Decides when a starting node joins its cluster: once discovery and the store have answered, or
-//! after a timeout.
+//! Decides when a starting node joins its cluster: once discovery and the configuration store have
+//! answered, or after a timeout.
 
 use crate::control::jobs::Jobs;
 use std::time::{Duration, Instant};
@@ -7,8 +7,9 @@ use tracing::warn;
 
 /// How long a starting node waits for discovery before it joins anyway.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shorter timeout for the store and for discovery of stored jobs. A stored configuration may
-/// name a service that never answers, and must not keep nodes from joining.
+/// How long a starting node waits for the configuration store, and for discovery of the jobs
+/// defined there. This timeout is shorter because a stored configuration may name a service that
+/// never answers, and must not keep nodes from joining.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delays joining until the node knows the targets that it would be assigned.

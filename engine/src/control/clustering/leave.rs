@@ -12,12 +12,14 @@ use tracing::warn;
 
 /// How long a stopping node waits for others to take its targets.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node stays after its leave takes effect, for peers that have not yet heard of it.
+/// How long a node keeps running after its leave takes effect, so that peers that have not yet
+/// heard of the leave can still reach it.
 const LINGER_MS: i64 = 1_000;
 /// The minimum time left for the final flush.
 const FLUSH_MS_MIN: u64 = 1_000;
-/// How long to stay once only unreachable receivers lack samples. New owners poll once a second,
-/// and must learn that the working receivers are up to date.
+/// How long to keep running once all unsent samples are for unreachable receivers. The targets' new
+/// owners ask once a second what this node has sent, and must learn that it has nothing left for
+/// the working receivers.
 const FUTILE_LINGER: Duration = Duration::from_millis(2_500);
 const POLL: Duration = Duration::from_millis(50);
 
@@ -34,7 +36,7 @@ pub(super) struct Leaving {
     futile_since: Option<Instant>,
     /// When to check the progress next.
     pub(super) due: Instant,
-    /// Whether `is_over` has said so, rather than a second signal ending the leave.
+    /// Whether the leave ran to its end, instead of being cut short by a second signal.
     pub(super) has_ended: bool,
 }
 
@@ -86,7 +88,7 @@ impl Leaving {
                 .is_some_and(|since| since.elapsed() >= FUTILE_LINGER)
     }
 
-    /// The part of `flush_ms` that has not been spent on sending yet.
+    /// How much of the time allowed for sending the backlog (`flush_ms`) is left.
     pub(super) fn flush_left_ms(self) -> u64 {
         let used = self.sending_since.map(|since| since.elapsed());
         let used_ms = used.unwrap_or_default().as_millis() as u64;
@@ -95,7 +97,8 @@ impl Leaving {
     }
 }
 
-/// Whether this node is a member of any view at or after `at_ms`.
+/// Whether this node is among the members that share the targets at `at_ms`, or after any later
+/// agreed change.
 fn is_active_from(timeline: &Timeline, at_ms: i64) -> bool {
     let has_me = |view: &View| view.index_of(timeline.me()).is_some();
     let mut views = timeline.views().iter();

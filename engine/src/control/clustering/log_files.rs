@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-/// The files beside `wal/` that belong to a log.
+/// The files of a storage directory, outside `wal/`, that move to another node along with the log.
 const STATE_FILES: [&str; 2] = ["endpoints.json", "handovers.json"];
 const MANIFEST: &str = "manifest.json";
 /// The extension of a directory that is incomplete, or is being deleted.
@@ -41,7 +41,8 @@ pub(super) fn read_part(path: &Path, offset: u64, len: usize) -> io::Result<Vec<
     Ok(bytes)
 }
 
-/// The directory `adopted/`, which has a storage directory for each log of another node.
+/// The directory `adopted/`, which holds a storage directory for each log taken over from another
+/// node.
 #[derive(Debug, Clone)]
 pub(super) struct AdoptedDir(PathBuf);
 
@@ -64,7 +65,7 @@ impl AdoptedDir {
         for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.extension().is_some_and(|end| end == PARTIAL) {
-                // What is left is tried again at the next start.
+                // Whatever cannot be deleted now is tried again at the next start.
                 let _ = fs::remove_dir_all(path);
                 continue;
             }
@@ -75,7 +76,8 @@ impl AdoptedDir {
         manifests
     }
 
-    /// Creates the empty files of a log. At least as much space as it takes must stay free.
+    /// Creates the empty files for an incoming log. Fails unless the disk has twice the log's size
+    /// free.
     pub(super) fn prepare(&self, manifest: &Manifest) -> io::Result<()> {
         let is_id = manifest.log.len() == 16 && manifest.log.bytes().all(|b| b.is_ascii_hexdigit());
         if !is_id || !manifest.files.iter().all(|(name, _)| is_of_log(name)) {
@@ -100,14 +102,15 @@ impl AdoptedDir {
         fs::write(dir.join(MANIFEST), serde_json::to_vec(manifest)?)
     }
 
-    /// Appends to a file. Each part is synced, so that `commit` does not take long.
+    /// Appends a received chunk to a file. Each chunk is synced, so that `commit` does not take
+    /// long.
     pub(super) fn write_part(
         &self,
         manifest: &Manifest,
         (index, offset): (usize, u64),
         bytes: &[u8],
     ) -> io::Result<()> {
-        let misplaced = || io::Error::other("a part does not continue its file");
+        let misplaced = || io::Error::other("a chunk has the wrong file index, offset or length");
         let (name, len) = manifest.files.get(index).ok_or_else(misplaced)?;
         let path = self.partial(&manifest.log).join(name);
         let file = OpenOptions::new().write(true).open(path)?;
@@ -138,18 +141,18 @@ impl AdoptedDir {
 
     /// Deletes an incomplete log, if there is one.
     pub(super) fn abandon(&self, log: &str) {
-        // What is left is tried again at the next start.
+        // Whatever cannot be deleted now is tried again at the next start.
         let _ = fs::remove_dir_all(self.partial(log));
     }
 
-    /// Deletes a log. A crash meanwhile leaves nothing that would be sent.
+    /// Deletes a log. A crash during the deletion leaves no partial log that would be sent later.
     pub(super) fn delete(&self, log: &str) -> io::Result<()> {
         fs::rename(self.path_of(log), self.partial(log))?;
         fs::remove_dir_all(self.partial(log))
     }
 }
 
-/// Whether a path from another node stays inside a log's directory.
+/// Whether a file path received from another node stays inside a log's directory.
 fn is_of_log(name: &str) -> bool {
     let mut parts = Path::new(name).components();
     let is_plain = parts.all(|part| matches!(part, Component::Normal(_)));

@@ -23,7 +23,7 @@ use tracing::{error, info, warn};
 
 const PART_BYTES: u64 = 4 << 20;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
-/// How many peers are offered a log.
+/// The maximum number of peers that are asked to take over a log.
 const OFFERS_MAX: usize = 5;
 
 /// What is needed to move logs once the shards have stopped.
@@ -32,14 +32,15 @@ pub(super) struct LogMover {
     pub(super) adopted: Adopted,
     pub(super) storage_path: PathBuf,
     pub(super) shard_count: usize,
-    /// The waits of this node's own log.
+    /// Tracks the samples in this node's own log that are held back until their targets' previous
+    /// owners have sent older ones.
     pub(super) predecessors: Predecessors,
     /// The targets that stay with this node, such as those of jobs without clustering.
     pub(super) kept_keys: Vec<u64>,
 }
 
 impl LogMover {
-    /// Passes on a log that this node had adopted.
+    /// Passes a log that this node had adopted on to another node.
     pub(super) async fn move_adopted(&self, unsent: Unsent) {
         let path = self.adopted.dir.path_of(&unsent.manifest.log);
         let from = Source {
@@ -61,9 +62,12 @@ impl LogMover {
         }
     }
 
-    /// Moves this node's own log, whose endpoints ended with `figures`.
+    /// Moves this node's own log to a peer. `figures` has the final state of each endpoint, which
+    /// shows what is unsent.
     pub(super) async fn move_own(&self, figures: &[EndpointFigures]) {
-        // A shard that was still recovering its log has no figures, and may lack anything.
+        // Offer the log for each endpoint that has unsent samples, or that some shard did not
+        // report. A shard that was still recovering its log reports nothing, and may have unsent
+        // samples for any endpoint.
         let mut endpoints = self.adopted.all_hashes();
         let lacking = lacking(figures);
         endpoints.retain(|name, _| {
@@ -98,17 +102,19 @@ impl LogMover {
         }
     }
 
-    /// Tells all nodes where a log is now. If one misses that, it goes on asking this node what is
-    /// sent, so the log must stay here too.
+    /// Tells all nodes that a log has moved, and returns whether all active ones got the message. A
+    /// node that misses it keeps asking this node whether the log is sent, so the log must then
+    /// stay here too.
     async fn announce(&self, from: Source, to: Source) -> bool {
         let have_all = self.peers.tell_all(&Request::LogMoved { from, to }).await;
         if !have_all {
-            info!("not all nodes know of the adoption; this node sends the log too if it returns");
+            info!("not all nodes know that the log moved; this node sends it too if it restarts");
         }
         have_all
     }
 
-    /// Copies a log to the first peer that takes it. Returns where it is, and what was copied.
+    /// Copies a log to the first peer that accepts it. Returns its new location and the manifest of
+    /// what was copied.
     async fn give(
         &self,
         path: &Path,
@@ -140,7 +146,7 @@ impl LogMover {
                     let (node, log) = (node.to_string(), Some(manifest.log.clone()));
                     return Some((Source { node, log }, manifest));
                 }
-                Err(reason) => info!(%node, reason, "a node does not adopt the unsent log"),
+                Err(reason) => info!(%node, reason, "a node did not adopt the unsent log"),
             }
         }
         warn!(
@@ -178,7 +184,7 @@ fn mark_sent(storage_path: &Path, manifest: &Manifest) -> std::io::Result<Vec<Po
         let name = dir.file_name().and_then(|name| name.to_str());
         name.is_some_and(|name| name.starts_with("shard-"))
     };
-    // These include the logs of earlier shard counts.
+    // The directories include the logs written with an earlier shard count.
     let dirs = (manifest.files.iter()).filter_map(|(name, _)| Path::new(name).parent());
     for dir in std::collections::BTreeSet::from_iter(dirs.filter(is_shard)) {
         let marked = recovery::mark_sent(&FsStorage, &storage_path.join(dir), &endpoints);

@@ -1,8 +1,9 @@
 //! Records the end position of this node's logs at each handover (a mark), and tells new owners
-//! whether everything before it has been sent. See `predecessors` for their side.
+//! whether everything before it has been sent. The new owners' code is in `predecessors`.
 //!
-//! A mark is taken before its handover is sent, not when the new owner asks. It then covers only
-//! samples held back for earlier handovers, so nodes cannot wait for each other in a circle.
+//! A mark is taken before its handover is sent, not when the new owner asks. Any held-back samples
+//! before the mark then wait only for earlier handovers, so nodes cannot wait for each other in a
+//! circle.
 
 use crate::api::cluster::peers::Mark;
 use crate::control::shards::{ask_each, collect, reply_with};
@@ -13,11 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// How many marks are remembered, and for how long. A new owner fetches its mark at once.
+/// How many marks (log end positions at a handover) are remembered, and for how long. They are not
+/// needed for long, because a new owner asks for its mark as soon as it has the handover.
 const RECORDED_MAX: usize = 4_096;
 const RECORDED_FOR: Duration = Duration::from_secs(600);
 
-/// The marks of this node's handovers.
+/// The marks of this node's handovers: where its logs ended when each handover was sent.
 #[derive(Debug, Clone)]
 pub(in crate::control) struct Marks {
     shards: Arc<[mpsc::Sender<ToShard>]>,
@@ -26,13 +28,14 @@ pub(in crate::control) struct Marks {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The most recent marks, oldest first.
+    /// Where the logs ended at the most recent handovers, oldest first.
     recorded: VecDeque<Recorded>,
-    /// The ids of the marks that new owners still wait for.
+    /// The ids of the handovers whose new owners still wait for this node to send its older
+    /// samples.
     open: BTreeSet<u64>,
 }
 
-/// The end of the logs at one moment, and the moves that happened then.
+/// The end of the logs at one moment, and the ids of the handovers that happened then.
 #[derive(Debug)]
 struct Recorded {
     ids: BTreeSet<u64>,
@@ -61,8 +64,9 @@ impl Marks {
         self.lock().open.is_empty()
     }
 
-    /// Records the present end of the logs under these ids. The shards get the question before any
-    /// message that is sent after this returns; the returned future waits for their answers.
+    /// Records the current end of the logs for these handover ids. The request for the positions
+    /// reaches the shards before any message that is sent after this function returns. The returned
+    /// future waits for the shards' answers.
     pub(super) async fn record(&self, ids: BTreeSet<u64>) -> impl Future<Output = ()> + use<> {
         let (asked, this) = (ask_each(&self.shards, ToShard::LogEnd).await, self.clone());
         async move {
@@ -78,8 +82,8 @@ impl Marks {
         }
     }
 
-    /// Replies to a new owner with the marks of these handovers. An unknown id, as after a restart,
-    /// gets the current end of the logs.
+    /// Replies to a new owner with where the logs ended at each of these handovers. An unknown id,
+    /// as after a restart, gets the current end of the logs.
     pub(in crate::control) async fn open(&self, ids: Vec<u64>, answer: oneshot::Sender<Vec<Mark>>) {
         let asked = ask_each(&self.shards, ToShard::LogEnd).await;
         let this = self.clone();
@@ -94,7 +98,8 @@ impl Marks {
         });
     }
 
-    /// Replies with, for each mark, the endpoints that have not acknowledged all data before it.
+    /// Replies with the endpoints that have not acknowledged all data before each of these log
+    /// positions.
     pub(in crate::control) async fn lacking(
         &self,
         marks: Vec<Mark>,
@@ -106,7 +111,9 @@ impl Marks {
                 segment: *segment,
                 offset: *offset,
             },
-            // The mark is from another shard count; such old logs are sent before anything else.
+            // The positions were recorded with another shard count. Logs of another shard count are
+            // sent before the current log, so it is enough to ask whether everything before the
+            // start of the current log is sent.
             _ => Position::default(),
         };
         let of_shard = |shard| marks.iter().map(|mark| place(mark, shard)).collect();

@@ -1,14 +1,15 @@
 //! Holds back the samples of targets that moved here until their previous owner has sent its own.
 //!
-//! A target's samples must reach a receiver in order, even if it was down when the target moved. So
-//! the shards hold back the samples of targets that moved here. A task for each previous owner's
-//! log asks where it ended at the move (a mark), and then polls until every endpoint has
-//! acknowledged everything before that mark. The wait survives a restart of either node, and
-//! follows the log if another node adopts it.
+//! A target's samples must reach a receiver in order, even if the receiver was down when the target
+//! moved. So the shards hold back the samples of targets that moved here. A task for each previous
+//! owner's log asks where that log ended at the move (a mark), and then polls until every endpoint
+//! has acknowledged everything before that mark. The wait survives a restart of either node, and
+//! continues if the log is passed on to another node.
 //!
-//! A crashed node is waited for only while this node cannot send either, since nothing is delayed
-//! then. Any wait ends if the node is forgotten, is silent for `SILENCE_TIMEOUT`, or has not
-//! finished after `WAIT_MAX`, when receivers would refuse the samples as too old.
+//! A crashed node is waited for only while this node cannot reach the receiver either, since
+//! waiting then delays nothing. Any wait ends if the cluster forgets the previous owner, if that
+//! node is silent for `SILENCE_TIMEOUT`, or after `WAIT_MAX`, when receivers would refuse the
+//! samples as too old.
 
 mod waits;
 
@@ -31,7 +32,8 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 /// After a start, how long this node needs to find its peers and to try its receivers.
 const START_GRACE: Duration = Duration::from_secs(10);
-/// How long the previous owner of a replaced target gets to notice the replacement too.
+/// When discovery replaces a target by one with the same labels, how long to wait before asking the
+/// old target's owner, so that it notices the replacement too.
 const REPLACEMENT_GRACE: Duration = Duration::from_secs(1);
 /// The initial pause between polls; it doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -44,15 +46,16 @@ const LOG_AFTER: Duration = Duration::from_secs(3);
 /// How targets came to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// Their previous owner handed them over.
+    /// The targets' previous owner handed them over.
     Handover,
-    /// They replace targets with the same labels.
+    /// The targets replace others with the same labels.
     Replacement,
-    /// Their previous owner crashed.
+    /// The targets' previous owner crashed.
     Crash,
 }
 
-/// The waits of one log for the logs that hold older samples of its targets.
+/// Holds back samples in one log until the previous owners' logs, which have older samples of the
+/// same targets, are sent.
 #[derive(Debug, Clone)]
 pub(super) struct Predecessors {
     shards: Arc<[mpsc::Sender<ToShard>]>,
@@ -73,9 +76,11 @@ impl Predecessors {
         }
     }
 
-    /// Resumes the saved waits. Must be called before the shards get their endpoints.
+    /// Goes on holding back the samples that were held back before the restart. Must be called
+    /// before the shards get their endpoints.
     pub(super) async fn resume(&self) {
-        // Log positions of another shard count are meaningless.
+        // Drop the waits that were saved with another shard count, because their log positions are
+        // meaningless now.
         let mut saved = self.waits.read();
         saved.retain(|wait| wait.parts.len() == self.shards.len());
         let mut held = Vec::new();
@@ -84,11 +89,12 @@ impl Predecessors {
             let _known = self.hold(&mut wait, true).await;
             held.push(wait);
         }
-        // All at once, or a poll would save the file without the later ones.
+        // Add the waits all at once, or a polling task could save the file without the later ones.
         held.into_iter().for_each(|wait| self.add(wait));
     }
 
-    /// Holds back the samples of targets that come from `node`, given by shard.
+    /// Holds back the samples of targets that moved here from `node`, until that node has sent its
+    /// older ones. `targets` has the target keys of each shard.
     pub(super) async fn follow(&self, node: &str, id: u64, targets: Vec<Arc<[u64]>>, cause: Cause) {
         let mut wait = Wait::new(Source::own_log_of(node), id, targets);
         wait.is_after_crash = cause == Cause::Crash;
@@ -134,14 +140,16 @@ impl Predecessors {
         self.poll(source);
     }
 
-    /// Starts the task that polls `source`, or wakes it.
+    /// Starts the task that keeps asking whether the previous owner's log `source` has been sent,
+    /// or wakes the task if it exists.
     fn poll(&self, source: Source) {
         if let Some(wake) = self.waits.begin_polling(&source) {
             task::spawn(self.clone().keep_polling(source, wake));
         }
     }
 
-    /// Waits for a crashed node only as long as this node cannot send either.
+    /// Records that a previous owner has crashed. From now on, samples are held back for it only
+    /// while this node cannot reach their receiver anyway.
     pub(super) fn died(&self, node: &str) {
         let is_its = |wait: &Wait| wait.source.node == node;
         if self.waits.change(is_its, |wait| wait.is_after_crash = true) {
@@ -150,13 +158,15 @@ impl Predecessors {
         }
     }
 
-    /// Ends all waits for a node.
+    /// Stops holding back samples for the previous owner `node`.
     pub(super) async fn forget(&self, node: &str) {
         let is_its = |wait: &Wait| wait.source.node == node;
-        self.give_up(is_its, "the node is forgotten").await;
+        self.give_up(is_its, "the cluster has stopped waiting for the node")
+            .await;
     }
 
-    /// Follows a log to the node that has adopted it.
+    /// Records that a previous owner's log has moved, so that the node that now has it is asked
+    /// whether it has been sent.
     pub(super) async fn moved(&self, from: &Source, to: &Source) {
         let redirect = |wait: &mut Wait| {
             (wait.source, wait.answered_at) = (to.clone(), Instant::now());
@@ -167,14 +177,15 @@ impl Predecessors {
         self.waits.save().await;
     }
 
-    /// Keeps the file as it is, for as long as the returned guard lives.
+    /// Saves `handovers.json`, and keeps it unchanged for as long as the returned guard lives.
     pub(super) async fn freeze_file(&self) -> impl Send {
         self.waits.save().await;
         self.waits.lock_file().await
     }
 
-    /// Drops all waits, which have moved to `adopter` with the log. The next run, whose records
-    /// begin at `starts`, holds back `targets` until that log is sent.
+    /// Call this after the node's own log has moved to `adopter`. Drops all waits for previous
+    /// owners, which the adopter continues. Saves one new wait: the next run, whose records begin
+    /// at `starts`, holds back the samples of `targets` until the moved log is sent.
     pub(super) async fn start_anew(
         &self,
         adopter: Source,
@@ -189,7 +200,8 @@ impl Predecessors {
             for (part, start) in wait.parts.iter_mut().zip(starts) {
                 part.set_position(*start);
             }
-            // The adopter may be long gone by then.
+            // The adopting node may be long gone when the next run starts, so treat it like a
+            // crashed node.
             wait.is_after_crash = true;
             self.waits.add(wait);
         }
@@ -213,7 +225,8 @@ impl Predecessors {
         let (mut pause, mut is_logged, since) = (PAUSE_MIN, false, Instant::now());
         let is_its = |wait: &Wait| wait.source == source;
         loop {
-            // Save before polling too, since a poll may take seconds.
+            // Save the waits to disk before polling as well as after, since a poll may take
+            // seconds.
             self.waits.save().await;
             match self.ask(&source).await {
                 Ok(()) => {}
@@ -221,7 +234,8 @@ impl Predecessors {
                 Err(AskError::Unavailable(_)) => self.release_working().await,
             }
             let is_old = |wait: &Wait| is_its(wait) && wait.since.elapsed() > WAIT_MAX;
-            self.give_up(is_old, "still not sent after an hour").await;
+            self.give_up(is_old, "the node has not sent its samples after an hour")
+                .await;
             let is_silent = |wait: &Wait| {
                 let is_silent = wait.answered_at.elapsed() > SILENCE_TIMEOUT;
                 is_its(wait) && is_silent && !wait.is_after_crash
@@ -245,7 +259,8 @@ impl Predecessors {
         }
     }
 
-    /// Gets a mark for new waits, and releases the endpoints that have all samples before a mark.
+    /// Asks the previous owner where its logs ended at each new handover. Then releases the held
+    /// samples for the endpoints that have acknowledged everything before that position.
     async fn ask(&self, source: &Source) -> Result<(), AskError> {
         let is_due = |wait: &Wait| wait.source == *source && wait.ask_from <= Instant::now();
         let unmarked = self
@@ -304,7 +319,7 @@ impl Predecessors {
         }
     }
 
-    /// Ends the waits for crashed nodes, except for the endpoints that are down.
+    /// Releases the samples held back for crashed nodes, except for the endpoints that are down.
     async fn release_working(&self) {
         let is_due = |wait: &Wait| wait.is_after_crash && wait.patient_until <= Instant::now();
         if !self.waits.select(is_due).is_empty()
@@ -326,7 +341,9 @@ impl Predecessors {
         }
     }
 
-    /// Releases the chosen waits for all endpoints except `lacking`. They end if that is empty.
+    /// Releases the samples held back by the waits that match `is_chosen`, for all endpoints except
+    /// `lacking`, which still lack the previous owner's samples. The waits end if `lacking` is
+    /// empty.
     async fn release(&self, is_chosen: impl Fn(&Wait) -> bool, lacking: &[String]) {
         let lacking: Arc<[String]> = lacking.into();
         for handover in self.waits.select(is_chosen).iter().map(|wait| wait.number) {

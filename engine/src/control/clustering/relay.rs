@@ -1,7 +1,7 @@
 //! Tracks whether each receiver answers this node, and sends through a peer while it does not.
 //!
-//! Only the request takes another way. Queue and cursor stay here, so order and counting are as
-//! usual, and the backlog of a node that is cut off from the receiver drains as if it were not.
+//! Only the HTTP request goes through the peer. The queue and the cursor stay here, so ordering and
+//! metrics work as usual, and a node that is cut off from the receiver still sends its backlog.
 
 use super::requests::{self, Relayed, Request};
 use crate::api::cluster::peers::Peers;
@@ -21,11 +21,13 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
-/// How long a relayed request may take at the peer; less than a stream waits for its reply.
+/// How long a peer may take to post a relayed request. Shorter than the time for which the
+/// requesting node waits for the peer's reply.
 const POST_TIMEOUT: Duration = Duration::from_secs(9);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Relayed requests in flight. They share a node's 64 streams with the cluster's protocol.
+/// The maximum number of relayed requests in flight. They share a node's 64 streams with the
+/// cluster's own messages.
 const RELAYED_MAX: usize = 8;
 /// A write request without series, compressed with snappy.
 const EMPTY_REQUEST: &[u8] = &[0];
@@ -37,7 +39,7 @@ pub(in crate::control) struct Links {
     relay: Arc<Relay>,
 }
 
-/// What all links need to reach a peer.
+/// The state that all `Link`s share for sending through a peer.
 #[derive(Debug)]
 struct Relay {
     peers: Arc<dyn Peers>,
@@ -45,7 +47,7 @@ struct Relay {
     relayed: AtomicU64,
 }
 
-/// The way to one receiver.
+/// The path of requests to one receiver: direct, or through a peer.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) identity: String,
@@ -65,11 +67,12 @@ pub(super) struct LinkState {
     pub(super) failing_since: Option<Instant>,
     pub(super) worked_at: Option<Instant>,
     pub(super) through: Option<Arc<str>>,
-    /// The protocol version of the last request. A receiver may take no other.
+    /// The remote write version of the last request. Probes use it too, because the receiver may
+    /// accept no other.
     message: Option<Message>,
 }
 
-/// A [`SendResult`] on its way back from the peer.
+/// The result of a relayed request ([`SendResult`]), in the form in which the peer sends it back.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Outcome {
     Status {
@@ -99,7 +102,8 @@ impl Links {
         }
     }
 
-    /// Routes a new poster through its endpoint's link. Call it with the network thread entered.
+    /// Creates the endpoint's `Link`, and makes its new `Poster` (the task that sends its requests)
+    /// use it. Call it within the network thread's runtime context.
     pub(in crate::control) fn attach(&self, endpoint: &Endpoint, poster: &mut Poster) {
         let link = Arc::new(Link {
             identity: endpoint.identity.clone(),
@@ -113,7 +117,8 @@ impl Links {
         lock(&self.by_identity).insert(link.identity.clone(), link);
     }
 
-    /// Routes the poster of an adopted log through the link that this node's own poster has.
+    /// Makes the `Poster` that sends an adopted log's requests use the same `Link` as this node's
+    /// own requests.
     pub(in crate::control) fn share(&self, endpoint: &Endpoint, poster: &mut Poster) {
         if let Some(link) = self.find(&endpoint.identity, endpoint_hash(endpoint)) {
             poster.set_route(link);
@@ -133,7 +138,7 @@ impl Links {
         lock(&self.by_identity).values().cloned().collect()
     }
 
-    /// The link of an endpoint, if it has these settings here.
+    /// The link of the endpoint `identity`, if its settings on this node have this hash.
     pub(super) fn find(&self, identity: &str, hash: u64) -> Option<Arc<Link>> {
         let link = lock(&self.by_identity).get(identity).cloned();
         link.filter(|link| link.hash == hash)
@@ -153,7 +158,7 @@ impl Links {
         self.relay.relayed.load(Relaxed)
     }
 
-    /// Posts a peer's request. It is never relayed again.
+    /// Sends a peer's request directly to the receiver. It is never relayed again.
     pub(super) async fn post_for_peer(self, head: Relayed, body: Bytes) -> Outcome {
         let Some(link) = self.find(&head.endpoint, head.hash) else {
             return Outcome::Unreached("the peer has other settings for this endpoint".to_owned());
@@ -178,7 +183,8 @@ fn request(body: Bytes, form: Form, attempt: u32) -> remote_write::Request {
     }
 }
 
-/// Whether a result says that the receiver cannot be used, rather than judging the samples.
+/// Whether a result means that the receiver is unavailable, as opposed to accepting or rejecting
+/// the samples.
 fn is_outage(result: &SendResult) -> bool {
     let is_rate_limit = matches!(result, SendResult::Status { code: 429, .. });
     let is_retried = matches!(

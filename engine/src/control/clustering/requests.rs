@@ -1,7 +1,8 @@
-//! Encodes the requests between nodes that concern fitness, relaying and moved logs.
+//! Encodes the requests between nodes that concern health reports, relaying and moved logs.
 //!
 //! A message is [`TAG`], the length of a JSON head (4 bytes, big-endian), the head, and a payload.
-//! Nodes of a release without these requests reply with plain JSON, which is `Unsupported`.
+//! Nodes of a release without these requests reply with plain JSON, which is reported as
+//! `AskError::Unsupported`.
 
 use crate::api::cluster::peers::{AskError, Peers, Question};
 use serde::de::DeserializeOwned;
@@ -12,31 +13,36 @@ use std::time::Duration;
 /// The first byte. It starts no JSON text, and differs from the tag of the configuration store.
 const TAG: u8 = 0xc6;
 
-/// A request to another node. Each variant names the type of its reply.
+/// A request to another node. The comment on each variant gives the type of its reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// `Report`: how the node fares. Groups of jobs that have these digests are left out.
+    /// Asks for the node's health report. Groups of jobs whose hashes are in `digests` are left
+    /// out, because the requester has the same. The reply is a `Report`.
     Report { digests: Vec<u64> },
-    /// `Outcome`: post the payload to a receiver.
+    /// Asks the node to post the payload to a receiver. The reply is an `Outcome`.
     Post(Relayed),
-    /// `Result<(), String>`: prepare to take over a log.
+    /// Asks the node to prepare to adopt a log. The reply is a `Result<(), String>`.
     OfferLog(Manifest),
-    /// `Result<(), String>`: the payload is a part of the file with this index in the manifest.
+    /// The payload is a chunk of the file with this index in the manifest. The reply is a
+    /// `Result<(), String>`.
     LogPart {
         log: String,
         file: usize,
         offset: u64,
     },
-    /// `Result<(), String>`: the log is complete; start sending it.
+    /// The log is completely copied, and the node should start sending it. The reply is a
+    /// `Result<(), String>`.
     CommitLog { log: String },
-    /// `()`: ask elsewhere about a log from now on.
+    /// A log has moved, so questions about it must go to `to` from now on. The reply is `()`.
     LogMoved { from: Source, to: Source },
-    /// `Option<Answer>`: a question about an adopted log; `None` if all of it is sent.
+    /// Asks how far a log that the node has adopted has been sent. The reply is an
+    /// `Option<Answer>`: `None` if the whole log is sent.
     AboutLog { log: String, question: Question },
-    /// `()`: stop waiting for this node.
+    /// Stop waiting for `node` to send its samples. The reply is `()`.
     Forget { node: String },
-    /// `()`: the payload continues the handover `id` of the node `from`, under the targets' new
-    /// keys.
+    /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that
+    /// have since been replaced by others with the same labels. The payload has them under the new
+    /// targets' keys. The reply is `()`.
     Forward { from: String, id: u64 },
 }
 
@@ -60,9 +66,9 @@ impl Source {
 pub(super) struct Manifest {
     /// The log's id: 16 hexadecimal digits.
     pub(super) log: String,
-    /// The node that wrote it.
+    /// The node that wrote the log.
     pub(super) origin: String,
-    /// The endpoints that lack some of it, each with the hash of its settings.
+    /// The endpoints for which the log has unsent records, each with the hash of its settings.
     pub(super) endpoints: BTreeMap<String, u64>,
     /// The relative path and the length of each file.
     pub(super) files: Vec<(String, u64)>,
@@ -80,7 +86,7 @@ pub(super) struct Relayed {
 }
 
 pub(super) fn encode(head: &impl Serialize, payload: &[u8]) -> Vec<u8> {
-    let head = serde_json::to_vec(head).expect("BUG: messages are plain data");
+    let head = serde_json::to_vec(head).expect("BUG: cannot serialise a message as JSON");
     [
         &[TAG][..],
         &(head.len() as u32).to_be_bytes(),
@@ -90,19 +96,20 @@ pub(super) fn encode(head: &impl Serialize, payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Whether the bytes are meant as such a message.
+/// Whether the bytes start with [`TAG`], as the messages of this module do.
 pub(super) fn is_tagged(bytes: &[u8]) -> bool {
     bytes.first() == Some(&TAG)
 }
 
-/// Like [`decode`], for a request whose payload is kept.
+/// Decodes a request like [`decode`], but returns the payload as owned bytes.
 pub(super) fn split(bytes: Vec<u8>) -> Option<(Request, bytes::Bytes)> {
     let (request, payload) = decode(&bytes)?;
     let start = bytes.len() - payload.len();
     Some((request, bytes::Bytes::from(bytes).slice(start..)))
 }
 
-/// The head and the payload; `None` if the bytes are no such message, or of another release.
+/// The head and the payload; `None` if the bytes are malformed or hold a message that this release
+/// does not know.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
     let (len, rest) = bytes.strip_prefix(&[TAG])?.split_first_chunk()?;
     let (head, payload) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
@@ -122,7 +129,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     let reply = tokio::time::timeout(timeout, peers.ask(node, encode(request, payload))).await;
     let reply = reply.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
     let reply = reply.map_err(AskError::Unavailable)?;
-    let unsupported = AskError::Unsupported("it runs a release that lacks this request");
+    let unsupported = AskError::Unsupported("the node's release does not support this request");
     decode(&reply).map(|(head, _)| head).ok_or(unsupported)
 }
 

@@ -21,14 +21,15 @@ const LOOP_CRASHES: usize = 3;
 const CRASHES_KEPT_MS: i64 = 300_000;
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// The content of the file. A clean stop leaves the default.
+/// The content of `runs.json`. A clean stop writes the default value.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Saved {
     is_running: bool,
     /// When the process was started again after each recent crash.
     crashes_ms: Vec<i64>,
-    /// The latest time at which the node is known to have scraped; 0 if it had no share.
+    /// The latest time at which the node is known to have scraped; 0 if it had no share of the
+    /// targets.
     scraping_until_ms: i64,
     /// The endpoints that could not be reached.
     endpoints_down: Vec<String>,
@@ -43,10 +44,11 @@ struct Shared {
     path: PathBuf,
     started: Instant,
     before: Saved,
-    /// Until this run scrapes, the previous run's time.
+    /// The latest time at which the node is known to have scraped. Until this run scrapes, it keeps
+    /// the previous run's value.
     scraping_until_ms: AtomicI64,
     is_scraping: AtomicBool,
-    /// Whether the run has ended. Locked during a write.
+    /// Whether the run has ended. The mutex is also held while the file is being written.
     has_ended: Mutex<bool>,
 }
 
@@ -69,7 +71,7 @@ impl Runs {
         }))
     }
 
-    /// Writes the file once a second until `end`.
+    /// Writes `runs.json` once a second, until `end` is called.
     pub(super) fn record(&self, links: Links) {
         let shared = self.0.clone();
         task::spawn(async move {
@@ -103,7 +105,8 @@ impl Runs {
         }
     }
 
-    /// When the previous run crashed while it had a share, to within half a second.
+    /// The time of the previous run's crash, to within half a second, if it had a share of the
+    /// targets then.
     pub(super) fn crashed_ms(&self) -> Option<i64> {
         let until_ms = self.0.before.scraping_until_ms;
         (until_ms > 0).then(|| until_ms.saturating_add(WRITE_PAUSE_MS / 2))
@@ -126,16 +129,16 @@ impl Runs {
 }
 
 impl Shared {
-    /// Returns false if the run has ended.
+    /// Writes `saved` to the file. Returns false, without writing, if the run has ended.
     async fn write(&self, saved: &Saved) -> bool {
         let mut has_ended = self.has_ended.lock().await;
         if *has_ended {
             return false;
         }
         *has_ended = !saved.is_running;
-        let text = serde_json::to_vec(saved).expect("BUG: the record is plain data");
+        let text = serde_json::to_vec(saved).expect("BUG: cannot serialise runs.json");
         if let Err(error) = replace_file(self.path.clone(), text).await {
-            // The log's writer reports a failing disk.
+            // Debug level is enough, because the write-ahead log already reports a failing disk.
             debug!(%error, "cannot write {FILE}");
         }
         true

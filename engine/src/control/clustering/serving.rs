@@ -6,17 +6,19 @@ use super::relay::Links;
 use super::requests::{Request, encode};
 use bytes::Bytes;
 
-/// The parts of a node that other nodes can address.
+/// The components of this node that answer other nodes' requests.
 #[derive(Clone)]
 pub(super) struct Serving {
     pub(super) links: Links,
     pub(super) adopted: Adopted,
-    /// The waits of this node's own log.
+    /// Tracks the samples in this node's own log that are held back until their targets' previous
+    /// owners have sent older ones.
     pub(super) predecessors: Predecessors,
 }
 
 impl Serving {
-    /// The waits of all logs on this node.
+    /// The trackers of samples that are held back for previous owners: one for this node's own log,
+    /// and one for each adopted log.
     pub(super) fn all_predecessors(&self) -> Vec<Predecessors> {
         let mut all = self.adopted.predecessors();
         all.push(self.predecessors.clone());
@@ -26,7 +28,7 @@ impl Serving {
     /// The encoded reply to a request.
     ///
     /// # Errors
-    /// The request is one for the control loop, which has ended.
+    /// Only the control loop can answer the request, and it has ended.
     pub(super) async fn answer(self, request: Request, payload: Bytes) -> Result<Vec<u8>, String> {
         let adopted = &self.adopted;
         Ok(match request {

@@ -13,18 +13,18 @@ use futures_util::future::join;
 use std::time::Duration;
 use tracing::warn;
 
-/// The least time that moving the backlog may take; a longer flush deadline extends it.
+/// The minimum timeout for moving the backlog to a peer; a longer flush deadline extends it.
 const MOVE_MS_MIN: u64 = 20_000;
 
 /// How to stop the shards.
 pub(in crate::control) struct Flush {
-    /// The flush deadline.
+    /// How long the shards may go on sending, in milliseconds.
     pub(in crate::control) deadline_ms: u64,
     /// Whether to stop early instead of waiting for receivers that are down.
     pub(in crate::control) stops_early: bool,
 }
 
-/// Stops without the peers: what is unsent stays on disk.
+/// Stops without moving logs to the peers: unsent samples stay on disk.
 pub(super) async fn stop_at_once(
     (gossip, serving): (Gossip, Serving),
     shards: Shards,
@@ -42,7 +42,8 @@ pub(super) async fn stop_at_once(
     result
 }
 
-/// Flushes for `left_ms` and moves what is then unsent, unless `signal` completes first.
+/// Keeps sending for `left_ms`, then moves the logs that are still unsent to peers, unless `signal`
+/// completes first.
 pub(super) async fn stop_after_leave(
     (mut gossip, serving): (Gossip, Serving),
     (shards, mover): (Shards, LogMover),
@@ -54,7 +55,9 @@ pub(super) async fn stop_after_leave(
         let (figures, adopted) = join(stopping, serving.adopted.close()).await;
         let figures = figures?;
         let moving = async {
-            // The own log goes last, so that the moves before it are noted in its waits.
+            // Move the adopted logs first and this node's own log last. Its samples may be held
+            // back until the adopted logs are sent, so it must record their new locations before it
+            // is copied.
             for unsent in adopted {
                 mover.move_adopted(unsent).await;
             }
@@ -63,7 +66,7 @@ pub(super) async fn stop_after_leave(
         let limit = Duration::from_millis(flush.deadline_ms.max(MOVE_MS_MIN));
         let reason = tokio::select! {
             () = moving => return Ok(()),
-            () = tokio::time::sleep(limit) => "copying it takes too long",
+            () = tokio::time::sleep(limit) => "copying the log to a peer takes too long",
             () = signal => "stopping at once",
         };
         warn!(
@@ -81,7 +84,8 @@ pub(super) async fn stop_after_leave(
     result
 }
 
-/// Keeps the gossip thread's channel from filling up, and follows the moves of other logs.
+/// Reads the gossip thread's messages during shutdown, so that its channel does not fill up, and
+/// records where other nodes' logs move.
 async fn serve(gossip: &mut Gossip, serving: &Serving) -> std::convert::Infallible {
     while let Some(message) = gossip.messages.recv().await {
         if let FromGossip::Question { bytes, answer, .. } = message

@@ -1,4 +1,5 @@
-//! Tests the waits between previous and new owners, with real queues in simulated shards.
+//! Tests how new owners wait for previous owners to send their samples, with real queues in
+//! simulated shards.
 
 use super::*;
 use crate::api::cluster::peers;
@@ -144,7 +145,8 @@ impl Node {
         done.send(Ok(())).unwrap();
     }
 
-    /// Returns once the file has waits for exactly these nodes.
+    /// Returns once `handovers.json` lists exactly these nodes as the previous owners being waited
+    /// for.
     async fn until_waits_for(&self, nodes: &[&str]) {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
@@ -165,7 +167,7 @@ async fn nodes_that_swap_targets_do_not_wait_for_each_other_for_ever() {
     let (of_a, of_b) = (a.predecessors(&b), b.predecessors(&a));
     a.hand_over(1, &of_b).await;
     b.hand_over(2, &of_a).await;
-    // The questions arrive when both nodes already hold samples back.
+    // The nodes' questions to each other arrive only after both are already holding samples back.
     a.until_waits_for(&["other"]).await;
     b.until_waits_for(&["other"]).await;
     a.start_answering();

@@ -1,10 +1,12 @@
 //! Decides which target costs (samples per second) this node publishes to the cluster, from its own
 //! measurements and the costs that others publish.
 //!
-//! Published costs move targets, so they must not depend on those moves. A node therefore publishes
-//! an estimate for *all* light targets, extrapolated from its own. It lists its heavy targets, and
-//! keeps listing one that has moved until the new owner does. It publishes a change only if loads
-//! would otherwise be uneven.
+//! Unusually expensive (heavy) targets are listed one by one, and the other (light) ones only as a
+//! total. Published costs make targets move between nodes, so the costs must not depend on which
+//! node has which target, or targets would keep moving. A node therefore publishes an estimate for
+//! *all* light targets, extrapolated from its own. It lists its heavy targets, and keeps listing
+//! one that has moved until the new owner does. It publishes a change only if loads would otherwise
+//! be uneven.
 
 #[cfg(test)]
 mod tests;
@@ -17,39 +19,47 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A heavy target costs at least this multiple of the usual cost.
+/// A heavy target, whose cost is published individually, costs at least this multiple of the
+/// typical target's cost.
 const LIST_FACTOR: f64 = 4.0;
-/// A heavy target also costs at least this fraction of a node's mean load.
+/// To be heavy (published individually), a target must also cost at least this fraction of the mean
+/// load per node.
 const LIST_SHARE: f64 = 1.0 / 300.0;
-/// A target stays heavy until its cost falls below this fraction of the threshold.
+/// A heavy (individually published) target stays heavy until its cost falls below this fraction of
+/// the cost at which targets become heavy.
 const UNLIST: f64 = 0.5;
 /// Relative cost changes smaller than this are ignored.
 const SAME: f64 = 0.1;
-/// Republish when the heavy targets' costs are off by this fraction of the mean load.
+/// Publish again when the published costs of the heavy (unusually expensive) targets are wrong by
+/// this fraction of the mean load per node.
 const OFF_SHARE: f64 = 0.03;
-/// Republish when the estimate for light targets is off by this fraction of the total.
+/// Publish again when the published estimate for all light (ordinary) targets is wrong by this
+/// fraction of the cluster's total cost.
 const OFF_REST: f64 = 0.05;
-/// Without heavy targets, republish when the total is off by this fraction.
+/// If no target is heavy (unusually expensive), publish again only when the total cost is wrong by
+/// this fraction.
 const OFF_WITHOUT_HEAVY: f64 = 0.5;
-/// A node estimates the total cost only after measuring this fraction of its even share of targets.
+/// A node estimates the cluster's total cost only after it has measured this fraction of the mean
+/// number of targets per node.
 const KNOWN_SHARE: f64 = 0.25;
-/// The limit of heavy targets in the whole cluster.
+/// The maximum number of targets in the whole cluster whose costs are published individually.
 const LISTED_MAX: usize = 50_000;
-/// The lower and upper bound of one node's part of `LISTED_MAX`.
+/// The lower and upper bound on one node's limit for the number of targets whose costs it publishes
+/// individually.
 const LISTED_OF_NODE: (usize, usize) = (16, 1_000);
-/// How long a node goes on listing a target that it does not own. After that the target counts as
-/// light, so that some node takes and measures it.
+/// How long a node goes on publishing the cost of a target that it does not own. After that the
+/// target counts as an ordinary one, so that some node takes and measures it.
 const KEPT_MS: i64 = 600_000;
 /// Minimum time between two publications, unless a change is urgent.
 const CHANGE_MS: i64 = 60_000;
-/// The delay of the first poll after a start.
+/// How long after a start the shards are first asked for their targets' costs.
 pub(super) const FIRST_POLL: Duration = Duration::from_secs(10);
-/// The interval between polls.
+/// The interval at which the shards are asked for their targets' costs.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(20);
-/// The delay of a poll when a heavy target's publisher is gone.
+/// The delay before polling the shards when the node that published a heavy target's cost is gone.
 pub(super) const URGENT_POLL: Duration = Duration::from_millis(200);
 
-/// Identifies a heavy target by its job and its position on the ring.
+/// Identifies a heavy (unusually expensive) target by its job and its position on the hash ring.
 type HeavyId = (JobId, u64);
 
 /// The costs that this node knows and has published.
@@ -58,18 +68,20 @@ pub(super) struct Learner {
     /// The costs last published; `None` leaves those in the node's membership entry unchanged.
     published: Option<Arc<[HeavyTarget]>>,
     published_ms: Option<i64>,
-    /// Heavy targets with their publisher, which may have left. A new owner thus knows the cost
-    /// before its first scrape.
+    /// The known heavy (unusually expensive) targets, each with the node that published its cost.
+    /// Entries are kept when that node leaves, so that a target's new owner knows the cost before
+    /// its first scrape.
     known: HashMap<HeavyId, (HeavyTarget, Arc<str>)>,
-    /// For each target that only this node lists but does not own: when that began.
+    /// For each target whose cost only this node publishes although it does not own the target:
+    /// when that began.
     kept_since_ms: HashMap<HeavyId, i64>,
 }
 
-/// The cluster's state at the time of a poll.
+/// The cluster's state at the time when the shards report their targets' costs.
 pub(super) struct Poll<'a> {
     /// The name of this node.
     pub(super) me: &'a str,
-    /// The latest agreed view.
+    /// The latest agreed assignment of targets to members.
     pub(super) view: &'a View,
     /// Target counts of the clustered jobs on all nodes, by job, zone and replica index.
     pub(super) counts: &'a BTreeMap<(JobId, ZoneId, u8), u64>,
@@ -90,7 +102,7 @@ impl Poll<'_> {
     }
 }
 
-/// The sum of the shards' reports.
+/// The target costs that this node's shards have measured, added up.
 #[derive(Debug, Default)]
 struct Measured {
     jobs: BTreeMap<JobId, JobCost>,
@@ -107,8 +119,9 @@ impl Learner {
         self.published.clone().or_else(only)
     }
 
-    /// Records the costs that others publish. Returns true if this node owns a heavy target that
-    /// nobody lists, which it should list soon.
+    /// Records the costs that others publish. Returns true if this node owns a heavy (unusually
+    /// expensive) target whose cost nobody publishes any more, so that it should publish the cost
+    /// soon.
     pub(super) fn observe(&mut self, me: &str, view: &View) -> bool {
         let mut members: Vec<_> = view.members().iter().collect();
         members.sort_by_key(|member| member.stage.from_ms);
@@ -120,7 +133,8 @@ impl Learner {
                 self.known.insert(id, (*target, member.name.clone()));
             }
         }
-        // If a live member stops listing a target, the target is no longer heavy.
+        // Forget a target's cost if its publisher is still a member but no longer lists it: the
+        // target has become cheap.
         let is_gone = |name: &str| view.index_of(name).is_none();
         self.known
             .retain(|id, (_, by)| listed.contains(id) || is_gone(by));
@@ -145,13 +159,13 @@ impl Learner {
         asked.into_iter().collect()
     }
 
-    /// How many heavy targets this node publishes.
+    /// The number of targets whose costs this node publishes individually.
     pub(super) fn listed(&self) -> usize {
         let published = self.published.iter().flat_map(|published| published.iter());
         published.filter(|target| target.is_target()).count()
     }
 
-    /// Evaluates a poll. Returns whether there are new costs to publish.
+    /// Evaluates the shards' cost reports. Returns whether there are new costs to publish.
     pub(super) fn poll(&mut self, reports: &[CostReport], poll: &Poll<'_>) -> bool {
         if poll.view.index_of(poll.me).is_none() {
             return false;
@@ -177,7 +191,7 @@ impl Learner {
         true
     }
 
-    /// Tracks the targets that this node lists but does not own.
+    /// Tracks the targets whose cost this node publishes although it does not own them.
     fn note_kept(&mut self, before: &[HeavyTarget], poll: &Poll<'_>) {
         let me = poll.view.index_of(poll.me);
         let others = listed_by(poll.view, |index| Some(index) != me);
@@ -200,7 +214,7 @@ impl Learner {
         let published: HashMap<HeavyId, HeavyTarget> =
             before.iter().filter(|t| t.is_target()).map(by_id).collect();
         let last_published = |id: &HeavyId| published.get(id).or_else(|| others.get(id));
-        // This node's candidates for heavy targets.
+        // This node's own targets that may be expensive enough to be published individually.
         let mut mine = HashMap::<HeavyId, HeavyTarget>::new();
         for ((job, key), (placement, cost)) in &own.heavy_costs {
             let id = (*job, *key);
@@ -269,7 +283,8 @@ impl Learner {
         fresh
     }
 
-    /// Returns whether `fresh` differs enough to be published, and whether that is urgent.
+    /// Returns whether the `fresh` costs differ enough from the published ones (`before`) to be
+    /// published, and whether that is urgent.
     fn compare(
         &self,
         before: &[HeavyTarget],
@@ -344,7 +359,8 @@ impl Measured {
                 sum.samples_per_s += cost.samples_per_s;
                 own.targets += cost.targets as f64;
             }
-            // With `distribute_by: config`, targets are placed by their configuration's name.
+            // Skip targets of `distribute_by: config`: they are placed by their configuration's
+            // name, not individually.
             let is_placed = |target: &Target| is_shared(target.job) && !target.is_of_unit();
             for (target, cost) in report.expensive.iter().filter(|(t, _)| is_placed(t)) {
                 // Targets at the same ring position move together, so their costs add up.
@@ -367,7 +383,7 @@ impl Measured {
         self.targets > 0.0 && self.targets >= KNOWN_SHARE * share
     }
 
-    /// The typical cost of a light target.
+    /// The typical cost of a light target, one that is too cheap to be listed individually.
     fn usual(&self, poll: &Poll<'_>) -> f64 {
         if self.is_enough(poll) {
             return self.usual;
@@ -390,7 +406,8 @@ impl Measured {
         }
     }
 
-    /// The estimated cost of all light targets in the cluster, by zone and replica index.
+    /// The estimated total cost of the cluster's light targets (those not published individually),
+    /// by zone and replica index.
     fn rest(
         &self,
         listed: &HashMap<HeavyId, HeavyTarget>,

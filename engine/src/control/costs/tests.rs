@@ -175,9 +175,10 @@ impl Cluster {
 
     fn assert_level(&self, what: &str) {
         let (skew, heaviest) = self.fleet.skew(&self.view());
-        // A target that exceeds the mean load sets the lower bound.
+        // If one target costs more than the mean load, its node's load cannot be lower than that
+        // cost.
         let best = heaviest.max(1.0);
-        // Light targets are placed by hash, so allow for some imbalance.
+        // Ordinary targets are placed by hash, not by cost, so allow for some imbalance.
         assert!(skew <= 1.13 * best, "{what}: {skew}, at best {best}");
     }
 }
@@ -191,7 +192,8 @@ fn one_giant_among_many_is_made_up_for() {
     assert!(rounds <= 3, "{rounds}");
     cluster.assert_level("three nodes");
 
-    // The publisher leaves. The next owner must still know the cost.
+    // The node that published the expensive target's cost leaves. The next owner must still know
+    // the cost.
     let view = cluster.view();
     let giant = cluster.fleet.targets[77].0.clone();
     let owner = cluster.fleet.owner(&view, &giant).unwrap().to_owned();
@@ -210,7 +212,7 @@ fn one_giant_among_many_is_made_up_for() {
     cluster.settle(6);
     cluster.assert_level("another one joined");
 
-    // The target becomes light, and is no longer listed.
+    // The target becomes cheap, so its cost is no longer published individually.
     cluster.fleet.targets[77].1 = 20.0;
     cluster.settle(6);
     cluster.assert_level("it has shrunk");

@@ -44,7 +44,8 @@ impl Jobs {
         self.jobs.iter().filter_map(found)
     }
 
-    /// The clustered job that an update is for.
+    /// What discovery has found so far for the job that `update` concerns, if it is a clustered
+    /// job.
     pub(in crate::control) fn found_for(&self, update: &JobUpdate) -> Option<Found> {
         found(self.by_name(&update.job_name)?)
     }
@@ -61,14 +62,16 @@ impl Jobs {
         self.jobs.get(*self.index.get(name)?)
     }
 
-    /// Whether the configured settings of any job yield this target. `likely` is tried first.
+    /// Whether the configured settings of any job yield this target. The job named `likely` is
+    /// tried first.
     pub(in crate::control) fn has_target(&self, key: u64, likely: &str) -> bool {
         let jobs = self.by_name(likely).into_iter().chain(&self.jobs);
         let mut newest = jobs.filter(|job| !job.is_removed);
         newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains_key(&key)))
     }
 
-    /// Whether any version of any job yields this target, including those about to end.
+    /// Whether any job yields this target, under its current settings or under older ones that are
+    /// still in use.
     pub(in crate::control) fn is_in_use(&self, key: u64) -> bool {
         let mut versions = self.jobs.iter().flat_map(|job| &job.versions);
         versions.any(|version| version.found.contains_key(&key))
@@ -76,14 +79,15 @@ impl Jobs {
 
     /// A configured target of a clustered job with these labels.
     pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
-        // Indexing a job by labels is slow, so the `job` label narrows the search if it can.
+        // Building a job's index of targets by labels is slow, so search only the job named by the
+        // `job` label, if there is one.
         let named = self.by_name(labels.get("job"));
         let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
         let mut shared = jobs.filter(|job| job.shared_version().is_some());
         shared.find_map(|job| job.versions.last()?.with_labels(labels))
     }
 
-    /// The route of all jobs, if they have the same.
+    /// The route (set of endpoints) of the jobs, if all have the same one.
     pub(in crate::control) fn only_route(&self) -> Option<Arc<Route>> {
         let route = &self.jobs.first()?.route;
         let is_only = self.jobs.iter().all(|job| Arc::ptr_eq(&job.route, route));
@@ -95,10 +99,11 @@ impl Jobs {
         self.jobs.iter().flat_map(|job| job.sent.keys().copied())
     }
 
-    /// The number of slots that this node's targets had from `from_ms` until before `to_ms`.
+    /// The number of scrapes that were due for this node's targets from `from_ms` until before
+    /// `to_ms`.
     pub(in crate::control) fn slots_between(&self, from_ms: i64, to_ms: i64) -> u64 {
         let assigned = self.jobs.iter().flat_map(|job| job.sent.values());
-        // A target that is only about to move here had none.
+        // No scrape was due here for a target that has yet to move to this node.
         let slots = assigned
             .filter(|one| one.from_ms <= to_ms)
             .map(|one| one.target.slots());
@@ -106,7 +111,8 @@ impl Jobs {
         counts.sum::<i64>().max(0).unsigned_abs()
     }
 
-    /// The targets that discovery has replaced since the last call, each with its successor.
+    /// The targets that discovery has replaced by others with the same labels since the last call,
+    /// as (old, new) pairs.
     pub(in crate::control) fn take_replaced(&mut self) -> Vec<(Arc<Target>, Arc<Target>)> {
         std::mem::take(&mut self.replaced)
     }

@@ -40,7 +40,8 @@ pub(in super::super) fn found(job: &str, targets: usize) -> JobUpdate {
     }
 }
 
-/// The job of each added target with whether it is forced to fail, and each removal's ending.
+/// Returns each added target's job and whether its scrapes are forced to fail, and how each removed
+/// target's series end.
 fn sent(changes: Vec<Change>) -> (Vec<(String, bool)>, Vec<Ending>) {
     let (mut added, mut removed) = (Vec::new(), Vec::new());
     for (gone, new) in changes.into_iter().flatten() {
@@ -78,7 +79,7 @@ fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     let (added, removed) = sent(jobs.apply(&[a.clone(), c.clone()], 0, 4));
     assert_eq!((added.len(), removed), (0, vec![Ending::Stale; 3]));
     assert_eq!(jobs.keys_of("x").count(), 0);
-    // A route change affects only the job that uses the route.
+    // Changing a set of endpoints (a route) affects only the job that sends to it.
     let other = Configured {
         route: new_route(),
         ..c

@@ -1,16 +1,18 @@
 //! Orders the updates from a store's watch and its periodic listings by revision, so that an older
 //! state never replaces a newer one.
 
-/// The latest revisions seen from the watch and from listings.
+/// The latest revisions of the configuration store, as seen by its watch and by its periodic
+/// listings of all configurations.
 #[derive(Debug, Default)]
 pub(super) struct Order {
-    /// The last revision of the watch. It falls only if the store is reset.
+    /// The last revision that the store's watch reported. It falls only if the store is reset.
     watched: Option<u64>,
-    /// The last revision of a listing. Listings do not overlap, so it too falls only on a reset.
+    /// The revision of the last periodic listing of all configurations. Listings do not overlap, so
+    /// it falls only if the store is reset.
     listed: Option<u64>,
 }
 
-/// What to do with a listing.
+/// What to do with the result of listing all stored configurations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
     /// Apply the listing, which is newer than the current state.
@@ -22,8 +24,9 @@ pub(super) enum Choice {
 }
 
 impl Order {
-    /// Whether to apply a change from the watch: yes, unless a listing is ahead. Equal revisions
-    /// are applied, because the gossip store can change without raising its highest revision.
+    /// Whether to apply a change that the watch reports: yes, unless a listing has shown a higher
+    /// revision. An equal revision is applied, because the store that is replicated by gossip can
+    /// change without raising its highest revision.
     pub(super) fn takes_change(&mut self, revision: u64) -> bool {
         let is_reset = self.watched.is_some_and(|watched| revision < watched);
         self.watched = Some(revision);
@@ -33,8 +36,8 @@ impl Order {
         self.listed.is_none_or(|listed| listed <= revision)
     }
 
-    /// Decides what to do with a listing at `revision`. `in_force` is the revision currently
-    /// applied.
+    /// Decides what to do with a listing of all configurations that was taken at `revision`.
+    /// `in_force` is the revision currently applied.
     pub(super) fn of_listing(&mut self, revision: u64, in_force: u64) -> Choice {
         if self.listed.is_some_and(|listed| revision < listed) {
             self.listed = None;
@@ -99,7 +102,7 @@ mod tests {
         Watch(usize),
         /// The store takes the snapshot for a listing.
         Read,
-        /// That listing arrives.
+        /// The listing whose snapshot was taken earlier arrives at the node.
         Arrive,
     }
 
@@ -119,7 +122,7 @@ mod tests {
         order: Order,
         revisions: Vec<u64>,
         watched: usize,
-        /// The watch reports no state older than this one.
+        /// The index of the oldest revision that the watch can still report.
         published: usize,
         read: Option<usize>,
         in_force: usize,
@@ -146,9 +149,10 @@ mod tests {
         }
     }
 
-    /// Runs the steps against the model. With `has_server`, each change has its own revision and a
-    /// listing may be ahead of the watch. Otherwise changes may share a revision and the watch
-    /// never lags behind a listing.
+    /// Runs the steps against a model of the store. With `has_server`, the model is a central
+    /// store: each change has its own revision, and a listing may be ahead of the watch. Otherwise
+    /// it is the store replicated by gossip: changes may share a revision, and the watch never lags
+    /// behind a listing.
     fn follow(steps: &[Step], has_server: bool, is_reset: bool) -> Result<(), TestCaseError> {
         let mut model = Model {
             order: Order::default(),

@@ -24,8 +24,9 @@ pub(in crate::control) struct ReloadedService {
 }
 
 impl ReloadedService {
-    /// Reads the service's settings and files, with blocking I/O, and parses all stored texts again
-    /// if the rules have changed. Returns `None` if the service is off.
+    /// Reads the service's settings and files, with blocking I/O, and parses all stored
+    /// configurations again if the rules for them have changed. Returns `None` if the service is
+    /// off.
     ///
     /// # Errors
     /// A secret or the tokens file cannot be read.

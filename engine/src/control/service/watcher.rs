@@ -1,8 +1,8 @@
 //! Follows the store through its watch and periodic listings, and yields parsed configurations to
 //! apply.
 //!
-//! Parsing 10,000 texts would stall the control loop. They are parsed on a blocking thread, and the
-//! loop finds the results in the parser's cache.
+//! Parsing 10,000 configurations would stall the control loop. They are parsed on a blocking
+//! thread, and the loop finds the results in the parser's cache.
 
 use super::order::{Choice, Order};
 use super::{Service, interval};
@@ -20,11 +20,11 @@ use tracing::{error, warn};
 #[derive(Debug)]
 pub(super) struct StoreWatcher {
     pub(super) next_listing: Instant,
-    /// A listing under way.
+    /// Receives the result of the running request to list all configurations, if there is one.
     listing: Option<oneshot::Receiver<Arc<Configs>>>,
-    /// Decides between a listing and the watch.
+    /// Decides by revision whether a listing or a change reported by the watch is newer.
     order: Order,
-    /// The update whose texts are being parsed. Later events wait for it.
+    /// The update whose configurations are being parsed. Later events wait for it.
     reading: Option<oneshot::Receiver<StoreUpdate>>,
     /// The configurations that were last applied.
     pub(super) in_force: Arc<Configs>,
@@ -38,14 +38,15 @@ pub(super) enum StoreEvent {
     ListingFailed,
 }
 
-/// An update from the store, with all texts parsed.
+/// An update from the store, with all configurations parsed.
 #[derive(Debug)]
 pub(in crate::control) struct StoreUpdate {
     /// The configurations to apply; `None` keeps the present ones.
     pub(super) configs: Option<Arc<Configs>>,
-    /// Whether it comes from the store itself and not from the cache on disk.
+    /// Whether the update comes from the store itself and not from the cache on disk.
     pub(super) is_answer: bool,
-    /// Whether it is the result of a periodic listing, even a failed one.
+    /// Whether the update is the result of a periodic listing of all configurations, even a failed
+    /// one.
     pub(in crate::control) is_of_listing: bool,
 }
 
@@ -172,7 +173,7 @@ impl Service {
         }
     }
 
-    /// Starts a listing, unless one is under way.
+    /// Starts listing all stored configurations, unless a listing is already under way.
     fn list(&mut self) {
         if self.watcher.listing.is_some() {
             return;
@@ -190,7 +191,7 @@ impl Service {
                 },
             };
             match result {
-                // The receiver is gone only if the process is stopping.
+                // Ignore a send error: the channel is closed only if the process is stopping.
                 Ok(configs) => drop(answer.send(configs)),
                 Err(reason) => warn!(
                     reason,
@@ -201,7 +202,7 @@ impl Service {
     }
 }
 
-/// Parses the new and changed texts into the reader's cache.
+/// Parses the new and changed configurations into the reader's cache.
 pub(super) fn parse_changed(reader: &Reader, before: &Configs, now: &Configs) {
     for (name, stored) in difference(&before.by_name, &now.by_name, Arc::ptr_eq).fresh {
         let _ = reader.take(name, &stored.text);

@@ -1,4 +1,5 @@
-//! Tests which slots a node catches up after another has crashed.
+//! Tests the takeover of a crashed node's targets: which targets move, and from which scheduled
+//! scrape on.
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Index into `config`.
+/// The argument of `config` that gives the job two replicas.
 const REPLICATED: usize = 4;
 
 /// For each target, the nodes that scrape each of its two replicas at `slot_ms`.

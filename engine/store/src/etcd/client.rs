@@ -19,7 +19,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The cap on the connect timeout. It is below the attempt timeout, so that a write that fails to
 /// connect is known to be unsent.
 const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// No further attempt begins after this time.
+/// A request is not retried once this much time has passed since its first attempt.
 const RETRY_PERIOD: Duration = Duration::from_secs(6);
 /// The pause after all endpoints have failed. It doubles with each round, three times at most.
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -38,7 +38,7 @@ mod code {
 pub(super) struct Client {
     /// The configured endpoints; never empty.
     endpoints: Vec<Endpoint>,
-    /// The index of the endpoint in use, modulo their number.
+    /// The index of the endpoint in use, to be taken modulo the number of endpoints.
     current: AtomicUsize,
     settings: EtcdSettings,
     /// The token that etcd gave for the user's name and password.

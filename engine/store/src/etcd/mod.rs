@@ -28,7 +28,7 @@ pub(super) struct Etcd {
     keys: Keys,
 }
 
-/// A listing, and the etcd cluster that it came from.
+/// All keys read at one revision, and the ID of the etcd cluster that they came from.
 struct Snapshot {
     cluster_id: Number,
     listing: Listing,

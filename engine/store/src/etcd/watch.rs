@@ -1,7 +1,8 @@
 //! Watches etcd and reports each new state, recovering from restarts, pauses and compactions.
 //!
 //! A watch resumes at the last known revision. If etcd no longer has that, all keys are listed
-//! again. A probe beside the watch notices a frozen server, and a watch that misses events.
+//! again. Periodic reads (probes) run alongside the watch, to detect a frozen server or a watch
+//! that misses events.
 
 use super::wire::{self, EventKind, Range, WatchLine, WatchResult, decode};
 use super::{Etcd, Snapshot};
@@ -17,14 +18,15 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// A watch is restarted when this many consecutive probes find that it lags behind.
+/// A watch is restarted when this many consecutive polls of etcd's revision find that the watch
+/// lags behind that revision.
 const PROBES_BEHIND_MAX: u32 = 3;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 const LINE_BYTES_MAX: usize = 512 << 20;
 
 /// Why a watch ended.
 enum End {
-    /// The watch can resume where it was.
+    /// The watch was interrupted, and can resume at the last revision that it saw.
     Broken(String),
     /// The server answers, but all keys must be listed again.
     Outdated(String),
@@ -93,7 +95,7 @@ impl Etcd {
             };
             let line: WatchLine = decode(&line)?;
             if let Some(refusal) = line.error {
-                // Resuming might fail at the same revision again.
+                // List all keys again, because a resumed watch might fail at the same revision.
                 return Err(End::Outdated(refusal.message));
             }
             self.apply_events(known, &line.result)?;

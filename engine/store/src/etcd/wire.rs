@@ -86,7 +86,7 @@ pub(super) struct Authenticated {
     pub(super) token: String,
 }
 
-/// One line of a watch.
+/// One JSON line of the streamed response to a watch request.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct WatchLine {
@@ -142,7 +142,7 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    // etcd reads this as the end of the key space.
+    // etcd interprets a single zero byte as the end of the key space.
     vec![0]
 }
 
@@ -163,7 +163,7 @@ pub(super) fn operation(operation: &Operation) -> Value {
     }
 }
 
-/// Operation of a transaction: read a key.
+/// Builds the transaction operation that reads a key.
 pub(super) fn get(key: &[u8]) -> Value {
     json!({"request_range": {"key": base64(key)}})
 }
@@ -199,7 +199,7 @@ pub(super) fn is_unwritten_since(from: &[u8], end: &[u8], revision: u64) -> Valu
     })
 }
 
-/// A watch of all keys with a prefix, from a revision on.
+/// Builds the request to watch all keys with `prefix`, starting at `start_revision`.
 pub(super) fn watch(prefix: &[u8], start_revision: u64) -> Value {
     json!({"create_request": {
         "key": base64(prefix),

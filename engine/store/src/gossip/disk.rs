@@ -11,12 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tracing::{error, warn};
 
-/// The replica's history is saved after at most this much further contact with a majority.
+/// The record of how up to date the replica is (`Past`) is saved again after this much time in
+/// contact with a majority of the nodes.
 const PAST_MS: u64 = 60 * 60 * 1_000;
 /// How often the list of members is saved while it does not change.
 const MEMBERS_MS: i64 = 10 * 60 * 1_000;
 
-/// The replica, its file, and its content as configurations.
+/// This node's replica of the store, the file that persists it, and the configurations that it
+/// holds.
 #[derive(Debug)]
 pub(super) struct Disk {
     path: PathBuf,
@@ -24,19 +26,21 @@ pub(super) struct Disk {
     /// The open file, or `None` if it cannot be used.
     log: Option<Log>,
     pub(super) replica: Replica,
-    /// The replica's history as last saved.
+    /// The last saved record of how up to date the replica is.
     saved_past: Past,
-    /// The recent voting members.
+    /// The members that have recently counted towards a quorum.
     remembered: Remembered,
-    /// When the voting members were last saved.
+    /// When the list of recent quorum members was last saved.
     remembered_ms: Option<i64>,
     pub(super) configs: Arc<Configs>,
-    /// Whether the replica was loaded without loss, or has caught up with a majority.
+    /// Whether the replica was loaded from disk without data loss, or has caught up with a majority
+    /// of the nodes.
     pub(super) is_complete: bool,
-    /// Whether the replica has matched a peer since the start or the last reset. Until then it may
-    /// be stale, and does not vote.
+    /// Whether the replica has matched a peer's replica since the process started or the replica
+    /// was last discarded. Until then it may be stale, so it does not acknowledge other nodes'
+    /// writes.
     pub(super) is_compared: bool,
-    /// The number of resets since the start.
+    /// How many times the replica was discarded as stale (reset) since the process started.
     pub(super) generation: u64,
 }
 
@@ -77,7 +81,8 @@ impl Disk {
                 self.move_aside("damaged")?;
                 let opened = Log::open::<Saved>(self.path.clone());
                 self.log = Some(opened.map_err(|unusable| unusable.reason)?.0);
-                // The history is dropped, because a lost frame may have held a deletion.
+                // Drop the saved record of how up to date the replica is (`past`), because the
+                // damaged part of the file may have held a deletion.
                 let without_past = |saved: Saved| Saved {
                     metadata: Metadata {
                         past: None,
@@ -96,13 +101,14 @@ impl Disk {
             if let Some(members) = &saved.metadata.members {
                 self.remembered = Remembered::of(members);
             }
-            // Even an old deletion applies, because the entry that it deletes is in this file.
+            // Apply a deletion however old it is, because the entry that it deletes was loaded from
+            // this same file.
             let verdict = self.replica.judge(saved.into_held());
             self.take(&verdict);
         }
         let has_mark = self.replica.past().mark.is_some();
         if !has_mark && self.replica.entries().next().is_some() {
-            // The age of these entries is unknown.
+            // It is unknown how up to date these entries are, so assume revision 0.
             self.replica.recall(Past {
                 mark: Some(0),
                 ..Past::default()
@@ -113,7 +119,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Adds the voting members of the last hour to `members`.
+    /// Adds to `members` the nodes that counted towards a quorum within the last hour.
     pub(super) fn complete(&mut self, members: &mut Members, now_ms: i64) {
         let is_changed = self.remembered.complete(members, &self.me, now_ms);
         let is_old = self
@@ -130,7 +136,7 @@ impl Disk {
         }
     }
 
-    /// Saves metadata that only the next start needs.
+    /// Saves metadata that is needed only when the process next starts.
     fn save_metadata(&mut self, metadata: Metadata) {
         let saved = Saved {
             entries: Vec::new(),
@@ -217,7 +223,7 @@ impl Disk {
         }
     }
 
-    /// Resets the replica of a node that was away for too long.
+    /// Discards the stale replica of a node that was offline for too long, and starts an empty one.
     pub(super) fn forget(&mut self) -> Result<(), String> {
         self.log = None;
         self.move_aside("stale")?;
@@ -229,7 +235,8 @@ impl Disk {
         self.open()
     }
 
-    /// Fails if the replica was reset after `generation`.
+    /// Fails if the replica has been discarded as stale since the caller read `generation`, the
+    /// count of such discards.
     pub(super) fn check_generation(&self, generation: u64) -> Result<(), StoreError> {
         if self.generation == generation {
             return Ok(());

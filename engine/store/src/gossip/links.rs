@@ -13,7 +13,7 @@ const QUESTIONS_MAX: usize = 64;
 
 pub(crate) type BoxFuture<T> = Boxed<'static, T>;
 
-/// The store's view of the cluster. Tests replace it with links in memory.
+/// The store's connection to the other cluster members. Tests replace it with an in-memory network.
 pub(crate) trait Links: Send + Sync + 'static {
     /// The name of this node.
     fn me(&self) -> &Arc<str>;
@@ -32,7 +32,7 @@ pub struct GossipLinks {
 }
 
 impl GossipLinks {
-    /// Links through a running gossip thread.
+    /// Creates a connection that uses a running gossip thread.
     pub fn new(thread: &GossipThread) -> Self {
         Self {
             me: thread.name.clone(),

@@ -1,8 +1,9 @@
 //! Gossip backend: replicates batches of changes among the nodes of a cluster, without a server.
 //!
-//! A write first catches up with a majority, so that its conditions see all confirmed writes. It is
-//! then saved on this node and sent to all others. It is confirmed when a majority has it on disk.
-//! An unconfirmed write may still spread. [`ringscrape_cluster::store`] states the guarantees.
+//! Before a write, the node syncs with a majority, so that the write's preconditions are checked
+//! against all confirmed writes. The write is then saved on this node and sent to all others. It is
+//! confirmed when a majority has it on disk. An unconfirmed write may still spread.
+//! [`ringscrape_cluster::store`] states the guarantees.
 
 mod disk;
 mod links;
@@ -41,15 +42,16 @@ pub(super) struct Gossip(Arc<Shared>);
 struct Shared {
     links: Box<dyn Links>,
     publisher: Publisher,
-    /// Locked during disk I/O, so only blocking threads take it.
+    /// The replica and its file. The lock is held during disk I/O, so only blocking threads take
+    /// it.
     disk: Arc<Mutex<Disk>>,
     /// Notified when a peer's replica differs, to start the next sync round early.
     is_behind: Notify,
 }
 
 impl Gossip {
-    /// Loads the file, publishes its content as last known, and starts serving peers' requests from
-    /// `questions`.
+    /// Loads the replica's file, publishes its content as the last known configurations, and starts
+    /// serving the peers' requests that arrive on `questions`.
     pub(super) fn start(
         path: PathBuf,
         links: impl Links,
@@ -93,7 +95,7 @@ impl Backend for Gossip {
 }
 
 impl Shared {
-    /// The members, including the voters of the last hour.
+    /// The current members, plus the nodes that counted towards a quorum within the last hour.
     async fn members(&self) -> Result<Members, StoreError> {
         let members = self.links.members().await;
         let mut members = members.map_err(StoreError::NotConnected)?;
@@ -139,7 +141,7 @@ impl Shared {
         Ok(applied)
     }
 
-    /// Merges the entries of a peer.
+    /// Merges entries received from a peer into the local replica.
     async fn take(&self, entries: Vec<Held>) -> Result<(), StoreError> {
         let taken = self.with_disk(move |disk, _| {
             let verdict = disk.replica.judge(entries);
@@ -149,8 +151,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Resets the replica once per generation, even if several peers find it stale at the same
-    /// time.
+    /// Discards the stale replica, unless that was already done since `generation` (the count of
+    /// such resets) was read. Several peers may find it stale at the same time.
     async fn forget(&self, generation: u64) -> Result<(), StoreError> {
         self.with_disk(move |disk, _| {
             if disk.generation != generation {
@@ -174,7 +176,7 @@ impl Shared {
                 let answer = match disk.replica.meet(&theirs) {
                     Meeting::TheyAreStale => Answer::Stale,
                     Meeting::WeAreStale => Answer::Failed(
-                        "this node was offline for too long and must reset first".to_owned(),
+                        "this node was offline too long and must reset its replica".to_owned(),
                     ),
                     Meeting::Good => match disk.replica.differences(&theirs) {
                         None => {
@@ -198,8 +200,8 @@ impl Shared {
                     return Ok((Answer::Stale, Vec::new()));
                 }
                 if mark.is_none() && !disk.is_compared {
-                    // Storing the entries would count as a vote for the write, which a later reset
-                    // of this replica could void.
+                    // Storing the entries would count towards the write's quorum, but this replica
+                    // may still turn out to be stale and be discarded.
                     let reason = "this node has not synced with a peer yet";
                     return Ok((Answer::Failed(reason.to_owned()), Vec::new()));
                 }
@@ -207,8 +209,8 @@ impl Shared {
                 let lost = disk.store(&verdict)?;
                 let mut bytes = 0;
                 let entries = wanted.iter().filter_map(|name| disk.replica.held(name));
-                // Entries may have grown since the comparison. Those that do not fit are sent in a
-                // later exchange.
+                // The requested entries may have grown since the two replicas were compared.
+                // Entries that do not fit into this response are sent in a later exchange.
                 let entries = entries.take_while(|held| {
                     bytes += held.entry.bytes();
                     bytes <= ANSWER_BYTES_MAX
@@ -233,7 +235,8 @@ impl Shared {
     }
 }
 
-/// Plans the changes and saves them on this node. Returns the entries to replicate.
+/// Checks the changes' preconditions and saves the changes on this node. Returns the entries to
+/// replicate.
 fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>>), StoreError> {
     let outcomes = disk.configs.plan(changes)?;
     if changes_nothing(&outcomes) {
@@ -291,7 +294,7 @@ async fn answer_all(shared: Arc<Shared>, mut questions: mpsc::Receiver<StoreQues
     }
 }
 
-/// Writes the losers of concurrent writes to the audit log.
+/// Writes an audit log line for each write that lost a conflict with a concurrent one.
 fn report(lost: &[Lost]) {
     for Lost { loser, winner } in lost {
         let by = |entry: &Entry| match &entry.content {

@@ -13,24 +13,29 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-/// The timeout of one request to another member. It is added again for each 4 MiB of the request.
+/// The timeout of one request to another member. It is extended by the same amount for each 4 MiB
+/// of the request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for responses from a majority.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two sync rounds.
+/// The pause between two rounds of syncing with peers.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between rounds while a starting node sees no majority. It is short because the node's
-/// join waits for the store.
+/// The pause between sync rounds while a starting node sees no majority. It is short because the
+/// node waits for the store before it joins the cluster.
 const STARTUP_PAUSE: Duration = Duration::from_millis(100);
-/// How many rounds may have the short pause.
+/// The maximum number of sync rounds after startup that are followed by the shorter
+/// `STARTUP_PAUSE`.
 const STARTUP_ROUNDS: u32 = 100;
-/// How many peers one round syncs with. Successive rounds take the next ones.
+/// How many peers the node syncs with in one round. Each round continues with the next peers in the
+/// list.
 const PEERS_PER_ROUND: usize = 3;
-/// Every this many rounds, the node syncs with a majority and expires old deletions.
+/// Once in this many rounds, the node syncs with a majority and drops expired tombstones.
 const ROUNDS_PER_MAJORITY_SYNC: u64 = 60;
-/// The time between two majority syncs counts as time in contact only up to this limit.
+/// Each sync with a majority ages the tombstones by the time since the previous such sync, but by
+/// no more than this.
 const SYNC_GAP_MAX: Duration = Duration::from_secs(300);
-/// The maximum number of exchanges in one sync with a peer.
+/// The maximum number of times that one sync with a peer compares the replicas and exchanges
+/// entries.
 const EXCHANGES_MAX: u32 = 64;
 
 /// Why a sync with a peer failed. It is only displayed, never inspected.
@@ -40,18 +45,19 @@ type SyncError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, Clone, Copy)]
 struct MajoritySync {
     at: Instant,
-    /// The highest revision known after that sync.
+    /// The highest revision that this node knew after the sync with a majority.
     revision: u64,
 }
 
 impl Shared {
-    /// Reconciles with one peer. Returns the generation (reset count) of the local replica that now
-    /// matches the peer.
+    /// Reconciles the local replica with one peer. Returns how many times the local replica had
+    /// been discarded as stale (its generation) when the two matched.
     pub(super) async fn sync(self: &Arc<Self>, peer: &Arc<str>) -> Result<u64, SyncError> {
         for _ in 0..EXCHANGES_MAX {
             let digest = self.with_disk(|disk, _| Ok((disk.generation, disk.replica.digest())));
             let (generation, digest) = digest.await?;
-            // An exchange without a mark would be treated as a new write, so always send one.
+            // `mark` is the revision up to which this replica has all confirmed writes. Always send
+            // a value, because the peer treats a request without one as a new write.
             let mark = Some(digest.mark.unwrap_or(u64::MAX));
             let (theirs, known) = match self.ask(peer, &Question::Compare(digest)).await? {
                 Answer::Equal => return self.mark_compared(generation).await,
@@ -70,7 +76,7 @@ impl Shared {
             let exchange = match exchange.await? {
                 (Meeting::Good, exchange) => exchange,
                 (Meeting::TheyAreStale, _) => {
-                    return Err("the peer is stale and has not reset its replica yet".into());
+                    return Err("the peer has not discarded its stale replica yet".into());
                 }
                 (Meeting::WeAreStale, _) => {
                     self.forget(generation).await?;
@@ -78,7 +84,7 @@ impl Shared {
                 }
             };
             if exchange.entries.is_empty() && exchange.wanted.is_empty() {
-                // The replicas differ only in which deletions have expired.
+                // The replicas differ only in which tombstones have expired.
                 return self.mark_compared(generation).await;
             }
             let question = Question::Exchange {
@@ -96,7 +102,8 @@ impl Shared {
         Err("cannot keep up with the peer's writes".into())
     }
 
-    /// Records that this generation of the replica matches a peer.
+    /// Records that the local replica equals a peer's, unless it has been discarded as stale since
+    /// the caller read `generation`, the count of such discards.
     async fn mark_compared(&self, generation: u64) -> Result<u64, SyncError> {
         let noted = self.with_disk(move |disk, _| {
             disk.is_compared |= disk.generation == generation;
@@ -121,8 +128,8 @@ impl Shared {
             .ok_or_else(unreadable)
     }
 
-    /// Fetches every entry that a majority had at the time of the call. Returns the replica's
-    /// generation.
+    /// Fetches every entry that a majority of the nodes had at the time of the call. Returns how
+    /// many times the local replica has been discarded as stale.
     pub(super) async fn catch_up(self: &Arc<Self>, members: &Members) -> Result<u64, StoreError> {
         let mut generation = self.with_disk(|disk, _| Ok(disk.generation)).await?;
         let mut ballot = members.ballot();
@@ -139,7 +146,8 @@ impl Shared {
             match tokio::time::timeout_at(until, syncs.next()).await {
                 Ok(Some((peer, Ok(synced_generation)))) => {
                     if synced_generation > generation {
-                        // The replica was reset, so earlier votes are void.
+                        // The local replica was discarded, so the peers synced before that no
+                        // longer count.
                         generation = synced_generation;
                         ballot = members.ballot();
                         ballot.give(self.links.me());
@@ -166,7 +174,8 @@ impl Shared {
         .await
     }
 
-    /// Publishes the replica if it is complete. Otherwise the last published state stays.
+    /// Publishes the replica's configurations if it was loaded without loss or has caught up with a
+    /// majority. Otherwise the last published state stays.
     pub(super) async fn publish(self: &Arc<Self>, members: &Members) -> Result<(), StoreError> {
         if !self.with_disk(|disk, _| Ok(disk.is_complete)).await? {
             self.catch_up(members).await?;
@@ -198,7 +207,7 @@ impl Shared {
             // A separate task lets the request finish even after a majority has answered.
             task::spawn(async move {
                 let answer = this.ask(&peer, &question).await;
-                // The send fails once a majority has answered and the receiver is gone.
+                // Ignore the error: the channel is closed once a majority has answered.
                 let _ = sender.send((peer, answer)).await;
             });
         }
@@ -218,7 +227,8 @@ impl Shared {
                 }
                 Ok(Some((peer, Ok(_)))) => reasons.push(format!("{peer}: unexpected reply")),
                 Ok(None) | Err(_) => {
-                    // The revision identifies this write in the audit log if it appears later.
+                    // Put the revision in the error, so that the write can be found in the audit
+                    // log if it takes effect later.
                     let reason = format!(
                         "revision {revision}: {} stored it; {}",
                         ballot.score(),
@@ -251,7 +261,8 @@ impl Shared {
                     }
                 }
                 Ok(members) if members.counted.is_empty() => self.publisher.waiting_for_members(),
-                // The node is still looking for its cluster, which is no cause for a warning.
+                // The node is still looking for its cluster, so do not report the store as
+                // unavailable yet.
                 Err(StoreError::NotConnected(_)) if startup_rounds > 0 => {}
                 Ok(members) => self.publisher.lost(format!(
                     "{} of {} members are present, but {} are needed",
@@ -264,7 +275,8 @@ impl Shared {
             }
             if let Ok(members) = members {
                 self.round(&members, &mut next_peer).await;
-                // A node that has just started catches up at once.
+                // The first round is number 0, so a node that has just started syncs with a
+                // majority at once.
                 if round.is_multiple_of(ROUNDS_PER_MAJORITY_SYNC) {
                     self.majority_sync(&members, &mut majority_sync).await;
                 }
@@ -283,8 +295,9 @@ impl Shared {
         }
     }
 
-    /// Catches up with a majority and advances the age of deletions. The replica is marked complete
-    /// only up to the previous sync's revision, because later writes may still be in flight.
+    /// Catches up with a majority and advances the age of tombstones. The replica is recorded as
+    /// having all confirmed writes only up to the revision of the previous sync with a majority,
+    /// because later writes may still be in flight.
     async fn majority_sync(self: &Arc<Self>, members: &Members, last: &mut Option<MajoritySync>) {
         if self.catch_up(members).await.is_err() {
             return;
@@ -300,7 +313,7 @@ impl Shared {
         });
         match noted.await {
             Ok(revision) => *last = Some(MajoritySync { at, revision }),
-            Err(error) => debug!(%error, "cannot record the majority sync"),
+            Err(error) => debug!(%error, "cannot record the sync with a majority of the nodes"),
         }
     }
 

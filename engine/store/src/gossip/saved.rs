@@ -1,4 +1,5 @@
-//! Converts entries and metadata of the gossip store to the payload of a frame, and back.
+//! Converts entries and metadata of the gossip store to the payload of a frame (one checksummed
+//! record of its file), and back.
 
 use ringscrape_cluster::store::{Entry, Held, Past};
 use serde::de::{Deserialize, Deserializer, SeqAccess, Visitor};
@@ -6,11 +7,11 @@ use serde::{Deserialize as Read, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// Marks a frame that has metadata. In the first release's format, this field is a timestamp and
-/// ends the frame.
+/// The value that follows a frame's entries if metadata comes next. In the first release's file
+/// format, a timestamp follows the entries instead and ends the frame.
 const HAS_METADATA: i64 = i64::MIN;
 
-/// The content of one frame, which is saved atomically.
+/// The content of one frame (a checksummed record of the store's file), which is saved atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Saved {
     pub(super) entries: Vec<Arc<Entry>>,
@@ -18,14 +19,16 @@ pub(super) struct Saved {
     pub(super) metadata: Metadata,
 }
 
-/// The metadata of a frame.
+/// The metadata that is saved with the entries in one record of the store's file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Read)]
 pub(super) struct Metadata {
-    /// The age of each entry. Empty if all are new.
+    /// The age of each entry in the record. Empty if all ages are zero.
     pub(super) ages_ms: Vec<u64>,
-    /// The replica's history from this frame on.
+    /// How up to date the replica was when this record was written; used to recognise a stale
+    /// replica.
     pub(super) past: Option<Past>,
-    /// The voting members from this frame on, each with the time at which it was last seen.
+    /// The members that counted towards a quorum when this record was written, each with the time
+    /// at which it was last seen.
     pub(super) members: Option<Vec<(Arc<str>, i64)>>,
 }
 

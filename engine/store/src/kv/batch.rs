@@ -20,15 +20,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tracing::warn;
 
-/// How often a batch is planned again because others have written.
+/// The maximum number of attempts to apply a batch while concurrent writes conflict with it.
 const ATTEMPTS_MAX: u32 = 20;
-/// Parts of batches that were never committed are deleted at this age.
+/// A large batch is written to temporary keys before its commit. If it is never committed, these
+/// keys are deleted at this age.
 const ORPHAN_AGE_MS: i64 = 60 * 60 * 1_000;
 const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// After this many polls, a node that waits for a pending batch finishes the batch itself.
+/// A node that is waiting for another node to apply a committed batch applies the batch itself
+/// after this many polls.
 const PENDING_POLLS_MAX: u32 = 40;
 
-/// One change as it is stored in a staged part of a large batch.
+/// One change of a large batch, as it is stored under a temporary key until the batch is applied.
 #[derive(Serialize, Deserialize)]
 struct Staged {
     name: String,
@@ -36,7 +38,7 @@ struct Staged {
     put: Option<Envelope>,
 }
 
-/// The value of the key `pending`.
+/// The value of the key `pending`, which names a batch that is committed but not yet applied.
 #[derive(Serialize, Deserialize)]
 struct Pending {
     id: String,
@@ -114,8 +116,8 @@ impl KvStore {
         Err(contended())
     }
 
-    /// The operation that updates the key `changed`. Its value is unique, because Consul ignores a
-    /// write of the same value.
+    /// The operation that updates the key named `changed`, which signals that the store was
+    /// modified. The value is unique, because Consul ignores a write of the same value.
     fn mark_changed(&self) -> Operation {
         Operation::Put(self.server.keys().changed(), unique_id().into_bytes())
     }
@@ -135,7 +137,7 @@ impl KvStore {
             unknown @ Err(StoreError::Unconfirmed(_)) => return unknown,
             uncommitted => {
                 let delete = [Operation::DeletePrefix(self.server.keys().batch(&id))];
-                // If this fails, a later batch deletes the parts as orphans.
+                // If this fails, a later batch cleans up the leftover temporary keys.
                 let _ = self.server.commit(&[], &delete, Retry::Always).await;
                 return uncommitted;
             }
@@ -156,8 +158,8 @@ impl KvStore {
         Ok(applied)
     }
 
-    /// Stages a large batch and commits it by creating the key `pending`. A batch without effect is
-    /// not committed.
+    /// Writes a large batch to temporary keys, and commits it by creating the key `pending`. A
+    /// batch without effect is not committed.
     pub(crate) async fn stage_and_commit(
         &self,
         id: &str,
@@ -196,7 +198,7 @@ impl KvStore {
         Err(contended())
     }
 
-    /// Writes a batch to the staging keys in parts, and returns the number of parts.
+    /// Splits a batch into parts, writes each to a temporary key, and returns the number of parts.
     async fn stage(
         &self,
         id: &str,
@@ -245,7 +247,7 @@ impl KvStore {
         Ok(())
     }
 
-    /// Lists all keys at a revision at which no batch is pending.
+    /// Lists all keys at a revision at which no committed batch is waiting to be applied.
     pub(super) async fn list_settled(&self) -> Result<Listing, Failure> {
         loop {
             let listing = self.server.list().await?;
@@ -270,8 +272,9 @@ impl KvStore {
         Ok(self.server.get(&[key]).await?.1.pop().flatten())
     }
 
-    /// Copies the pending batch into place and returns the resulting revision. Returns `None` if no
-    /// batch is pending or another node finished it first.
+    /// Applies the committed batch by copying it from its temporary keys to those of its
+    /// configurations, and returns the resulting revision. Returns `None` if there is no such batch
+    /// or another node applied it first.
     pub(super) async fn finish(&self) -> Result<Option<u64>, Failure> {
         let keys = self.server.keys();
         let Some(found) = self.get(keys.pending()).await? else {
@@ -293,8 +296,8 @@ impl KvStore {
         ];
         for number in 0..parts {
             let Some(part) = self.get(keys.part(&id, number)).await? else {
-                // If the batch is still pending, another program has deleted the part. Waiting
-                // for it would block all nodes for ever.
+                // This part of the batch is missing. If the batch is still pending, another program
+                // has deleted it, and waiting for it would block all nodes for ever.
                 if commit(&end).await?.is_some() {
                     warn!(
                         batch = id,

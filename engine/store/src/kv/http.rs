@@ -38,7 +38,8 @@ impl Endpoint {
             enable_http2: false,
             ..HttpClientConfig::default()
         };
-        // The check starts its own runtime, so it must run on a thread that has none.
+        // Checking the client settings starts a new async runtime, so it must run on a thread that
+        // has none.
         let problems = std::thread::scope(|scope| scope.spawn(|| check::problems(&config)).join());
         if let Some(problem) = problems.unwrap_or_default().pop() {
             return Err(problem);
@@ -55,7 +56,8 @@ impl Endpoint {
     ) -> Result<Request, Failure> {
         let build = || {
             let mut request = Request::get(&format!("{}{path}", self.url))?;
-            // On a stale connection from a pool, the outcome of a write would be unknown.
+            // Do not reuse connections: if a pooled one had gone stale, the outcome of a write
+            // would be unknown.
             request.add("connection", "close", false)?;
             request.add("content-type", "application/json", false)?;
             if let Some((name, value)) = token {

@@ -20,7 +20,7 @@ pub(crate) enum Key<'a> {
     Config(&'a str),
     Changed,
     Pending,
-    /// A part of the batch with this id.
+    /// A temporary key that holds one part of the large batch with this id.
     Part(&'a str),
     Other,
 }
@@ -51,7 +51,7 @@ impl Keys {
         self.reserved() + "unclustered"
     }
 
-    /// The prefix of the parts of one batch.
+    /// The common prefix of the temporary keys that hold one large batch.
     pub(super) fn batch(&self, id: &str) -> String {
         format!("{}batch/{id}/", self.reserved())
     }

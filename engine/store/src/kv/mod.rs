@@ -20,8 +20,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tracing::warn;
 
-/// A batch that is pending for this many seconds counts as abandoned by its writer, and this node
-/// finishes it.
+/// If a committed batch stays unapplied for this many seconds, its writer is assumed to be gone,
+/// and this node applies it.
 const ABANDONED_AFTER_S: u32 = 3;
 
 pub(crate) struct KvStore {
@@ -49,7 +49,7 @@ impl KvStore {
             if pending_s >= ABANDONED_AFTER_S {
                 pending_s = 0;
                 if let Err(error) = self.finish().await {
-                    warn!(%error, "a committed batch cannot be finished yet");
+                    warn!(%error, "a committed batch of changes cannot be applied yet");
                 }
             }
         }

@@ -45,7 +45,7 @@ pub(crate) trait Server: Send + Sync {
 pub(crate) struct Limits {
     pub(crate) changes: usize,
     pub(crate) bytes: usize,
-    /// The largest change that is tried in a transaction of its own.
+    /// The size limit of a single change. A larger one is refused without asking the server.
     pub(crate) change_bytes: usize,
 }
 
@@ -67,10 +67,10 @@ pub(crate) enum Operation {
     DeletePrefix(String),
 }
 
-/// When a failed request may be sent again.
+/// Under which conditions a failed request may be sent again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// The request is idempotent.
+    /// Retry after any failure that may be temporary, because the request is idempotent.
     Always,
     IfUnsent,
 }
@@ -134,9 +134,9 @@ pub(crate) struct Listing {
     pub(crate) configs: Configs,
     /// Whether a batch is committed but not yet copied to the keys of its configurations.
     pub(crate) is_pending: bool,
-    /// The revision of the key `changed`.
+    /// The revision of the key `changed`, which is rewritten with every change.
     pub(super) changed: u64,
-    /// The ids of the batches that have parts in the store.
+    /// The ids of the large batches that have temporary keys in the store.
     pub(crate) batches: BTreeSet<String>,
 }
 
@@ -181,8 +181,8 @@ impl Observer {
         }
     }
 
-    /// Records that a batch is pending, so that the watch can skip a listing that would not be
-    /// published.
+    /// Records that a batch is committed but not fully applied, so that the watch can skip listing
+    /// keys whose state would not be published.
     pub(crate) fn batch_is_pending(&self) {
         self.is_pending.store(true, Relaxed);
     }

@@ -1,7 +1,8 @@
 //! Detects whether two nodes use the same store without being in a cluster.
 //!
-//! A node writes its id to one key, then polls that key. If it finds a later id, it writes its own
-//! again. If it finds an earlier one, that node has answered and so is alive. There are no
+//! Each node writes its id, which sorts by start time, to a shared key and then polls that key. If
+//! it finds the id of a node that started later, it writes its own again. If it finds the id of a
+//! node that started earlier, that node has rewritten the key and so is alive. There are no
 //! heartbeats, and a node that crashes leaves no lock behind.
 
 use super::protocol::{Failure, Operation, Retry, Server};
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Returns once a node that started earlier is found alive. Until then it makes this node known to
-/// later ones.
+/// Returns once another live node is found that uses this store and started earlier. Until then,
+/// announces this node to nodes that start later.
 pub(crate) async fn earlier_node(server: Box<dyn Server>) {
     let id = unique_id().into_bytes();
     // Errors are ignored here because the store's watch reports them.

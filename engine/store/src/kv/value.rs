@@ -12,7 +12,7 @@ use std::sync::Arc;
 const TEXT_BYTES_MAX: u64 = 16 << 20;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// The JSON form of a value.
+/// The JSON object in which a configuration's text and origin are stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Envelope {
     pub(super) text: Arc<str>,
@@ -33,7 +33,8 @@ impl Envelope {
     }
 }
 
-/// Decodes a value. An unreadable one becomes an invalid configuration whose text gives the reason.
+/// Decodes a value. If it is unreadable, returns an invalid configuration whose text is the error
+/// message.
 pub(super) fn read(name: &str, value: &[u8], revision: u64) -> StoredConfig {
     let envelope = match value.first() {
         Some(b'{') => serde_json::from_slice::<Envelope>(value).ok(),
@@ -59,7 +60,7 @@ fn read_text(value: &[u8]) -> String {
             return format!("unreadable: gzip ({error})");
         }
         if bytes.len() as u64 > TEXT_BYTES_MAX {
-            return format!("unreadable: more than {TEXT_BYTES_MAX} bytes after gzip");
+            return format!("unreadable: more than {TEXT_BYTES_MAX} bytes when decompressed");
         }
     } else {
         bytes.extend(value);

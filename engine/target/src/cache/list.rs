@@ -1,5 +1,5 @@
-//! Caches the relabelling results for one source's object list across its updates. Only new objects
-//! are relabelled, and a dropped target takes no memory.
+//! Caches the relabelling results for the objects (such as pods) of one discovery source across its
+//! updates. Only new objects are relabelled, and a dropped target takes no memory.
 
 use super::prefilter::Prefilter;
 use crate::objects::ObjectList;
@@ -36,8 +36,8 @@ impl ListCache {
         }
     }
 
-    /// Relabels at least one new object, and continues while `has_time`. Returns whether all are
-    /// done.
+    /// Relabels the targets of at least one new discovered object (such as a pod), and continues
+    /// while `has_time` returns true. Returns whether all objects are done.
     pub(super) fn prepare(&mut self, list: &ObjectList, has_time: &dyn Fn() -> bool) -> bool {
         let done = list
             .entries
@@ -63,8 +63,8 @@ impl ListCache {
         true
     }
 
-    /// The targets of `list` that are not dropped. Evicts objects that have left the list, but
-    /// keeps objects of a newer version of it that is being prepared.
+    /// Returns the targets of `list` that relabelling did not drop. Evicts the results of objects
+    /// that have left the list, but keeps results already computed for a newer version of the list.
     pub(super) fn kept(&mut self, list: &ObjectList) -> &[Kept] {
         self.prepare(list, &|| true);
         let mut serials = list.entries.iter().map(|(serial, _)| *serial).peekable();

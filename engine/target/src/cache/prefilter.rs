@@ -1,13 +1,13 @@
-//! Applies a job's `keep` and `drop` rules early, to rule out an object's targets without building
-//! all their labels.
+//! Applies a job's `keep` and `drop` rules early, to rule out targets of a discovered object (such
+//! as a pod) without building all their labels.
 
 use crate::META_PREFIX;
 use crate::objects::{LabelWriter, Object};
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::{Action, RuleConfig, Rules, Verdict};
 
-/// The `keep` and `drop` rules that read only `__meta_*` labels as they were discovered, each with
-/// its source labels.
+/// The `keep` and `drop` rules that read only `__meta_*` labels, before any rule can have changed
+/// those. Each is stored with its source labels.
 #[derive(Debug, Clone)]
 pub(super) struct Prefilter(Vec<(Vec<String>, Rules)>);
 
@@ -27,7 +27,7 @@ impl Prefilter {
         Self(filters.collect())
     }
 
-    /// The indexes of the targets that none of these rules drops.
+    /// The indexes of the object's targets that pass the prefilter's `keep` and `drop` rules.
     pub(super) fn candidates(&self, object: &dyn Object) -> Vec<usize> {
         let mut targets: Vec<usize> = (0..object.target_count()).collect();
         for (sources, rule) in &self.0 {

@@ -90,7 +90,7 @@ impl Families {
                     let (family, _) = self.family_of(&name);
                     if (family.kind.replace(kind).is_some() || family.samples > 0) && is_strict {
                         return Err(format!(
-                            "a second TYPE line for {name:?}, or one after its samples"
+                            "the TYPE line for {name:?} is repeated or follows its samples"
                         ));
                     }
                 }

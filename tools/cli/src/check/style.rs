@@ -5,7 +5,7 @@
 use super::families::Family;
 use ringscrape_wal::definition::FamilyKind;
 
-/// Base units, each with the units that it is preferred to.
+/// Base units, each with the non-base units that it should replace.
 const UNITS: [(&str, &str); 10] = [
     ("seconds", "minutes hours days weeks"),
     ("bytes", "bits"),
@@ -23,7 +23,7 @@ const PREFIXES: &str = "pico nano micro milli centi deci deca hecto kilo mega gi
                         kibi mibi gibi tebi pebi";
 const ABBREVIATIONS: &str = "ns us ms s sec m h d b kb mb gb tb pb";
 
-/// The findings, sorted, each once.
+/// The lint findings for a metric family, sorted and deduplicated.
 pub(super) fn findings(name: &str, family: &Family) -> Vec<String> {
     let snake_case = "names should be written in 'snake_case' not 'camelCase'";
     let is_abbreviated = ABBREVIATIONS.split(' ').any(|word| has_word(name, word));
@@ -56,7 +56,7 @@ pub(super) fn findings(name: &str, family: &Family) -> Vec<String> {
     found
 }
 
-/// Findings about suffixes and labels that do not match the family's type.
+/// Lint findings about suffixes and labels that do not match the family's type.
 fn type_findings(name: &str, family: &Family) -> Vec<String> {
     let kind = match family.kind.unwrap_or_default() {
         FamilyKind::Unknown => return Vec::new(),

@@ -89,7 +89,8 @@ fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {
     list
 }
 
-/// The rule that drops a target, counted from 1, and the value that it saw.
+/// The number (from 1) of the relabelling rule that drops a target, with the rule's settings and
+/// the value of its source labels.
 fn dropping_rule(single_rules: &[Rules], discovered: &Labels) -> Option<Value> {
     let mut labels = LabelsBuilder::from(discovered);
     let index = single_rules

@@ -5,7 +5,7 @@ use http::Method;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The request timeout. The node may have to ask its peers, which get two seconds.
+/// The request timeout. The node may have to query its peers, and waits up to two seconds for them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One node's API.

@@ -162,7 +162,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
                     data["fitness"] = found["nodes"].clone();
                     read(&client, &found)?
                 }
-                // Older releases lack the route.
+                // Older releases do not serve `/api/v1/cluster/fitness`.
                 Err(Failure::Refused(_)) => FitnessView::default(),
                 Err(failure) => return Err(failure),
             };
@@ -191,7 +191,10 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
         ClusterCommand::Forget { nodes } => {
             let parameters: Vec<_> = nodes.iter().map(|node| ("node", node.as_str())).collect();
             let data = client.post("/api/v1/cluster/forget", &parameters)?;
-            let text = format!("forgot {}: the other nodes take over", nodes.join(", "));
+            let text = format!(
+                "forgot {}: other nodes take over the targets",
+                nodes.join(", ")
+            );
             print(&data, &|out| writeln!(out, "{text}"));
         }
         ClusterCommand::Targets {

@@ -85,7 +85,8 @@ fn fitness_table(out: &mut Text, fitness: &FitnessView) {
     out.table("NODE, FITNESS, >LAG, >UNSENT, >DOWN, SENDS FOR", rows);
 }
 
-/// Nodes of release 0.1.0 report only the unowned targets.
+/// The number of targets that are not scraped. For nodes of release 0.1.0, this includes only the
+/// targets without an owner.
 fn unscraped(view: &ClusterView) -> u64 {
     view.targets_unscraped.max(view.targets_unowned)
 }
@@ -102,7 +103,7 @@ pub(super) fn faults(view: &ClusterView, fitness: &FitnessView) -> Vec<String> {
     }
     if view.is_isolated {
         faults.push(format!(
-            "{} is isolated: it sees fewer than half of the members and keeps its share; if the \
+            "{} is isolated: it sees fewer than half of the members and keeps its targets; if the \
              others are gone, run `ringscrape cluster forget NODE`, otherwise check the network",
             view.this_node
         ));

@@ -22,7 +22,8 @@ pub(super) struct Allowed {
 /// The changes that make the store match the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// A put for every file, changed or not, plus the deletions, sorted by name.
+    /// The changes, sorted by name: one that stores each file, whether or not it has changed, plus
+    /// the deletions.
     pub(super) batch: BatchRequest,
     /// A message for each safeguard that forbids the batch.
     pub(super) refusals: Vec<String>,

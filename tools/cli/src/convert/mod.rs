@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tree::Mapping;
 
-/// The exit code when a file was printed that does less than the input, or needs editing.
+/// The exit code when the printed configuration lacks features of the input, or must be edited
+/// before use.
 const INCOMPLETE: u8 = 3;
 
 #[derive(Debug, Subcommand)]

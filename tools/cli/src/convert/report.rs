@@ -1,4 +1,5 @@
-//! Collects the notes of a conversion and formats them as lines or as a YAML comment.
+//! Collects the messages for the user about a configuration conversion, and formats them as lines
+//! or as a YAML comment.
 
 /// Notes name flags and keys but never their values, which may be secrets.
 #[derive(Default)]
@@ -14,12 +15,12 @@ impl Report {
         add_once(&mut self.losses, format!("not converted: {what}: {reason}"));
     }
 
-    /// Records a setting that only tunes the other program.
+    /// Records a setting that needs no conversion, because it only tunes vmagent or Alloy itself.
     pub(super) fn not_needed(&mut self, what: &str) {
         add_once(&mut self.notes, format!("not needed: {what}"));
     }
 
-    /// Records a difference in something that was converted.
+    /// Records that a converted setting behaves differently than it did in the input.
     pub(super) fn note(&mut self, what: &str, text: &str) {
         add_once(&mut self.notes, format!("note: {what}: {text}"));
     }
@@ -33,7 +34,7 @@ impl Report {
         });
     }
 
-    /// Looks up an environment variable whose value goes into the output.
+    /// Looks up an environment variable whose value is written into the converted configuration.
     pub(super) fn variable(&mut self, name: &str) -> Option<String> {
         let value = std::env::var(name).ok()?;
         self.note(
@@ -47,7 +48,8 @@ impl Report {
         self.losses.is_empty()
     }
 
-    /// One line each: losses first, the command to run last.
+    /// Formats the notes, one per line: first the features that could not be converted, and last
+    /// the command to run.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = [&self.losses[..], &self.notes].concat();
         let flags = self.run_flags.concat();

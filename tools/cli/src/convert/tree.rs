@@ -111,7 +111,7 @@ impl Mapping {
         }
     }
 
-    /// Appends to the list under `key`. Without items the key is not created.
+    /// Appends `more` to the list under `key`. If `more` is empty, a missing key is not created.
     pub(super) fn append(&mut self, key: &str, more: Vec<Node>) {
         let mut all = self.take_list(key);
         all.extend(more);
@@ -120,8 +120,9 @@ impl Mapping {
         }
     }
 
-    /// Renames `key` to `unconverted_KEY`, which the configuration parser rejects. Falling back to
-    /// the default might send samples without their tenant, or apply half a relabelling rule.
+    /// Renames `key` to `unconverted_KEY`, so that the configuration parser rejects the file.
+    /// Dropping the key instead would select its default, which might send samples without their
+    /// tenant, or apply half a relabelling rule.
     pub(super) fn mark_unconverted(&mut self, key: &str, placeholder: Node) {
         self.take(key);
         self.set(&format!("unconverted_{key}"), placeholder);

@@ -72,7 +72,8 @@ struct CutView {
     removed: SumView,
     /// The removed samples that each endpoint has not received.
     lost: Vec<LostView>,
-    /// Torn tails that are cut, and files that are moved to quarantine.
+    /// The incomplete final writes that are truncated, and the files that are moved to the
+    /// quarantine directory.
     damage_removed: Vec<DamageView>,
     /// Damaged ranges that stay in the log.
     damage_left: Vec<DamageView>,
@@ -86,7 +87,8 @@ struct LostView {
 }
 
 pub(super) fn run(arguments: &CutArguments, format: OutputFormat) -> Result<u8, Failure> {
-    // Locking first keeps the log from changing between the plan and the cut.
+    // Take the lock first, so that the log cannot change between planning the removal and
+    // performing it.
     let _lock = match arguments.yes {
         true => Some(lock(&arguments.dir)?),
         false => None,
@@ -118,11 +120,12 @@ pub(super) fn run(arguments: &CutArguments, format: OutputFormat) -> Result<u8, 
     Ok(if arguments.yes { 0 } else { EXIT_DAMAGE })
 }
 
-/// Takes the storage lock, so that no engine can start during the cut.
+/// Locks the storage directory, so that no ringscrape process can start using the log while data is
+/// removed.
 fn lock(dir: &Path) -> Result<ringscrape_engine::Storage, Failure> {
     if !dir.join("wal").is_dir() {
         return Err(Failure::Other(format!(
-            "{}: no `wal` subdirectory; to cut, give the folder of --storage.path itself",
+            "{}: no `wal` subdirectory; pass the directory that was given to --storage.path",
             dir.display()
         )));
     }

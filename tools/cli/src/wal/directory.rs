@@ -14,7 +14,7 @@ pub(super) struct Directory {
     pub(super) path: PathBuf,
     /// One folder per shard, with its name.
     pub(super) shards: Vec<(String, PathBuf)>,
-    /// The ID of the process that has the log open, if one is visible.
+    /// The ID of the process that has the log open, if such a process can be found.
     pub(super) in_use_by: Option<u32>,
 }
 
@@ -43,7 +43,7 @@ impl Directory {
         })
     }
 
-    /// A progress line for reading all segments.
+    /// Creates the progress indicator for reading all segments.
     pub(super) fn progress(&self) -> Result<Progress, ReadError> {
         let mut bytes = 0;
         for (_, dir) in &self.shards {
@@ -64,8 +64,8 @@ impl Directory {
     }
 }
 
-/// The process that holds the `lock` file of a storage path. It reads `/proc/locks`, because trying
-/// the lock could make a starting process fail.
+/// Returns the PID of the process that holds the `lock` file of a storage path. This reads
+/// `/proc/locks`, because taking the lock as a test could make a starting process fail.
 pub(super) fn lock_holder(path: &Path) -> Option<u32> {
     let path = path.canonicalize().ok()?;
     let lock = path
@@ -84,7 +84,8 @@ pub(super) fn lock_holder(path: &Path) -> Option<u32> {
     holders.find(|id| written.is_none_or(|written| written == *id))
 }
 
-/// A visible process that has a file below `path` open. Not every agent takes a lock.
+/// Returns the PID of a process that has a file below `path` open, if one is visible. This also
+/// finds programs that use their log without locking it.
 pub(super) fn process_using(path: &Path) -> Option<u32> {
     let path = path.canonicalize().ok()?;
     let own = std::process::id();

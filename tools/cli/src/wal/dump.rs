@@ -97,7 +97,8 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
                 let entry = match reader.next(&readable, from, &mut |_| true) {
                     Ok(Some(entry)) => entry,
                     Ok(None) => break,
-                    // The running process deleted the segment after it was acknowledged.
+                    // A running ringscrape has just deleted the segment, because all endpoints
+                    // acknowledged it.
                     Err(error) if error.source.kind() == ErrorKind::NotFound => break,
                     Err(error) => return Err(error.into()),
                 };
@@ -118,7 +119,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
                         OutputFormat::Json => object(&sample, name, entry.position),
                     };
                     if writeln!(out, "{line}").is_err() {
-                        // The reader has closed the pipe.
+                        // The program that reads the output, such as `head`, has closed the pipe.
                         return Ok(0);
                     }
                 }
@@ -130,7 +131,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
         return Ok(EXIT_UNREADABLE);
     }
     if skipped > 0 && directory.in_use_by.is_none() {
-        eprintln!("skipped {skipped} damaged places: see `ringscrape wal verify`");
+        eprintln!("skipped {skipped} damaged byte ranges: see `ringscrape wal verify`");
     }
     Ok(0)
 }
@@ -142,7 +143,7 @@ fn has_labels(sample: &Sample<'_>, wanted: &[(String, String)]) -> bool {
     })
 }
 
-/// The samples of a scrape that are sent, in order.
+/// The samples of a scrape that remote write would send, in order.
 fn samples(scrape: &Scrape) -> impl Iterator<Item = Sample<'_>> {
     let sides = scrape.sides.as_deref();
     let mut index = 0;

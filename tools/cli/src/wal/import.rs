@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How far back a receiver is asked for its newest samples.
+/// How far back in time `--ask` queries the receiver for its newest samples.
 const ASK_RANGE: &str = "7d";
 
 #[derive(Debug, Args)]
@@ -89,7 +89,8 @@ struct ImportView {
     in_use_by: Option<u32>,
     sent: bool,
     endpoints: Vec<EndpointView>,
-    /// This field and the following ones are from the pass for the last endpoint.
+    /// The number of targets. The log is read once per endpoint; this count and the struct's
+    /// remaining fields come from the last read.
     targets: usize,
     series: u64,
     samples_without_series: u64,
@@ -104,7 +105,7 @@ struct ImportView {
 #[derive(Debug, Serialize)]
 struct EndpointView {
     endpoint: String,
-    /// Samples and histograms that were to be sent.
+    /// The number of samples, including native histograms, that were selected for sending.
     samples: u64,
     histograms: u64,
     exemplars: u64,
@@ -131,7 +132,7 @@ struct DamagedRange {
     kind: &'static str,
 }
 
-/// The state of importing an agent's log into one endpoint.
+/// The state of sending the log of a Prometheus agent or of Alloy to one remote write endpoint.
 struct Import {
     log: AgentLog,
     progress: Progress,
@@ -238,7 +239,8 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
     let config = match (&arguments.to.config_file, &arguments.to.url) {
         (Some(file), _) => Config::load(file).map_err(|error| other(&error))?,
         (None, url) => {
-            // Parsing a small file gives the endpoint its defaults. JSON is valid YAML.
+            // Build the endpoint by parsing a minimal configuration, so that it gets the default
+            // settings. JSON is valid YAML.
             let url = url.clone().unwrap_or_default();
             let text = serde_json::json!({"remote_write": [{"url": url}]}).to_string();
             Config::parse(Path::new("--remote-write.url"), &text, &|_| None)
@@ -263,7 +265,7 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
         ));
     }
     for endpoint in &mut chosen {
-        // The log of an agent holds no metadata.
+        // A Prometheus agent's log holds no metric metadata, so there is none to send.
         Arc::make_mut(endpoint).send_metadata = false;
     }
     Ok(chosen)
@@ -295,7 +297,8 @@ fn since(arguments: &ImportArguments, endpoint: &Endpoint) -> Result<Since, Fail
     }))
 }
 
-/// Builds the PromQL query for the time of the newest `up` sample of each of this agent's targets.
+/// Builds the PromQL query for the time of the newest `up` sample of each target of the agent whose
+/// log is imported.
 fn query(endpoint: &Endpoint) -> String {
     let labels: Vec<String> = endpoint
         .external_labels

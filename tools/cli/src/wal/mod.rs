@@ -19,7 +19,7 @@ use serde::Serialize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The exit code when damage was found or a cut was not carried out.
+/// The exit code when damage was found, or when `wal cut` did not carry out the removal.
 const EXIT_DAMAGE: u8 = 1;
 /// The exit code when the log cannot be read. clap uses 2 for an invalid command line.
 const EXIT_UNREADABLE: u8 = 3;
@@ -156,7 +156,7 @@ fn print<T: Serialize>(format: OutputFormat, view: &T, render: impl FnOnce(&mut 
     text::print(&match format {
         OutputFormat::Table => Text::of(|out| render(out, view)),
         OutputFormat::Json => {
-            serde_json::to_string_pretty(view).expect("BUG: a view has no map") + "\n"
+            serde_json::to_string_pretty(view).expect("BUG: the output is not valid JSON") + "\n"
         }
     });
 }

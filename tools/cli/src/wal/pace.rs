@@ -1,6 +1,7 @@
 //! Estimates when each endpoint will catch up, by measuring a running process's backlog twice.
 //!
-//! It is a rough estimate from the sizes of segments, which include records for other endpoints.
+//! The estimate is rough: it uses the sizes of whole segments, which also hold records for other
+//! endpoints.
 
 use super::directory::Directory;
 use ringscrape_wal::error::ReadError;
@@ -10,10 +11,11 @@ use ringscrape_wal::tools::{cursors, segment_sizes};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The least time between the two measurements. Cursors are saved every second.
+/// The minimum time between the two measurements of the backlog. It spans several updates of the
+/// endpoints' positions in the log, which the running process saves once a second.
 const MEASURING_TIME: Duration = Duration::from_secs(4);
 
-/// Bytes that each endpoint had not acknowledged at one time.
+/// A measurement of the backlog: how many bytes of the log each endpoint had not acknowledged.
 #[derive(Debug)]
 pub(super) struct Backlog {
     at: Instant,
@@ -37,8 +39,8 @@ impl Backlog {
         })
     }
 
-    /// Waits, measures again and returns the seconds until each endpoint catches up. Endpoints
-    /// whose backlog does not shrink are left out.
+    /// Waits, measures the backlog a second time and returns the seconds until each endpoint
+    /// catches up. Endpoints whose backlog does not shrink are left out.
     pub(super) fn seconds_left(
         &self,
         directory: &Directory,

@@ -34,7 +34,7 @@ impl Progress {
         if self.is_terminal && since >= DRAW_INTERVAL {
             self.drawn = Some(Instant::now());
             let line = line(self.bytes_done, self.bytes_total, self.started.elapsed());
-            // A terminal that cannot be written to is no reason to stop.
+            // Ignore write errors: failing to show progress must not stop the command.
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K{line}, {about}");
         }
     }

@@ -1,4 +1,4 @@
-//! The views of damage and totals that the `wal` commands share.
+//! The output types for damaged ranges and record totals that the `wal` commands share.
 
 use super::moment;
 use crate::text::{Text, count, size};
@@ -107,7 +107,8 @@ pub(super) fn damage(out: &mut Text, places: &[DamageView]) {
 pub(super) struct SumView {
     pub(super) records: u64,
     pub(super) samples: u64,
-    /// The size of the records, without definitions and indexes.
+    /// The size of the records, without the segments' indexes and the definitions (such as labels)
+    /// that the records refer to.
     pub(super) bytes: u64,
     /// The time of the oldest sample in RFC 3339, or `None` if there are no records.
     pub(super) oldest: Option<String>,

@@ -28,9 +28,10 @@ pub(super) struct SendArguments {
 #[derive(Debug, Default, Serialize)]
 struct SendView {
     endpoints: BTreeMap<String, EndpointView>,
-    /// The endpoints that the log was written for and the file lacks.
+    /// The endpoints that have a saved position (cursor) in the log but are missing from the
+    /// configuration file.
     not_configured: BTreeSet<String>,
-    /// The logs of other nodes that the directory also holds.
+    /// The paths of logs taken over from other nodes, found in the `adopted` subdirectory.
     adopted: BTreeSet<String>,
 }
 
@@ -56,7 +57,8 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
         endpoint.refused += part.stats.samples_failed();
         endpoint.has_unsent |= !part.is_drained;
     }
-    // Every shard has a cursor for every endpoint.
+    // Every shard saves a position (cursor) for every endpoint, so the first shard's cursors are
+    // enough to list the endpoints.
     let cursors = cursors(&FsStorage, &arguments.dir.join("wal/shard-000"))?.cursors;
     let names = cursors.iter().map(|cursor| cursor.endpoint.to_string());
     view.not_configured = names
@@ -105,7 +107,7 @@ fn render(out: &mut Text, view: &SendView) {
     for name in &view.not_configured {
         writeln!(
             out,
-            "! the file has no endpoint {name}; `ringscrape wal stats` shows what is unsent to it"
+            "! endpoint {name} is not configured; `ringscrape wal stats` shows its unsent samples"
         );
     }
 }

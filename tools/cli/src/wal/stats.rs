@@ -83,7 +83,8 @@ struct EndpointView {
     /// The estimated time to catch up at the current rate. `None` if no process is sending or the
     /// backlog is not shrinking.
     seconds_left: Option<f64>,
-    /// The unsent samples that were in flight when the cursors were saved.
+    /// The samples that were sent but not yet acknowledged when the endpoint's position was last
+    /// saved.
     unacknowledged_samples: u64,
     cursors: Vec<CursorView>,
 }
@@ -91,10 +92,10 @@ struct EndpointView {
 #[derive(Debug, Serialize)]
 struct CursorView {
     shard: String,
-    /// Segment and offset: everything before is acknowledged.
+    /// The log position (segment and offset) before which the endpoint has acknowledged everything.
     low_water: String,
     highest_sent: String,
-    /// When the endpoint left the configuration.
+    /// When the endpoint was removed from the configuration.
     removed_at: Option<String>,
 }
 
@@ -119,8 +120,8 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
     let mut quarantined_bytes = 0;
     let mut listed = Vec::new();
     for (name, dir) in &directory.shards {
-        // Read the cursors before the segments, so that data acknowledged in the meantime is not
-        // counted as lost.
+        // Read the endpoints' saved positions (cursors) before the segments, so that data
+        // acknowledged between the two reads is not counted as lost.
         let cursors = cursors(&FsStorage, dir)?;
         listed.push((name, dir, cursors, segment_sizes(&FsStorage, dir)?));
     }
@@ -137,7 +138,8 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
         for (segment, bytes) in files {
             let walked = match walk(&FsStorage, dir, segment, &mut |head| survey.record(head)) {
                 Ok(walked) => walked,
-                // The running process deleted the segment after it was acknowledged.
+                // A running ringscrape has just deleted the segment, because all endpoints
+                // acknowledged it.
                 Err(error) if error.source.kind() == ErrorKind::NotFound => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -282,7 +284,7 @@ fn render(out: &mut Text, view: &StatsView, notice: Option<String>) {
     if view.cursor_slots_damaged > 0 {
         writeln!(
             out,
-            "{} damaged slots in the cursor files: some samples may be sent again",
+            "{} saved copies of the send positions are damaged: some samples may be sent again",
             view.cursor_slots_damaged
         );
     }
@@ -350,7 +352,7 @@ fn endpoints(out: &mut Text, view: &StatsView) {
             .find_map(|c| c.removed_at.as_deref());
         let state = match removed {
             _ if endpoint.cursors.is_empty() => "no cursor: gets all".to_owned(),
-            Some(at) => format!("left the configuration {at}"),
+            Some(at) => format!("removed from the configuration at {at}"),
             None => "configured".to_owned(),
         };
         vec![

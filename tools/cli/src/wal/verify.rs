@@ -24,7 +24,8 @@ struct VerifyView {
     samples: u64,
     /// Segments whose index does not match their content.
     wrong_indexes: Vec<String>,
-    /// Cursor files with a slot that cannot be read.
+    /// The files of endpoint positions (cursors) in which one of the two saved copies cannot be
+    /// read.
     damaged_cursors: Vec<String>,
     damage: Vec<DamageView>,
 }
@@ -48,7 +49,8 @@ fn read(directory: &Directory) -> Result<VerifyView, Failure> {
     let mut progress = directory.progress()?;
     for (name, dir) in &directory.shards {
         let files = segment_sizes(&FsStorage, dir)?;
-        // A running process may be writing one of the two cursor slots, so tolerate one bad slot.
+        // The cursor file holds two copies of the cursors. A running process may be overwriting one
+        // right now, so tolerate one unreadable copy in that case.
         if cursors(&FsStorage, dir)?.slots_damaged > u32::from(directory.in_use_by.is_some()) {
             view.damaged_cursors
                 .push(dir.join(CURSOR_FILE).display().to_string());
@@ -57,7 +59,8 @@ fn read(directory: &Directory) -> Result<VerifyView, Failure> {
         for (segment, bytes) in files {
             let report = match verify(Arc::new(FsStorage), dir, segment) {
                 Ok(report) => report,
-                // The running process deleted the segment after it was acknowledged.
+                // A running ringscrape has just deleted the segment, because all endpoints
+                // acknowledged it.
                 Err(error) if error.source.kind() == ErrorKind::NotFound => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -71,8 +74,8 @@ fn read(directory: &Directory) -> Result<VerifyView, Failure> {
     Ok(view)
 }
 
-/// Adds one segment's result. If `is_active`, a process is appending to it, so a torn tail is not
-/// damage.
+/// Adds one segment's result. If `is_active`, a process is appending to the segment, so an
+/// incomplete write at its end is not damage.
 fn add_to_view(view: &mut VerifyView, dir: &Path, report: &SegmentReport, is_active: bool) {
     view.segments += 1;
     view.disk_bytes += report.bytes;
@@ -103,7 +106,7 @@ fn render(out: &mut Text, view: &VerifyView, notice: Option<String>) {
     for file in &view.damaged_cursors {
         writeln!(
             out,
-            "{file}: damaged; if one of its two slots is intact, that one is used, otherwise \
+            "{file}: damaged; if one of the two copies in it is intact, it is used, otherwise \
              everything in this directory is sent again"
         );
     }

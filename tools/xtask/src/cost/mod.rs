@@ -45,7 +45,8 @@ pub(crate) fn stale(root: &Path) -> Vec<String> {
     }
 }
 
-/// Returns the path and new contents of the README and the chart, or nothing if there is no record.
+/// Returns the path and new contents of the README and the chart, or nothing if there is no
+/// benchmark record.
 fn generate(root: &Path) -> Result<Vec<(String, String)>, String> {
     let records = records(root)?;
     let newest = |key: &str| records.iter().rfind(|(_, json)| !json[key].is_null());
@@ -143,7 +144,8 @@ mod tests {
         let mut report = Report::default();
         write(&root, &mut report);
         assert_eq!((report.failed(), stale(&root).len()), (0, 0));
-        // A newer record makes two files stale: the README, and the record's own missing chart.
+        // Adding a newer benchmark result makes two files out of date: the README, and the result's
+        // chart, which does not exist yet.
         put(
             "bench/records/2026-01-02-b.json",
             &fixture().to_string().replace("\"6.1.0\"", "\"6.2.0\""),

@@ -7,7 +7,8 @@ use super::record::{Agent, Record, thousands};
 /// Shown in place of the figures of an agent that delivered no samples.
 const FAILED: &str = "failed";
 
-/// The title of an optional row, shown only if the log's CPU was measured for at least one agent.
+/// The title of an optional row, shown only if the CPU time of the write-ahead log was measured for
+/// at least one agent.
 const LOG_CPU: &str = "CPU of the log, ns per sample";
 
 type Row = (&'static str, fn(&Agent) -> String);
@@ -111,7 +112,8 @@ fn cpu_and_memory(agents: &[Agent], name: &str) -> String {
     }
 }
 
-/// The highest rate that an agent sustained, with `≥` where the load tool was the limit.
+/// The highest sample rate that an agent sustained, prefixed with `≥` if the load generator reached
+/// its limit before the agent did.
 fn highest_rate(saturation: &Value, agent: &Agent) -> String {
     let mut results = saturation.as_array().into_iter().flatten();
     let Some(result) = results.find(|result| result["name"] == agent.name) else {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{File, code_end, is_test_file};
 
-/// The `src` folder of a crate, followed by module and item names.
+/// The path of a module or item: the `src` folder of its crate, followed by module and item names.
 type ModulePath<'a> = Vec<&'a str>;
 type Imports<'a> = BTreeMap<ModulePath<'a>, BTreeSet<ModulePath<'a>>>;
 

@@ -82,7 +82,7 @@ pub(super) fn check(metadata: &Value) -> Vec<String> {
         }
         for unused in allowed.iter().filter(|allowed| !used.contains(allowed)) {
             complaints.push(format!(
-                "package {name} does not use {unused}: remove that from {}",
+                "package {name} does not use {unused}: remove the entry from {}",
                 file!()
             ));
         }
@@ -112,7 +112,8 @@ mod tests {
             1
         );
         assert_eq!(complaints("ringscrape-wal", &[]), 1);
-        // `wal` is earlier in the data flow, but is not listed for `exposition`, so it is reported.
+        // `exposition` may not use `wal`, although `wal` is earlier in the data flow, so that
+        // dependency is reported.
         let exposition = [base, "ringscrape-model", "ringscrape-wal"];
         assert_eq!(complaints("ringscrape-exposition", &exposition), 1);
         assert_eq!(complaints("newcomer", &[]), 1);

@@ -94,7 +94,7 @@ fn check_against(files: &[File], pure: &[&str]) -> Vec<String> {
     for entry in pure {
         if !files.iter().any(|file| covers(entry, &file.path)) {
             complaints.push(format!(
-                "{entry}: listed as pure in the tidy table, but does not exist"
+                "{entry}: listed in `PURE` in tidy/pure.rs, but does not exist"
             ));
         }
     }

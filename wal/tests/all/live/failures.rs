@@ -34,8 +34,8 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
     let read = read_from(&mut bench.reader(), &recovered, Position::default());
     assert_eq!(times(&read), all);
 
-    // Above the tail's size limit, written records are evicted first and can be read from disk.
-    // Records that are only in memory are lost, and counted.
+    // When the records in memory exceed their size limit, written ones are evicted first and can be
+    // read from disk. Records that are only in memory are lost, and counted.
     bench.log.write_failed(WriteFailure::NoSpace);
     for number in 25..200 {
         bench.append(&numbered(number));

@@ -17,11 +17,12 @@ use crate::fleet::{self, FleetArgs};
 use crate::units::parse_duration;
 use crate::{output, sys};
 
-/// The highest acceptable memory use, as a multiple of that before the outage.
+/// The highest acceptable memory use, as a multiple of the memory use before the outage.
 const MEMORY_MAX: f64 = 1.2;
-/// The lowest acceptable catch-up rate, as a multiple of the live rate.
+/// The lowest acceptable sample rate while catching up, as a multiple of the rate before the
+/// outage.
 const CATCH_UP_MIN: f64 = 5.0;
-/// The highest acceptable lag at the healthy receiver.
+/// The highest acceptable delay from scrape to receipt at the receiver that has no outage.
 const OTHER_LAG_MS_MAX: f64 = 1_000.0;
 
 /// Simulate a receiver outage and measure how each agent recovers.
@@ -74,10 +75,10 @@ pub struct DrillArgs {
     pub markdown: Option<PathBuf>,
 }
 
-/// The results of a drill.
+/// The results of the outage test for all agents.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DrillRecord {
-    /// The machine that ran it.
+    /// The machine that the test ran on.
     pub machine: Machine,
     /// Number of targets.
     pub targets: u32,
@@ -104,9 +105,11 @@ pub struct Drilled {
     pub outage_seconds: f64,
     /// Samples that the healthy receiver got during the outage.
     pub outage_samples: u64,
-    /// Fleet samples that the failing receiver got in total.
+    /// The total number of samples from the simulated targets that reached the receiver with the
+    /// outage.
     pub delivered: u64,
-    /// Fleet samples that only the healthy receiver got.
+    /// The number of samples from the simulated targets that reached the healthy receiver but never
+    /// the one with the outage.
     pub lost: u64,
     /// Samples that arrived after newer samples of their series. Prometheus would reject these.
     pub out_of_order: u64,
@@ -120,7 +123,7 @@ pub struct Drilled {
     pub memory_outage_bytes: u64,
     /// Peak resident memory after the outage.
     pub memory_catch_up_bytes: u64,
-    /// Time from the receiver's return until the backlog is gone, or `None` on timeout.
+    /// The time from the end of the outage until the backlog was sent, or `None` on timeout.
     pub catch_up_seconds: Option<f64>,
     /// The sample rate while catching up.
     pub catch_up_samples_per_second: f64,
@@ -145,7 +148,7 @@ impl Drilled {
         most as f64 / self.memory_steady_bytes.max(1) as f64
     }
 
-    /// Rate of the catch-up as a multiple of the live rate.
+    /// The sample rate while catching up, as a multiple of the rate before the outage.
     pub fn catch_up_ratio(&self) -> f64 {
         self.catch_up_samples_per_second / self.live_samples_per_second.max(1e-9)
     }
@@ -264,7 +267,8 @@ mod tests {
         }
     }
 
-    /// Asserts that applying `change` to a good result causes exactly this shortcoming.
+    /// Asserts that a passing result, once altered by `change`, fails exactly the criterion
+    /// `shortcoming`.
     #[track_caller]
     fn causes(shortcoming: &str, change: fn(&mut Drilled)) {
         let mut result = fine();

@@ -14,9 +14,10 @@ use crate::sink::{Sink, SinkReport, SinkWindow};
 
 /// How often memory and receivers are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The receiver has caught up when its lag is within this of the healthy receiver's.
+/// The receiver that had the outage has caught up when its lag exceeds the healthy receiver's by at
+/// most this much.
 const CAUGHT_UP_MS: f64 = 3_000.0;
-/// The number of consecutive polls that must confirm the catch-up.
+/// The number of consecutive polls that must show that the backlog is gone.
 const CAUGHT_UP_POLLS: u32 = 3;
 /// The longest wait for outstanding samples after scraping has stopped.
 const SETTLE_MAX: Duration = Duration::from_secs(240);
@@ -26,19 +27,20 @@ const LOST_AFTER: Duration = Duration::from_secs(75);
 /// How long an agent may take to exit.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
-/// The measurements of one phase.
+/// The measurements of one phase of the outage test: steady state, outage or catch-up.
 #[derive(Default)]
 struct Phase {
     seconds: f64,
     /// Peak resident memory.
     memory_bytes: u64,
-    /// Samples at the receiver that has the outage. `other_samples` is for the healthy receiver.
+    /// The number of samples that reached the receiver that has the outage. `other_samples` counts
+    /// those that reached the healthy receiver.
     samples: u64,
     other_samples: u64,
     other_lag_ms: f64,
 }
 
-/// One poll of both receivers.
+/// The statistics that the two receivers returned in one poll.
 struct Poll {
     first: SinkWindow,
     other: SinkWindow,
@@ -92,7 +94,8 @@ impl Drill {
         Ok(phase)
     }
 
-    /// Waits until the backlog is gone, and appends the lag of every 10 s to `lag_seconds`.
+    /// Waits until the backlog is gone, and appends the average lag of each 10 s period to
+    /// `lag_seconds`.
     fn catch_up(
         &mut self,
         longest: Duration,
@@ -111,7 +114,8 @@ impl Drill {
         }
         let done = live >= CAUGHT_UP_POLLS;
         if done {
-            // The confirming polls are not part of the catch-up.
+            // Exclude the last polls from the totals: they only confirmed that the backlog was
+            // gone.
             let sure = lags.iter().rev().take(CAUGHT_UP_POLLS as usize);
             phase.samples -= sure.map(|(_, samples)| samples).sum::<u64>();
             phase.seconds -= f64::from(CAUGHT_UP_POLLS) * POLL_INTERVAL.as_secs_f64();
@@ -152,12 +156,13 @@ fn settle(
     }
 }
 
-/// The number of fleet samples received, including those that were out of order.
+/// The number of samples received from the simulated targets, including those that were out of
+/// order.
 fn arrived(report: &SinkReport) -> u64 {
     report.completeness.samples_seen + report.findings.out_of_order
 }
 
-/// Runs the outage drill for `agent`, with `dir` as the working directory.
+/// Runs `agent` through a receiver outage, with `dir` as the working directory.
 ///
 /// # Errors
 /// The agent is not installed, exits early or delivers nothing, or a port or file cannot be opened.
@@ -169,7 +174,7 @@ pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled
     };
     let mut bench = Bench::start(agent, &load, dir)?;
     let other = bench.second.take();
-    let other = other.expect("BUG: a second endpoint was asked for");
+    let other = other.expect("BUG: the second receiver was not started");
     let mut drill = Drill { bench, other };
     drill.bench.cold_start()?;
     let steady = drill.steady(args.steady)?;
@@ -195,7 +200,8 @@ pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled
 
     let slots = drill.bench.fleet.report(Some(began.elapsed()))?;
 
-    // Stopping the fleet is the only way to stop new samples for every agent.
+    // Stop the simulated targets. That is the only way to stop new samples that works with every
+    // agent.
     let Drill { mut bench, other } = drill;
     bench.fleet.stop()?;
     settle(

@@ -1,4 +1,4 @@
-//! Formats the results of a drill as a Markdown table with one column per agent.
+//! Formats the results of the receiver outage test as a Markdown table with one column per agent.
 
 use super::{DrillRecord, Drilled};
 use crate::output::{Row, table};

@@ -1,15 +1,17 @@
-//! Checks rule 3: outside the time that a fault is given, every target has a recent sample.
+//! Checks rule 3 (freshness): every target has a recent sample at the receiver, except during the
+//! recovery time allowed for a fault.
 
 use super::{CATCH_UP, Rule, Verdict};
 use crate::faults::evidence::{Evidence, INTERVAL, Ms, SECOND};
 use crate::faults::plan::{Fault, Kind};
 
-/// The greatest age of a fresh sample: two intervals, and time to fill and send a request.
+/// The greatest age at which a sample counts as recent: two scrape intervals, plus time to fill and
+/// send a request.
 const AGE_MAX: Ms = 2 * INTERVAL + 8 * SECOND;
-/// How long the cluster may take to work around a sick node.
+/// How long the cluster may take to work around a faulty node.
 const SICK: Ms = 60 * SECOND;
 
-/// Whether `fault` allows stale targets at `at`.
+/// Whether `fault` excuses targets that have no recent sample at time `at`.
 fn allows(fault: &Fault, at: Ms) -> bool {
     let deadline = match fault.kind {
         Kind::ReceiverAll => fault.to + CATCH_UP,
@@ -21,7 +23,7 @@ fn allows(fault: &Fault, at: Ms) -> bool {
 }
 
 pub(super) fn check(evidence: &Evidence, verdict: &mut Verdict) {
-    // A new target is given as long for its first sample as for any other.
+    // A new target's age counts from when it was added, so its first sample has the usual deadline.
     let mut newest = Vec::from_iter(evidence.targets.iter().map(|life| life.added));
     let mut arrivals = evidence.traffic.arrivals.iter().peekable();
     let (mut stale, mut checked, mut oldest) = (Vec::new(), 0, 0);
@@ -49,7 +51,7 @@ pub(super) fn check(evidence: &Evidence, verdict: &mut Verdict) {
         stale,
     );
     verdict.figures.push(format!(
-        "age at most {} s in {checked} s checked",
+        "newest sample at most {} s old during the {checked} s checked",
         oldest / SECOND
     ));
 }

@@ -4,16 +4,17 @@ use super::{Case, Rule, Verdict};
 use crate::faults::evidence::{AUTOMATIC, INTERVAL, Ms, Series, exposed};
 use crate::faults::plan::Kind;
 
-/// The faults around which markers may be wrong.
+/// The kinds of fault near which a missing or wrong staleness marker is tolerated.
 const EXCUSES: [Kind; 3] = [Kind::Kill, Kind::KillForGood, Kind::Pause];
 
-/// Whether the scrape with this number has the series.
+/// Whether the target exposes `series` in its scrape with this sequence number. Series that the
+/// scraper adds are in every scrape.
 fn has(series: &Series, number: u64) -> bool {
     AUTOMATIC.contains(&series.name.as_str())
         || exposed(series.target, number).contains(&series.name)
 }
 
-/// When the series ended, if its sample at `at` is the last before an end.
+/// The time at which the series ended after its sample at `at`; `None` if it continued.
 fn end_after(case: &Case<'_>, series: &Series, at: Ms) -> Option<Ms> {
     let stored = &case.stored[series.target];
     let later = &stored[stored.partition_point(|scrape| scrape.timestamp <= at)..];
@@ -26,7 +27,8 @@ fn end_after(case: &Case<'_>, series: &Series, at: Ms) -> Option<Ms> {
             same_labels.find_map(|scrape| Some((scrape.number?, scrape.timestamp)))?;
         return (!has(series, number)).then_some(timestamp);
     }
-    // The label set ends here. That is an end if the target is gone or goes on with other labels.
+    // No later scrape has these target labels. The series has ended if the target was removed or
+    // continues with other labels.
     let removed = case.evidence.targets[series.target].removed;
     later
         .first()
@@ -34,7 +36,8 @@ fn end_after(case: &Case<'_>, series: &Series, at: Ms) -> Option<Ms> {
         .or(removed.map(|removed| removed.max(at)))
 }
 
-/// Whether there is a reason for a marker at `at`, after the series' last sample at `last`.
+/// Whether a staleness marker at time `at` is justified for a series whose last sample was at
+/// `last`.
 fn is_justified(case: &Case<'_>, series: &Series, last: Ms, at: Ms) -> bool {
     let since = |until: Ms| {
         let scrapes = case.scrapes[series.target].iter();
@@ -54,14 +57,16 @@ fn is_justified(case: &Case<'_>, series: &Series, last: Ms, at: Ms) -> bool {
     let is_removed = case.evidence.targets[series.target]
         .removed
         .is_some_and(|removed| removed <= at + INTERVAL);
-    // The labels have changed if the next scrape has others, however late it comes.
+    // The target was relabelled if its next scrape has other labels, however late that scrape
+    // comes.
     let is_relabelled = since(at + INTERVAL)
         .chain(since(Ms::MAX).find(|scrape| scrape.at >= at))
         .any(|scrape| scrape.rollout != series.rollout);
     is_absent || has_failed || is_removed || is_relabelled
 }
 
-/// Checks the rule, and returns how many series ended without a marker, excused or not.
+/// Checks the staleness markers. Returns how many series ended without one, including those that a
+/// fault excuses.
 pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) -> u64 {
     let evidence = case.evidence;
     let markers = &evidence.traffic.markers;

@@ -1,4 +1,5 @@
-//! Checks the evidence of a drill against the four rules, and words the verdict.
+//! Checks the records of a fault-injection run against four rules (loss accounting, no loss,
+//! freshness, staleness markers), and formats the result.
 
 mod freshness;
 mod markers;
@@ -13,11 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::evidence::{Evidence, Ms, SECOND, Scrape};
 use super::plan::Kind;
 
-/// How long before and after a kill, a pause or a full disk its effects are excused.
+/// For how long before and after a node is killed, paused or out of disk space the effects of that
+/// fault are tolerated.
 const AROUND: Ms = 10 * SECOND;
-/// How long after the receiver's return a backlog may remain.
+/// How long after the end of a receiver outage the nodes may still have a backlog.
 const CATCH_UP: Ms = 30 * SECOND;
-/// The most targets that a breach lists.
+/// The most targets that are listed in the report of one rule violation.
 const LISTED_MAX: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,15 +55,16 @@ struct Breach {
     to: Ms,
 }
 
-/// The outcome of one seed.
+/// The result of checking one run: the rule violations and summary statistics.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     breaches: Vec<Breach>,
-    /// Figures for the summary line.
+    /// Statistics for the report's summary line.
     figures: Vec<String>,
 }
 
-/// Applies all rules.
+/// Checks the records of a run against all rules: loss accounting, no loss, freshness and staleness
+/// markers.
 pub(super) fn judge(evidence: &Evidence) -> Verdict {
     let mut scrapes = vec![Vec::new(); evidence.targets.len()];
     for scrape in &evidence.scrapes {
@@ -94,7 +97,7 @@ pub(super) fn judge(evidence: &Evidence) -> Verdict {
     verdict
 }
 
-/// The evidence, arranged by target.
+/// The records of a run, with the scrapes and the stored samples grouped by target.
 struct Case<'a> {
     evidence: &'a Evidence,
     scrapes: Vec<Vec<Scrape>>,
@@ -102,13 +105,15 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    /// Whether `at` is close to a fault of these kinds.
+    /// Whether time `at` is close to a fault of one of the given `kinds`.
     ///
-    /// With `backlog`, it is enough that what was scraped at `at` could still be unsent then.
+    /// With `backlog`, a later fault also counts if a receiver outage may have kept samples scraped
+    /// at `at` unsent until that fault.
     fn is_around(&self, kinds: &[Kind], at: Ms, backlog: bool) -> bool {
         let faults = &self.evidence.faults;
         let mut unsent_until = at + AROUND;
-        // Faults are in the order of their start, so one pass follows a chain of outages.
+        // Faults are sorted by start time, so one pass is enough to extend `unsent_until` across
+        // several consecutive outages.
         for fault in faults {
             let is_outage = matches!(fault.kind, Kind::ReceiverAll | Kind::ReceiverOne);
             if backlog && is_outage && fault.from <= unsent_until && at <= fault.to + CATCH_UP {
@@ -134,7 +139,8 @@ impl Verdict {
         self.breaches.is_empty()
     }
 
-    /// Adds one breach. Without spots it is about the whole run, which lasted until `end`.
+    /// Records one rule violation at the targets and times in `spots`. If `spots` is empty, the
+    /// violation applies to the whole run, which lasted until `end`.
     fn add(&mut self, rule: Rule, text: String, spots: &[Spot], end: Ms) {
         let times = || spots.iter().map(|spot| spot.1);
         let targets = spots.iter().map(|spot| spot.0).collect();
@@ -148,7 +154,8 @@ impl Verdict {
         });
     }
 
-    /// Adds a breach for each run of spots that are close in time. `what` follows their number.
+    /// Groups `spots` (target and time) that are close in time, and records one rule violation per
+    /// group. Its message is the group's size followed by `what`.
     fn add_runs(&mut self, rule: Rule, what: &str, mut spots: Vec<Spot>) {
         spots.sort_by_key(|spot| spot.1);
         for run in spots.chunk_by(|a, b| b.1 - a.1 <= AROUND) {
@@ -156,7 +163,7 @@ impl Verdict {
         }
     }
 
-    /// One line for each breach, and a summary line.
+    /// Formats one line for each rule violation, and a summary line.
     pub(super) fn report(&self, seed: u64, evidence: &Evidence) -> String {
         let mut out = String::new();
         let mut rules = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Finds the scraped samples that the receiver lacks, and checks them against rules 1 and 2.
+//! Finds the scraped samples that the receiver lacks, and checks that the nodes counted them as
+//! lost (rule 1) and that a fault excuses them (rule 2).
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use super::{Case, Rule, Spot, Verdict};
 use crate::faults::evidence::{AUTOMATIC, Evidence, INTERVAL, Ms, SECOND, Scrape, exposed};
 use crate::faults::plan::Kind;
 
-/// The most samples of one scrape, markers for a failure included.
+/// The most samples that one scrape produces, including the staleness markers of a failed scrape.
 const SAMPLES_MAX: u64 = AUTOMATIC.len() as u64 + 3;
 
 /// The samples that the receiver has for one label set of a target at one time.
@@ -14,7 +15,8 @@ const SAMPLES_MAX: u64 = AUTOMATIC.len() as u64 + 3;
 pub(super) struct StoredScrape {
     pub(super) rollout: u32,
     pub(super) timestamp: Ms,
-    /// The scrape's number, if an exposed sample is there.
+    /// The scrape's sequence number, read from the value of an exposed series. `None` if the
+    /// receiver has no such sample.
     pub(super) number: Option<u64>,
     /// Whether `up` is 0.
     pub(super) failed: bool,
@@ -50,10 +52,13 @@ pub(super) fn group(evidence: &Evidence) -> Vec<Vec<StoredScrape>> {
         .collect()
 }
 
-/// How many samples of a scrape are missing for certain, and how many a node may count as lost.
+/// Returns how many samples of a scrape are certainly missing, and the most that a node may count
+/// as lost.
 ///
-/// The two differ because automatic samples do not tell which of two scrapes of a slot they are
-/// from, and because a lost scrape may have carried markers. `present` counts exposed samples.
+/// The second number can be higher for two reasons. If a target was scraped twice for one scheduled
+/// time, samples that the scraper adds (such as `up`) could be from either scrape. And a lost
+/// scrape may have carried staleness markers. `present` is how many of the exposed samples the
+/// receiver has.
 fn missing(scrape: &Scrape, stored: &[StoredScrape], present: u64) -> (u64, u64) {
     let automatic = AUTOMATIC.len() as u64;
     let near = || {
@@ -69,7 +74,8 @@ fn missing(scrape: &Scrape, stored: &[StoredScrape], present: u64) -> (u64, u64)
     let lacking = (names.len() as u64).saturating_sub(present);
     let own = stored.iter().find(|other| other.number == Some(number));
     if own.is_none() && is_reported_down {
-        // The exporter answered, but too late for the node, which has said so with `up`.
+        // The exporter answered, but too late for the node, which reported the failure with `up` =
+        // 0.
         return (0, 0);
     }
     let found = own.or_else(|| near().max_by_key(|other| other.automatic));
@@ -89,14 +95,15 @@ fn missing(scrape: &Scrape, stored: &[StoredScrape], present: u64) -> (u64, u64)
 #[derive(Default)]
 struct Tally {
     all: u64,
-    /// The most that nodes may rightly count.
+    /// The most samples that the nodes may correctly count as lost.
     countable: u64,
-    /// Those that nodes must count, and where they are.
+    /// The samples that the nodes must count as lost. `spots` has the target and time of their
+    /// scrapes.
     due: u64,
     spots: Vec<Spot>,
-    /// Of `due`, those that the receiver refused.
+    /// The number of samples that the nodes must count as lost because the receiver refused them.
     refused: u64,
-    /// Scrapes with missing samples that rule 2 does not excuse.
+    /// Scrapes with missing samples that no nearby fault excuses, which violates rule 2.
     lost: Vec<Spot>,
 }
 
@@ -110,7 +117,8 @@ fn tally(case: &Case<'_>) -> Tally {
             }
         }
     }
-    // The gauge of unsent samples is an estimate.
+    // Allow a tenth more than the nodes reported, because their gauge of unsent samples is an
+    // estimate.
     let mut stranded = evidence.stranded.clone();
     stranded
         .values_mut()
@@ -153,7 +161,9 @@ fn tally(case: &Case<'_>) -> Tally {
     tally
 }
 
-/// Checks rules 1 and 2 for samples. `unmarked` series may have had a marker that was lost.
+/// Checks that missing samples were counted (rule 1) and are excused by a fault (rule 2).
+/// `unmarked` is the number of series that ended without a staleness marker; the nodes may have
+/// counted those markers as lost.
 pub(super) fn check(case: &Case<'_>, unmarked: u64, verdict: &mut Verdict) {
     let evidence = case.evidence;
     let Tally {
@@ -175,15 +185,15 @@ pub(super) fn check(case: &Case<'_>, unmarked: u64, verdict: &mut Verdict) {
     );
     let complaint = if counted < due {
         Some(format!(
-            "{due} samples are missing but {counted} are counted ({causes})"
+            "{due} samples are missing but the nodes counted {counted} as lost ({causes})"
         ))
     } else if counted > most {
         Some(format!(
-            "at most {most} samples are missing but {counted} are counted ({causes})"
+            "at most {most} samples are missing but the nodes counted {counted} as lost ({causes})"
         ))
     } else if counts.refused < refused {
         Some(format!(
-            "{refused} samples were refused but are counted otherwise ({causes})"
+            "{refused} samples were refused but not counted as refused ({causes})"
         ))
     } else {
         None

@@ -1,19 +1,22 @@
-//! Finds the slots in which no node scraped a target, and checks them against rule 1.
+//! Finds the scheduled scrapes that no node performed, and checks that the nodes counted them as
+//! missed (rule 1).
 
 use std::collections::BTreeMap;
 
 use super::{Case, Rule, Verdict};
 use crate::faults::evidence::{INTERVAL, Ms, Scrape};
 
-/// How far scrapes that are on time may be spread.
+/// How far the timing of a scrape may vary while it still counts as on time.
 const JITTER: Ms = 100;
 
-/// A target's slots shift when its URL or its labels change.
+/// The version numbers of the target's URL and of its labels. The target's scrape times shift when
+/// either changes.
 fn version(scrape: &Scrape) -> (u32, u32) {
     (scrape.url, scrape.rollout)
 }
 
-/// The time within the interval at which most scrapes of each version of a target come.
+/// For each version of a target's URL and labels, the time of one typical scrape: one whose offset
+/// within the scrape interval is the most common.
 fn phases(scrapes: &[Scrape]) -> BTreeMap<(u32, u32), Ms> {
     let mut times: BTreeMap<_, Vec<Ms>> = BTreeMap::new();
     for scrape in scrapes {
@@ -36,7 +39,7 @@ fn phases(scrapes: &[Scrape]) -> BTreeMap<(u32, u32), Ms> {
 
 pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
     let evidence = case.evidence;
-    // The slots that were missed for certain, and the number of those that may have been.
+    // The scrapes that were certainly missed, and the number of those that may have been.
     let (mut missed, mut doubtful) = (Vec::new(), 0);
     for (target, scrapes) in case.scrapes.iter().enumerate() {
         let phases = phases(scrapes);
@@ -52,7 +55,8 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
             };
             missed.extend((1..=count).map(|slot| (target, before.at + slot * INTERVAL)));
         }
-        // Discovery takes its time, so the slots at the edges of a target's life are doubtful.
+        // Service discovery is not instant, so scrapes just after a target was added or just before
+        // it was removed only count as possibly missed.
         let life = evidence.targets[target];
         let end = life.removed.unwrap_or(evidence.end);
         let first = scrapes.first().map_or(end, |scrape| scrape.at);
@@ -62,7 +66,7 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
     let (least, counted) = (missed.len() as u64, evidence.counted.slots);
     if !(least..=least + doubtful as u64).contains(&counted) {
         let text = format!(
-            "{least} slots were missed (and perhaps {doubtful} more) but {counted} are counted"
+            "{least} scrapes were missed (perhaps {doubtful} more) but the nodes counted {counted}"
         );
         verdict.add(Rule::Books, text, &missed, evidence.end);
     }

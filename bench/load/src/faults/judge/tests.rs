@@ -1,4 +1,4 @@
-//! Gives the judge a flawless run, and the same run with one flaw at a time.
+//! Tests the rule checks on a flawless run, and on the same run with one flaw at a time.
 
 use std::ops::Range;
 
@@ -13,7 +13,8 @@ fn series(name: &str) -> Series {
     }
 }
 
-/// One target that node 1 scrapes for 200 s, but not in `skipped`. Scrapes in `lost` never arrive.
+/// Builds the records of a run in which node 1 scrapes one target for 200 s, except during
+/// `skipped`. Samples scraped during `lost` never arrive.
 fn run(skipped: Range<Ms>, lost: Range<Ms>) -> Evidence {
     let targets = vec![Life {
         added: 0,
@@ -87,7 +88,7 @@ fn a_flawless_run_passes() {
 
 #[test]
 fn a_loss_must_be_counted_exactly_and_by_its_cause() {
-    // Scrape 22 has eight samples and ends no series.
+    // The lost scrape, number 22, has eight samples and no staleness markers.
     let mut evidence = run(0..0, 42_000..43_000);
     assert_eq!(breached(&evidence), [Rule::Books, Rule::Loss]);
     evidence.counted.resent = 8;

@@ -48,8 +48,8 @@ proptest! {
         prop_assert_eq!(read_v2(&encode::request_v2(&all)), Ok(all));
     }
 
-    /// For each key kind, a series has the same key in 1.0 and 2.0, and different series have
-    /// different keys.
+    /// With either hashing method, a series has the same key in remote write 1.0 and 2.0, and
+    /// different series have different keys.
     #[test]
     fn keys_are_those_of_the_labels(all in any_series()) {
         let (one, two) = (encode::request(&all), encode::request_v2(&all));
@@ -139,7 +139,8 @@ fn errors_of_references_by_name() {
 
 #[test]
 fn unknown_fields_are_skipped_and_extras_counted() {
-    // Field 15 varint, 14 fixed32, 13 fixed64, metadata, then a series with an exemplar.
+    // Unknown fields (15 as varint, 14 as fixed32, 13 as fixed64), then metadata, then a series
+    // with an exemplar.
     let mut bytes = vec![
         0x78, 1, 0x75, 1, 2, 3, 4, 0x69, 1, 2, 3, 4, 5, 6, 7, 8, 0x1a, 0,
     ];

@@ -15,11 +15,12 @@ pub(super) fn shortfall(state: &Series, target: &Target) -> u64 {
 }
 
 impl Verifier {
-    /// All findings so far, including those that need the state of a whole target.
+    /// All verification failures so far, including those that only show when a whole target is
+    /// considered.
     ///
     /// The requests of one scrape arrive in any order. So a series that stopped is reported as
-    /// missing its marker only if at least two later scrapes of its target arrived, the first of
-    /// them before `settled_ms`. This costs a pass over all series.
+    /// missing its staleness marker only if at least two later scrapes of its target arrived, the
+    /// first of them before `settled_ms`. This costs a pass over all series.
     pub fn sweep(&self, settled_ms: i64) -> Findings {
         let mut findings = self.findings;
         let since = |base| settled_ms.saturating_sub(base).clamp(0, u32::MAX.into()) as u32;
@@ -45,7 +46,8 @@ impl Verifier {
         findings
     }
 
-    /// Compares what arrived with what was expected. Pass 0 for an unknown expectation.
+    /// Compares what arrived with what was expected. Pass 0 if the expected number of targets or
+    /// series is unknown.
     pub fn completeness(&self, targets_expected: u64, series_expected: u64) -> Completeness {
         let interval = f64::from(self.expect.scrape_interval_ms.max(1));
         let mut all = Completeness {
@@ -83,7 +85,7 @@ impl Verifier {
         )
     }
 
-    /// Series seen and the heap bytes of their table.
+    /// The number of series seen, and the heap bytes of the table that holds them.
     pub fn series(&self) -> (u64, u64) {
         (self.table.len() as u64, self.table.heap_bytes() as u64)
     }

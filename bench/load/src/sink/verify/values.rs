@@ -32,7 +32,7 @@ impl Verifier {
         let read = read_responses_value(value).filter(|read| Some(read.target) == target.number);
         let Some(read) = read else {
             self.findings.wrong_values += 1;
-            let detail = "not this target's count";
+            let detail = "not a value of this target's response counter";
             return self.defect("wrong values", series, before_ms, at_ms, detail);
         };
         self.totals.inexact += u64::from(!read.exact);
@@ -75,13 +75,13 @@ impl Verifier {
             self.cycle = value as u32;
         } else {
             self.findings.wrong_values += 1;
-            let detail = "another cycle length";
+            let detail = "the cycle length is invalid or has changed";
             self.defect("wrong values", series, 0, sample.timestamp_ms, detail);
         }
     }
 
-    /// Verifies a value and records its position in the cycle. `placed` is true if the previous
-    /// position is known and the series has not gone stale since.
+    /// Verifies a value and records its position in the target's repeating cycle of responses.
+    /// `placed` is true if the previous position is known and the series has not gone stale since.
     pub(super) fn check_value(
         &mut self,
         next: &mut Series,
@@ -111,7 +111,8 @@ impl Verifier {
         if !placed {
             return;
         }
-        // Until the cycle length is known, a step back is taken as the wrap-around.
+        // A target's values repeat in a cycle. Until its length is known, assume that the cycle
+        // restarted whenever the position in it decreases.
         let step = if self.cycle == 0 {
             if place > last { place - last } else { 1 }
         } else {
@@ -130,7 +131,10 @@ impl Verifier {
             self.findings.gaps += u64::from(step - 1);
             "gaps"
         };
-        let detail = format!("place {place} after {last} of {}", self.cycle);
+        let detail = format!(
+            "position {place} follows {last} in a cycle of {}",
+            self.cycle
+        );
         self.defect(kind, series, before_ms, at_ms, &detail);
     }
 }

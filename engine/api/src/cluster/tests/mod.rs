@@ -185,7 +185,8 @@ fn reasons() {
     assert!(text.contains("within its even share of samples"), "{text}");
 }
 
-/// A fleet with one target of 900 samples/s in zone `eu`. `members` are (name, zone, budget).
+/// A cluster snapshot with one target of 900 samples/s in zone `eu`. `members` are (name, zone,
+/// budget in samples/s).
 fn zoned(members: &[(&str, &str, u32)]) -> Fleet {
     let mut fleet = fleet(None, 1);
     let mut target = (*fleet.targets[0]).clone();
@@ -401,7 +402,7 @@ fn moves_are_noted_once_and_for_an_hour() {
     };
     assert_eq!(join.flows[0], from_a);
     log.observe(&first, crashed, targets, NOW_MS + 10_000);
-    // An earlier change becomes known late.
+    // A change that took effect earlier is learned only now.
     let reweighted = view(&[("a", stage(true, 3, 1)), ("b", stage(true, 1, 1))]);
     views.insert(2, (NOW_MS - 5_000, reweighted));
     let second = Timeline::new("a".into(), views);

@@ -298,7 +298,8 @@ async fn tokens_decide_who_reads_and_writes() {
 
 #[tokio::test]
 async fn closed_by_default_to_other_sites_and_hosts() {
-    // `--web.enable-lifecycle` admits other hosts, but no pages of other sites.
+    // `--web.enable-lifecycle` allows requests from other hosts, but not from web pages of other
+    // sites.
     for (lifecycle, header, status) in [
         (false, ("Origin", "http://evil.example"), 403),
         (false, ("Host", "rebound.example"), 403),

@@ -108,7 +108,7 @@ async fn put_and_post_create_with_201_and_update_with_200_without_data() {
 }
 
 /// `agentctl config-sync` parses a file and uploads it with all defaults written out. Grafana Agent
-/// stores configurations in that form too.
+/// also stores configurations with their defaults written out.
 #[tokio::test]
 async fn a_config_with_the_defaults_that_agentctl_writes_out_is_taken() {
     let text = "name: x

@@ -52,7 +52,7 @@ impl Validate for Lines {
     }
 }
 
-/// The rules of a node whose file has one job.
+/// The validation rules of a node whose configuration file has one job.
 fn rules() -> InstanceRules {
     let text = "scrape_configs: [{job_name: of-file}]\n\
                 scraping_service: {enabled: true, kvstore: {store: local}}\n";

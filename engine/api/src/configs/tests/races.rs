@@ -19,14 +19,14 @@ async fn a_put_without_a_label_keeps_the_one_that_overtook_it() {
     overtake(&api, "y", "them");
     assert_eq!(api.put("a", &with_job("z")).await.status, 200);
     assert_eq!(api.first_owner().await, json!("them"));
-    // The same if this node did not know the configuration yet.
+    // The other node's `managed_by` is also kept if this node did not know the configuration yet.
     let api = Api::start().await;
     overtake(&api, "y", "them");
     assert_eq!(api.put("a", &with_job("z")).await.status, 200);
     assert_eq!(api.first_owner().await, json!("them"));
     let value = api.get("configs/a").await.data()["value"].clone();
     assert_eq!(value, format!("name: a\n{}", with_job("z")));
-    // An explicit `managed_by` wins.
+    // A `managed_by` given in the request overrides the stored one.
     overtake(&api, "y", "others");
     let path = "config/a?managed_by=me";
     let put = api.ask("PUT", path, &with_job("x"), &[]).await;
@@ -48,7 +48,8 @@ async fn a_put_that_is_overtaken_again_and_again_gives_up() {
 async fn job_names_are_checked_against_what_overtook() {
     let api = Api::start().await;
     api.put("a", &with_job("x")).await;
-    // Another node takes the job, and forces a retry by changing `a`.
+    // Another node stores a configuration with the same job name, and forces a retry by changing
+    // `a`.
     let takes_job = change("b", &with_job("z"), "them");
     let batch = vec![takes_job, change("a", &with_job("y"), "them")];
     api.memory.overtaking.lock().unwrap().push_back(batch);

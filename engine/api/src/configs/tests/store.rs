@@ -18,8 +18,8 @@ pub(super) enum Mode {
 
 pub(super) struct Memory {
     pub(super) handle: StoreHandle,
-    /// Competing batches from another node. One is applied before each write, but published only
-    /// later.
+    /// Batches that simulate another node's competing writes. Before each write, one of them is
+    /// applied to the store, but watchers learn of it only later.
     pub(super) overtaking: Arc<Mutex<VecDeque<Vec<Change>>>>,
 }
 
@@ -74,7 +74,8 @@ impl Memory {
                         let first = others.lock().unwrap().pop_front().unwrap_or_default();
                         Arc::make_mut(&mut now).apply(&first).unwrap();
                         let applied = Arc::make_mut(&mut now).apply(&changes);
-                        // As with a remote store, the watch lags behind the answer.
+                        // As with a remote store, watchers see a change only after the write has
+                        // been answered.
                         let is_made = applied.is_ok();
                         drop(answer.send(applied));
                         tokio::task::yield_now().await;

@@ -40,7 +40,7 @@ fn arbitrary_rule() -> impl Strategy<Value = RuleConfig> {
                     replacement: replacement.into(),
                     action: action.0,
                 };
-                // Fields that the action doesn't allow go back to their defaults.
+                // Reset the fields that the action does not allow to their defaults.
                 let default = RuleConfig {
                     action: given.action,
                     ..RuleConfig::default()
@@ -76,8 +76,8 @@ fn arbitrary_rule() -> impl Strategy<Value = RuleConfig> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// Relabelling with placeholders for unread labels and then filling them in equals plain
-    /// relabelling. Targets can share derived blocks because of this.
+    /// Relabelling gives the same result if the labels that no rule reads are replaced by
+    /// placeholders and filled in afterwards. This is why targets can share relabelled series.
     #[test]
     fn holes_change_nothing(
         configs in prop::collection::vec(arbitrary_rule(), 0..5),

@@ -1,4 +1,5 @@
-//! Tests that the limits of stored configurations also apply to registered discovery kinds.
+//! Tests that the limits of stored configurations also apply to the service discovery mechanisms
+//! that are added by registration.
 
 use super::{bad, good};
 

@@ -15,7 +15,8 @@ use tracing::{error, info, warn};
 
 /// A failure that repeats every second is logged once per this many repetitions.
 const FAILURES_PER_LINE: u64 = 60;
-/// The most segments for which per-endpoint sample counts are computed in one round.
+/// The maximum number of segments whose samples are counted per endpoint in one round of
+/// housekeeping.
 const COUNTS_PER_TURN_MAX: usize = 16;
 
 impl<D: Disk> Shared<D> {
@@ -55,8 +56,8 @@ impl<D: Disk> Shared<D> {
         self.save_cursors().await;
     }
 
-    /// Moves each endpoint's cursor past the data that exceeds its own caps. Files are deleted once
-    /// no other endpoint needs them.
+    /// Moves each endpoint's cursor past the data that exceeds its own size or age limit. Files are
+    /// deleted once no other endpoint needs them.
     async fn enforce_endpoint_caps(&self, now_ms: i64) {
         for _ in 0..COUNTS_PER_TURN_MAX {
             let Some(asked) = self.log.borrow().uncounted() else {
@@ -68,7 +69,8 @@ impl<D: Disk> Shared<D> {
                 (asked, samples)
             };
             let (asked, samples) = self.disk.blocking(count).await;
-            // An unreadable segment counts against no cap, so that it is not deleted by mistake.
+            // Count an unreadable segment as having no samples, so that no limit deletes it by
+            // mistake.
             let samples = samples.unwrap_or_else(|_| vec![0; asked.owners.len()]);
             self.log.borrow_mut().counted(&asked, &samples);
         }
@@ -105,7 +107,7 @@ impl<D: Disk> Shared<D> {
         }
         let path = self.segment_path(deletion.segment);
         if let Err(error) = self.disk.remove_if_there(&path).await {
-            // The next start finds it and deletes it again.
+            // The next start finds the segment and tries to delete it again.
             warn!(path = %path.display(), %error, "cannot delete a segment of the log");
         }
     }
@@ -119,7 +121,7 @@ impl<D: Disk> Shared<D> {
             recovery::samples_between(storage, &dir, segment, from, to)
         };
         let counted = self.disk.blocking(count).await;
-        // An unreadable segment counts as entirely lost.
+        // If the segment cannot be read, count all of its samples as lost.
         let samples = counted.unwrap_or(deletion.samples);
         self.log.borrow_mut().count_lost(deletion.cause, samples);
         warn!(

@@ -14,10 +14,10 @@ use tracing::{error, warn};
 /// The pause after a failure doubles from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Bounds on the size of the probe file.
+/// Bounds on the size of the scratch file that is written to test whether the disk works again.
 const PROBE_BYTES_MIN: u64 = 64 << 10;
 const PROBE_BYTES_MAX: u64 = 64 << 20;
-/// The size of each write to the probe file.
+/// The size of each write to the scratch file that tests whether the disk works again.
 const PROBE_STEP_BYTES: u64 = 1 << 20;
 impl<D: Disk> Shared<D> {
     /// Abandons the open segment. The log continues in memory.
@@ -25,7 +25,8 @@ impl<D: Disk> Shared<D> {
         self.log.borrow_mut().write_failed(failed.failure);
         self.close_current();
         if failed.failure == WriteFailure::Sync {
-            // It is unknown which pages reached the disk, and a second sync would not reveal it.
+            // Give up the segments that wait for a sync: it is unknown which of their pages reached
+            // the disk, and a second sync would not reveal it.
             self.closing.borrow_mut().clear();
         }
         let pause = match self.retry.get() {
@@ -54,7 +55,8 @@ impl<D: Disk> Shared<D> {
         match self.retry.get() {
             Some((at, _)) if self.disk.now() < at && !at_once => return false,
             None if !at_once => {
-                // The log suspended itself because the disk is too slow.
+                // No write has failed: the log suspended writing by itself, because the disk is too
+                // slow.
                 self.close_current();
                 let at = self.disk.now() + PAUSE_MIN;
                 self.retry.set(Some((at, PAUSE_MIN)));
@@ -76,8 +78,9 @@ impl<D: Disk> Shared<D> {
         true
     }
 
-    /// Writes and deletes a probe file. A full disk may still accept a small write, and probing
-    /// with the records themselves would change their positions on every attempt.
+    /// Tests the disk by writing and deleting a scratch file about as large as the waiting records,
+    /// since a full disk may still accept a small write. Testing with the records themselves would
+    /// change their log positions on every attempt.
     async fn probe_disk(&self) -> Result<(), Failed> {
         let path = self.dir().join(TRIAL_FILE);
         let waiting = self.log.borrow().bytes_to_write_again();
@@ -100,7 +103,8 @@ impl<D: Disk> Shared<D> {
         let tried = tried.await;
         self.disk.close(file).await;
         let removed = self.disk.remove_if_there(&path).await;
-        // A failed sync of the probe file casts no doubt on the segments.
+        // Report a failed sync of the scratch file as a plain I/O error: it does not mean that data
+        // in the segments was lost.
         tried.map_err(|failed| match failed.failure {
             WriteFailure::Sync => Failed::of(WriteFailure::Io, failed.error),
             _ => failed,

@@ -12,19 +12,19 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 use tracing::{debug, warn};
 
-/// The pause between two steps.
+/// The pause between two steps of rewriting a segment.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The pause after a failure.
+/// The pause after the rewrite of a segment has failed.
 const PAUSE_FAILED: Duration = Duration::from_secs(60);
 
-/// The state of the thinning task.
+/// The state of the task that rewrites segments without their acknowledged records.
 #[derive(Debug, Default)]
 pub(super) struct ThinningTask {
-    /// Opened when a step is due.
+    /// Wakes the task when the next step of the rewrite is due.
     pub(super) gate: Gate,
-    /// The unfinished work. `None` while a step runs.
+    /// The rewrite in progress. `None` while one of its steps runs.
     thinning: RefCell<Option<Thinning>>,
-    /// Whether a segment is being thinned.
+    /// Whether a segment is being rewritten.
     is_busy: Cell<bool>,
     step_at: Cell<Option<Instant>>,
     /// After a failure: when to try again.
@@ -32,7 +32,8 @@ pub(super) struct ThinningTask {
 }
 
 impl ThinningTask {
-    /// Wakes the task if a step is due at `now`. Otherwise returns when one will be.
+    /// Wakes the task if a step of a segment's rewrite is due at `now`. Otherwise returns when the
+    /// next step will be due.
     pub(super) fn poll(&self, now: Instant) -> Option<Instant> {
         let at = self.step_at.get()?;
         if at > now {
@@ -45,7 +46,8 @@ impl ThinningTask {
 }
 
 impl<D: Disk> Shared<D> {
-    /// Starts thinning a segment, if any would shrink enough.
+    /// Starts rewriting a segment without its acknowledged records, if any segment would shrink
+    /// enough.
     pub(super) fn find_thinnable(&self) {
         let now = self.disk.now();
         let waits = self.thin.retry_at.get().is_some_and(|at| now < at);
@@ -74,7 +76,7 @@ impl<D: Disk> Shared<D> {
         }
     }
 
-    /// Runs one step.
+    /// Runs one step of the rewrite, about a megabyte.
     async fn thin(&self) {
         if self.stop.get() {
             return;
@@ -101,7 +103,7 @@ impl<D: Disk> Shared<D> {
         self.thin.is_busy.set(false);
     }
 
-    /// Replaces the segment with its thinned copy, unless it was deleted meanwhile.
+    /// Replaces the segment with its rewritten copy, unless it was deleted meanwhile.
     async fn install(&self, thinning: Thinning, thinned: Thinned) {
         if !self.log.borrow_mut().hold_segment(thinned.segment) {
             self.discard(thinning).await;

@@ -46,17 +46,18 @@ fn log() -> (TestDisk, Model, Vec<(u64, usize)>) {
 struct Row {
     name: &'static str,
     harm: fn(&TestDisk, &[(u64, usize)]),
-    /// The damage that recovery reports.
+    /// The damage that the log's recovery reports at startup.
     start: &'static [DamageKind],
     slots: u32,
     missing: &'static [(u64, u64)],
-    /// The damage that verification reports, ignoring `DamageKind::Reference`.
+    /// The damage that verifying the log reports, apart from `DamageKind::Reference` (records that
+    /// refer to damaged data).
     tools: &'static [DamageKind],
     /// The number of damaged ranges that the reader skips.
     passed_over: usize,
     /// Whether the record with a given number is expected to be lost.
     lost: fn(u32) -> bool,
-    /// The file expected in quarantine.
+    /// The file that is expected in the quarantine directory, where damaged data is kept.
     kept: Option<&'static str>,
 }
 
@@ -76,7 +77,8 @@ const TABLE: &[Row] = &[
     NO_ROW,
     Row {
         name: "a flipped bit in a record of a closed segment",
-        // This record is its target's third after a keyframe.
+        // Damage a target's third record after its keyframe. A keyframe is a record that can be
+        // decoded without earlier ones.
         harm: |disk, places| change(disk, 2, |bytes| bytes[places[21].1 + 40] ^= 1),
         tools: &[DamageKind::Frame],
         passed_over: 1,
@@ -226,7 +228,7 @@ fn damage_is_reported_and_loses_only_affected_records() {
         assert_eq!(found.missing, row.missing, "{name}: missing");
         assert!(found.unrepaired.is_empty(), "{name}: {found:?}");
 
-        // Writing continues after the damage, and a second start finds it repaired.
+        // Writing continues despite the damage, and the next start finds the log repaired.
         let mut run = Run::recovered(&disk, SyncPolicy::Always, LogOptions::default());
         let stats = run.stats();
         assert_eq!(stats.damaged_places, row.start.len() as u64, "{name}");

@@ -195,7 +195,8 @@ impl Disk for TestDisk {
         self.pass().await;
     }
 
-    /// If the power is cut during `work`, its remaining operations have no effect.
+    /// Runs `work` against the simulated disk. If the power is cut meanwhile, its remaining
+    /// operations have no effect.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Storage) -> T + Send + 'static,
@@ -221,7 +222,7 @@ impl Disk for TestDisk {
 }
 
 impl TestDisk {
-    /// Like `operate`, but synchronous.
+    /// Runs one disk operation synchronously, without the random waits of `operate`.
     fn now_or_never<T>(&self, effect: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
         let lost = || Err(io::Error::other("power is gone"));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const EVERY: SyncPolicy = SyncPolicy::Every(Duration::from_millis(100));
 
-/// A run with ten records on disk.
+/// Starts a log on a simulated disk, and writes ten records to it.
 fn synced_run(seed: u64, sync: SyncPolicy) -> (TestDisk, Model, Run) {
     let (disk, mut model) = (TestDisk::new(seed), Model::new());
     let mut run = Run::recovered(&disk, sync, LogOptions::default());
@@ -103,7 +103,7 @@ fn a_disk_that_stays_full_keeps_what_it_took() {
 fn a_directory_that_cannot_be_written_is_read_and_heals() {
     let (disk, mut model, run) = synced_run(4, EVERY);
     run.crash(&mut model);
-    // The tail is torn and cannot be truncated.
+    // The last segment ends in an incomplete write and cannot be truncated.
     let torn = super::run::dir().join(format!("{:020}.wal", 1));
     let mut bytes = disk.get(&torn).unwrap();
     bytes.truncate(bytes.len() - 5);

@@ -1,4 +1,4 @@
-//! Tests the log's driver on a real file system.
+//! Tests writing, recovering and reading the log on a real file system.
 
 use crate::executor::{self, Io, Task};
 use crate::log::driver::{Driver, DriverOptions};
@@ -90,7 +90,7 @@ pub(super) fn options(dir: &Path, first_segment: u64, sync: SyncPolicy) -> Drive
     }
 }
 
-/// A log and its driver, running.
+/// A log, together with the running `Driver` that writes it to disk.
 struct Running {
     log: Rc<RefCell<ShardLog>>,
     driver: Driver,
@@ -296,7 +296,7 @@ fn a_full_disk_is_survived_on(io: Io) {
         run.until("given up", |log| log.stats().failures_no_space > 0)
             .await;
         assert!(run.log.borrow().suspended());
-        // A reader of the tail still sees every record, and appending continues.
+        // A reader of the log's memory buffer still sees every record, and appending continues.
         run.log.borrow_mut().append(source.scrape(30), now_ms());
         let mut from = Position::default();
         let mut seen = Vec::new();

@@ -62,7 +62,7 @@ pub(super) enum Change {
 pub(super) struct Content {
     pub(super) seen: Vec<u8>,
     pub(super) durable: Vec<u8>,
-    /// Changes to `durable` that may or may not have reached the disk.
+    /// Changes made since the last sync, which may or may not have reached the disk.
     pub(super) unsynced: Vec<Change>,
 }
 

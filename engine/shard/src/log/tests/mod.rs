@@ -1,4 +1,5 @@
-//! Tests the log's driver on real files and on a simulated disk that fails and loses power.
+//! Tests writing and recovering the log, on real files and on a simulated disk that fails and loses
+//! power.
 
 mod damage;
 mod disk;

@@ -55,11 +55,13 @@ fn case(seed: u64, cut_at: Option<u64>, totals: &Totals) -> u64 {
         _ => {}
     }
     if faults != Faults::default() {
-        // The tail needs room, or records would be dropped by design.
+        // With disk faults, give the log a large memory buffer: when the buffer is full, the log
+        // deliberately drops records.
         options.tail_bytes_max = 1 << 20;
     }
     let mut model = Model::new();
-    // In half of the cases most records are for another endpoint.
+    // In half of the cases, most records are for a second endpoint and not for the one being
+    // checked.
     model.others_share = [0, 0, 6, 7][random.below(4) as usize];
     let mut disk = TestDisk::new(seed);
     let mut operations = 0;

@@ -32,7 +32,7 @@ pub(super) fn dir() -> PathBuf {
 /// Tracks the records that were appended, synced and received over all runs of a log.
 pub(super) struct Model {
     sources: Vec<Source>,
-    /// Sources of records for a second endpoint, which acknowledges at once.
+    /// Generators of the records for a second endpoint, which acknowledges them at once.
     others: Vec<Source>,
     /// How many of every eight records are for the second endpoint.
     pub(super) others_share: u32,
@@ -43,7 +43,8 @@ pub(super) struct Model {
     pub(super) received: BTreeSet<u32>,
     /// Records received more than once.
     pub(super) again: u32,
-    /// The low-water mark saved by the previous run.
+    /// The position up to which the endpoint had acknowledged records, as saved by the previous
+    /// run.
     saved: Option<Position>,
 }
 
@@ -247,7 +248,7 @@ impl Run {
         self.log.borrow().stats()
     }
 
-    /// Segments and offsets of the records.
+    /// The segment number and offset of each record appended in this run.
     pub(super) fn places(&self) -> Vec<(u64, usize)> {
         let places = self.places.iter();
         places
@@ -308,7 +309,8 @@ pub(super) fn live(
             let (count, acknowledges) = (random.below(6), !random.one_in(3));
             run.receive(model, count, acknowledges);
         } else if model.others_share > 0 {
-            // Only the second endpoint is up.
+            // Receive nothing: the endpoint being checked is down, and only the second endpoint
+            // acknowledges its records.
             run.receive(model, 0, false);
         }
         run.turn(

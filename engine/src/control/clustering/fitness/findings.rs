@@ -3,16 +3,18 @@
 use super::judge::{Fault, Symptom};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The wait before taking targets back doubles with each relapse, at most this often.
+/// The wait before taking targets back doubles each time that a fault returns, at most this many
+/// times.
 const DOUBLINGS_MAX: u32 = 4;
-/// Relapses are forgotten after this long without a fault.
+/// After this long without a fault, the wait before taking targets back returns to its initial
+/// length.
 const RELAPSE_MS: u64 = 3_600_000;
 
 /// The faults that this node has, or had until recently.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     open: BTreeMap<Fault, Finding>,
-    /// How often targets were taken back recently, and when last.
+    /// How often this node has recently taken its targets back after a fault, and when it last did.
     returns: u32,
     returned_ms: u64,
 }
@@ -24,24 +26,29 @@ struct Finding {
     is_confirmed: bool,
 }
 
-/// How long a fault must last before targets are given up, and be gone before they are taken back.
+/// Two delays in seconds: how long a fault must last before targets are given up, and how long it
+/// must be gone before they are taken back.
 fn delays_s(fault: &Fault) -> (u64, u64) {
     match fault {
         Fault::Receiver(_) => (10, 30),
         Fault::Log => (4, 30),
-        // Without targets the node cannot tell whether they would answer, so it has to try.
+        // A node that has given up its targets cannot tell whether they would answer again, so it
+        // takes them back after a while to find out.
         Fault::Targets => (10, 120),
-        // Both end for good: after some uptime, and with the first answer.
+        // For the next two faults, targets are taken back as soon as the fault is gone. A crash
+        // loop counts as over only after some uptime anyway, and discovery that had never answered
+        // is fine after its first answer.
         Fault::CrashLoop => (0, 0),
         Fault::Discovery(_, Symptom::Silent) => (4, 0),
-        // Nodes that poll their source see a change at different times.
+        // Wait longer here: nodes poll their discovery source at different times, so their targets
+        // differ for a while after every change.
         Fault::Discovery(_, Symptom::Shrunk | Symptom::Failing) => (35, 30),
         Fault::Discovery(_, Symptom::Differs) => (90, 30),
     }
 }
 
 impl Findings {
-    /// Takes the result of a comparison with the peers. `now_ms` is monotonic.
+    /// Records the faults that a comparison with the peers has found. `now_ms` is monotonic.
     pub(super) fn observe(&mut self, faults: &BTreeSet<Fault>, now_ms: u64) {
         debug_assert!(self.open.values().all(|one| one.last_ms <= now_ms));
         if self.open.is_empty() && now_ms - self.returned_ms > RELAPSE_MS {
@@ -70,7 +77,7 @@ impl Findings {
         }
     }
 
-    /// Forgets these faults at once, however recent they are.
+    /// Forgets the faults that match `is_dismissed` at once, without the usual delay.
     pub(super) fn dismiss(&mut self, is_dismissed: impl Fn(&Fault) -> bool) {
         self.open.retain(|fault, _| !is_dismissed(fault));
     }

@@ -1,46 +1,48 @@
-//! Compares a node's report with those of its peers, and finds where it is clearly worse off.
+//! Compares a node's health report with those of its peers, and finds the faults that are specific
+//! to this node.
 //!
-//! A fault counts only if at least half of the nodes do not have it and are scraping. So nothing
-//! moves when all are equally badly off, and at most half of the nodes give up their targets.
+//! A fault counts only if at least half of the nodes do not have it and are scraping. So no target
+//! moves when all nodes have the same problem, and at most half of the nodes give up their targets.
 
 use super::report::{JobReport, ReceiverReport, Report};
 use std::collections::BTreeSet;
 
-/// A receiver that has failed for this long may be reached through a peer.
+/// After requests to a receiver have failed for this long, they may be sent through a peer instead.
 const FAILING_MS: u64 = 4_000;
-/// Fewer failing targets than this may be chance.
+/// A node is suspected only if at least this many of its targets are down; fewer may be
+/// coincidence.
 const TARGETS_DOWN_MIN: u64 = 10;
 
 /// A way in which a node is worse off than its peers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
-    /// It cannot send to the endpoint with this identity.
+    /// The node cannot send to the endpoint with this identity.
     Receiver(String),
-    /// It cannot write its log.
+    /// The node cannot write its log.
     Log,
-    /// Most of its targets do not answer.
+    /// Most of the node's targets do not answer.
     Targets,
-    /// It keeps crashing.
+    /// The node keeps crashing.
     CrashLoop,
-    /// Its discovery is wrong for the job with this id.
+    /// The node's discovery results are wrong for the job with this id.
     Discovery(u64, Symptom),
 }
 
 /// How a node's discovery differs from that of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Symptom {
-    /// It has never answered.
+    /// The node's discovery has never answered.
     Silent,
-    /// It finds less than half as much.
+    /// The node's discovery finds fewer than half as many targets as its peers' does.
     Shrunk,
-    /// It reports an error, and the targets differ.
+    /// The node's discovery reports an error, and its targets differ from its peers'.
     Failing,
     /// The targets differ from those that the peers agree on.
     Differs,
 }
 
 impl Fault {
-    /// The values of the `cause` label.
+    /// The values of the `cause` metric label, which says why a node has given up targets.
     pub(super) const CAUSES: [&str; 5] = ["receiver", "log", "targets", "crash_loop", "discovery"];
 
     pub(super) fn cause(&self) -> &'static str {
@@ -67,9 +69,10 @@ pub(super) fn is_suspicious(own: &Report) -> bool {
             .any(|job| !job.has_answered || job.is_failing)
 }
 
-/// The faults of the node that made `own`. A peer that did not report is `None`.
+/// The faults of the node whose health report is `own`. A peer that did not report is `None`.
 pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault> {
-    // Nodes that are starting, drained or leaving say nothing about what is normal.
+    // Leave out peers that are starting, drained or leaving: they do not scrape, so they are no
+    // basis for comparison.
     let counts = |peer: &&Option<&Report>| peer.is_none_or(|one| one.is_scraping || one.is_unfit);
     let nodes = peers.iter().filter(counts).count() + 1;
     let scraping = || peers.iter().flatten().filter(|peer| peer.is_scraping);
@@ -104,11 +107,12 @@ pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault>
     faults
 }
 
-/// What the peers would scrape if this node gave it up. A sick node is better than none.
+/// Which of this node's jobs the peers could take over. A node keeps the targets that no peer would
+/// scrape, since an unhealthy owner is better than none.
 pub(super) struct Cover {
     /// This node's jobs that some scraping peer has.
     jobs: BTreeSet<u64>,
-    /// Whether those are all of its jobs.
+    /// Whether the scraping peers have all of this node's jobs between them.
     is_complete: bool,
 }
 
@@ -125,7 +129,7 @@ impl Cover {
         Self { jobs, is_complete }
     }
 
-    /// Whether giving up targets because of this fault leaves them with an owner.
+    /// Whether peers would take over the targets that this node gives up because of this fault.
     pub(super) fn allows(&self, fault: &Fault) -> bool {
         match fault {
             Fault::Discovery(id, _) => self.jobs.contains(id),
@@ -156,7 +160,8 @@ fn symptom(own: &JobReport, well: &[JobReport], nodes: usize) -> Option<Symptom>
     let are_half = |holds: &dyn Fn(&JobReport) -> bool| {
         2 * well.iter().filter(|peer| holds(peer)).count() >= nodes
     };
-    // Of two nodes that differ, neither can tell which is right: that takes a majority.
+    // If only two nodes differ, neither can tell which is right. So a set of targets counts as
+    // correct only if a majority of the nodes has it.
     let is_agreed = |digest| 2 * well.iter().filter(|peer| peer.digest == digest).count() > nodes;
     if !own.has_answered {
         are_half(&|_| true).then_some(Symptom::Silent)

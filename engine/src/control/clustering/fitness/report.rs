@@ -1,18 +1,18 @@
-//! What a node tells its peers about how it fares.
+//! Defines the health report that a node gives to its peers.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// How a node fares.
+/// A node's health report.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::control::clustering) struct Report {
-    /// Whether it takes a share of the targets.
+    /// Whether the node takes a share of the targets.
     pub(super) is_scraping: bool,
-    /// Whether it takes none because it is worse off than its peers.
+    /// Whether the node takes no targets because it is less healthy than its peers.
     pub(super) is_unfit: bool,
-    /// By endpoint identity.
+    /// The results of the node's requests to each receiver, by endpoint identity.
     pub(super) receivers: BTreeMap<String, ReceiverReport>,
     pub(super) is_log_failing: bool,
     pub(super) targets_up: u64,
@@ -20,11 +20,13 @@ pub(in crate::control::clustering) struct Report {
     pub(super) is_crash_looping: bool,
     /// The clustered jobs by id.
     pub(super) jobs: BTreeMap<u64, JobReport>,
-    /// For each group of jobs, whether it is left out because the node that asks has the same.
+    /// For each group of jobs, whether it is left out of `jobs` because the requesting node has the
+    /// same discovery results for it.
     pub(super) omitted: Vec<bool>,
 }
 
-/// Jobs are compared in groups of about this size, so that a change in one sends few others along.
+/// Nodes compare their jobs by one hash per group, and send only the groups that differ. Groups
+/// have about this many jobs, so that one differing job causes few others to be sent.
 const JOBS_PER_GROUP: usize = 16;
 const GROUPS_MAX: usize = 256;
 
@@ -55,7 +57,8 @@ pub(super) struct JobReport {
 }
 
 impl Report {
-    /// A digest of each group of jobs, which is the same on all nodes for which the group is equal.
+    /// Splits the jobs into groups and returns a hash of each. Nodes with the same discovery
+    /// results for a group get the same hash.
     pub(super) fn digests(&self) -> Vec<u64> {
         self.digests_of((self.jobs.len() / JOBS_PER_GROUP).clamp(1, GROUPS_MAX))
     }
@@ -71,7 +74,8 @@ impl Report {
         digests
     }
 
-    /// Leaves out the groups of jobs that have these digests.
+    /// Leaves out each group of jobs whose hash matches the one in `digests`, because the
+    /// requesting node has the same results for it.
     pub(super) fn without_jobs_like(mut self, digests: &[u64]) -> Self {
         if !digests.is_empty() {
             let own = self.digests_of(digests.len());
@@ -82,7 +86,8 @@ impl Report {
         self
     }
 
-    /// Fills in the jobs that were left out because they equal those of `own`.
+    /// Completes a peer's report: copies from `own`, this node's report, the jobs that the peer
+    /// left out as identical.
     pub(super) fn with_jobs_of(mut self, own: &Self) -> Self {
         let omitted = std::mem::take(&mut self.omitted);
         if !omitted.is_empty() {

@@ -1,4 +1,4 @@
-//! Collects what one check of fitness needs from the shards and the peers.
+//! Collects the data for one health check of this node from the shards and the peers.
 
 use super::report::Report;
 use crate::control::clustering::gossip::GossipPeers;
@@ -12,9 +12,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one check.
 pub(in crate::control) struct Round {
-    /// Each shard's condition; `None` if one did not answer.
+    /// Each shard's health counters; `None` if a shard did not answer.
     pub(super) conditions: Option<Vec<Condition>>,
-    /// Whether enough peers were asked to judge by them.
+    /// Whether enough peers were asked to decide if this node has a fault.
     pub(super) is_full: bool,
     pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
 }
@@ -33,7 +33,7 @@ pub(super) async fn ask_peers(
     let ask = |(name, is_active): (Arc<str>, bool)| async move {
         let asked = requests::ask::<Report>(peers, &name, (request, &[]), ANSWER_TIMEOUT);
         let report = asked.await.ok().map(|report| report.with_jobs_of(own));
-        // An inactive node that does not answer has probably stopped.
+        // Leave out an inactive node that does not answer: it has probably stopped.
         (is_active || report.is_some()).then_some((name, report))
     };
     let asked = peers.running().await.into_iter().take(count).map(ask);

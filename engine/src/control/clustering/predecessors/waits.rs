@@ -1,4 +1,5 @@
-//! The table of pending waits for previous owners, and its file, `handovers.json`.
+//! Tracks which moved targets wait for their previous owners to send older samples, and saves that
+//! in `handovers.json`.
 
 use crate::api::cluster::peers::Mark;
 use crate::control::clustering::requests::Source;
@@ -15,7 +16,7 @@ use tracing::warn;
 /// The file's name in the storage directory.
 const FILE: &str = "handovers.json";
 
-/// The held targets of one shard, and where its log ended when they came.
+/// One shard's targets whose samples are held back, and where its log ended when they arrived.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Part {
     pub(super) targets: Arc<[u64]>,
@@ -33,10 +34,11 @@ impl Part {
     }
 }
 
-/// Targets that came from one log at one time.
+/// A group of targets that moved here together, and whose samples wait until one log of their
+/// previous owner is sent.
 #[derive(Debug, Clone)]
 pub(super) struct Wait {
-    /// The log that holds their older samples.
+    /// The previous owner's log, which holds the targets' older samples.
     pub(super) source: Source,
     /// The id under which the previous owner knows the move.
     pub(super) id: u64,
@@ -44,15 +46,16 @@ pub(super) struct Wait {
     pub(super) mark: Option<Mark>,
     /// The targets, indexed by shard.
     pub(super) parts: Vec<Part>,
-    /// Whether the node has crashed and not answered since.
+    /// Whether the previous owner has crashed and not answered since.
     pub(super) is_after_crash: bool,
-    /// Identifies the wait to the shards.
+    /// The id by which messages to the shards refer to this wait.
     pub(super) number: u64,
     pub(super) since: Instant,
     pub(super) answered_at: Instant,
     /// The previous owner is not asked before this time.
     pub(super) ask_from: Instant,
-    /// A crashed node is waited for until this time, even if the receivers work.
+    /// Until this time, samples are held back for a crashed previous owner even if the receivers
+    /// work.
     pub(super) patient_until: Instant,
 }
 
@@ -79,7 +82,7 @@ impl Wait {
     }
 }
 
-/// A wait in the file. Older releases ignore the last two fields.
+/// A `Wait` as it is saved in `handovers.json`. Older releases ignore the last two fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Saved {
     #[serde(default)]
@@ -92,10 +95,11 @@ struct Saved {
     is_after_crash: bool,
 }
 
-/// The content of the file, by node name.
+/// The content of `handovers.json`: the waits, by the name of the node that they wait for.
 type File = BTreeMap<String, Vec<Saved>>;
 
-/// The pending waits of one log.
+/// For one log, the groups of moved targets whose samples are held back until their previous owners
+/// have sent older ones.
 #[derive(Debug)]
 pub(super) struct Waits {
     path: PathBuf,
@@ -107,7 +111,8 @@ pub(super) struct Waits {
 #[derive(Debug, Default)]
 struct Table {
     waits: Vec<Wait>,
-    /// The sources that have a polling task, and the means to wake it.
+    /// The previous owners' logs that have a polling task, each with the `Notify` that wakes the
+    /// task.
     polled: HashMap<Source, Arc<Notify>>,
     last_number: u64,
 }
@@ -188,14 +193,14 @@ impl Waits {
         self.table().waits.retain(|wait| wait.number != number);
     }
 
-    /// Copies of the chosen waits.
+    /// Copies of the waits that match `is_chosen`.
     pub(super) fn select(&self, is_chosen: impl Fn(&Wait) -> bool) -> Vec<Wait> {
         let table = self.table();
         let chosen = table.waits.iter().filter(|wait| is_chosen(wait));
         chosen.cloned().collect()
     }
 
-    /// Changes the chosen waits, and returns whether there were any.
+    /// Changes the waits that match `is_chosen`, and returns whether there were any.
     pub(super) fn change(
         &self,
         is_chosen: impl Fn(&Wait) -> bool,
@@ -219,7 +224,8 @@ impl Waits {
         Some(table.polled.entry(source.clone()).or_default().clone())
     }
 
-    /// Whether nothing waits for `source` any more. Its task must then end.
+    /// Whether no samples wait for the log `source` any more. If so, the task that polls that log
+    /// must end.
     pub(super) fn end_polling_if_done(&self, source: &Source) -> bool {
         let mut table = self.table();
         let is_done = table.waits.iter().all(|wait| wait.source != *source);

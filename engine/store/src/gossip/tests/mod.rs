@@ -1,4 +1,4 @@
-//! Tests the stores of several nodes over links in memory that can be cut.
+//! Tests the stores of several nodes over an in-memory network that can be partitioned.
 
 mod resets;
 mod threads;
@@ -16,9 +16,10 @@ struct Net {
     nodes: Mutex<BTreeMap<Arc<str>, mpsc::Sender<StoreQuestion>>>,
     /// Each node's side of a network partition.
     sides: Mutex<BTreeMap<Arc<str>, u8>>,
-    /// The voters as a side sees them; all nodes by default.
+    /// For each side of a partition, the nodes that it counts towards a quorum; all nodes by
+    /// default.
     counted: Mutex<BTreeMap<u8, BTreeSet<Arc<str>>>>,
-    /// Nodes that refuse entries from others.
+    /// Nodes that refuse to store what other nodes send them.
     deaf: Mutex<BTreeSet<Arc<str>>>,
 }
 
@@ -84,7 +85,7 @@ impl Links for TestLinks {
 }
 
 impl Net {
-    /// Adds a node that answers requests but runs no rounds.
+    /// Adds a node that answers requests but runs no anti-entropy rounds.
     fn add_quiet(self: &Arc<Self>, name: &str) -> Arc<Shared> {
         let (sender, questions) = mpsc::channel(64);
         let (me, net) = (Arc::from(name), self.clone());
@@ -181,7 +182,7 @@ async fn a_side_without_a_majority_takes_nothing_and_catches_up_when_healed() {
     c.until("caught up", has("x", "2")).await;
     c.until("connected", |state| state.is_connected).await;
     assert_eq!(*c.read().await.unwrap(), *a.read().await.unwrap());
-    // A new node gets all of it.
+    // A new node receives all stored configurations.
     let d = net.add("d");
     d.until("a new node", has("y", "1")).await;
 }
@@ -198,7 +199,8 @@ async fn the_higher_of_two_concurrent_writes_wins() {
         matches!(halves, Err(StoreError::NotConnected(_))),
         "neither half is a majority"
     );
-    // Each half counts only its own nodes as voters, like two separate clusters that later merge.
+    // Each half of the partition counts only its own nodes towards a quorum, like two separate
+    // clusters that later merge.
     let side = |names: [&str; 2]| names.into_iter().map(Arc::from).collect();
     let counted = BTreeMap::from([(0, side(["a", "b"])), (1, side(["c", "d"]))]);
     *net.counted.lock().unwrap() = counted;
@@ -292,7 +294,7 @@ fn ages_and_members_outlive_a_start() {
         ..Members::default()
     };
     disk.complete(&mut both(), 1_000);
-    // These writes cause a compaction.
+    // These large writes make the store compact its file.
     for text in ["2", "3"] {
         let large = text.repeat(2 << 20);
         write(&mut disk, &[put("large", &large)]).unwrap();

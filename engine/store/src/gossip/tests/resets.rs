@@ -1,4 +1,5 @@
-//! Tests how a replica behaves after a reset or a start, before it has matched a peer.
+//! Tests how a replica behaves after startup or after being discarded as stale, until it has
+//! matched a peer's replica.
 
 use super::*;
 
@@ -25,7 +26,7 @@ async fn what_was_found_stale_is_forgotten_once() {
     assert_eq!(node.names(), ["new"]);
     let stale = net.disks.open("a.stale");
     assert!(stale.configs.by_name.contains_key("old"));
-    // Votes from before the reset are void.
+    // Syncs made before the replica was reset no longer count towards a majority.
     let members = node.members().await.unwrap();
     assert_eq!(node.catch_up(&members).await, Ok(1));
     assert!(node.disk.lock().unwrap().check_generation(0).is_err());

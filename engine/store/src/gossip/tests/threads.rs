@@ -18,7 +18,7 @@ struct Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // If the mailbox is full, the thread ends with the test's runtime.
+        // If the gossip thread's queue is full, the thread ends with the test's runtime instead.
         let _ = self.thread.mailbox.try_send(ToGossip::Stop);
     }
 }
@@ -82,7 +82,7 @@ impl Member {
         }
     }
 
-    /// Retries a put until a majority is there.
+    /// Stores a configuration, retrying until a majority of the nodes is available.
     async fn put(&self, name: &str, text: &str) {
         let time_limit = std::time::Instant::now() + Duration::from_secs(60);
         while let Err(error) = self.store.put(name, text).await {

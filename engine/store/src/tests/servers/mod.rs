@@ -102,7 +102,7 @@ fn client(server: &Server) -> Box<dyn kv::protocol::Server> {
     crate::server(&settings(server.store())).unwrap().unwrap()
 }
 
-/// Whether the store is connected and has this text.
+/// Returns a predicate: the store is connected, and configuration `name` has the content `text`.
 fn has(name: &str, text: &str) -> impl Fn(&StoreState) -> bool {
     move |state| state.is_connected && testing::has(name, text)(state)
 }
@@ -394,7 +394,7 @@ async fn with_tls_the_certificate_counts() {
         tls: Some(tls),
         ..etcd_settings(&[server.port])
     };
-    // The server's certificate serves as the authority and as the client's certificate.
+    // The server's self-signed certificate is also used as the CA and as the client certificate.
     let right = || EtcdTls {
         ca_path: Some(server.certificate()),
         cert_path: Some(server.certificate()),

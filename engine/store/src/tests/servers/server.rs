@@ -22,9 +22,9 @@ pub(super) struct Server {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Etcd,
-    /// With a self-signed certificate, which its clients need too.
+    /// An etcd with a self-signed certificate, which its clients must present too.
     EtcdTls,
-    /// With access control, which lets only `CONSUL_TOKEN` in.
+    /// A Consul with access control, which accepts only `CONSUL_TOKEN`.
     Consul,
 }
 

@@ -112,8 +112,9 @@ fn source(
     Ok(("static_configs".to_owned(), group.into_node()))
 }
 
-/// Prometheus sets `label` to `preset` before relabelling. Alloy sets it to `wanted` afterwards,
-/// if it is empty. Adds rules that give Alloy's result where the two can differ.
+/// Prometheus sets `label` to `preset` before relabelling, whereas Alloy sets it to `wanted` after
+/// relabelling if it is still empty. Where the results can differ, this adds relabelling rules that
+/// reproduce Alloy's.
 fn defer_default(rules: &mut Vec<Node>, label: &str, preset: &str, wanted: &str) {
     let (mut must_clear, mut may_be_empty) = (preset != wanted, false);
     for rule in rules.iter().filter_map(Mapping::of) {

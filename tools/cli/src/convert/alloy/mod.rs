@@ -122,7 +122,8 @@ fn convert_clustering(scrapes: &mut [Scrape<'_>], report: &mut Report) {
     }
 }
 
-/// Deals with a block that is not part of a converted pipeline.
+/// Handles a block that is not part of a converted pipeline: suggests flags for it, or reports that
+/// it is left out.
 fn convert_remaining<'a>(components: &mut Components<'a>, block: &'a Block) {
     match block.name.as_str() {
         _ if components.used.contains(block.id.as_str()) => {}

@@ -4,8 +4,8 @@ use super::settings::{Components, is_concat};
 use super::syntax::{Block, Expression};
 use ringscrape_engine::config::yaml::Node;
 
-/// The `discovery.relabel` or `prometheus.relabel` components on a path, in the order in which they
-/// apply.
+/// The `discovery.relabel` or `prometheus.relabel` components between a scrape block and one of its
+/// target sources or receivers, in the order in which they apply.
 #[derive(Clone, Default)]
 pub(super) struct Chain<'a>(Vec<&'a Block>);
 
@@ -41,7 +41,8 @@ impl<'a> Chain<'a> {
 /// A target source or receiver, and the relabelling components between it and the scrape block.
 pub(super) type Path<'a> = (&'a Expression, Chain<'a>);
 
-/// The paths from literal targets and discovery components to `scrape`.
+/// The target sources of `scrape` (literal targets and discovery components), each with the
+/// relabelling components in between.
 pub(super) fn sources<'a>(
     components: &Components<'a>,
     scrape: &'a Block,
@@ -53,7 +54,7 @@ pub(super) fn sources<'a>(
     Ok(paths)
 }
 
-/// The paths from `scrape` to its receivers.
+/// The receivers that `scrape` forwards to, each with the relabelling components in between.
 pub(super) fn receivers<'a>(
     components: &Components<'a>,
     scrape: &'a Block,
@@ -61,7 +62,8 @@ pub(super) fn receivers<'a>(
     follow(components, scrape, "forward_to", "prometheus.relabel")
 }
 
-/// Follows the attribute `link` through lists and through components named `relabel`.
+/// Follows the references in the attribute named by `link`, through lists and through components of
+/// the kind named by `relabel`.
 fn follow<'a>(
     components: &Components<'a>,
     start: &'a Block,

@@ -22,9 +22,11 @@ pub(super) struct Scrape<'a> {
 /// One `prometheus.remote_write` component.
 struct Writer<'a> {
     block: &'a Block,
-    /// The distinct IDs of the scrape components that forward to this writer.
+    /// The distinct IDs of the scrape components that forward to this `prometheus.remote_write`
+    /// component.
     senders: Vec<&'a str>,
-    /// The distinct relabelling chains in front of this writer; at least one.
+    /// The distinct sequences of relabelling components that lead to this `prometheus.remote_write`
+    /// component; at least one.
     chains: Vec<Chain<'a>>,
 }
 
@@ -80,7 +82,8 @@ pub(super) fn assemble<'a>(components: &mut Components<'a>, scrapes: Vec<Scrape<
         for job in scrape.jobs.iter_mut().filter(|_| is_routed) {
             let mark = set_label(Mapping::default(), ROUTE_LABEL, &scrape.block.id);
             job.append("relabel_configs", vec![mark.clone()]);
-            // Metric relabelling may have removed the route label, so set it again.
+            // Metric relabelling may have removed the label by which endpoints select this job's
+            // series, so set it again.
             if job.get("metric_relabel_configs").is_some() {
                 job.append("metric_relabel_configs", vec![mark]);
             }
@@ -121,7 +124,8 @@ fn writers<'a>(scrapes: &[Scrape<'a>]) -> Vec<Writer<'a>> {
     writers
 }
 
-/// Rules that keep the series of `senders` and remove the route label.
+/// Rules that keep only the series of the scrape components in `senders`, and remove the label that
+/// names the component.
 fn select(senders: &[&str]) -> Vec<Node> {
     let ids: Vec<String> = senders.iter().map(|id| regex_syntax::escape(id)).collect();
     let keep = matching(ROUTE_LABEL, &ids.join("|")).with("action", text("keep"));
@@ -131,15 +135,16 @@ fn select(senders: &[&str]) -> Vec<Node> {
     ]
 }
 
-/// Builds the `remote_write` entries of one writer, with `rules` placed before each entry's own.
+/// Builds the `remote_write` entries of one `prometheus.remote_write` component, with `rules`
+/// placed before each entry's own.
 fn endpoints_of(mut writer: Mapping, rules: &[Node]) -> Vec<Node> {
     let mut endpoints = Vec::new();
     for mut endpoint in writer.take_list("endpoints").iter().filter_map(Mapping::of) {
         endpoint.set_default("send_exemplars", "true");
         let own = endpoint.take_list("write_relabel_configs");
         endpoint.append("write_relabel_configs", [rules, &own].concat());
-        // Copy the writer's remaining, unconverted keys, so that the configuration parser reports
-        // them.
+        // Copy the remaining, unconverted keys of the `prometheus.remote_write` component, so that
+        // the configuration parser reports them.
         for entry in writer.entries() {
             endpoint.set(&entry.key, entry.node.clone());
         }
@@ -154,7 +159,7 @@ fn relabel_in_jobs<'a>(components: &mut Components<'a>, scrape: &mut Scrape<'a>)
     };
     if others.iter().any(|(_, other)| other != chain) {
         let reason =
-            "its samples are relabelled in several ways: write `write_relabel_configs` for each";
+            "its receivers need different relabelling: give each its own `write_relabel_configs`";
         components.report.lost(&scrape.block.place, reason);
         for job in &mut scrape.jobs {
             job.mark_unconverted("forward_to", text(reason));

@@ -27,7 +27,7 @@ const REPEATED: [(&str, &str); 5] = [
     ("selectors", "selectors"),
     ("write_relabel_config", "write_relabel_configs"),
 ];
-/// Keys that also have a `KEY_file` form.
+/// Keys whose value can instead be read from a file named by `KEY_file`.
 const FILE_KEYS: [&str; 8] = [
     "username",
     "password",
@@ -38,7 +38,8 @@ const FILE_KEYS: [&str; 8] = [
     "cert",
     "key",
 ];
-/// Attributes that link components; `pipeline` follows them.
+/// Attributes that link components to each other. The `pipeline` module follows them, so they are
+/// not converted as settings.
 const LINKS: [&str; 2] = ["targets", "forward_to"];
 const NOT_NEEDED: [&str; 3] = ["max_cache_size", "cache_ttl", "honor_metadata"];
 

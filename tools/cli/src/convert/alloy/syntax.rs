@@ -31,7 +31,7 @@ pub(super) enum Expression {
     Object(Vec<(String, Expression)>),
     Call(String, Vec<Expression>),
     Sum(Vec<Expression>),
-    /// Any other operator, or an index.
+    /// An expression that is not evaluated: one with an unsupported operator, or with an index.
     Computed,
 }
 

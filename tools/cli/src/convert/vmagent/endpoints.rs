@@ -108,7 +108,8 @@ fn add_rules(
     report: &mut Report,
 ) -> Result<(), String> {
     let common = flags.take("remoteWrite.relabelConfig");
-    // Unlike other flags, a single value of this one is for the first URL only.
+    // If `-remoteWrite.urlRelabelConfig` has a single value, it applies only to the first URL. For
+    // the other `-remoteWrite.*` flags, a single value applies to all URLs.
     let own = flags.take_array("remoteWrite.urlRelabelConfig");
     let mut labels = Vec::new();
     for label in flags

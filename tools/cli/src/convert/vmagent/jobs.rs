@@ -8,10 +8,12 @@ use ringscrape_engine::api::configs::yaml_text;
 use ringscrape_engine::config::{files_matching, parse_duration_ms};
 use std::path::Path;
 
-/// vmagent allows these in `global` too, and applies them before a job's own.
+/// The keys that hold relabelling rules. vmagent allows them in `global` too, and applies those
+/// rules before a job's own.
 const RULE_KEYS: [&str; 2] = ["relabel_configs", "metric_relabel_configs"];
 
-/// Keys of a job that are removed, each with the reason.
+/// The keys of a scrape job that cannot be converted and are removed, each with the reason shown to
+/// the user.
 const LOST_KEYS: [(&str, &str); 5] = [
     (
         "series_limit",
@@ -37,7 +39,8 @@ const LOST_LABELS: [&str; 4] = [
     "__tenant_id__",
 ];
 
-/// Kinds of discovery whose `-promscrape.KINDSDCheckInterval` is their `refresh_interval`.
+/// The service discovery kinds for which vmagent's flag `-promscrape.<kind>SDCheckInterval`
+/// converts to `refresh_interval`.
 const POLLED_KINDS: &str = "azure consul digitalocean dns docker dockerswarm ec2 eureka file gce \
     hetzner http kuma marathon nomad openstack ovhcloud puppetdb vultr";
 
@@ -70,7 +73,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
     for entry in file.entries() {
         report.lost(
             &format!("{path}:{}: `{}`", entry.key_at.line, entry.key),
-            "vmagent does not use it either",
+            "this key is ignored, as it is by vmagent",
         );
     }
     if !folder.as_os_str().is_empty() {
@@ -123,7 +126,8 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     let name = job.text("job_name").unwrap_or_default().to_owned();
     let place = |key: &str| format!("`{key}` of job {name:?}");
     job.set_default("honor_timestamps", "false");
-    // vmagent does not look at `Content-Type`.
+    // vmagent ignores the `Content-Type` of a response, so set a fallback protocol to accept the
+    // same targets.
     job.set_default("fallback_scrape_protocol", "PrometheusText0.0.4");
     cap_timeout(&mut job, global);
     for (key, reason) in LOST_KEYS {
