@@ -15,7 +15,7 @@ impl Incarnation {
     /// back.
     ///
     /// # Errors
-    /// The file cannot be read or written.
+    /// The file cannot be read, or cannot be written for another reason than a full disk.
     pub(super) fn begin(storage_path: &Path, now_ms: i64) -> Result<(Self, u64), GossipError> {
         let path = storage_path.join("incarnation");
         let before = match std::fs::read_to_string(&path) {
@@ -28,7 +28,13 @@ impl Incarnation {
         let now = u64::try_from(now_ms).unwrap_or_default();
         let this = Self { path };
         let incarnation = before.saturating_add(1).max(now).max(1);
-        this.store(incarnation)?;
+        match this.write(incarnation) {
+            // The node has to run in order to send its backlog, which frees the disk.
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+                tracing::warn!(%error, "cannot save this node's incarnation number");
+            }
+            result => result.map_err(|error| failed("write", &this.path, &error))?,
+        }
         Ok((this, incarnation))
     }
 
@@ -37,14 +43,15 @@ impl Incarnation {
     /// # Errors
     /// The file cannot be written.
     pub(super) fn store(&self, incarnation: u64) -> Result<(), GossipError> {
+        (self.write(incarnation)).map_err(|error| failed("write", &self.path, &error))
+    }
+
+    fn write(&self, incarnation: u64) -> std::io::Result<()> {
         let new = self.path.with_extension("new");
-        let write = || {
-            let mut file = std::fs::File::create(&new)?;
-            writeln!(file, "{incarnation}")?;
-            file.sync_all()?;
-            std::fs::rename(&new, &self.path)
-        };
-        write().map_err(|error| failed("write", &self.path, &error))
+        let mut file = std::fs::File::create(&new)?;
+        writeln!(file, "{incarnation}")?;
+        file.sync_all()?;
+        std::fs::rename(&new, &self.path)
     }
 }
 
@@ -59,6 +66,13 @@ fn failed(action: &'static str, path: &Path, error: &std::io::Error) -> GossipEr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_starts_on_a_full_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/full", folder.path().join("incarnation.new")).unwrap();
+        assert_eq!(Incarnation::begin(folder.path(), 1_000).unwrap().1, 1_000);
+    }
 
     #[test]
     fn it_only_rises() {

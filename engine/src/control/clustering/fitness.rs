@@ -298,7 +298,7 @@ impl Fitness {
             let mut faults = judge::faults(&own, &peers);
             faults.retain(|fault| !(has_budgets && matches!(fault, Fault::Receiver(_))));
             let is_settled = |id: &JobId, one: &mut Doubted| {
-                let is_clear = !faults.contains(&Fault::Discovery(id.0, Symptom::Shrunk));
+                let is_clear = !judge::is_shrink_contradicted(&own, &peers, id.0);
                 one.clear_rounds = if one.is_asked && is_clear {
                     one.clear_rounds + 1
                 } else {

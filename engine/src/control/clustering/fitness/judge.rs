@@ -152,6 +152,21 @@ pub(super) fn can_relay(own: &Report, peer: &Report, identity: &str) -> bool {
     failing_ms >= FAILING_MS && is_working && has_worked_since
 }
 
+/// Whether at least half of the nodes that know a job discover more than twice as many of its
+/// targets as this node. Unlike for a fault, nodes that do not scrape count too: they know the
+/// targets.
+pub(super) fn is_shrink_contradicted(own: &Report, peers: &[Option<&Report>], id: u64) -> bool {
+    let Some(job) = own.jobs.get(&id) else {
+        return false;
+    };
+    let all = peers.iter().flatten().filter_map(|peer| peer.jobs.get(&id));
+    let known = all.filter(|one| one.hash == job.hash && one.has_answered && !one.is_failing);
+    let objecting = known
+        .clone()
+        .filter(|one| one.discovered > 2 * job.discovered);
+    2 * objecting.count() > known.count()
+}
+
 fn are_most_targets_down(own: &Report) -> bool {
     own.targets_down >= TARGETS_DOWN_MIN && own.targets_down >= 4 * own.targets_up
 }
@@ -273,6 +288,19 @@ mod tests {
             assert!(allows(&[Some(&lacking), Some(&well)]));
             assert!(!allows(&[Some(&lacking), Some(&leaving), None]));
         }
+    }
+
+    #[test]
+    fn an_unfit_peer_contradicts_an_empty_discovery_too() {
+        let empty = report(|one| job(one).discovered = 0);
+        let unfit = report(|one| (one.is_scraping, one.is_unfit) = (false, true));
+        assert!(is_shrink_contradicted(&empty, &[Some(&unfit), None], 7));
+        assert!(!is_shrink_contradicted(
+            &empty,
+            &[Some(&unfit), Some(&empty)],
+            7
+        ));
+        assert!(!is_shrink_contradicted(&empty, &[], 7));
     }
 
     #[test]
