@@ -3,9 +3,9 @@
 //! Each must stay below 100 ms on one core.
 //!
 //! - `put` is a whole request without HTTP and the store's I/O. `first put` follows a bulk load.
-//! - `reshard` is the control loop's work when a tenth of the nodes joins or leaves, once on
-//!   agreement and once when the change takes effect.
-//! - `read` parses all configurations, and `arrive` is the control loop's work after that.
+//! - `reshard` reassigns the targets when a tenth of the nodes joins or leaves: once when all nodes
+//!   have confirmed the change, and once when it takes effect.
+//! - `read` parses all configurations, and `arrive` applies the parsed configurations.
 
 use std::hint::black_box;
 

@@ -25,7 +25,7 @@ pub(crate) static KIND: Kind = Kind {
             key("password", Type::Secret, "").doc("The user's password."),
             key("domain_name", Type::Text, "").doc("Domain of user and project."),
             key("domain_id", Type::Text, "").doc("The domain's id, instead of its name."),
-            key("project_name", Type::Text, "").doc("The scope of the login."),
+            key("project_name", Type::Text, "").doc("The name of the project to log in to."),
             key("project_id", Type::Text, "").doc("The project's id, instead of its name."),
             key("application_credential_name", Type::Text, "")
                 .doc("Instead of a password; needs a user."),

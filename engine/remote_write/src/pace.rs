@@ -74,8 +74,8 @@ pub struct Pace {
 #[derive(Debug, Clone, Copy, Default)]
 struct Round {
     answers: u32,
-    /// The sum, over the accepted requests, of each request's latency divided by the highest
-    /// latency that does not count as slow.
+    /// The sum of `latency / threshold` over the accepted requests, where the threshold is the
+    /// highest latency that does not count as slow.
     shares: f64,
     taken: u32,
     /// Whether the number of requests in flight reached its limit.

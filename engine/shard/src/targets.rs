@@ -237,8 +237,8 @@ impl Targets {
         let rescheduled = entry.slots != slots;
         entry.slots = slots;
         let back = entry.lifecycle.is_removed();
-        // Scrapes scheduled while a target was removed do not count as missed, unless a crashed
-        // node should have made them.
+        // When a removed target returns, the scrapes that were due in its absence do not count as
+        // missed, unless it is taken over from a crashed node.
         let first_ms = match (rescheduled || back) && !own.after_crash {
             true => own.from_ms.max(now_ms),
             false => own.from_ms,

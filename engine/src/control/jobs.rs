@@ -102,8 +102,8 @@ impl Jobs {
         self.replace(before, configured, BTreeSet::new(), now_ms)
     }
 
-    /// Replaces the jobs with the indexes in `before` by `configured`. Checks the target limit of
-    /// the stored configurations that define these jobs, and of those named in `configs`.
+    /// Removes the jobs at the indexes in `before` and adds `configured`. Then checks the target
+    /// limit of each stored configuration that defines one of them or is listed in `configs`.
     fn replace(
         &mut self,
         mut before: BTreeSet<usize>,

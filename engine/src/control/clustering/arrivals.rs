@@ -196,8 +196,8 @@ impl Arrivals {
                 keys.push(new.key.0);
             }
         }
-        // Record the end of the logs before holding anything back here, so that no two nodes wait
-        // for each other.
+        // Record this node's log ends before holding back the incoming targets. Otherwise two nodes
+        // that swap targets could each wait for the other to finish sending.
         if !ended_here.is_empty() {
             task::spawn(self.marks.record(ended_here).await);
         }

@@ -130,8 +130,8 @@ impl Fitness {
         (self.findings.confirmed()).any(|fault| *fault == Fault::CrashLoop)
     }
 
-    /// Whether this node has left at least one job to its peers, and every job whose discovery has
-    /// not answered is among those.
+    /// Whether this node has given up at least one job, and every job that has no discovery result
+    /// yet.
     pub(super) fn has_given_up_silent(&self, jobs: &Jobs) -> bool {
         let given_up = self.given_up();
         let mut silent = jobs.found().filter(|job| !job.has_answered);
