@@ -12,6 +12,8 @@ use std::time::Duration;
 /// The request to which a node replies with a [`NodeFitness`] in JSON.
 pub const QUESTION: &[u8] = b"\"Fitness\"";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A member without targets that has been silent for this long has stopped, and is not asked.
+const HEARD_MS: i64 = 300_000;
 
 /// The health of each node of a cluster. Nodes that do not answer, or run an older release, are
 /// absent.
@@ -53,7 +55,12 @@ pub(super) async fn list(State(context): State<Context>) -> Result<Response, Res
     // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets
     // looks the same.
     let members = view.members.iter();
-    let members = members.filter(|member| member.state != MemberState::Dead);
+    let is_heard = |at_ms: i64| view.now_ms - at_ms < HEARD_MS;
+    let members = members.filter(|member| match member.state {
+        MemberState::Dead => false,
+        MemberState::Terminating => member.is_self || member.last_contact_ms.is_some_and(is_heard),
+        _ => true,
+    });
     let asked = members.map(|member| fitness_of(&*peers, &member.name));
     let answers = futures_util::future::join_all(asked).await;
     let nodes = answers.into_iter().flatten().collect();
