@@ -53,6 +53,10 @@ mod tests {
     fn other_encodings_are_named_with_their_line() {
         let error = decode(b"a: b\nc: \xe4\n").unwrap_err();
         assert!(error.starts_with("line 2 is not UTF-8"), "{error}");
-        assert!(decode(b"\xff\xfea\0b").unwrap_err().contains("damaged"));
+        assert!(
+            decode(b"\xff\xfea\0b")
+                .unwrap_err()
+                .contains("is not valid UTF-16")
+        );
     }
 }
