@@ -46,7 +46,7 @@ fn the_survivor_counts_unscraped_targets_and_takes_them_by_command() {
     let testbed = Testbed::new(SIZE, &Place::Loopback);
     let mut nodes = three(&testbed, &["--cluster.forget-after=0"]);
     for (name, reason) in [
-        ("a", "was asked"),
+        ("a", "received this command"),
         ("b", "still answers"),
         ("x", "no member"),
     ] {

@@ -99,8 +99,9 @@ impl Server {
             hosts.iter().all(IpAddr::is_loopback),
             "BUG: {hosts:?} is not only loopback"
         );
-        let listeners = (0..50)
-            .find_map(|_| bind_all(hosts, port).ok())
+        // A child process that is being spawned holds copies of closed sockets until it has
+        // started.
+        let listeners = crate::wait::within(Duration::from_secs(5), || bind_all(hosts, port).ok())
             .unwrap_or_else(|| panic!("cannot listen on {hosts:?} port {port}"));
         let shared = Arc::new(Shared {
             handler: Box::new(handler),
