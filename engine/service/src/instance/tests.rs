@@ -110,7 +110,10 @@ fn rules_are_bounded_in_number_and_size() {
         |rules: &str| format!("scrape_configs: [{{job_name: j, relabel_configs: [{rules}]}}]");
     good(&job(&rule.repeat(500)));
     let problems = bad(&job(&rule.repeat(501)));
-    assert!(problems[0].contains("at most 500 rules"), "{problems:?}");
+    assert!(
+        problems[0].contains("at most 500 relabelling rules"),
+        "{problems:?}"
+    );
     let large = "{source_labels: [a], regex: '(\\pL{500}){2}', action: drop}";
     assert!(
         bad(&job(large))[0].contains("regex"),
