@@ -4,7 +4,7 @@
 //! No check visits all members, and none can fail because of what a peer sends.
 
 use super::State;
-use crate::member::Member;
+use crate::member::{Member, Stage};
 use crate::now::Now;
 
 /// Facts about the past that only the invariant checks read.
@@ -12,10 +12,9 @@ use crate::now::Now;
 pub(super) struct History {
     /// This node's incarnation at the last check.
     incarnation: u64,
-    /// Whether the table has ever rejected an entry that this node wrote, because it had expired,
-    /// the table was full or the incarnation was beyond its limit. Peers can cause such a
-    /// rejection. The entry under this node's name may then be missing, outdated or written by
-    /// another process.
+    /// Whether the table has ever rejected an entry that this node wrote, because its
+    /// incarnation or version was beyond the limit. Peers can cause such a rejection. The entry
+    /// under this node's name may then be outdated or written by another process.
     has_rejected_write: bool,
 }
 
@@ -105,9 +104,10 @@ impl State {
             return;
         }
         let was_agreed = old.next.as_ref().filter(|next| next.is_agreed);
+        // An inactive state is dated anew before it expires.
+        let is_kept = |stage: &Stage| *stage == new.now || !stage.is_active && !new.now.is_active;
         debug_assert!(
-            was_agreed
-                .is_none_or(|next| next.stage.from_ms <= now.unix_ms && next.stage == new.now),
+            was_agreed.is_none_or(|next| next.stage.from_ms <= now.unix_ms && is_kept(&next.stage)),
             "BUG: an agreed change was withdrawn"
         );
         // An agreed change that lies in the future must have been proposed first. Changes of a node

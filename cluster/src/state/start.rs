@@ -7,10 +7,10 @@
 
 use super::crashes::{DeathTimes, INTERIM_MS};
 use super::messages::{Cluster, Delta, Summary};
-use super::table::Put;
+use super::table::{Put, is_outdated};
 use super::{Death, Event, Refusal, State};
 use crate::limits::is_incarnation;
-use crate::member::{Founder, Member, Stage};
+use crate::member::{Founder, Member, Planned, Stage};
 use crate::now::Now;
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -417,13 +417,22 @@ impl State {
         }
     }
 
-    /// Puts this node's entry into the table.
-    pub(super) fn write(&mut self, member: Member, now: Now) {
+    /// Puts this node's entry into the table. If a full table has no room for it, the node stays
+    /// unpublished, so that `start_step` tries again.
+    pub(super) fn write(&mut self, mut member: Member, now: Now) {
+        // No table accepts an entry that has been inactive for long, so date its state to now.
+        if is_outdated(&member, now.unix_ms) {
+            let in_force = |next: &mut Planned| next.is_agreed && next.stage.from_ms <= now.unix_ms;
+            member.now = (member.next.take_if(in_force)).map_or(member.now, |next| next.stage);
+            member.now.from_ms = now.unix_ms;
+        }
         if cfg!(debug_assertions) {
             self.check_write(&member, now);
         }
         let put = self.table.put(Arc::new(member), now.unix_ms);
-        if put == Put::Known {
+        if self.table.member(&self.own.name).is_none() {
+            return;
+        } else if put == Put::Known {
             self.history.note_rejected_write();
         }
         if put == Put::Matters || !self.start.is_published {

@@ -392,7 +392,7 @@ pub(super) fn is_over(crash: &Crash, now_ms: i64) -> bool {
 }
 
 /// Whether a member has been inactive for so long that its entry has expired.
-fn is_outdated(member: &Member, now_ms: i64) -> bool {
+pub(super) fn is_outdated(member: &Member, now_ms: i64) -> bool {
     let stage = member.stage_at(now_ms);
     let comes = member.next.as_ref().is_some_and(|next| {
         next.stage.is_active && next.stage.from_ms.saturating_add(KEEP_MS) > now_ms

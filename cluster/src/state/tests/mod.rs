@@ -7,6 +7,7 @@ mod faults;
 mod forged;
 mod forgetting;
 mod network;
+mod rejections;
 mod starts;
 mod tables;
 
