@@ -10,6 +10,8 @@
 
 mod compat;
 pub mod exchange;
+#[doc(hidden)]
+pub mod fitness;
 #[cfg(test)]
 mod fixtures;
 pub mod fuzz;

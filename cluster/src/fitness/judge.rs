@@ -15,7 +15,7 @@ const TARGETS_DOWN_MIN: u64 = 10;
 
 /// A way in which a node is worse off than its peers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fault {
+pub enum Fault {
     /// The node cannot send to the endpoint with this identity.
     Receiver(String),
     /// The node cannot write its log.
@@ -30,7 +30,7 @@ pub(super) enum Fault {
 
 /// How a node's discovery differs from that of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Symptom {
+pub enum Symptom {
     /// The node's discovery has never answered.
     Silent,
     /// The node's discovery finds fewer than half as many targets as its peers' does.
@@ -43,9 +43,9 @@ pub(super) enum Symptom {
 
 impl Fault {
     /// The values of the `cause` metric label, which says why a node has given up targets.
-    pub(super) const CAUSES: [&str; 5] = ["receiver", "log", "targets", "crash_loop", "discovery"];
+    pub const CAUSES: [&str; 5] = ["receiver", "log", "targets", "crash_loop", "discovery"];
 
-    pub(super) fn cause(&self) -> &'static str {
+    pub fn cause(&self) -> &'static str {
         match self {
             Self::Receiver(_) => "receiver",
             Self::Log => "log",
@@ -139,7 +139,7 @@ impl Cover {
 }
 
 /// Whether the receiver has answered `peer` after it stopped answering this node.
-pub(super) fn can_relay(own: &Report, peer: &Report, identity: &str) -> bool {
+pub fn can_relay(own: &Report, peer: &Report, identity: &str) -> bool {
     let (Some(own), Some(peer)) = (own.receivers.get(identity), peer.receivers.get(identity))
     else {
         return false;
@@ -150,6 +150,18 @@ pub(super) fn can_relay(own: &Report, peer: &Report, identity: &str) -> bool {
     let has_worked_since = worked_ms_ago.saturating_add(FAILING_MS / 2) < failing_ms;
     let is_working = peer.hash == own.hash && peer.failing_ms.is_none();
     failing_ms >= FAILING_MS && is_working && has_worked_since
+}
+
+/// The peer through which to send to a receiver that it reaches and this node does not. The
+/// `present` one is kept if it still can.
+pub fn choose_relay<'a, N: PartialEq>(
+    (own, peers): (&Report, &'a [(N, Option<Report>)]),
+    identity: &str,
+    present: Option<&N>,
+) -> Option<&'a N> {
+    let is_able = |peer: &Report| can_relay(own, peer, identity);
+    let able = (peers.iter()).filter(|(_, report)| report.as_ref().is_some_and(is_able));
+    (able.map(|(name, _)| name)).min_by_key(|name| Some(*name) != present)
 }
 
 /// Whether at least half of the nodes that know a job discover more than twice as many of its

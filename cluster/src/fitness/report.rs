@@ -7,22 +7,22 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// A node's health report.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::control::clustering) struct Report {
+pub struct Report {
     /// Whether the node takes a share of the targets.
-    pub(super) is_scraping: bool,
+    pub is_scraping: bool,
     /// Whether the node takes no targets because it is less healthy than its peers.
-    pub(super) is_unfit: bool,
+    pub is_unfit: bool,
     /// The results of the node's requests to each receiver, by endpoint identity.
-    pub(super) receivers: BTreeMap<String, ReceiverReport>,
-    pub(super) is_log_failing: bool,
-    pub(super) targets_up: u64,
-    pub(super) targets_down: u64,
-    pub(super) is_crash_looping: bool,
+    pub receivers: BTreeMap<String, ReceiverReport>,
+    pub is_log_failing: bool,
+    pub targets_up: u64,
+    pub targets_down: u64,
+    pub is_crash_looping: bool,
     /// The clustered jobs by id.
-    pub(super) jobs: BTreeMap<u64, JobReport>,
+    pub jobs: BTreeMap<u64, JobReport>,
     /// For each group of jobs, whether it is left out of `jobs` because the requesting node has the
     /// same discovery results for it.
-    pub(super) omitted: Vec<bool>,
+    pub omitted: Vec<bool>,
 }
 
 /// Nodes compare their jobs by one hash per group, and send only the groups that differ. Groups
@@ -32,34 +32,34 @@ const GROUPS_MAX: usize = 256;
 
 /// The results of a node's direct requests to one receiver.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct ReceiverReport {
+pub struct ReceiverReport {
     /// The hash of the endpoint's settings.
-    pub(super) hash: u64,
+    pub hash: u64,
     /// For how long every request has failed.
-    pub(super) failing_ms: Option<u64>,
-    pub(super) worked_ms_ago: Option<u64>,
+    pub failing_ms: Option<u64>,
+    pub worked_ms_ago: Option<u64>,
 }
 
 /// What a node's discovery has found for one job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct JobReport {
+pub struct JobReport {
     /// The hash of the job's settings.
-    pub(super) hash: u64,
-    pub(super) has_answered: bool,
+    pub hash: u64,
+    pub has_answered: bool,
     /// Whether a source of the job reports an error.
-    pub(super) is_failing: bool,
+    pub is_failing: bool,
     /// Whether the node has given up its share of the job.
-    pub(super) is_given_up: bool,
+    pub is_given_up: bool,
     /// The number of targets before relabelling.
-    pub(super) discovered: u64,
+    pub discovered: u64,
     /// A digest of the targets after relabelling.
-    pub(super) digest: u64,
+    pub digest: u64,
 }
 
 impl Report {
     /// Splits the jobs into groups and returns a hash of each. Nodes with the same discovery
     /// results for a group get the same hash.
-    pub(super) fn digests(&self) -> Vec<u64> {
+    pub fn digests(&self) -> Vec<u64> {
         self.digests_of((self.jobs.len() / JOBS_PER_GROUP).clamp(1, GROUPS_MAX))
     }
 
@@ -76,7 +76,7 @@ impl Report {
 
     /// Leaves out each group of jobs whose hash matches the one in `digests`, because the
     /// requesting node has the same results for it.
-    pub(super) fn without_jobs_like(mut self, digests: &[u64]) -> Self {
+    pub fn without_jobs_like(mut self, digests: &[u64]) -> Self {
         if !digests.is_empty() {
             let own = self.digests_of(digests.len());
             self.omitted = own.iter().zip(digests).map(|(a, b)| a == b).collect();
@@ -88,7 +88,7 @@ impl Report {
 
     /// Completes a peer's report: copies from `own`, this node's report, the jobs that the peer
     /// left out as identical.
-    pub(super) fn with_jobs_of(mut self, own: &Self) -> Self {
+    pub fn with_jobs_of(mut self, own: &Self) -> Self {
         let omitted = std::mem::take(&mut self.omitted);
         if !omitted.is_empty() {
             let same = own

@@ -196,7 +196,7 @@ impl Clustering {
             leave,
             self.joining.due(),
             self.arrivals.due(),
-            self.fitness.due,
+            self.fitness.due(),
         ];
         timers
             .into_iter()

@@ -1,9 +1,9 @@
 //! Collects the data for one health check of this node from the shards and the peers.
 
-use super::report::Report;
 use crate::control::clustering::gossip::GossipPeers;
 use crate::control::clustering::requests::{self, Request};
 use futures_util::future::join_all;
+use ringscrape_cluster::fitness::{Asking, Report};
 use ringscrape_shard::orders::Condition;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(in crate::control) struct Round {
     /// Each shard's health counters; `None` if a shard did not answer.
     pub(super) conditions: Option<Vec<Condition>>,
-    /// Whether enough peers were asked to decide if this node has a fault.
-    pub(super) is_full: bool,
+    pub(super) asked: Asking,
     pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
 }
 

@@ -1,0 +1,13 @@
+//! Decides whether a node is clearly less healthy than its peers, and which targets it gives up.
+//!
+//! Nodes exchange a `report`; `judge` finds the faults in a node's own; `findings` waits until a
+//! fault has lasted; `checks` paces all this. The engine and the simulator supply the I/O.
+
+mod checks;
+mod findings;
+mod judge;
+mod report;
+
+pub use checks::{Asking, Checks};
+pub use judge::{Fault, Symptom, can_relay, choose_relay};
+pub use report::{JobReport, ReceiverReport, Report};
