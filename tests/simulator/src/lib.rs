@@ -11,6 +11,8 @@
 //! - `director`, `faults`, `actions`: scheduling and applying changes and faults.
 //! - `simulation`: the event loop.
 //! - `figures`, `trace`, `notes`: the results.
+//! - `traffic`: the bytes between nodes in steady state.
+//! - `drill`: a second simulation, with discovery, logs, senders and a receiver.
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +22,7 @@ mod assigned;
 mod clock;
 mod costs;
 mod director;
+pub mod drill;
 mod faults;
 mod figures;
 mod judge;
@@ -34,6 +37,7 @@ mod simulation;
 mod streams;
 pub mod time;
 mod trace;
+mod traffic;
 mod views;
 mod world;
 
@@ -41,3 +45,4 @@ pub use figures::{Durations, Figures};
 pub use network::Links;
 pub use shape::{Round, Shape};
 pub use simulation::{Breach, Simulation};
+pub use traffic::{Traffic, steady_traffic};

@@ -2,7 +2,9 @@
 
 #![forbid(unsafe_code)]
 
-use clap::{Parser, ValueEnum};
+mod seeds;
+
+use clap::{Parser, Subcommand, ValueEnum};
 use ringscrape_simulator::time::{MILLI, SECOND, text};
 use ringscrape_simulator::{Links, Round, Shape, Simulation};
 use std::io::Write as _;
@@ -19,8 +21,10 @@ The last one needs 7 GiB and some ten minutes of one core.";
 
 /// Runs a simulated cluster and prints its measurements. The same flags give the same run.
 #[derive(Debug, Parser)]
-#[command(version, after_help = EXAMPLES)]
+#[command(version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 struct Flags {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The seed of all random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -73,6 +77,12 @@ struct Flags {
     agree_within_s: u64,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Runs five nodes with discovery, logs and senders under overlapping faults, for many seeds.
+    Drill(seeds::Seeds),
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Quality {
     /// A fast, lossless local network.
@@ -86,6 +96,9 @@ const FAULTS: u32 = 20;
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
+    if let Some(Command::Drill(seeds)) = &flags.command {
+        return seeds.run();
+    }
     let simulation = Simulation::new(shape(&flags));
     let mut shown = Instant::now();
     let result = simulation.run(|at, figures| {

@@ -180,7 +180,7 @@ impl Simulation {
         Ok(self.figures)
     }
 
-    fn handle(&mut self, happening: Happening) {
+    pub(crate) fn handle(&mut self, happening: Happening) {
         match happening {
             Happening::Alarm(node, life) => self.alarm(node, life),
             Happening::Datagram(from, to, bytes) => self.datagram(from, to, bytes),

@@ -45,6 +45,12 @@ impl<E> Queue<E> {
         let ((at, _), event) = self.events.pop_first()?;
         Some((at, event))
     }
+
+    /// Removes and returns the earliest event, unless it comes after `until`.
+    pub fn take_until(&mut self, until: Micros) -> Option<(Micros, E)> {
+        let ((at, _), _) = self.events.first_key_value()?;
+        (*at <= until).then(|| self.take())?
+    }
 }
 
 impl<E> Default for Queue<E> {

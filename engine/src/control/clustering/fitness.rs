@@ -84,7 +84,10 @@ impl Fitness {
 
     /// See [`Checks::admit`].
     pub(super) fn admit(&mut self, update: JobUpdate, before: Option<usize>) -> Option<JobUpdate> {
-        let (id, counts) = (JobId::new(&update.job_name), (before, discovered(&update.groups)));
+        let (id, counts) = (
+            JobId::new(&update.job_name),
+            (before, discovered(&update.groups)),
+        );
         (self.checks).admit((id, update), counts, clock::monotonic_ms())
     }
 
@@ -179,7 +182,12 @@ impl Fitness {
             self.choose_relays(&own, &round);
         }
         let before = BTreeSet::from_iter(self.checks.faults().cloned());
-        (self.checks).conclude(round.asked, (&own, &peers), has_budgets, clock::monotonic_ms());
+        (self.checks).conclude(
+            round.asked,
+            (&own, &peers),
+            has_budgets,
+            clock::monotonic_ms(),
+        );
         self.log_changes(&before, jobs);
     }
 

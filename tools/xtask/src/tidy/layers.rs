@@ -46,7 +46,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("ringscrape", "wal model config engine load"),
     ("micro", "base wal cluster engine"),
     ("tests", "wal cluster"),
-    ("simulator", "cluster assignment"),
+    ("simulator", "base cluster assignment"),
     ("xtask", ""),
 ];
 

@@ -1,0 +1,173 @@
+//! Models a node's control loop: applies discovery updates and timelines, and proposes the state
+//! that the real health checks allow.
+
+use super::job::Change;
+use super::node::{Phase, Update};
+use super::plan::Kind;
+use super::shard::{Io, Shard};
+use super::targets::{EMPTY, JOBS, job_id};
+use super::{Drill, Ms, SECOND, now};
+use crate::network::NodeId;
+use ringscrape_cluster::member::JobVersion;
+use ringscrape_cluster::state::DesiredState;
+
+/// How long a starting node waits for discovery before it joins anyway.
+const DISCOVERY_TIMEOUT_MS: Ms = 60 * SECOND;
+
+impl Drill {
+    /// Calls into a node's shard.
+    pub(super) fn on_shard(&mut self, id: NodeId, action: impl FnOnce(&mut Shard, &mut Io<'_>)) {
+        let are_targets_up = self.fault(Kind::Unreachable, id).is_none();
+        let node = &mut self.nodes[id];
+        let mut io = Io {
+            node: id,
+            now_ms: self.now_ms,
+            are_targets_up,
+            log: &mut node.logs[0],
+            books: &mut self.books,
+        };
+        action(&mut node.shard, &mut io);
+    }
+
+    pub(super) fn control(&mut self, id: NodeId) {
+        let has_timeline = self.nodes[id].apply_ms <= self.now_ms;
+        if has_timeline {
+            self.apply_timeline(id);
+        }
+        let has_polled = self.nodes[id].discover_ms <= self.now_ms;
+        if has_polled {
+            self.discover(id);
+        }
+        self.end_unclaimed(id);
+        if self.check_health(id) || has_timeline || has_polled {
+            for update in self.nodes[id].checks.take_confirmed() {
+                self.apply_targets(id, update);
+            }
+            self.propose(id);
+            self.count_gap(id);
+        }
+        self.send_handovers(id);
+    }
+
+    fn apply_timeline(&mut self, id: NodeId) {
+        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let timeline = node.state.timeline().clone();
+        node.apply_ms = timeline.next_change_ms(now_ms).unwrap_or(Ms::MAX);
+        let before = std::mem::replace(&mut node.applied, timeline.clone());
+        let mut change = Change::default();
+        for job in &mut node.jobs {
+            job.reconcile((&timeline, Some(&before)), now_ms, &mut change);
+        }
+        self.hold_orphans(id, &change, before.view_at(now_ms));
+        self.assign(id, change);
+    }
+
+    fn assign(&mut self, id: NodeId, change: Change) {
+        for (key, series) in &change.removed {
+            self.note(id, format_args!("removes {key:x}: {series:?}"));
+        }
+        for (target, own) in &change.added {
+            self.note(
+                id,
+                format_args!("assigns t{} {:x}: {own:?}", target.instance, target.key),
+            );
+        }
+        self.on_shard(id, |shard, io| {
+            (change.removed.into_iter()).for_each(|(key, series)| shard.remove(key, series, io));
+            (change.added.into_iter()).for_each(|(target, own)| shard.assign(target, own, io));
+        });
+    }
+
+    /// Reads the discovery source, which happens at least once a second.
+    fn discover(&mut self, id: NodeId) {
+        self.nodes[id].discover_ms = self.now_ms + self.random.between(200, 1_000) as Ms;
+        for job in 0..JOBS {
+            let fault = |kind| self.fault(kind, id).filter(|one| one.affects_job(job));
+            let list = match (fault(Kind::DiscoveryEmpty), fault(Kind::DiscoveryLate)) {
+                (_, Some(late)) if late.reports_errors() => continue,
+                (Some(_), _) => EMPTY,
+                (_, Some(_)) => self.nodes[id].listed[job],
+                _ => self.world.newest(),
+            };
+            let is_relabelled =
+                self.nodes[id].is_rolled && self.faults.iter().any(|one| one.relabels());
+            let node = &mut self.nodes[id];
+            node.listed[job] = list;
+            if node.discovered[job].replace(list) == Some(list) {
+                continue;
+            }
+            let targets = self.world.targets(list, job, is_relabelled);
+            let has_cluster = !node.applied.view_at(self.now_ms).members().is_empty();
+            let counts = (
+                has_cluster.then_some(node.jobs[job].version.found.len()),
+                targets.len(),
+            );
+            let update = (job_id(job), (job, targets));
+            if let Some(update) = node
+                .checks
+                .admit(update, counts, now(self.now_ms).monotonic_ms)
+            {
+                self.apply_targets(id, update);
+            }
+        }
+    }
+
+    fn apply_targets(&mut self, id: NodeId, (job, targets): Update) {
+        self.note(
+            id,
+            format_args!("finds {} targets of job {job}", targets.len()),
+        );
+        self.nodes[id].jobs[job].find(targets);
+        let (node, mut change) = (&mut self.nodes[id], Change::default());
+        node.jobs[job].reconcile((&node.applied, None), self.now_ms, &mut change);
+        self.assign(id, change);
+    }
+
+    pub(super) fn propose(&mut self, id: NodeId) {
+        let node = &mut self.nodes[id];
+        let silent = || {
+            (0..JOBS)
+                .filter(|job| !node.jobs[*job].has_answered)
+                .map(job_id)
+        };
+        let has_given_up =
+            node.before.scraping_until_ms.is_some() && node.checks.has_given_up(silent());
+        let has_waited = self.now_ms - node.started_ms >= DISCOVERY_TIMEOUT_MS;
+        node.has_joined = node.has_joined || has_waited || silent().next().is_none();
+        let is_willing = (node.has_joined || has_given_up) && node.phase == Phase::Running;
+        let versions = (0..JOBS).map(|job| JobVersion {
+            job: job_id(job),
+            config_hash: node.jobs[job].version.hash,
+            since_ms: node.started_ms,
+        });
+        let desired = DesiredState {
+            jobs: node.checks.fit_jobs(versions.collect()),
+            is_active: node.checks.is_active(is_willing),
+            weight: 1,
+            heavy: None,
+        };
+        if node.proposed.as_ref() != Some(&desired) {
+            let (is_active, jobs) = (desired.is_active, desired.jobs.len());
+            node.state.set_desired(desired.clone(), now(self.now_ms));
+            (node.proposed, node.has_news) = (Some(desired), true);
+            self.note(
+                id,
+                format_args!("desires active={is_active} with {jobs} jobs"),
+            );
+        }
+    }
+
+    /// Counts the slots that a node has missed between a crash and its return.
+    fn count_gap(&mut self, id: NodeId) {
+        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let is_scraping = node.has_joined && node.is_ready(now_ms);
+        let Some(from_ms) = node.gap_from_ms.take_if(|_| is_scraping) else {
+            return;
+        };
+        let assigned = node.jobs.iter().flat_map(|job| job.sent.values());
+        for (target, _) in assigned.filter(|(_, own)| own.from_ms <= now_ms) {
+            let slots = target.slots();
+            (self.books).count_missed(target, slots.number_at(now_ms) - slots.number_at(from_ms));
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Carries the messages between the nodes' real `State`s, and models the failure detector. The
+//! network loses some exchanges, and delays none.
+
+use super::node::{DETECTION_MS, Phase, id_of};
+use super::{Drill, Ms, STEP_MS, now};
+use crate::network::NodeId;
+use crate::process::name;
+use ringscrape_cluster::state::{Event, MemberState};
+
+/// How often a node probes a peer, and tries its join addresses.
+const PROBE_MS: Ms = DETECTION_MS / 4;
+/// The share of table exchanges that fail.
+const LOSS: f64 = 0.05;
+/// An inactive member counts as running if it was heard from within this time.
+const HEARD_MS: Ms = 30_000;
+
+impl Drill {
+    pub(super) fn gossip(&mut self, id: NodeId) {
+        let (now, node) = (now(self.now_ms), &mut self.nodes[id]);
+        if node.state.next_due_ms() <= now.monotonic_ms {
+            node.state.tick(now);
+            node.has_news = true;
+        }
+        if node.state.may_gossip() {
+            node.spoke = Some((node.state.incarnation(), self.now_ms));
+        }
+        let age_ms = self.now_ms - node.started_ms;
+        if age_ms % PROBE_MS < STEP_MS {
+            let others = self.nodes.len() - 1;
+            let peer = (id + 1 + (age_ms / PROBE_MS) as usize % others) % self.nodes.len();
+            match self.nodes[id].state.digest() {
+                0 => (0..=others).for_each(|peer| self.exchange(id, peer)),
+                _ => self.probe(id, peer),
+            }
+        }
+        if std::mem::take(&mut self.nodes[id].has_news) {
+            for (name, _) in self.nodes[id].state.to_exchange_with(now) {
+                self.exchange(id, id_of(&name));
+            }
+        }
+        self.take_events(id);
+    }
+
+    fn take_events(&mut self, id: NodeId) {
+        for event in self.nodes[id].state.take_events() {
+            let node = &mut self.nodes[id];
+            match &event {
+                Event::TimelineChanged => {
+                    node.apply_ms = Ms::MIN;
+                    continue;
+                }
+                Event::Crashed { name, .. } => self.note_crash(id, id_of(name)),
+                Event::Resumed { .. } => {
+                    node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
+                }
+                Event::Died { .. } => node.gap_from_ms = None,
+                _ => {}
+            }
+            self.note(id, format_args!("{event:?}"));
+        }
+        let node = &mut self.nodes[id];
+        node.shard.is_paused = node.state.is_standing_still();
+    }
+
+    fn speaks(&self, id: NodeId) -> bool {
+        self.nodes[id].is_up() && self.nodes[id].state.may_gossip()
+    }
+
+    /// Passes on the failure detector's verdicts, and sends a datagram to `peer` and back.
+    fn probe(&mut self, id: NodeId, peer: NodeId) {
+        if !self.speaks(id) {
+            return;
+        }
+        (0..self.nodes.len()).for_each(|other| self.detect(id, other));
+        if self.speaks(peer) {
+            self.contact(id, peer);
+            self.contact(peer, id);
+            if self.nodes[id].state.digest() != self.nodes[peer].state.digest() {
+                self.exchange(id, peer);
+            }
+        }
+    }
+
+    fn detect(&mut self, id: NodeId, peer: NodeId) {
+        let Some((incarnation, spoke_ms)) = self.nodes[peer].spoke.filter(|_| peer != id) else {
+            return;
+        };
+        let is_up = self.speaks(peer);
+        let silent_ms = self.now_ms - spoke_ms.max(self.nodes[id].started_ms);
+        let verdict = Some((incarnation, is_up));
+        if self.nodes[id].verdicts[peer] == verdict || !is_up && silent_ms < DETECTION_MS - PROBE_MS
+        {
+            return;
+        }
+        if is_up {
+            self.contact(peer, id);
+        }
+        let (now, node) = (now(self.now_ms), &mut self.nodes[id]);
+        (node.verdicts[peer], node.has_news) = (verdict, true);
+        match is_up {
+            true => node.state.up(&name(peer), incarnation, now),
+            false => node.state.down(&name(peer), incarnation, now),
+        }
+    }
+
+    /// Tells the peers' failure detectors that a node ends on purpose.
+    pub(super) fn say_goodbye(&mut self, id: NodeId) {
+        let incarnation = self.nodes[id].state.incarnation();
+        for peer in (0..self.nodes.len()).filter(|peer| *peer != id) {
+            if self.speaks(peer) {
+                let node = &mut self.nodes[peer];
+                node.verdicts[id] = Some((incarnation, false));
+                node.state.down(&name(id), incarnation, now(self.now_ms));
+            }
+        }
+    }
+
+    fn contact(&mut self, from: NodeId, to: NodeId) {
+        let Ok([from, to]) = self.nodes.get_disjoint_mut([from, to]) else {
+            return;
+        };
+        let (from, now) = (&from.state, now(self.now_ms));
+        (to.state).contact(
+            &from.own().name,
+            from.incarnation(),
+            from.digest(),
+            &from.followers(),
+            now,
+        );
+    }
+
+    /// Runs the four frames of a table exchange.
+    fn exchange(&mut self, asker: NodeId, answerer: NodeId) {
+        let Ok([a, b]) = self.nodes.get_disjoint_mut([asker, answerer]) else {
+            return;
+        };
+        if b.phase == Phase::Off || b.paused_ms.is_some() || self.random.chance(LOSS) {
+            return;
+        }
+        (a.has_news, b.has_news) = (true, true);
+        let (a, b, now) = (&mut a.state, &mut b.state, now(self.now_ms));
+        let of_a = a.summary(None, now);
+        let (delta, part) = b.answer(&of_a, &a.sketch());
+        let of_b = b.summary(Some(&of_a.name), now);
+        a.merge(delta, now);
+        a.heard(&of_b, Some(0), now);
+        let (delta, wants) = a.counter(&of_b, &part);
+        if wants.is_nothing() {
+            a.answered(0, now);
+        }
+        let of_a = a.summary(Some(&of_b.name), now);
+        b.merge(delta, now);
+        b.heard(&of_a, Some(0), now);
+        b.answered(0, now);
+        a.merge(b.requested(&of_a, &wants), now);
+        a.heard(&b.summary(Some(&of_a.name), now), Some(0), now);
+        a.answered(0, now);
+    }
+
+    /// The peers that a node believes to be running, in random order, each with whether it is
+    /// active.
+    pub(super) fn running(&mut self, id: NodeId) -> Vec<(NodeId, bool)> {
+        let members = self.nodes[id].state.snapshot(now(self.now_ms)).members;
+        let mut running = Vec::new();
+        for one in members {
+            let (peer, is_active) = (id_of(&one.member.name), one.state == MemberState::Active);
+            let is_heard = one
+                .last_contact_ms
+                .is_some_and(|at_ms| self.now_ms - at_ms < HEARD_MS);
+            if peer != id && (is_active || is_heard && one.state != MemberState::Dead) {
+                running.push((peer, is_active));
+            }
+        }
+        self.random.shuffle(&mut running);
+        running
+    }
+}

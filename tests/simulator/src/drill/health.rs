@@ -1,0 +1,121 @@
+//! Supplies the real health checks with measurements and the peers' reports, like the engine's
+//! `clustering/fitness.rs`.
+
+use super::node::Round;
+use super::plan::Kind;
+use super::targets::{JOBS, job_id};
+use super::{Drill, Ms, SECOND, now};
+use crate::network::NodeId;
+use ringscrape_cluster::fitness::{JobReport, ReceiverReport, Report, can_relay, choose_relay};
+
+const ENDPOINT: &str = "main";
+const ANSWER_TIMEOUT_MS: Ms = 2 * SECOND;
+
+impl Drill {
+    /// Begins or concludes a health check if that is due. Returns whether one was concluded.
+    pub(super) fn check_health(&mut self, id: NodeId) -> bool {
+        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        if let Some(round) = node.round.take_if(|round| round.over_ms <= now_ms) {
+            self.conclude(id, &round);
+            return true;
+        }
+        if node
+            .checks
+            .due_ms()
+            .is_some_and(|due_ms| due_ms <= now(now_ms).monotonic_ms)
+        {
+            self.begin_check(id);
+        }
+        false
+    }
+
+    fn report(&self, id: NodeId) -> Report {
+        let node = &self.nodes[id];
+        let ms_since = |at_ms: Ms| (self.now_ms - at_ms).unsigned_abs();
+        let receiver = ReceiverReport {
+            hash: 1,
+            failing_ms: node.link.failing_since_ms.map(ms_since),
+            worked_ms_ago: node.link.worked_ms.map(ms_since),
+        };
+        let errors = self
+            .fault(Kind::DiscoveryLate, id)
+            .filter(|one| one.reports_errors());
+        let jobs = (0..JOBS).map(|index| {
+            let job = &node.jobs[index];
+            let report = JobReport {
+                hash: job.version.hash,
+                has_answered: job.has_answered,
+                is_failing: errors.is_some_and(|one| one.affects_job(index)),
+                discovered: job.version.found.len() as u64,
+                digest: job.version.digest(),
+                ..JobReport::default()
+            };
+            (job_id(index).0, report)
+        });
+        node.checks.report(Report {
+            receivers: [(ENDPOINT.to_owned(), receiver)].into(),
+            is_crash_looping: node.is_crash_looping(self.now_ms),
+            jobs: jobs.collect(),
+            ..node.condition.clone()
+        })
+    }
+
+    fn begin_check(&mut self, id: NodeId) {
+        let own = self.report(id);
+        let asked = self.nodes[id]
+            .checks
+            .begin(&own, now(self.now_ms).monotonic_ms);
+        let (mut peers, mut over_ms) = (Vec::new(), self.now_ms);
+        let running = if asked.count > 0 {
+            self.running(id)
+        } else {
+            Vec::new()
+        };
+        for (peer, is_active) in running.into_iter().take(asked.count) {
+            if self.nodes[peer].is_serving() {
+                let sent = self.report(peer).without_jobs_like(&own.digests());
+                peers.push((peer, Some(sent.with_jobs_of(&own))));
+            } else if is_active {
+                peers.push((peer, None));
+            }
+            if self.nodes[peer].paused_ms.is_some() {
+                over_ms = self.now_ms + ANSWER_TIMEOUT_MS;
+            }
+        }
+        let mut reports = peers.iter().flat_map(|(_, report)| report);
+        if reports.any(|peer| can_relay(&own, peer, ENDPOINT)) {
+            self.post_directly(id);
+        }
+        self.nodes[id].round = Some(Round {
+            asked,
+            peers,
+            over_ms,
+        });
+    }
+
+    fn conclude(&mut self, id: NodeId, round: &Round) {
+        let is_disk_full = self.is_disk_full(id);
+        let node = &mut self.nodes[id];
+        (node.condition.targets_up, node.condition.targets_down) = node.shard.up_and_down();
+        node.condition.is_log_failing = is_disk_full;
+        let own = self.report(id);
+        let node = &mut self.nodes[id];
+        if round.asked.is_full {
+            let chosen = choose_relay((&own, &round.peers), ENDPOINT, node.link.through.as_ref());
+            node.link.through = chosen
+                .copied()
+                .filter(|_| node.link.failing_since_ms.is_some());
+        }
+        let peers = Vec::from_iter(round.peers.iter().map(|(_, report)| report.as_ref()));
+        let before = Vec::from_iter(node.checks.faults().cloned());
+        let now_ms = now(self.now_ms).monotonic_ms;
+        node.checks
+            .conclude(round.asked, (&own, &peers), false, now_ms);
+        let after = Vec::from_iter(node.checks.faults().cloned());
+        if after != before {
+            self.watch
+                .note_faults((id, node.started_ms), (&before, &after), self.now_ms);
+            self.note(id, format_args!("has the faults {after:?}"));
+        }
+    }
+}

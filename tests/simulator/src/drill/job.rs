@@ -1,0 +1,140 @@
+//! Turns one job's targets and the cluster's timeline into a shard's assignments. The engine's
+//! `Ownership` decides; the bookkeeping around it is modelled after `control/job.rs`.
+
+use super::Ms;
+use super::targets::{Target, job_id};
+use ringscrape_assignment::{Ending, JobVersions, OwnSlots, Ownership, SettingsVersion};
+use ringscrape_cluster::{PlacementKey, Timeline};
+use std::collections::BTreeMap;
+
+/// A job's settings and its targets. A process has one version, since none is reloaded.
+#[derive(Debug)]
+pub(super) struct Version {
+    pub(super) hash: u64,
+    /// Sorted by key.
+    pub(super) found: Vec<Target>,
+    placements: Vec<PlacementKey>,
+}
+
+impl Version {
+    fn index_of(&self, key: u64) -> Option<usize> {
+        self.found.binary_search_by_key(&key, |one| one.key).ok()
+    }
+
+    pub(super) fn has(&self, key: u64) -> bool {
+        self.index_of(key).is_some()
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        let keys = self.found.iter().map(|one| one.key ^ one.url);
+        keys.fold(0, u64::wrapping_add)
+    }
+}
+
+impl SettingsVersion for Version {
+    fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    fn is_clustered(&self) -> bool {
+        true
+    }
+
+    fn placement(&self, key: u64) -> Option<&PlacementKey> {
+        self.index_of(key).map(|index| &self.placements[index])
+    }
+
+    fn continues_series(&self, _: &Self, key: u64) -> bool {
+        self.has(key)
+    }
+}
+
+/// One job of a process.
+#[derive(Debug)]
+pub(super) struct Job {
+    index: usize,
+    pub(super) version: Version,
+    pub(super) has_answered: bool,
+    /// The assignments that the shard has, by key.
+    pub(super) sent: BTreeMap<u64, (Target, OwnSlots)>,
+}
+
+/// What the shard has to remove and to add.
+#[derive(Debug, Default)]
+pub(super) struct Change {
+    pub(super) removed: Vec<(u64, Ending)>,
+    pub(super) added: Vec<(Target, OwnSlots)>,
+}
+
+impl Job {
+    pub(super) fn new(index: usize, hash: u64) -> Self {
+        let version = Version {
+            hash,
+            found: Vec::new(),
+            placements: Vec::new(),
+        };
+        Self {
+            index,
+            version,
+            has_answered: false,
+            sent: BTreeMap::new(),
+        }
+    }
+
+    /// Applies a discovery update.
+    pub(super) fn find(&mut self, targets: Vec<Target>) {
+        self.has_answered = true;
+        self.version.placements = targets.iter().map(Target::placement).collect();
+        self.version.found = targets;
+    }
+
+    /// Appends to `change` what the shard needs to match `timeline`, which may just have replaced
+    /// `before`.
+    pub(super) fn reconcile(
+        &mut self,
+        (timeline, before): (&Timeline, Option<&Timeline>),
+        now_ms: Ms,
+        change: &mut Change,
+    ) {
+        let id = job_id(self.index);
+        let (of_job, of_before) = (timeline.of_job(id), before.map(|one| one.of_job(id)));
+        let ownership = Ownership {
+            timeline: Some(timeline),
+            before,
+            now_ms,
+        };
+        let job = JobVersions {
+            id,
+            versions: std::slice::from_ref(&self.version),
+            is_removed: false,
+            timeline: Some(&of_job),
+            before: of_before.as_ref(),
+        };
+        let mut known = std::mem::take(&mut self.sent);
+        known.retain(|_, (_, own)| own.until.as_ref().is_none_or(|until| until.at_ms > now_ms));
+        for target in &self.version.found {
+            let from_ms = known.get(&target.key).map(|(_, own)| own.from_ms);
+            let (Some(wanted), _) = ownership.own_slots(job, target.key, from_ms) else {
+                continue;
+            };
+            if known
+                .remove(&target.key)
+                .is_none_or(|(_, own)| own != wanted.slots)
+            {
+                change.added.push((*target, wanted.slots.clone()));
+            }
+            let own = OwnSlots {
+                after_crash: false,
+                ..wanted.slots
+            };
+            self.sent.insert(target.key, (*target, own));
+        }
+        for key in known.into_keys() {
+            let series = match self.version.has(key) {
+                true => Ending::ContinuedElsewhere,
+                false => Ending::Stale,
+            };
+            change.removed.push((key, series));
+        }
+    }
+}

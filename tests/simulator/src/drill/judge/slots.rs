@@ -1,0 +1,63 @@
+//! Checks that the nodes have counted the slots that none of them scraped.
+
+use super::{Limit, Watch};
+use crate::drill::books::Record;
+use crate::drill::plan::{Kind, WARM_MS};
+use crate::drill::targets::INTERVAL_MS;
+use crate::drill::{Drill, START_MS};
+
+impl Drill {
+    pub(super) fn check_slots(&self, watch: &mut Watch) {
+        let mut scrapes = vec![Vec::<&Record>::new(); self.world.lives.len()];
+        for record in self.books.records.iter().filter(|one| one.samples != 0) {
+            scrapes[record.target.instance].push(record);
+        }
+        let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
+        let crashes = (self.kills.len() + pauses.count()) as i64;
+        for (instance, scrapes) in scrapes.iter().enumerate() {
+            // The slots that were certainly missed, and those that may have been.
+            let (mut missed, mut doubtful, mut at_ms) = (0, 0, self.now_ms);
+            for pair in scrapes.windows(2) {
+                let (slots, [from_ms, to_ms]) = (
+                    pair[0].target.slots(),
+                    [0, 1].map(|at| pair[at].timestamp_ms),
+                );
+                let count = if pair[0].target.key == pair[1].target.key {
+                    slots.number_at(to_ms) - slots.number_at(from_ms) - 1
+                } else {
+                    // New labels shift the slots.
+                    doubtful += i64::from(to_ms - from_ms > INTERVAL_MS);
+                    (to_ms - from_ms) / INTERVAL_MS - 1
+                };
+                if count > 0 && to_ms > START_MS + WARM_MS {
+                    (missed, at_ms) = (missed + count, from_ms);
+                }
+            }
+            // Discovery takes time, so the slots just after an instance was added or before it was
+            // removed may count or not.
+            let life = self.world.lives[instance];
+            let end_ms = life
+                .removed_ms
+                .map_or(self.now_ms, |at_ms| at_ms + INTERVAL_MS);
+            let [first_ms, last_ms] = [scrapes.first(), scrapes.last()]
+                .map(|one| one.map_or(end_ms, |one| one.timestamp_ms));
+            doubtful += (first_ms - life.added_ms).max(0) / INTERVAL_MS
+                + (end_ms - last_ms).max(0) / INTERVAL_MS;
+            let counted = self.books.accounts[instance].missed as i64;
+            let (rule, off) = match counted < missed {
+                true => ("books: missed slots are not counted", missed - counted),
+                false => (
+                    "books: scraped slots are counted as missed",
+                    counted - missed - doubtful,
+                ),
+            };
+            if off > 0 {
+                watch.add(
+                    rule,
+                    (instance, at_ms),
+                    (off <= crashes).then_some(Limit::SlotsAfterCrash),
+                );
+            }
+        }
+    }
+}

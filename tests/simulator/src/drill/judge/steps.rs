@@ -1,0 +1,106 @@
+//! Checks that only sick nodes step back, that none flaps, and that at least half go on scraping.
+
+use super::Watch;
+use crate::drill::node::Phase;
+use crate::drill::plan::Kind;
+use crate::drill::targets::{JOBS, job_id};
+use crate::drill::{Drill, Ms, SECOND};
+use crate::network::NodeId;
+use ringscrape_cluster::fitness::Fault;
+
+/// A node that cannot reach its targets has to take them back to find out more. It may do so after
+/// this time.
+const RETRY_MS: Ms = 120 * SECOND;
+
+/// A process: its node, and when it was started.
+type Process = (NodeId, Ms);
+
+/// A process gives up targets for a fault that it did not have just before.
+#[derive(Debug)]
+pub(super) struct Step {
+    process: Process,
+    fault: Fault,
+    at_ms: Ms,
+}
+
+/// Whether two faults are the same, apart from the symptom of a job's discovery.
+fn is_same(a: &Fault, b: &Fault) -> bool {
+    a == b || matches!((a, b), (Fault::Discovery(a, _), Fault::Discovery(b, _)) if a == b)
+}
+
+impl Watch {
+    pub(in crate::drill) fn note_faults(
+        &mut self,
+        process: Process,
+        (before, after): (&[Fault], &[Fault]),
+        at_ms: Ms,
+    ) {
+        for (index, fault) in after.iter().enumerate() {
+            if !before
+                .iter()
+                .chain(&after[..index])
+                .any(|old| is_same(old, fault))
+            {
+                let fault = fault.clone();
+                self.steps.push(Step {
+                    process,
+                    fault,
+                    at_ms,
+                });
+            }
+        }
+    }
+
+    /// Whether the process gave up its targets as unreachable before this time.
+    pub(super) fn has_given_up_targets(&self, process: Process, before_ms: Ms) -> bool {
+        let mut steps = self.steps.iter();
+        steps.any(|one| {
+            one.process == process && one.fault == Fault::Targets && one.at_ms <= before_ms
+        })
+    }
+}
+
+impl Drill {
+    pub(super) fn check_steps(&self, watch: &mut Watch) {
+        let steps = std::mem::take(&mut watch.steps);
+        for (index, step) in steps.iter().enumerate() {
+            let (id, spot) = (step.process.0, (step.process.0, step.at_ms));
+            let kinds = match step.fault {
+                Fault::Receiver(_) => &[Kind::ReceiverOne][..],
+                Fault::Log => &[Kind::FullDisk],
+                Fault::Targets => &[Kind::Unreachable],
+                Fault::CrashLoop => &[Kind::CrashLoop],
+                Fault::Discovery(..) => &[Kind::DiscoveryEmpty, Kind::DiscoveryLate],
+            };
+            let causes = self
+                .faults
+                .iter()
+                .filter(|one| one.node == Some(id) && kinds.contains(&one.kind));
+            let causes = causes.filter(|one| one.from_ms <= step.at_ms).count();
+            let is_repeated = |old: &&Step| {
+                let is_retry = step.fault == Fault::Targets && step.at_ms - old.at_ms >= RETRY_MS;
+                old.process == step.process && is_same(&old.fault, &step.fault) && !is_retry
+            };
+            if causes == 0 {
+                watch.add("steps: a healthy node steps back", spot, None);
+            } else if steps[..index].iter().filter(is_repeated).count() >= causes {
+                watch.add("steps: a node flaps", spot, None);
+            }
+        }
+    }
+
+    pub(super) fn check_share_given_up(&mut self) {
+        let running = || self.nodes.iter().filter(|one| one.phase != Phase::Off);
+        for job in 0..JOBS {
+            let concerns =
+                |fault: &Fault| !matches!(fault, Fault::Discovery(id, _) if *id != job_id(job).0);
+            let count = running()
+                .filter(|one| one.checks.faults().any(concerns))
+                .count();
+            if 2 * count > running().count() {
+                self.watch
+                    .add("steps: most nodes give up a job", (job, self.now_ms), None);
+            }
+        }
+    }
+}

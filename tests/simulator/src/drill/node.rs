@@ -1,0 +1,217 @@
+//! Holds one node: what is on its disk, and the state of its process.
+
+use super::job::Job;
+use super::log::Log;
+use super::plan::NODES;
+use super::shard::{Last, Shard};
+use super::targets::{JOBS, ListId, Target};
+use super::{Ms, SECOND, now};
+use crate::network::NodeId;
+use crate::process::{address, name};
+use ringscrape_cluster::fitness::{Asking, Checks, Report};
+use ringscrape_cluster::state::{DesiredState, Own};
+use ringscrape_cluster::{State, Timeline};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The defaults of `--cluster.detection-time` and `--cluster.forget-after`.
+pub(super) const DETECTION_MS: Ms = 2 * SECOND;
+const FORGET_AFTER_MS: u64 = 45_000;
+/// A node is in a crash loop after this many crashes, until it has run for `STABLE_AFTER_MS`.
+const LOOP_CRASHES: usize = 3;
+const CRASHES_KEPT_MS: Ms = 300 * SECOND;
+const STABLE_AFTER_MS: Ms = 30 * SECOND;
+
+/// Where a process is between its start and its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Off,
+    Running,
+    /// It hands its targets over.
+    Leaving(Leaving),
+    /// Its control loop has ended. It sends its log until this time, and then moves it to a peer.
+    Stopping(Ms),
+}
+
+/// A planned leave in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Leaving {
+    pub(super) since_ms: Ms,
+    /// When the node lost its last target.
+    pub(super) sending_since_ms: Option<Ms>,
+    /// Since when the receiver counts as down.
+    pub(super) futile_since_ms: Option<Ms>,
+}
+
+/// The content of `runs.json`.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Runs {
+    pub(super) is_running: bool,
+    pub(super) crashes_ms: Vec<Ms>,
+    pub(super) scraping_until_ms: Option<Ms>,
+}
+
+/// The results of direct requests to the receiver, and the peer that is used instead.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    pub(super) failing_since_ms: Option<Ms>,
+    pub(super) worked_ms: Option<Ms>,
+    pub(super) through: Option<NodeId>,
+}
+
+/// The last scrapes of targets on their way to a new owner.
+#[derive(Debug)]
+pub(super) struct Handover {
+    pub(super) id: u64,
+    pub(super) to: NodeId,
+    pub(super) scrapes: Vec<Last>,
+    pub(super) since_ms: Ms,
+}
+
+/// A running health check.
+#[derive(Debug)]
+pub(super) struct Round {
+    pub(super) asked: Asking,
+    pub(super) peers: Vec<(NodeId, Option<Report>)>,
+    pub(super) over_ms: Ms,
+}
+
+/// A job's index and its targets.
+pub(super) type Update = (usize, Vec<Target>);
+
+/// A node. `logs`, `runs` and `listed` outlast its process.
+#[derive(Debug)]
+pub(super) struct Node {
+    /// Its own log, followed by the adopted ones.
+    pub(super) logs: Vec<Log>,
+    pub(super) runs: Runs,
+    /// The list that its discovery source serves for each job.
+    pub(super) listed: [ListId; JOBS],
+    /// When to start the process, if it is off.
+    pub(super) start_ms: Option<Ms>,
+    /// The incarnation under which it last gossiped, and when.
+    pub(super) spoke: Option<(u64, Ms)>,
+
+    pub(super) phase: Phase,
+    pub(super) paused_ms: Option<Ms>,
+    pub(super) started_ms: Ms,
+    /// Whether it has the configuration of the rollout.
+    pub(super) is_rolled: bool,
+    pub(super) before: Runs,
+    /// When the previous run crashed, until the slots missed since then are counted.
+    pub(super) gap_from_ms: Option<Ms>,
+
+    pub(super) state: State,
+    /// Whether `state` has had an input since it was asked whom to contact.
+    pub(super) has_news: bool,
+    /// The failure detector's last verdict on each node: an incarnation, and whether it is up.
+    pub(super) verdicts: [Option<(u64, bool)>; NODES + 1],
+    pub(super) applied: Arc<Timeline>,
+    pub(super) apply_ms: Ms,
+    pub(super) has_joined: bool,
+    pub(super) proposed: Option<DesiredState>,
+
+    /// The list that discovery last reported for each job.
+    pub(super) discovered: [Option<ListId>; JOBS],
+    pub(super) discover_ms: Ms,
+    pub(super) jobs: [Job; JOBS],
+    pub(super) shard: Shard,
+    pub(super) handovers: Vec<Handover>,
+    /// The handed-over targets that no job here has, and when to mark their series stale.
+    pub(super) unclaimed: VecDeque<(Ms, Last)>,
+    pub(super) link: Link,
+
+    pub(super) checks: Checks<Update>,
+    pub(super) round: Option<Round>,
+    /// The health counters of the last check.
+    pub(super) condition: Report,
+}
+
+impl Node {
+    /// A node with an empty disk, whose process would have been started now.
+    pub(super) fn new(id: NodeId, is_rolled: bool, seed: u64, now_ms: Ms) -> Self {
+        let own = Own {
+            name: name(id).into(),
+            gossip_address: address(id),
+            http_address: "".into(),
+            zone: "".into(),
+            software: "".into(),
+            incarnation: now_ms as u64,
+            detection_ms: DETECTION_MS as u64,
+            seed,
+            wait_for_size: 0,
+            wait_timeout_ms: 0,
+        };
+        let mut state = State::new(own, now(now_ms));
+        state.set_forget_after_ms(FORGET_AFTER_MS);
+        Self {
+            logs: vec![Log::empty()],
+            runs: Runs::default(),
+            listed: Default::default(),
+            start_ms: None,
+            spoke: None,
+            phase: Phase::Off,
+            paused_ms: None,
+            started_ms: now_ms,
+            is_rolled,
+            before: Runs::default(),
+            gap_from_ms: None,
+            applied: state.timeline().clone(),
+            state,
+            has_news: false,
+            verdicts: Default::default(),
+            apply_ms: Ms::MAX,
+            has_joined: false,
+            proposed: None,
+            discovered: Default::default(),
+            discover_ms: now_ms + (seed % 500) as Ms,
+            jobs: std::array::from_fn(|job| Job::new(job, 1 + u64::from(is_rolled))),
+            shard: Shard::default(),
+            handovers: Vec::new(),
+            unclaimed: VecDeque::new(),
+            link: Link::default(),
+            checks: Checks::new(false, now(now_ms).monotonic_ms),
+            round: None,
+            condition: Report::default(),
+        }
+    }
+
+    /// Starts this new process on the disk of the `old` one.
+    pub(super) fn start_after(&mut self, old: &Self) {
+        let now_ms = self.started_ms;
+        let logs = old.logs.iter().map(|log| log.reopened(log.id, now_ms));
+        (self.logs, self.listed, self.spoke) = (logs.collect(), old.listed, old.spoke);
+        (self.runs, self.before) = (old.runs.clone(), old.runs.clone());
+        let crashes_ms = &mut self.before.crashes_ms;
+        crashes_ms.extend(old.runs.is_running.then_some(now_ms));
+        crashes_ms.retain(|at_ms| now_ms - at_ms <= CRASHES_KEPT_MS);
+        self.checks = Checks::new(self.is_crash_looping(now_ms), now(now_ms).monotonic_ms);
+        self.phase = Phase::Running;
+    }
+
+    pub(super) fn is_crash_looping(&self, now_ms: Ms) -> bool {
+        self.before.crashes_ms.len() >= LOOP_CRASHES && now_ms - self.started_ms < STABLE_AFTER_MS
+    }
+
+    /// Whether the process runs and is not paused.
+    pub(super) fn is_up(&self) -> bool {
+        self.phase != Phase::Off && self.paused_ms.is_none()
+    }
+
+    /// Whether the process is up, and its control loop has not ended.
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_up() && !matches!(self.phase, Phase::Stopping(_))
+    }
+
+    /// Whether the node has its share of the targets.
+    pub(super) fn is_ready(&self, now_ms: Ms) -> bool {
+        let timeline = self.state.timeline();
+        self.phase != Phase::Off && timeline.view_at(now_ms).index_of(timeline.me()).is_some()
+    }
+}
+
+/// The node with this name.
+pub(super) fn id_of(name: &str) -> NodeId {
+    let digit = name.bytes().last().unwrap_or_default();
+    usize::from(digit - b'0')
+}

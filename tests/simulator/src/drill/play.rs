@@ -1,0 +1,99 @@
+//! Applies the planned faults to the nodes and the targets.
+
+use super::node::Phase;
+use super::plan::{Fault, Kind};
+use super::{Drill, Ms, SECOND, STEP_MS};
+use crate::network::NodeId;
+
+/// How long a rolling restart waits for a node to get ready.
+const PATIENCE_MS: Ms = 90 * SECOND;
+
+impl Drill {
+    /// The fault of this kind that affects the node now.
+    pub(super) fn fault(&self, kind: Kind, id: NodeId) -> Option<Fault> {
+        let affects = |one: &&Fault| one.kind == kind && one.node.is_none_or(|node| node == id);
+        let fault = self.faults.iter().find(affects).copied();
+        fault.filter(|one| (one.from_ms..one.to_ms).contains(&self.now_ms))
+    }
+
+    pub(super) fn play(&mut self) {
+        for index in 0..self.faults.len() {
+            let fault = self.faults[index];
+            if (fault.from_ms..=fault.to_ms).contains(&self.now_ms) {
+                self.apply(index, fault);
+            }
+        }
+        for id in 0..self.nodes.len() {
+            let node = &self.nodes[id];
+            if node.phase == Phase::Off && node.start_ms.is_some_and(|at_ms| at_ms <= self.now_ms) {
+                self.start(id);
+            }
+        }
+    }
+
+    fn apply(&mut self, index: usize, fault: Fault) {
+        let (now_ms, id) = (self.now_ms, fault.node.unwrap_or_default());
+        let (is_first, is_last) = (now_ms == fault.from_ms, now_ms == fault.to_ms);
+        let node = &mut self.nodes[id];
+        match fault.kind {
+            // Late discovery has an effect only if the targets change.
+            Kind::Targets | Kind::DiscoveryLate if is_first => {
+                self.world.change(&mut self.random, now_ms);
+                (self.books.accounts).resize(self.world.lives.len(), Default::default());
+            }
+            Kind::Join if is_first => node.start_ms = Some(now_ms),
+            Kind::Leave => {
+                node.start_ms = None;
+                self.terminate(id);
+                if is_last && self.nodes[id].phase != Phase::Off {
+                    self.faults[index].to_ms += STEP_MS;
+                }
+            }
+            Kind::Kill | Kind::KillForGood if is_first => {
+                node.start_ms = (fault.kind == Kind::Kill).then_some(fault.to_ms);
+                self.kills.push((id, now_ms));
+                self.kill(id);
+            }
+            Kind::CrashLoop
+                if (now_ms - fault.from_ms) % (3 * SECOND + (fault.detail % 8) as Ms * SECOND)
+                    == 0 =>
+            {
+                node.start_ms = Some(now_ms + 300);
+                self.kills.push((id, now_ms));
+                self.kill(id);
+            }
+            Kind::Pause if is_first && node.is_up() => node.paused_ms = Some(now_ms),
+            Kind::Pause if is_last => node.paused_ms = None,
+            Kind::Rollout => {
+                if self.roll() && is_last {
+                    self.faults[index].to_ms += STEP_MS;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Restarts the next node with the old configuration, once the one before is ready. Returns
+    /// whether the rolling restart goes on.
+    fn roll(&mut self) -> bool {
+        if let Some((id, since_ms)) = self.restarting {
+            let node = &self.nodes[id];
+            let is_gone = node.phase != Phase::Running && node.start_ms.is_none();
+            let is_done = is_gone || node.is_rolled && node.is_ready(self.now_ms);
+            if !is_done && self.now_ms - since_ms < PATIENCE_MS {
+                return true;
+            }
+        }
+        let mut nodes = self.nodes.iter();
+        let next =
+            nodes.position(|one| one.phase == Phase::Running && one.is_up() && !one.is_rolled);
+        self.restarting = next.map(|id| (id, self.now_ms));
+        if let Some(id) = next {
+            self.nodes[id].start_ms = Some(self.now_ms);
+            self.terminate(id);
+        }
+        self.nodes
+            .iter()
+            .any(|one| one.phase != Phase::Off && !one.is_rolled)
+    }
+}

@@ -1,0 +1,80 @@
+//! Runs the simulated drill for a range of seeds on several threads, and prints what went wrong.
+
+use clap::Args;
+use ringscrape_simulator::drill::{self, Limit, Outcome};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
+
+/// Which seeds to run.
+#[derive(Debug, Args)]
+pub(crate) struct Seeds {
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    seed: u32,
+    /// The number of seeds.
+    #[arg(long, default_value_t = 1)]
+    seeds: u32,
+    /// The number of threads [default: one for each core].
+    #[arg(long)]
+    threads: Option<NonZeroUsize>,
+    /// Print all that the nodes did.
+    #[arg(long)]
+    verbose: bool,
+}
+
+impl Seeds {
+    pub(crate) fn run(&self) -> ExitCode {
+        let threads = self.threads.or(std::thread::available_parallelism().ok());
+        let threads = threads.map_or(1, NonZeroUsize::get);
+        let seeds = u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds);
+        let run_share = |index| {
+            let share = seeds.clone().skip(index).step_by(threads);
+            Vec::from_iter(share.map(|seed| drill::run(seed, self.verbose)))
+        };
+        let mut outcomes: Vec<Outcome> = std::thread::scope(|scope| {
+            let running =
+                Vec::from_iter((0..threads).map(|index| scope.spawn(move || run_share(index))));
+            let ended = running.into_iter().map(|thread| thread.join());
+            ended
+                .flat_map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
+        });
+        outcomes.sort_by_key(|outcome| outcome.seed);
+        let written = std::io::stdout().write_all(self.summary(&outcomes).as_bytes());
+        match written.is_ok() && outcomes.iter().all(Outcome::has_passed) {
+            true => ExitCode::SUCCESS,
+            false => ExitCode::FAILURE,
+        }
+    }
+
+    fn summary(&self, outcomes: &[Outcome]) -> String {
+        let (mut text, mut limits) = (String::new(), BTreeMap::<Limit, Vec<u64>>::new());
+        for outcome in outcomes {
+            if self.verbose || !outcome.has_passed() {
+                let _ = write!(text, "{outcome}");
+            }
+            for limit in &outcome.limits {
+                limits.entry(*limit).or_default().push(outcome.seed);
+            }
+        }
+        for (limit, seeds) in limits {
+            let first = &seeds[..seeds.len().min(3)];
+            let _ = writeln!(
+                text,
+                "known limit {limit:?}: {} seeds, first {first:?}",
+                seeds.len()
+            );
+        }
+        let failed = outcomes.iter().filter(|one| !one.has_passed()).count();
+        let records: usize = outcomes.iter().map(|one| one.records).sum();
+        let _ = writeln!(
+            text,
+            "{} seeds, {records} records, {failed} seeds failed",
+            outcomes.len()
+        );
+        text
+    }
+}
