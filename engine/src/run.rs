@@ -87,7 +87,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             .shards
             .unwrap_or_else(|| shards_default(&cores))
             .max(1);
-        let former: Arc<[OldShardLog]> = storage.former_logs(shard_count)?.into();
+        let former = storage.former_logs(shard_count, options.cluster.is_some())?;
+        let former: Arc<[OldShardLog]> = former.into();
         let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);
         let connections_max = connections_max(shard_count);
         // Pause scraping after a stall of half the failure detection time, the earliest at which

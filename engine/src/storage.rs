@@ -11,7 +11,9 @@ use tracing::{info, warn};
 const SHARDS_MAX: usize = 4096;
 /// The version of the mapping of targets to shards (`shard_of`). Raise it when the mapping changes,
 /// so that logs written with the old one are sent first.
-const SHARING: u32 = 2;
+const SHARING: u32 = 3;
+/// The version in which the key of every target included its URL.
+const SHARING_BY_URL: u32 = 2;
 /// The name prefix of directories that hold the logs of a run with a different shard count.
 const GENERATION_PREFIX: &str = "former-";
 
@@ -126,9 +128,16 @@ impl Storage {
     /// shard count changes, a target may move to another log while its old one is still unsent. So
     /// the old directories are set aside, to be sent before the new ones.
     ///
+    /// With `keeps_url_keys`, logs in which target keys include the URL stay in use. That suits a
+    /// cluster node, which changes the keys by handovers, and a process that only sends.
+    ///
     /// # Errors
     /// The saved shard count cannot be read or written, or a directory cannot be moved.
-    pub(crate) fn former_logs(&self, shard_count: usize) -> Result<Vec<OldShardLog>, StorageError> {
+    pub(crate) fn former_logs(
+        &self,
+        shard_count: usize,
+        keeps_url_keys: bool,
+    ) -> Result<Vec<OldShardLog>, StorageError> {
         let wal = self.path.join("wal");
         let file = wal.join("shards");
         std::fs::create_dir_all(&wal).map_err(io("create", &wal))?;
@@ -136,7 +145,9 @@ impl Storage {
         let mut is_same = false;
         let before = match std::fs::read_to_string(&file) {
             Ok(text) => {
-                is_same = text.trim() == present;
+                let is_by_url = text.trim() == format!("{shard_count} {SHARING_BY_URL}");
+                is_same =
+                    text.trim() == present || is_by_url && (keeps_url_keys || shard_count == 1);
                 Some(parse_shard_count(&text).map_err(io("parse", &file))?)
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -300,7 +311,7 @@ mod tests {
             }
         };
         let former = |shards| {
-            let logs = storage.former_logs(shards).unwrap();
+            let logs = storage.former_logs(shards, false).unwrap();
             let name = |log: &OldShardLog| {
                 let dir = log.dir.strip_prefix(&wal).unwrap();
                 (log.generation, dir.display().to_string())
@@ -331,7 +342,7 @@ mod tests {
         std::fs::write(folder.path().join("wal/shards"), "1\n").unwrap();
         assert_eq!(former(1).last(), Some(&log(4, 0)));
         std::fs::write(folder.path().join("wal/shards"), "x").unwrap();
-        let error = storage.former_logs(8).unwrap_err().to_string();
+        let error = storage.former_logs(8, false).unwrap_err().to_string();
         assert!(error.contains("not a shard count"), "{error}");
     }
 

@@ -13,6 +13,7 @@ mod pages;
 mod planned;
 mod replicas;
 mod sick;
+mod upgrade;
 
 use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};

@@ -147,3 +147,38 @@ fn nodes_find_each_other_by_names() {
     fourth.start("dnssrv+_gossip._udp.peers.test");
     wait_members(&[first, second, third, fourth], 4);
 }
+
+#[test]
+fn a_node_whose_join_name_resolves_late_founds_no_cluster() {
+    let _lock = CpuLock::shared();
+    let Some(program) = debian::program("dnsmasq", "dnsmasq-base") else {
+        return;
+    };
+    let Some(lan) = Lan::or_skip(3) else { return };
+    let dir = temp_dir();
+    let mut server = Server {
+        program,
+        lan: Arc::clone(&lan),
+        running: None,
+    };
+    let [mut first, mut late] = [1, 2].map(|host| {
+        lan.set_resolver(host, lan.address(SERVER).into()).unwrap();
+        let (name, place) = (format!("node-{host}"), Place::Host(Arc::clone(&lan), host));
+        let config = "scrape_configs: []\n";
+        Node::new(dir.path(), &name, config, &["--cluster.insecure"], place)
+    });
+    first.start(&first.gossip.to_string());
+    for _start in ["first", "second"] {
+        server.start(dir.path(), &[], &[]);
+        late.spawn("dns+all.test");
+        late.process().wait_for_log("a join address is not found");
+        // A node without a join address founds its cluster after 2 s.
+        std::thread::sleep(ROUNDS);
+        assert_eq!(late.send("GET", "/-/ready", &[], "").status, 503);
+        server.start(dir.path(), &[(lan.address(1), "all.test")], &[]);
+        late.wait_ready();
+        wait_members(&[&first, &late], 2);
+        assert!(!late.process().log().contains("cluster founded"));
+        late.stop();
+    }
+}

@@ -2,6 +2,7 @@
 //! series without a staleness marker.
 
 mod bed;
+mod kubernetes;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -54,6 +55,20 @@ fn a_node_whose_discovery_turns_empty_marks_nothing_stale_and_gives_up_the_job()
     );
     bed.discover(&NAMES, 0..5, "old");
     bed.wait_series("x", 5);
+}
+
+#[test]
+fn a_node_whose_discovery_lags_gives_up_the_job_and_no_series_is_scraped_under_two_urls() {
+    let Some(bed) = Bed::running() else { return };
+    bed.discover(&["a", "b"], 10..TARGETS + 20, "new");
+    bed.wait_problem("c disagrees with its peers on the targets of job fleet");
+    node::wait_shared(&bed.nodes[..2], TARGETS + 10);
+    bed.wait_series("x", TARGETS + 10);
+    bed.wait_series("x{instance=~'t[0-9]'}", 0);
+    bed.wait_rounds(1);
+    let refused =
+        |node: &node::Node| node.metric("prometheus_remote_storage_samples_failed_total", &[]);
+    assert_eq!(bed.nodes.iter().map(refused).sum::<f64>(), 0.0);
 }
 
 #[test]

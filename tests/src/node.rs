@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -28,6 +29,7 @@ pub struct Node {
     pub gossip: SocketAddr,
     /// The address of the node's API and web pages.
     pub web: SocketAddr,
+    program: Option<PathBuf>,
     flags: Vec<String>,
     variables: Vec<(String, String)>,
     running: Option<Process>,
@@ -45,6 +47,7 @@ impl Node {
             gossip: place.address(7946),
             web: place.address(9095),
             place,
+            program: None,
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             variables: Vec::new(),
             running: None,
@@ -56,6 +59,11 @@ impl Node {
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Sets the program of a node on loopback for its next start; `None` is the one under test.
+    pub fn set_program(&mut self, program: Option<PathBuf>) {
+        self.program = program;
+    }
+
     /// Starts the node with these join addresses, and waits until it is ready.
     pub fn start(&mut self, join: &str) {
         self.spawn(join);
@@ -64,7 +72,8 @@ impl Node {
 
     /// Starts the node without waiting. `join` is the value of `--cluster.join-addresses`.
     pub fn spawn(&mut self, join: &str) {
-        let mut command = self.place.command();
+        let mut command =
+            (self.program.as_ref()).map_or_else(|| self.place.command(), Command::new);
         command.current_dir(&self.dir);
         command.args(["run", "--config.file=config.yml", "--storage.path=data"]);
         command.arg(format!("--web.listen-address={}", self.web));

@@ -24,6 +24,7 @@ mod serving;
 mod stopping;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use super::cluster_figures::ClusterFigures;
 use super::jobs::{Change, Jobs};
@@ -52,6 +53,7 @@ use ringscrape_cluster::state::{DesiredState, Event};
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::{CostReport, ToShard};
 use ringscrape_shard::orders::Order;
+use ringscrape_target::Identity;
 use runs::Runs;
 use serving::Serving;
 use std::path::{Path, PathBuf};
@@ -61,6 +63,7 @@ pub(super) use stopping::Flush;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tracing::debug;
+use upgrade::Upgrade;
 
 /// The default of `--cluster.forget-after`: how long a minority waits before it takes over the
 /// targets of unresponsive members. Chosen so that a surviving node has all targets within a
@@ -87,6 +90,7 @@ pub(super) struct Clustering {
     pub(super) outgoing: Outgoing,
     pub(super) marks: Marks,
     arrivals: Arrivals,
+    upgrade: Upgrade,
     serving: Serving,
     fitness: Fitness,
     runs: Runs,
@@ -104,6 +108,8 @@ pub(super) enum ClusterEvent {
     Gossip(FromGossip),
     Costs(Vec<CostReport>),
     Fitness(Round),
+    /// The kind of target key that all members can compute.
+    Identity(Identity),
     /// A change of ownership takes effect, or a component's timer is due.
     Timer,
 }
@@ -130,7 +136,8 @@ impl Clustering {
             is_isolated: false,
             leaving: None,
             outgoing: Outgoing::new(peers.clone(), marks.clone()),
-            arrivals: Arrivals::new(peers.clone(), predecessors.clone(), marks.clone()),
+            arrivals: Arrivals::new(peers.clone(), predecessors.clone()),
+            upgrade: Upgrade::new(peers.clone()),
             marks,
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
@@ -181,6 +188,7 @@ impl Clustering {
             message = this.gossip.receive() => ClusterEvent::Gossip(message),
             Some(reports) = this.costs.reports.recv() => ClusterEvent::Costs(reports),
             Some(round) = this.fitness.rounds.recv() => ClusterEvent::Fitness(round),
+            Some(identity) = this.upgrade.results.recv() => ClusterEvent::Identity(identity),
             () = tokio::time::sleep_until(due.into()) => ClusterEvent::Timer,
         }
     }
@@ -223,6 +231,14 @@ impl Clustering {
                 self.costs.ask_if_due(shards).await;
                 self.arrivals.end_unclaimed(Instant::now(), jobs, shards);
                 self.fitness.check_if_due(shards, jobs, discovery);
+                if self.upgrade.identity() != Some(Identity::Labels) {
+                    self.upgrade.check();
+                }
+            }
+            ClusterEvent::Identity(identity) => {
+                if self.upgrade.set(identity) {
+                    self.apply_at_ms = Some(i64::MIN);
+                }
             }
             ClusterEvent::Fitness(round) => {
                 let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
@@ -246,12 +262,14 @@ impl Clustering {
     ) -> Result<(), RunError> {
         match message {
             FromGossip::Timeline(timeline) => {
+                self.upgrade.check();
                 self.timeline = timeline;
                 self.apply_at_ms = Some(i64::MIN);
             }
             FromGossip::Event(event) => {
                 match &event {
                     Event::StoodStill { .. } => shards.broadcast(|| ToShard::Pause).await,
+                    Event::Founded(_) | Event::Joined(_) => self.upgrade.check(),
                     Event::GoOn => shards.broadcast(|| ToShard::Resume).await,
                     Event::Crashed { name, .. } => {
                         (self.serving.all_predecessors().iter()).for_each(|one| one.died(name));
@@ -301,10 +319,13 @@ impl Clustering {
         }
         self.apply_at_ms = self.timeline.next_change_ms(now_ms);
         self.costs.observe(&self.timeline);
-        let changes = jobs.set_timeline(Some(self.timeline.clone()), now_ms);
+        let mut changes = jobs.set_timeline(Some(self.timeline.clone()), now_ms);
         self.history.record_moves(&self.timeline, jobs, now_ms);
         let before = std::mem::replace(&mut self.applied, self.timeline.clone());
         self.arrivals.hold_orphans(&changes, &before, shards).await;
+        if let Some(identity) = self.upgrade.identity() {
+            changes.extend(jobs.set_identity(identity, now_ms));
+        }
         changes
     }
 
@@ -319,13 +340,6 @@ impl Clustering {
     /// The discovery updates that the peers have confirmed since the last call.
     pub(super) fn take_confirmed(&mut self) -> Vec<JobUpdate> {
         self.fitness.take_confirmed()
-    }
-
-    /// Keeps samples in order when discovery has replaced targets by others with the same labels.
-    /// Call it before assigning the new targets.
-    pub(super) async fn hold_replacements(&self, jobs: &mut Jobs, shards: &Shards) {
-        let view = self.timeline.view_at(clock::now_ms());
-        self.arrivals.hold_replacements(jobs, view, shards).await;
     }
 
     /// Records whether this node is scraping, and counts the scrapes that it missed because of a
@@ -348,6 +362,7 @@ impl Clustering {
             || knows_stored
                 && self.runs.crashed_ms().is_some()
                 && self.fitness.has_given_up_silent(jobs);
+        let may_join = may_join && self.upgrade.identity().is_some();
         let is_willing = may_join && !self.is_drained && self.leaving.is_none();
         let desired = DesiredState {
             is_active: self.fitness.is_active(is_willing),

@@ -1,6 +1,7 @@
 //! The state of one job: builds its targets and computes the assignments and removals to send to
 //! the shards.
 
+use super::loopback::LoopbackWarning;
 use super::version::{Version, same};
 use crate::config::ScrapeConfig;
 use crate::discovery::TargetGroup;
@@ -11,10 +12,8 @@ use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
 use ringscrape_shard::mailbox::{Assignment, Ending, ForcedError, OwnSlots, Removal, Until};
 use ringscrape_wal::definition::Route;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tracing::warn;
 
 /// For each shard: the targets to remove, and those to add or to replace (by key).
 pub(super) type Change = Vec<(Vec<Removal>, Vec<Assignment>)>;
@@ -59,9 +58,7 @@ pub(super) struct Job {
     /// Counts the calls of `reconcile`. Each call stamps the assignments that it wants with this
     /// number, and removes the others.
     pass: u64,
-    has_warned_loopback: bool,
-    /// Whether the targets have changed since they were last checked for loopback addresses.
-    may_be_loopback: bool,
+    loopback: LoopbackWarning,
     pub(super) syncs: Syncs,
 }
 
@@ -99,6 +96,7 @@ impl Job {
     pub(super) fn new(version: Version, route: Arc<Route>) -> Self {
         let name = version.config.job_name.clone();
         Self {
+            upcoming: TargetCache::new(version.cache.identity()),
             id: JobId::new(&name),
             name,
             groups: Vec::new(),
@@ -111,10 +109,8 @@ impl Job {
             limit_error: None,
             resends_all: false,
             route,
-            upcoming: TargetCache::default(),
             pass: 0,
-            has_warned_loopback: false,
-            may_be_loopback: true,
+            loopback: LoopbackWarning::default(),
             syncs: Syncs::default(),
         }
     }
@@ -187,12 +183,15 @@ impl Job {
 
     fn cache_for(&self, config: &Arc<ScrapeConfig>) -> Option<&TargetCache> {
         let mut caches = self.versions.iter().rev().map(|version| &version.cache);
-        caches.find(|known| known.holds_for(config))
+        caches.find(|known| known.identity() == self.upcoming.identity() && known.holds_for(config))
     }
 
     /// Makes `fresh` the newest version of the job's settings, reusing cached targets.
     pub(super) fn take(&mut self, mut fresh: Version) {
-        let upcoming = std::mem::take(&mut self.upcoming);
+        let mut upcoming = std::mem::replace(&mut self.upcoming, fresh.cache.clone());
+        if upcoming.identity() != fresh.cache.identity() {
+            upcoming = fresh.cache.clone();
+        }
         let same = |version: &Version| version.hash == fresh.hash;
         let Some(index) = self.versions.iter().position(same) else {
             fresh.cache = self.cache_for(&fresh.config).cloned().unwrap_or(upcoming);
@@ -220,7 +219,7 @@ impl Job {
         self.syncs.count += 1;
         self.syncs.time += started.elapsed();
         self.syncs.failed += self.versions[newest].failed_count;
-        self.may_be_loopback = !self.has_warned_loopback;
+        self.loopback.note_new_targets();
     }
 
     /// Appends to `change` what the shards must add and remove to match `ownership`.
@@ -230,7 +229,9 @@ impl Job {
         let before = ownership.before.map(|before| before.of_job(id));
         let of_job = [timeline.as_ref(), before.as_ref()];
         self.drop_versions(ownership, of_job);
-        self.warn_of_loopback(ownership);
+        if let Some(newest) = self.versions.last() {
+            self.loopback.warn_once(newest, ownership);
+        }
         let changes_all = std::mem::take(&mut self.resends_all);
         self.pass += 1;
         let mut sent = std::mem::take(&mut self.sent);
@@ -433,40 +434,6 @@ impl Job {
             self.groups.clear();
             self.versions[0].found.clear();
         }
-    }
-
-    /// Warns once if a clustered job has a loopback target, which is a different process on each
-    /// node.
-    fn warn_of_loopback(&mut self, ownership: Ownership<'_>) {
-        let Some(timeline) = ownership.timeline else {
-            return;
-        };
-        let shared = timeline.view_at(ownership.now_ms).members().len() > 1;
-        let Some(newest) = self.versions.last() else {
-            return;
-        };
-        if !self.may_be_loopback || !shared || !newest.config.is_clustered {
-            return;
-        }
-        self.may_be_loopback = false;
-        if let Some(target) = newest.found.values().find(|target| is_loopback(target)) {
-            self.has_warned_loopback = true;
-            warn!(
-                job = self.name,
-                target = target.scrape_url,
-                "a loopback address refers to a different process on each node, but only one node \
-                 scrapes it; set `clustering: {{enabled: false}}` in the job to make each node \
-                 scrape its own"
-            );
-        }
-    }
-}
-
-fn is_loopback(target: &Target) -> bool {
-    let host = target.url.host.trim_matches(['[', ']']);
-    match host.parse::<IpAddr>() {
-        Ok(address) => address.is_loopback(),
-        Err(_) => host == "localhost" || host.ends_with(".localhost"),
     }
 }
 

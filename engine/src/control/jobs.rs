@@ -14,6 +14,7 @@ use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::{JobId, JobVersion, ZoneId};
 use ringscrape_shard::mailbox::ForcedError;
+use ringscrape_target::Identity;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use tracing::warn;
@@ -37,9 +38,7 @@ pub(super) struct Jobs {
     versions: Arc<[JobVersion]>,
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     pub(super) awaits_monitors: bool,
-    /// The targets that discovery has replaced by others with the same labels, as (old, new) pairs.
-    /// Emptied by `take_replaced`.
-    replaced: Vec<(Arc<Target>, Arc<Target>)>,
+    identity: Identity,
 }
 
 /// The metrics of one job, for `/metrics`.
@@ -65,7 +64,7 @@ impl Jobs {
             timeline: None,
             versions: Arc::from([]),
             awaits_monitors: false,
-            replaced: Vec::new(),
+            identity: Identity::Labels,
         }
     }
 
@@ -121,11 +120,11 @@ impl Jobs {
                     if job.is_configured_as(wanted) {
                         continue;
                     }
-                    job.take(Version::new(wanted.config.clone(), now_ms));
+                    job.take(Version::new(wanted.config.clone(), self.identity, now_ms));
                     *index
                 }
                 None => {
-                    let version = Version::new(wanted.config.clone(), now_ms);
+                    let version = Version::new(wanted.config.clone(), self.identity, now_ms);
                     let job = Job::new(version, wanted.route.clone());
                     let index = self.jobs.len();
                     self.index.insert(job.name.clone(), index);
@@ -167,6 +166,22 @@ impl Jobs {
         changes
     }
 
+    /// Changes how target keys are computed. For each job that is like a change of its settings.
+    pub(super) fn set_identity(&mut self, identity: Identity, now_ms: i64) -> Vec<Change> {
+        if std::mem::replace(&mut self.identity, identity) == identity {
+            return Vec::new();
+        }
+        for job in self.jobs.iter_mut().filter(|job| !job.is_removed) {
+            if let Some(config) = job.versions.last().map(|newest| newest.config.clone()) {
+                job.take(Version::new(config, identity, now_ms));
+                job.build();
+            }
+        }
+        let all = Vec::from_iter(0..self.jobs.len());
+        self.note_versions(&all);
+        self.reconcile(&all, now_ms)
+    }
+
     pub(super) fn named(&mut self, name: &str) -> Option<&mut Job> {
         self.jobs.get_mut(*self.index.get(name)?)
     }
@@ -189,12 +204,6 @@ impl Jobs {
         job.groups = update.groups;
         job.has_answered |= update.complete;
         job.build();
-        for version in &mut job.versions {
-            let replaced = std::mem::take(&mut version.replaced);
-            if self.timeline.is_some() && version.config.is_clustered {
-                self.replaced.extend(replaced);
-            }
-        }
         let config = job.stored_in.clone();
         let mut touched = vec![index];
         if let Some(config) = config {

@@ -37,7 +37,7 @@ impl LogSender {
     pub(crate) fn open(path: &Path) -> Result<Self, RunError> {
         let shard_count = Storage::shard_count(path)?;
         let storage = Storage::lock(path)?;
-        let former: Arc<[OldShardLog]> = storage.former_logs(shard_count)?.into();
+        let former: Arc<[OldShardLog]> = storage.former_logs(shard_count, true)?.into();
         let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         let start = |shard| {
             let options = ShardOptions {

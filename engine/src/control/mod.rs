@@ -15,6 +15,7 @@ mod forms;
 mod job;
 mod jobs;
 mod log_sender;
+mod loopback;
 mod monitors;
 mod old_logs;
 mod outage;

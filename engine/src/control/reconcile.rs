@@ -72,11 +72,6 @@ impl Control {
         }
         touched.sort_unstable();
         touched.dedup();
-        if let Some(clustering) = &self.clustering {
-            clustering
-                .hold_replacements(&mut self.jobs, &self.shards)
-                .await;
-        }
         let changes = self.jobs.reconcile(&touched, clock::now_ms());
         self.assign(changes).await;
     }

@@ -3,13 +3,15 @@
 
 use super::jobs::tests::{found, new_route};
 use super::jobs::{Change, Configured, Jobs};
-use crate::config::{Config, settings_hash};
+use super::version::shared_hash;
+use crate::config::Config;
 use proptest::prelude::*;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::{JobId, JobVersion, Stage};
 use ringscrape_cluster::view::Active;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_shard::mailbox::{Assignment, Ending, OwnSlots};
+use ringscrape_target::Identity;
 use ringscrape_wal::definition::Route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -41,7 +43,7 @@ fn config(version: usize) -> Config {
 }
 
 fn hash(version: usize) -> u64 {
-    settings_hash(&config(version).scrape_configs[0])
+    shared_hash(&config(version).scrape_configs[0], Identity::Labels)
 }
 
 fn view(members: &[(&str, &[JobVersion])]) -> Arc<View> {
@@ -166,7 +168,7 @@ impl Node {
         };
         let all = [Some(first), second.as_ref()].into_iter().flatten();
         all.filter(covers)
-            .map(|assignment| settings_hash(&assignment.target.scrape_config))
+            .map(|assignment| shared_hash(&assignment.target.scrape_config, Identity::Labels))
             .collect()
     }
 

@@ -10,10 +10,20 @@ use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
 use ringscrape_cluster::member::ZoneId;
 use ringscrape_shard::mailbox::ForcedError;
+use ringscrape_target::Identity;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tracing::{info, warn};
+
+/// The hash by which nodes compare a job's settings. Nodes that compute target keys differently
+/// must not share the job, so their hashes differ too.
+pub(super) fn shared_hash(config: &ScrapeConfig, identity: Identity) -> u64 {
+    match identity {
+        Identity::UrlAndLabels => settings_hash(config),
+        _ => !settings_hash(config),
+    }
+}
 
 /// A job's settings and its relabelled targets.
 pub(super) struct Version {
@@ -41,18 +51,16 @@ pub(super) struct Version {
     merged: u64,
     unstable: Unstable,
     by_labels: OnceCell<AHashMap<Labels, Arc<Target>>>,
-    /// The targets that the last rebuild replaced by others with the same labels, as (old, new)
-    /// pairs.
-    pub(super) replaced: Vec<(Arc<Target>, Arc<Target>)>,
-    /// The sum of the targets' keys. It is equal on nodes that have found the same targets.
+    /// The sum of the hashes of the targets' URLs and labels. It is equal on nodes that have found
+    /// the same targets.
     pub(super) digest: u64,
     pub(super) cache: TargetCache,
 }
 
 impl Version {
-    pub(super) fn new(config: Arc<ScrapeConfig>, since_ms: i64) -> Self {
+    pub(super) fn new(config: Arc<ScrapeConfig>, identity: Identity, since_ms: i64) -> Self {
         Self {
-            hash: settings_hash(&config),
+            hash: shared_hash(&config, identity),
             config,
             since_ms,
             found: AHashMap::new(),
@@ -67,9 +75,8 @@ impl Version {
             merged: 0,
             unstable: Unstable::default(),
             by_labels: OnceCell::new(),
-            replaced: Vec::new(),
             digest: 0,
-            cache: TargetCache::default(),
+            cache: TargetCache::new(identity),
         }
     }
 
@@ -97,18 +104,12 @@ impl Version {
         self.changes_all |= self.forced != forced;
         self.forced = forced;
         let before = std::mem::take(&mut self.found);
-        let mut added = Vec::new();
         let kept = |target: Arc<Target>| {
             let key = target.key.0;
-            let known = before.get(&key);
-            if known.is_none() && !before.is_empty() {
-                added.push(target.clone());
-            }
-            let known = known.filter(|known| same(known, &target));
+            let known = before.get(&key).filter(|known| same(known, &target));
             (key, known.cloned().unwrap_or(target))
         };
         self.found = built.targets.into_iter().map(kept).collect();
-        self.replaced = replacements(&before, &self.found, added);
         if is_newest
             && self.config.is_clustered
             && let Some(label) = self.unstable.observe(&before, &self.found)
@@ -126,7 +127,7 @@ impl Version {
         self.zones.clear();
         self.places.clear();
         for target in self.found.values() {
-            self.digest = self.digest.wrapping_add(target.key.0);
+            self.digest = self.digest.wrapping_add(target.common_key.0);
             let placement = &target.spot;
             let zone = (placement.zone, placement.replica.index);
             *self.zones.entry(zone).or_default() += 1;
@@ -228,19 +229,4 @@ pub(super) fn same(known: &Arc<Target>, target: &Arc<Target>) -> bool {
             && known.blocked == target.blocked
             && known.spot == target.spot
             && known.discovered == target.discovered
-}
-
-/// Pairs each target that is gone with an `added` one that has its labels.
-fn replacements(
-    before: &AHashMap<u64, Arc<Target>>,
-    found: &AHashMap<u64, Arc<Target>>,
-    added: Vec<Arc<Target>>,
-) -> Vec<(Arc<Target>, Arc<Target>)> {
-    if before.len() + added.len() == found.len() || added.is_empty() {
-        return Vec::new();
-    }
-    let gone = before.iter().filter(|(key, _)| !found.contains_key(key));
-    let gone: AHashMap<&Labels, _> = gone.map(|(_, old)| (&old.labels, old)).collect();
-    let pair = |new: Arc<Target>| Some((Arc::clone(gone.get(&new.labels)?), new));
-    added.into_iter().filter_map(pair).collect()
 }

@@ -7,7 +7,7 @@ mod list;
 mod prefilter;
 
 use super::{Discovered, FAILED_KEPT_MAX, FailedTarget, JobTargets, Outcome, populate};
-use crate::TargetGroup;
+use crate::{Identity, TargetGroup};
 use ahash::{AHashMap, AHashSet};
 use list::ListCache;
 use ringscrape_cluster::TargetKey;
@@ -23,6 +23,7 @@ const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
 /// The results of relabelling a job's discovered targets.
 #[derive(Debug, Default, Clone)]
 pub struct TargetCache {
+    identity: Identity,
     /// The job's settings as last given, and a copy of them without the discovery sources. The
     /// targets share that copy.
     configs: Option<(Arc<ScrapeConfig>, Arc<ScrapeConfig>)>,
@@ -56,7 +57,8 @@ impl Progress {
                     let config = cache.configure(config);
                     let entry = cache.outcomes.entry((own.clone(), group.labels.clone()));
                     entry.or_insert_with(|| {
-                        populate(&config, &Discovered::of_group(own, &group.labels))
+                        let discovered = Discovered::of_group(own, &group.labels);
+                        cache.identity.apply(populate(&config, &discovered))
                     });
                 }
                 if !has_time() {
@@ -69,7 +71,7 @@ impl Progress {
                     let cached = cache
                         .lists
                         .entry(list.id)
-                        .or_insert_with(|| ListCache::new(&config));
+                        .or_insert_with(|| ListCache::new(&config, cache.identity));
                     if !cached.prepare(list, has_time) {
                         return false;
                     }
@@ -93,6 +95,21 @@ fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
 }
 
 impl TargetCache {
+    /// An empty cache that gives targets this kind of key.
+    #[doc(hidden)]
+    pub fn new(identity: Identity) -> Self {
+        Self {
+            identity,
+            ..Self::default()
+        }
+    }
+
+    /// The kind of key that the targets get.
+    #[doc(hidden)]
+    pub fn identity(&self) -> Identity {
+        self.identity
+    }
+
     /// Whether the cached results are valid for these settings.
     pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
         self.configs.as_ref().is_some_and(|(given, of_targets)| {
@@ -152,7 +169,8 @@ impl TargetCache {
                 // Also look among the results of this pass, because the same target may be listed
                 // twice.
                 let cached = before.remove(&key).or_else(|| self.outcomes.remove(&key));
-                let outcome = cached.unwrap_or_else(|| populate(config, &discovered));
+                let outcome =
+                    cached.unwrap_or_else(|| self.identity.apply(populate(config, &discovered)));
                 collector.add(group, &discovered, &outcome);
                 self.outcomes.insert(key, outcome);
             }
@@ -162,7 +180,7 @@ impl TargetCache {
             let cached = self.lists.entry(list.id).or_insert_with(|| {
                 lists_before
                     .remove(&list.id)
-                    .unwrap_or_else(|| ListCache::new(config))
+                    .unwrap_or_else(|| ListCache::new(config, self.identity))
             });
             let kept = cached.kept(list);
             for one in kept {
@@ -179,6 +197,7 @@ impl TargetCache {
         let Collector {
             keys, mut result, ..
         } = collector;
+        self.identity.tell_apart(&mut result.targets);
         result.target_limit_exceeded =
             config.target_limit > 0 && keys.len() as u64 > config.target_limit;
         result

@@ -11,6 +11,7 @@ mod discovered;
 pub mod explain;
 pub mod groups;
 mod histograms;
+mod identity;
 mod objects;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,8 @@ pub use cache::{Progress, TargetCache};
 pub use discovered::Discovered;
 pub use groups::TargetGroup;
 pub use histograms::Histograms;
+#[doc(hidden)]
+pub use identity::Identity;
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};
 pub use url::TargetUrl;
 
@@ -33,7 +36,8 @@ use std::sync::Arc;
 /// A scrape target. It is immutable: changing its labels or settings creates a new target.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// Stable hash of job, final labels and URL; unique among the targets of a job.
+    /// Stable hash of job, final labels and URL; unique among the targets of a job. A running
+    /// engine leaves the URL out, unless other targets of the job have the same labels.
     pub key: TargetKey,
     /// Stable hash of job, URL and final labels without the replica label. All replicas of the
     /// target share it, and it determines their scrape times.

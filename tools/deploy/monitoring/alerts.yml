@@ -109,6 +109,16 @@ groups:
     annotations:
       summary: "The node reaches less than half of its cluster."
       description: "Check the other nodes and the network between them."
+  - alert: RingscrapeClusterSplit
+    expr: |
+      (cluster_node_gossip_alive_peers and on (job, instance) ringscrape_build_info)
+      < on (job, namespace, cluster, cluster_name) group_left
+      count by (job, namespace, cluster, cluster_name) (cluster_node_info{state="participant"})
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "The node sees only {{ $value }} members, fewer than are running, so targets are scraped twice."
+      description: "Check that its --cluster.join-addresses resolve and can be reached."
   - alert: RingscrapeNodeUnfit
     # A node that cannot tell whether it is well again takes its targets back now and then.
     expr: max_over_time(ringscrape_cluster_unfit[5m]) == 1

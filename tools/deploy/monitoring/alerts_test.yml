@@ -15,6 +15,9 @@ tests:
   - {series: 'process_open_fds', values: 50x30 95x30}
   - {series: 'ringscrape_cluster_unscraped_targets', values: 0x30 156x30}
   - {series: 'ringscrape_cluster_isolated', values: 0x30 1x30}
+  - {series: 'cluster_node_gossip_alive_peers', values: 2x30 1x30}
+  - {series: 'cluster_node_info{state="participant"}', values: 1x60}
+  - {series: 'cluster_node_info{state="participant",instance="b"}', values: 1x60}
   - {series: 'ringscrape_cluster_unfit{cause="receiver"}', values: 0x30 1x30}
   - {series: 'ringscrape_cluster_recent_crashes', values: 1x30 3x30}
   - {series: 'ringscrape_cluster_drifted_jobs', values: 0x30 1x30}
@@ -33,6 +36,7 @@ tests:
     - {labels: '{alertname="RingscrapeOpenFilesNearLimit"}', value: 1}
     - {labels: '{alertname="RingscrapeTargetsUnscraped"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeIsolated"}', value: 1}
+    - {labels: '{alertname="RingscrapeClusterSplit"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeUnfit"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeCrashing"}', value: 1}
     - {labels: '{alertname="RingscrapeConfigurationsDiffer"}', value: 1}

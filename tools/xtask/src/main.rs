@@ -12,6 +12,7 @@ mod instructions;
 mod licences;
 mod packages;
 mod public_items;
+mod released;
 mod report;
 mod run;
 mod simulations;

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::released::{self, RELEASE};
 use crate::report::Report;
 use crate::run;
 use crate::tools::Tool;
 
-const RELEASE: &str = "0b7c0af";
 const SEMVER_CHECKS: Tool = Tool {
     name: "cargo-semver-checks",
     version: "0.51.0",
@@ -109,20 +109,7 @@ fn released_json(root: &Path, folder: &Path) -> Result<PathBuf, String> {
     if json.exists() {
         return Ok(json);
     }
-    let (source, archive) = (folder.join("source"), folder.join("source.tar"));
-    let _ = std::fs::remove_dir_all(&source);
-    std::fs::create_dir_all(&source).map_err(|error| error.to_string())?;
-    let mut git = Command::new("git");
-    git.current_dir(root).args(["archive", RELEASE, "--output"]);
-    run::output(git.arg(&archive))?;
-    // Extract with current modification times (`-m`). Otherwise cargo could reuse a build of the
-    // current crates instead of building the release's.
-    run::output(
-        Command::new("tar")
-            .arg("-xmf")
-            .arg(&archive)
-            .current_dir(&source),
-    )?;
+    let source = released::source(root, folder)?;
     let built = document(&source, folder)?;
     std::fs::rename(built, &json).map_err(|error| error.to_string())?;
     // Remove the release's build output, so that cargo does not later mistake it for a build of the

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::instructions::{self, Purpose};
 use crate::report::Report;
 use crate::suites::{self, Built, Environment, Suite};
-use crate::{deny, fuzz, packages, public_items, run, simulations, tidy};
+use crate::{deny, fuzz, packages, public_items, released, run, simulations, tidy};
 
 /// The cargo profile of all builds and tests. Using only one means that nothing is built twice.
 const PROFILE: &str = "checked";
@@ -69,6 +69,11 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
             deny::advisories(root, report);
         }
     });
+    if extent == Extent::Deep {
+        report.timed("last release", |report| {
+            report.step("last release", &Vec::from_iter(released::build(root).err()));
+        });
+    }
     tests(root, extent, report);
     if extent == Extent::Deep {
         report.timed("fuzzing", |report| fuzz::run(root, fuzz::SECONDS, report));
@@ -219,6 +224,7 @@ fn environment(root: &Path, extent: Extent) -> Environment {
         path.push(":");
         path.push(servers(root).join("bin"));
         all.push(("PATH", path));
+        all.push(("RINGSCRAPE_TEST_RELEASED", released::program(root).into()));
     }
     Environment {
         variables: all,

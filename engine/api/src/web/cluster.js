@@ -5,7 +5,7 @@ import {
 } from "./dom.js";
 
 const TONES = {
-  participant: "good", draining: "warn", suspect: "warn", dead: "bad",
+  participant: "good", draining: "warn", unfit: "warn", suspect: "warn", dead: "bad",
 };
 const SKEW_MS_BAD = 500;
 
@@ -116,6 +116,11 @@ export function cluster(main) {
     fill(notices, problemNotices(nodes), warnings(view));
     fitnessPart.hidden = nodes.length === 0;
     fitness.show(nodes, (one) => one.name, "No node answers.");
+    // To the cluster, a node that has given up all targets looks as if it had left.
+    const unfit = new Set(nodes.filter((one) => one.isUnfit).map((one) => one.name));
+    for (const one of view.members) {
+      if (one.state === "terminating" && unfit.has(one.name)) one.state = "unfit";
+    }
     const alive = view.members.filter((one) => !["dead", "terminating"].includes(one.state));
     const rates = view.members.map((one) => one.samplesPerSecond).filter((one) => one != null);
     figures.show([

@@ -3,7 +3,6 @@
 
 use super::gossip::GossipPeers;
 use super::handover::{self, by_shard};
-use super::marks::Marks;
 use super::predecessors::{Cause, Predecessors};
 use super::requests::{self, Request};
 use crate::control::jobs::{Change, Jobs};
@@ -15,7 +14,7 @@ use ringscrape_cluster::{Timeline, View};
 use ringscrape_runtime::clock;
 use ringscrape_wal::definition::{Route, Target};
 use ringscrape_wal::scrape::Scrape;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::debug;
@@ -32,7 +31,6 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Arrivals {
     peers: Arc<GossipPeers>,
     predecessors: Predecessors,
-    marks: Marks,
     /// The last scrapes of handed-over targets that no job here has, and when to mark their series
     /// stale.
     unclaimed: VecDeque<(Instant, Vec<Arc<Scrape>>)>,
@@ -41,11 +39,10 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    pub(super) fn new(peers: Arc<GossipPeers>, predecessors: Predecessors, marks: Marks) -> Self {
+    pub(super) fn new(peers: Arc<GossipPeers>, predecessors: Predecessors) -> Self {
         Self {
             peers,
             predecessors,
-            marks,
             unclaimed: VecDeque::new(),
             assigned: None,
         }
@@ -171,42 +168,6 @@ impl Arrivals {
             let id = keys[0] ^ clock::now_us();
             let targets = by_shard(keys, shards.len());
             (self.predecessors.follow(owner, id, targets, Cause::Crash)).await;
-        }
-    }
-
-    /// Keeps in order the samples of targets that discovery has replaced by others with the same
-    /// labels. Call it before assigning the new targets.
-    ///
-    /// The old and the new owner each notice the replacement themselves, since a handover could
-    /// come after the first new scrape. The old owner records the end of its logs under the old
-    /// target's key, and the new owner asks for it by that key.
-    pub(super) async fn hold_replacements(&self, jobs: &mut Jobs, view: &View, shards: &Shards) {
-        let me = &*self.peers.me;
-        let mut ended_here = BTreeSet::new();
-        let mut by_owner = BTreeMap::<&str, (u64, Vec<u64>)>::new();
-        for (old, new) in jobs.take_replaced() {
-            let Some(old_owner) = view.owner_of(old.job, &old.spot) else {
-                continue;
-            };
-            if old_owner == me {
-                ended_here.insert(old.key.0);
-            }
-            if view.owner_of(new.job, &new.spot) == Some(me) {
-                let (_, keys) = by_owner.entry(old_owner).or_insert((old.key.0, Vec::new()));
-                keys.push(new.key.0);
-            }
-        }
-        // Record this node's log ends before holding back the incoming targets. Otherwise two nodes
-        // that swap targets could each wait for the other to finish sending.
-        if !ended_here.is_empty() {
-            task::spawn(self.marks.record(ended_here).await);
-        }
-        for (owner, (id, keys)) in by_owner {
-            let targets = by_shard(keys, shards.len());
-            (self
-                .predecessors
-                .follow(owner, id, targets, Cause::Replacement))
-            .await;
         }
     }
 }

@@ -39,7 +39,7 @@ const CHECK_PAUSE: Duration = Duration::from_secs(5);
 const URGENT_PAUSE: Duration = Duration::from_millis(300);
 const URGENT_FOR: Duration = Duration::from_secs(5);
 /// How often a healthy node compares its targets with one peer's.
-const SAMPLE_PAUSE: Duration = Duration::from_secs(20);
+const SAMPLE_PAUSE: Duration = Duration::from_secs(10);
 /// The most peers that this node compares itself with. In a larger cluster they are chosen at
 /// random.
 const PEERS_MAX: usize = 12;
@@ -316,6 +316,7 @@ impl Fitness {
             self.observe(faults, &judge::Cover::of(&own, &peers), jobs);
         } else {
             self.has_seen_difference = peers.iter().flatten().any(|peer| peer.jobs != own.jobs);
+            is_urgent |= self.has_seen_difference;
         }
         let is_early = Instant::now() < self.urgent_until;
         self.awaits_verdict &= is_early && peers.is_empty();
@@ -353,6 +354,8 @@ impl Fitness {
         let before = BTreeSet::from_iter(self.findings.confirmed().cloned());
         faults.retain(|fault| cover.allows(fault));
         self.findings.dismiss(|fault| !cover.allows(fault));
+        let polls_ms = jobs.found().map(|job| (job.id.0, job.poll_ms));
+        self.findings.set_polls_ms(polls_ms.collect());
         self.findings.observe(&faults, clock::monotonic_ms());
         let after = BTreeSet::from_iter(self.findings.confirmed().cloned());
         for problem in describe_all(after.difference(&before), jobs) {

@@ -128,7 +128,7 @@ impl Sending {
     }
 
     async fn send_bytes(&self, targets: u64, bytes: Vec<u8>) {
-        self.marks.record([id(&bytes)].into()).await.await;
+        self.marks.record(id(&bytes)).await;
         let (mut tries, began) = (0, Instant::now());
         let reason = loop {
             tries += 1;

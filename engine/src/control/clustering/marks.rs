@@ -35,10 +35,10 @@ struct State {
     open: BTreeSet<u64>,
 }
 
-/// The end of the logs at one moment, and the ids of the handovers that happened then.
+/// The end of the logs at the handover with this id.
 #[derive(Debug)]
 struct Recorded {
-    ids: BTreeSet<u64>,
+    id: u64,
     ends: Vec<Position>,
     at: Instant,
 }
@@ -64,21 +64,16 @@ impl Marks {
         self.lock().open.is_empty()
     }
 
-    /// Records the current end of the logs for these handover ids. The request for the positions
-    /// reaches the shards before any message that is sent after this function returns. The returned
-    /// future waits for the shards' answers.
-    pub(super) async fn record(&self, ids: BTreeSet<u64>) -> impl Future<Output = ()> + use<> {
-        let (asked, this) = (ask_each(&self.shards, ToShard::LogEnd).await, self.clone());
-        async move {
-            if let Some(ends) = collect(asked).await {
-                let recorded = &mut this.lock().recorded;
-                recorded.retain(|one| one.at.elapsed() < RECORDED_FOR);
-                if recorded.len() == RECORDED_MAX {
-                    recorded.pop_front();
-                }
-                let at = Instant::now();
-                recorded.push_back(Recorded { ids, ends, at });
+    /// Records the current end of the logs for a handover.
+    pub(super) async fn record(&self, id: u64) {
+        if let Some(ends) = collect(ask_each(&self.shards, ToShard::LogEnd).await).await {
+            let recorded = &mut self.lock().recorded;
+            recorded.retain(|one| one.at.elapsed() < RECORDED_FOR);
+            if recorded.len() == RECORDED_MAX {
+                recorded.pop_front();
             }
+            let at = Instant::now();
+            recorded.push_back(Recorded { id, ends, at });
         }
     }
 
@@ -91,7 +86,7 @@ impl Marks {
             let mut state = this.lock();
             state.open.extend(&ids);
             let mark = |id| {
-                let recorded = state.recorded.iter().rfind(|one| one.ids.contains(&id));
+                let recorded = state.recorded.iter().rfind(|one| one.id == id);
                 mark_at(id, recorded.map_or(&ends, |one| &one.ends))
             };
             ids.into_iter().map(mark).collect()

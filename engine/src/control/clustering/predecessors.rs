@@ -32,9 +32,6 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 /// After a start, how long this node needs to find its peers and to try its receivers.
 const START_GRACE: Duration = Duration::from_secs(10);
-/// When discovery replaces a target by one with the same labels, how long to wait before asking the
-/// old target's owner, so that it notices the replacement too.
-const REPLACEMENT_GRACE: Duration = Duration::from_secs(1);
 /// The initial pause between polls; it doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -48,8 +45,6 @@ const LOG_AFTER: Duration = Duration::from_secs(3);
 pub(super) enum Cause {
     /// The targets' previous owner handed them over.
     Handover,
-    /// The targets replace others with the same labels.
-    Replacement,
     /// The targets' previous owner crashed.
     Crash,
 }
@@ -98,9 +93,6 @@ impl Predecessors {
     pub(super) async fn follow(&self, node: &str, id: u64, targets: Vec<Arc<[u64]>>, cause: Cause) {
         let mut wait = Wait::new(Source::own_log_of(node), id, targets);
         wait.is_after_crash = cause == Cause::Crash;
-        if cause == Cause::Replacement {
-            wait.ask_from += REPLACEMENT_GRACE;
-        }
         let positions = self.hold(&mut wait, false).await;
         // Wait for the shards' replies in a task, so that the control loop is not blocked.
         let this = self.clone();
@@ -262,10 +254,10 @@ impl Predecessors {
     /// Asks the previous owner where its logs ended at each new handover. Then releases the held
     /// samples for the endpoints that have acknowledged everything before that position.
     async fn ask(&self, source: &Source) -> Result<(), AskError> {
-        let is_due = |wait: &Wait| wait.source == *source && wait.ask_from <= Instant::now();
+        let is_its = |wait: &Wait| wait.source == *source;
         let unmarked = self
             .waits
-            .select(|wait| is_due(wait) && wait.mark.is_none());
+            .select(|wait| is_its(wait) && wait.mark.is_none());
         if !unmarked.is_empty() {
             let ids = unmarked.iter().map(|wait| wait.id).collect();
             let Answer::Marks(marks) = self.answer(source, Question::Marks(ids)).await? else {
@@ -280,7 +272,7 @@ impl Predecessors {
         let mut marks: Vec<Mark> = Vec::new();
         for mark in self
             .waits
-            .select(is_due)
+            .select(is_its)
             .into_iter()
             .flat_map(|wait| wait.mark)
         {
@@ -295,11 +287,11 @@ impl Predecessors {
         let Answer::Lacking(lacking) = self.answer(source, question).await? else {
             return Err(AskError::WRONG_ANSWER);
         };
-        self.waits.change(is_due, |wait| {
+        self.waits.change(is_its, |wait| {
             (wait.answered_at, wait.is_after_crash) = (Instant::now(), false);
         });
         for (mark, lacking) in marks.iter().zip(lacking) {
-            let has_mark = |wait: &Wait| is_due(wait) && wait.mark.as_ref() == Some(mark);
+            let has_mark = |wait: &Wait| is_its(wait) && wait.mark.as_ref() == Some(mark);
             self.release(has_mark, &lacking).await;
         }
         Ok(())

@@ -26,6 +26,10 @@ use tracing::{info, warn};
 const POST_TIMEOUT: Duration = Duration::from_secs(9);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A receiver may answer empty requests and still fail real ones, as when large packets are lost.
+/// After this many such probes in a row, none is sent for `PROBE_PAUSE`.
+const MISLEADING_PROBES_MAX: u32 = 2;
+const PROBE_PAUSE: Duration = Duration::from_secs(120);
 /// The maximum number of relayed requests in flight. They share a node's 64 streams with the
 /// cluster's own messages.
 const RELAYED_MAX: usize = 8;
@@ -70,6 +74,23 @@ pub(super) struct LinkState {
     /// The remote write version of the last request. Probes use it too, because the receiver may
     /// accept no other.
     message: Option<Message>,
+    /// The number of probes that have ended a failure since the last real request succeeded.
+    unconfirmed_probes: u32,
+}
+
+impl LinkState {
+    fn may_probe(&self, now: Instant) -> bool {
+        let is_paused = |worked_at| now.saturating_duration_since(worked_at) < PROBE_PAUSE;
+        self.unconfirmed_probes < MISLEADING_PROBES_MAX || !self.worked_at.is_some_and(is_paused)
+    }
+
+    fn note_success(&mut self, is_probe: bool, now: Instant) {
+        self.unconfirmed_probes = match is_probe {
+            true => self.unconfirmed_probes + u32::from(self.failing_since.is_some()),
+            false => 0,
+        };
+        (self.failing_since, self.worked_at) = (None, Some(now));
+    }
 }
 
 /// The result of a relayed request ([`SendResult`]), in the form in which the peer sends it back.
@@ -201,6 +222,9 @@ impl Link {
 
     /// Sends an empty request directly, to learn whether the receiver still fails.
     pub(super) async fn probe(self: Arc<Self>) {
+        if !self.state().may_probe(Instant::now()) {
+            return;
+        }
         let form = Form {
             message: self.state().message.unwrap_or(Message::V1),
             compression: Compression::Snappy,
@@ -236,11 +260,11 @@ impl Link {
     }
 
     async fn post_directly(self: Arc<Self>, request: remote_write::Request) -> SendResult {
-        let began = Instant::now();
+        let (began, is_probe) = (Instant::now(), request.body == EMPTY_REQUEST);
         let result = self.direct.clone().post(request).await;
         let mut state = lock(&self.state);
         if !is_outage(&result) {
-            (state.failing_since, state.worked_at) = (None, Some(Instant::now()));
+            state.note_success(is_probe, Instant::now());
             if state.through.take().is_some() {
                 info!(
                     endpoint = self.identity,
@@ -326,5 +350,24 @@ impl From<Outcome> for SendResult {
             Outcome::Failed(text) => Self::Failed(text),
             Outcome::Unreached(text) => Self::Unreached(text),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_pause_while_they_succeed_and_real_requests_fail() {
+        let (mut state, now) = (LinkState::default(), Instant::now());
+        for _ in 0..MISLEADING_PROBES_MAX {
+            state.failing_since = Some(now);
+            assert!(state.may_probe(now));
+            state.note_success(true, now);
+        }
+        assert!(!state.may_probe(now));
+        assert!(state.may_probe(now + PROBE_PAUSE));
+        state.note_success(false, now);
+        assert!(state.may_probe(now));
     }
 }

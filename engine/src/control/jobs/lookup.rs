@@ -2,6 +2,7 @@
 //! discovery has found.
 
 use super::Jobs;
+use crate::config::ScrapeConfig;
 use crate::control::job::Job;
 use crate::discovery::JobUpdate;
 use crate::labels::Labels;
@@ -20,6 +21,9 @@ pub(in crate::control) struct Found {
     pub(in crate::control) discovered: usize,
     /// A digest of the targets after relabelling.
     pub(in crate::control) digest: u64,
+    /// The longest `refresh_interval` of the job's sources that poll; 0 if all report changes at
+    /// once.
+    pub(in crate::control) poll_ms: u64,
 }
 
 /// The number of targets before relabelling.
@@ -35,7 +39,16 @@ fn found(job: &Job) -> Option<Found> {
         has_answered: job.has_answered,
         discovered: discovered(&job.groups),
         digest: newest.digest,
+        poll_ms: poll_ms(&newest.config),
     })
+}
+
+fn poll_ms(config: &ScrapeConfig) -> u64 {
+    let of_http = config.http_sd_configs.iter();
+    let of_others = config.sd_configs.iter();
+    let of_others = of_others.map(|one| one.settings.count("refresh_interval"));
+    let all = of_http.map(|one| one.refresh_interval_ms).chain(of_others);
+    all.max().unwrap_or(0)
 }
 
 impl Jobs {
@@ -109,11 +122,5 @@ impl Jobs {
             .map(|one| one.target.slots());
         let counts = slots.map(|slots| slots.number_at(to_ms) - slots.number_at(from_ms));
         counts.sum::<i64>().max(0).unsigned_abs()
-    }
-
-    /// The targets that discovery has replaced by others with the same labels since the last call,
-    /// as (old, new) pairs.
-    pub(in crate::control) fn take_replaced(&mut self) -> Vec<(Arc<Target>, Arc<Target>)> {
-        std::mem::take(&mut self.replaced)
     }
 }

@@ -3,13 +3,14 @@
 
 use super::prefilter::Prefilter;
 use crate::objects::ObjectList;
-use crate::{Discovered, Outcome, populate};
+use crate::{Discovered, Identity, Outcome, populate};
 use ringscrape_config::ScrapeConfig;
 use std::sync::Arc;
 
 #[derive(Debug, Clone)]
 pub(super) struct ListCache {
     config: Arc<ScrapeConfig>,
+    identity: Identity,
     prefilter: Prefilter,
     /// Objects with a lower serial number have been relabelled.
     next_serial: u64,
@@ -27,9 +28,10 @@ pub(super) struct Kept {
 }
 
 impl ListCache {
-    pub(super) fn new(config: &Arc<ScrapeConfig>) -> Self {
+    pub(super) fn new(config: &Arc<ScrapeConfig>, identity: Identity) -> Self {
         Self {
             config: config.clone(),
+            identity,
             prefilter: Prefilter::new(&config.relabel_configs),
             next_serial: 0,
             kept: Vec::new(),
@@ -45,7 +47,7 @@ impl ListCache {
         for (serial, object) in &list.entries[done..] {
             for index in self.prefilter.candidates(&**object) {
                 let discovered = Discovered::of_object(object, index);
-                let outcome = populate(&self.config, &discovered);
+                let outcome = self.identity.apply(populate(&self.config, &discovered));
                 if !matches!(outcome, Outcome::Dropped) {
                     self.kept.push(Kept {
                         serial: *serial,

@@ -31,7 +31,10 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
         writeln!(out, "{} waits for {}", view.this_node, view.waits_for);
     }
     writeln!(out);
-    let rows = view.members.iter().map(|member| member_row(view, member));
+    let rows = view
+        .members
+        .iter()
+        .map(|member| member_row(view, member, fitness));
     let head = "NODE, STATE, >RING, >TARGETS, >SAMPLES/S, >WEIGHT, ZONE, HEARD, CLOCK, NEXT CHANGE, ADDRESS";
     out.table(head, rows);
     fitness_table(out, fitness);
@@ -145,7 +148,12 @@ pub(super) fn faults(view: &ClusterView, fitness: &FitnessView) -> Vec<String> {
     faults
 }
 
-fn member_row(view: &ClusterView, member: &MemberView) -> Vec<String> {
+fn member_row(view: &ClusterView, member: &MemberView, fitness: &FitnessView) -> Vec<String> {
+    let is_unfit = (fitness.nodes.iter()).any(|node| node.is_unfit && node.name == member.name);
+    let state = match member.state {
+        MemberState::Terminating if is_unfit => "unfit",
+        state => state.as_str(),
+    };
     let next = member.next_change.as_ref().map(|next| {
         let change = format!("{} {}", next.what, ago(next.at_ms, view.now_ms));
         match next.is_agreed {
@@ -156,7 +164,7 @@ fn member_row(view: &ClusterView, member: &MemberView) -> Vec<String> {
     let heard_ms = member.last_contact_ms.filter(|_| !member.is_self);
     vec![
         format!("{}{}", member.name, if member.is_self { " *" } else { "" }),
-        member.state.as_str().to_owned(),
+        state.to_owned(),
         format!("{:.1} %", member.ring_share * 100.0),
         member.targets.to_string(),
         or_dash(member.samples_per_second.map(|rate| format!("{rate:.0}"))),

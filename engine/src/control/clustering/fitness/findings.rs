@@ -17,6 +17,8 @@ pub(super) struct Findings {
     /// How often this node has recently taken its targets back after a fault, and when it last did.
     returns: u32,
     returned_ms: u64,
+    /// The time between two polls of discovery, by job id, for the jobs whose sources poll.
+    polls_ms: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -43,11 +45,18 @@ fn delays_s(fault: &Fault) -> (u64, u64) {
         // Wait longer here: nodes poll their discovery source at different times, so their targets
         // differ for a while after every change.
         Fault::Discovery(_, Symptom::Shrunk | Symptom::Failing) => (35, 30),
-        Fault::Discovery(_, Symptom::Differs) => (90, 30),
+        // The time between two polls is added to this delay.
+        Fault::Discovery(_, Symptom::Differs) => (24, 30),
     }
 }
 
 impl Findings {
+    /// Sets the time between two polls of discovery, by job id. A node is not late before its next
+    /// poll was due.
+    pub(super) fn set_polls_ms(&mut self, polls_ms: BTreeMap<u64, u64>) {
+        self.polls_ms = polls_ms;
+    }
+
     /// Records the faults that a comparison with the peers has found. `now_ms` is monotonic.
     pub(super) fn observe(&mut self, faults: &BTreeSet<Fault>, now_ms: u64) {
         debug_assert!(self.open.values().all(|one| one.last_ms <= now_ms));
@@ -61,7 +70,12 @@ impl Findings {
                 is_confirmed: false,
             });
             finding.last_ms = now_ms;
-            finding.is_confirmed |= now_ms - finding.first_ms >= delays_s(fault).0 * 1_000;
+            let poll_ms = match fault {
+                Fault::Discovery(id, Symptom::Differs) => self.polls_ms.get(id).copied(),
+                _ => None,
+            };
+            let delay_ms = (delays_s(fault).0 * 1_000).saturating_add(poll_ms.unwrap_or(0));
+            finding.is_confirmed |= now_ms - finding.first_ms >= delay_ms;
         }
         let mut has_returned = false;
         self.open.retain(|fault, finding| {
@@ -113,6 +127,20 @@ mod tests {
     fn short_faults_move_nothing_and_a_long_one_moves_targets_once() {
         assert_eq!(switches(100, |second, _| second % 5 < 3), [0; 0]);
         assert_eq!(switches(100, |second, _| second <= 20), [4, 50]);
+    }
+
+    #[test]
+    fn discovery_is_late_only_after_its_next_poll_was_due() {
+        let faults = [Fault::Discovery(7, Symptom::Differs)].into();
+        for (polls_ms, expected) in [(None, 24), (Some((7, 60_000)), 84)] {
+            let mut findings = Findings::default();
+            findings.set_polls_ms(BTreeMap::from_iter(polls_ms));
+            let is_confirmed = |second: &u64| {
+                findings.observe(&faults, second * 1_000);
+                findings.confirmed().next().is_some()
+            };
+            assert_eq!((0..200).find(is_confirmed), Some(expected));
+        }
     }
 
     #[test]

@@ -102,7 +102,10 @@ pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault>
             (is_well && theirs.hash == job.hash).then_some(theirs)
         };
         let well = Vec::from_iter(scraping().filter_map(|peer| of_peer(peer)));
-        faults.extend(symptom(job, &well, nodes).map(|one| Fault::Discovery(*id, one)));
+        let unfit = peers.iter().flatten().filter(|peer| peer.is_unfit);
+        let unfit = Vec::from_iter(unfit.filter_map(|peer| of_peer(peer)));
+        let found = symptom(job, &well, &unfit, nodes);
+        faults.extend(found.map(|one| Fault::Discovery(*id, one)));
     }
     faults
 }
@@ -171,13 +174,26 @@ fn are_most_targets_down(own: &Report) -> bool {
     own.targets_down >= TARGETS_DOWN_MIN && own.targets_down >= 4 * own.targets_up
 }
 
-fn symptom(own: &JobReport, well: &[JobReport], nodes: usize) -> Option<Symptom> {
+/// `well` has the results of the scraping peers whose discovery works, and `unfit` those of peers
+/// that have given up their targets for another reason.
+fn symptom(
+    own: &JobReport,
+    well: &[JobReport],
+    unfit: &[JobReport],
+    nodes: usize,
+) -> Option<Symptom> {
     let are_half = |holds: &dyn Fn(&JobReport) -> bool| {
         2 * well.iter().filter(|peer| holds(peer)).count() >= nodes
     };
     // If only two nodes differ, neither can tell which is right. So a set of targets counts as
     // correct only if a majority of the nodes has it.
-    let is_agreed = |digest| 2 * well.iter().filter(|peer| peer.digest == digest).count() > nodes;
+    let is_agreed = |digest| {
+        let agreeing = well
+            .iter()
+            .chain(unfit)
+            .filter(|peer| peer.digest == digest);
+        2 * agreeing.count() > nodes && are_half(&|peer| peer.digest == digest)
+    };
     if !own.has_answered {
         are_half(&|_| true).then_some(Symptom::Silent)
     } else if are_half(&|peer| peer.discovered > 2 * own.discovered) {

@@ -52,8 +52,6 @@ pub(super) struct Wait {
     pub(super) number: u64,
     pub(super) since: Instant,
     pub(super) answered_at: Instant,
-    /// The previous owner is not asked before this time.
-    pub(super) ask_from: Instant,
     /// Until this time, samples are held back for a crashed previous owner even if the receivers
     /// work.
     pub(super) patient_until: Instant,
@@ -76,7 +74,6 @@ impl Wait {
             number: 0,
             since: now,
             answered_at: now,
-            ask_from: now,
             patient_until: now,
         }
     }
