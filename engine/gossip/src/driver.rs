@@ -316,11 +316,7 @@ impl GossipLoop {
                 if let Event::Died { incarnation, .. } | Event::IncarnationRaised(incarnation) =
                     event
                 {
-                    // If storing fails, the next start relies on the clock for a higher
-                    // incarnation.
-                    if let Err(error) = self.incarnation.store(incarnation) {
-                        warn!(%error, "cannot save this node's incarnation number");
-                    }
+                    self.incarnation.store(incarnation);
                 }
                 FromGossip::Event(event)
             }

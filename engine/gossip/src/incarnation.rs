@@ -3,11 +3,15 @@
 use super::options::GossipError;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
 
 /// The file that holds the current incarnation.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Incarnation {
     path: PathBuf,
+    /// The highest number that was stored; locked during a write.
+    stored: Arc<Mutex<u64>>,
 }
 
 impl Incarnation {
@@ -26,24 +30,30 @@ impl Incarnation {
             Err(error) => return Err(failed("read", &path, &error)),
         };
         let now = u64::try_from(now_ms).unwrap_or_default();
-        let this = Self { path };
+        let this = Self {
+            path,
+            stored: Arc::default(),
+        };
         let incarnation = before.saturating_add(1).max(now).max(1);
         match this.write(incarnation) {
             // The node has to run in order to send its backlog, which frees the disk.
-            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-                tracing::warn!(%error, "cannot save this node's incarnation number");
-            }
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => warn_unsaved(error),
             result => result.map_err(|error| failed("write", &this.path, &error))?,
         }
         Ok((this, incarnation))
     }
 
-    /// Stores the incarnation number after it has been increased.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub(super) fn store(&self, incarnation: u64) -> Result<(), GossipError> {
-        (self.write(incarnation)).map_err(|error| failed("write", &self.path, &error))
+    /// Stores the incarnation number after it has been increased. A thread of its own does that,
+    /// because a slow disk must not stall gossip. If it fails, the next start relies on the clock.
+    pub(super) fn store(&self, incarnation: u64) -> Option<JoinHandle<()>> {
+        let this = self.clone();
+        let store = move || {
+            let mut stored = this.stored.lock().unwrap_or_else(PoisonError::into_inner);
+            *stored = incarnation.max(*stored);
+            this.write(*stored).unwrap_or_else(warn_unsaved);
+        };
+        let thread = std::thread::Builder::new().spawn(store);
+        thread.map_err(warn_unsaved).ok()
     }
 
     fn write(&self, incarnation: u64) -> std::io::Result<()> {
@@ -53,6 +63,10 @@ impl Incarnation {
         file.sync_all()?;
         std::fs::rename(&new, &self.path)
     }
+}
+
+fn warn_unsaved(error: std::io::Error) {
+    tracing::warn!(%error, "cannot save this node's incarnation number");
 }
 
 fn failed(action: &'static str, path: &Path, error: &std::io::Error) -> GossipError {
@@ -80,7 +94,7 @@ mod tests {
         let begin = |now_ms| Incarnation::begin(folder.path(), now_ms).unwrap();
         assert_eq!(begin(1_000).1, 1_000);
         assert_eq!(begin(500).1, 1_001, "a clock that was set back");
-        begin(500).0.store(5_000).unwrap();
+        begin(500).0.store(5_000).unwrap().join().unwrap();
         assert_eq!(begin(3_000).1, 5_001);
         std::fs::write(folder.path().join("incarnation"), "garbage").unwrap();
         assert_eq!(begin(6_000).1, 6_000);

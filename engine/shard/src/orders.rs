@@ -20,6 +20,10 @@ pub enum Order {
     /// The endpoints that were down when the previous run ended. Must be sent before
     /// `ToShard::Endpoints`.
     WereDown(Arc<[String]>),
+    /// Other nodes may have sent newer samples of this log's targets. So a record beyond the saved
+    /// cursor that a receiver refuses counts as lost, not as resent. Must be sent before
+    /// `ToShard::Endpoints`.
+    TrustCursors,
     /// Asks for the shard's health: how many targets are up and down, and whether the log can be
     /// written.
     Condition(oneshot::Sender<Condition>),
@@ -51,6 +55,7 @@ impl Shard {
                         .for_each(|one| self.scrapes.end_unclaimed(one));
                 }
                 Order::WereDown(endpoints) => self.sending.were_down = endpoints,
+                Order::TrustCursors => self.sending.trusts_cursors = true,
                 // Ignore the error: the requester may have stopped waiting.
                 Order::Condition(answer) => drop(answer.send(self.condition())),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),

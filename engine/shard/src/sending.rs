@@ -45,6 +45,7 @@ pub(crate) struct Sending {
     held_back: BTreeMap<u64, (Arc<[u64]>, Position)>,
     /// The endpoints that were down when the previous run ended.
     pub(crate) were_down: Arc<[String]>,
+    pub(crate) trusts_cursors: bool,
 }
 
 impl Sending {
@@ -67,6 +68,7 @@ impl Sending {
             polled: Vec::new(),
             held_back: BTreeMap::new(),
             were_down: Arc::default(),
+            trusts_cursors: false,
         }
     }
 
@@ -149,7 +151,7 @@ impl Sending {
                     if let Some(form) = link.form {
                         queue.know_form(form);
                     }
-                    if self.were_down.contains(&link.endpoint.identity) {
+                    if self.trusts_cursors || self.were_down.contains(&link.endpoint.identity) {
                         queue.trust_cursor();
                     }
                     // Tell the queue now which targets' samples to hold back, while it is still at

@@ -16,20 +16,21 @@ mod leave;
 mod log_files;
 mod log_move;
 mod marks;
+mod notices;
 mod predecessors;
 mod relay;
 mod requests;
 mod runs;
 mod serving;
+mod status;
 mod stopping;
 #[cfg(test)]
 mod tests;
+mod unclaimed;
 mod upgrade;
 
-use super::cluster_figures::ClusterFigures;
 use super::jobs::{Change, Jobs};
 use super::shards::{ForCluster, Shards};
-use crate::api::cluster::{Fleet, status};
 use crate::api::{Query, Readiness};
 use crate::config::Endpoint;
 use crate::discovery::{Discovery, JobUpdate};
@@ -63,6 +64,7 @@ pub(super) use stopping::Flush;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tracing::debug;
+use unclaimed::{Batch, Unclaimed};
 use upgrade::Upgrade;
 
 /// The default of `--cluster.forget-after`: how long a minority waits before it takes over the
@@ -90,6 +92,7 @@ pub(super) struct Clustering {
     pub(super) outgoing: Outgoing,
     pub(super) marks: Marks,
     arrivals: Arrivals,
+    unclaimed: Unclaimed,
     upgrade: Upgrade,
     serving: Serving,
     fitness: Fitness,
@@ -108,6 +111,7 @@ pub(super) enum ClusterEvent {
     Gossip(FromGossip),
     Costs(Vec<CostReport>),
     Fitness(Round),
+    Unclaimed(Batch),
     /// The kind of target key that all members can compute.
     Identity(Identity),
     /// A change of ownership takes effect, or a component's timer is due.
@@ -137,11 +141,13 @@ impl Clustering {
             leaving: None,
             outgoing: Outgoing::new(peers.clone(), marks.clone()),
             arrivals: Arrivals::new(peers.clone(), predecessors.clone()),
+            unclaimed: Unclaimed::new(peers.clone(), predecessors.clone()),
             upgrade: Upgrade::new(peers.clone()),
             marks,
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
                 adopted: Adopted::new(storage_path, peers, links.clone(), network),
+                notices: Default::default(),
                 links,
                 predecessors,
             },
@@ -173,6 +179,12 @@ impl Clustering {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
         shards.order(|| Order::WereDown(self.runs.endpoints_were_down()));
+        if self
+            .runs
+            .has_stayed_down(self.gossip.options.detection_time_ms)
+        {
+            shards.order(|| Order::TrustCursors);
+        }
         self.runs.record(self.links());
         self.serving.predecessors.resume().await;
         self.serving.adopted.resume().await;
@@ -188,6 +200,7 @@ impl Clustering {
             message = this.gossip.receive() => ClusterEvent::Gossip(message),
             Some(reports) = this.costs.reports.recv() => ClusterEvent::Costs(reports),
             Some(round) = this.fitness.rounds.recv() => ClusterEvent::Fitness(round),
+            Some(batch) = this.unclaimed.answered.recv() => ClusterEvent::Unclaimed(batch),
             Some(identity) = this.upgrade.results.recv() => ClusterEvent::Identity(identity),
             () = tokio::time::sleep_until(due.into()) => ClusterEvent::Timer,
         }
@@ -203,7 +216,7 @@ impl Clustering {
             view,
             leave,
             self.joining.due(),
-            self.arrivals.due(),
+            self.unclaimed.due(),
             self.fitness.due,
         ];
         timers
@@ -229,11 +242,15 @@ impl Clustering {
             }
             ClusterEvent::Timer => {
                 self.costs.ask_if_due(shards).await;
-                self.arrivals.end_unclaimed(Instant::now(), jobs, shards);
+                self.unclaimed.ask_if_due();
                 self.fitness.check_if_due(shards, jobs, discovery);
                 if self.upgrade.identity() != Some(Identity::Labels) {
                     self.upgrade.check();
                 }
+            }
+            ClusterEvent::Unclaimed(batch) => {
+                let view = self.timeline.view_at(i64::MAX);
+                self.unclaimed.conclude(batch, view, jobs, shards);
             }
             ClusterEvent::Identity(identity) => {
                 if self.upgrade.set(identity) {
@@ -241,6 +258,7 @@ impl Clustering {
                 }
             }
             ClusterEvent::Fitness(round) => {
+                notices::catch_up(&self.gossip.peers(), self.serving.all_predecessors());
                 let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
                 self.fitness.conclude(round, jobs, has_budgets);
             }
@@ -263,6 +281,7 @@ impl Clustering {
         match message {
             FromGossip::Timeline(timeline) => {
                 self.upgrade.check();
+                self.unclaimed.hurry();
                 self.timeline = timeline;
                 self.apply_at_ms = Some(i64::MIN);
             }
@@ -439,55 +458,5 @@ impl Clustering {
             self.runs.end().await;
         }
         result
-    }
-
-    /// A node is ready once it has its share of the targets.
-    pub(super) fn readiness(&self) -> Readiness {
-        let view = self.timeline.view_at(clock::now_ms());
-        match view.index_of(self.timeline.me()) {
-            None => Readiness::Starting,
-            Some(_) if self.is_isolated => Readiness::Isolated,
-            Some(_) => Readiness::Ready,
-        }
-    }
-
-    /// A snapshot of all targets and their owners.
-    pub(super) fn fleet(&self, jobs: &Jobs) -> Fleet {
-        Fleet {
-            me: self.timeline.me().clone(),
-            now_ms: clock::now_ms(),
-            targets: jobs.targets(),
-            timeline: Some(self.timeline.clone()),
-            local_jobs: jobs.local_names(),
-            peers: Some(self.gossip.peers()),
-        }
-    }
-
-    /// Fetches the members, without target counts, and the gossip counters. Returns `None` if the
-    /// gossip thread does not answer.
-    pub(super) fn figures(
-        &self,
-        jobs: &Jobs,
-    ) -> impl Future<Output = Option<ClusterFigures>> + Send + use<> {
-        let (options, timeline) = (self.gossip.options.clone(), self.timeline.clone());
-        let (log, events) = (&self.history.moves, self.history.counts);
-        let (moves, moved) = (log.moves(), log.totals().clone());
-        let (jobs, asked) = (jobs.names(), self.gossip.status());
-        async move {
-            let gossip = asked.await?;
-            let setup = status::Setup {
-                name: &options.cluster_name,
-                minimum_size: options.wait_for_size,
-                jobs: &Vec::from_iter(jobs.iter().map(String::as_str)),
-            };
-            let view = timeline.view_at(gossip.now_ms);
-            Some(ClusterFigures {
-                view: status::of_snapshot(&gossip.snapshot, view, setup, moves, gossip.now_ms),
-                moved,
-                packets: gossip.counters,
-                streams: gossip.streams,
-                events,
-            })
-        }
     }
 }

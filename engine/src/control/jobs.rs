@@ -9,7 +9,7 @@ use super::version::Version;
 use crate::api::{DiscoveredJob, JobView};
 use crate::discovery::JobUpdate;
 use crate::target::Target;
-pub(super) use lookup::discovered;
+pub(super) use lookup::{Owner, discovered};
 use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::{JobId, JobVersion, ZoneId};

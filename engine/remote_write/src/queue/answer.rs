@@ -238,7 +238,7 @@ impl ShardQueue {
         let SendResult::Status { reason, .. } = result else {
             return false;
         };
-        let before = |slice: &RecordSlice| slice.position < self.resend_end;
+        let before = |slice: &RecordSlice| self.may_be_resent(slice);
         is_out_of_order(reason) && (payload.may_have_arrived || payload.slices.iter().any(before))
     }
 
@@ -309,7 +309,7 @@ impl ShardQueue {
     fn out_of_order(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let batch = self.window.get(sequence);
         let (payload, asked) = (&batch.payloads[0], batch.test_records_refused);
-        let is_from_earlier_run = |slice: &RecordSlice| slice.position < self.resend_end;
+        let is_from_earlier_run = |slice: &RecordSlice| self.may_be_resent(slice);
         if let Some(refused) = asked {
             let payload = self.take_payload(sequence);
             self.stats.samples_resent += u64::from(payload.series);
@@ -321,9 +321,11 @@ impl ShardQueue {
             }
         } else if !payload.slices.iter().all(is_from_earlier_run) {
             // Split off the records that may have been sent before the last restart.
-            let resend_end = self.resend_end;
+            let mut earlier = payload.slices.clone();
+            earlier.retain(is_from_earlier_run);
             let payload = self.take_payload(sequence);
-            let is_from_earlier_run = |slice: &RecordSlice| slice.position < resend_end;
+            let is_from_earlier_run =
+                |slice: &RecordSlice| earlier.iter().any(|one| one.position == slice.position);
             let parts = payload.split_slices(&mut self.compressor, is_from_earlier_run);
             self.put_parts(sequence, parts);
         } else if payload.slices.len() > 1 {

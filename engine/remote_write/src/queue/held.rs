@@ -7,6 +7,7 @@
 
 use super::fill::Filled;
 use super::{Now, Request, ShardQueue};
+use crate::batch::RecordSlice;
 use crate::source::{LogSource, Next};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -59,6 +60,8 @@ pub(super) struct HeldTargets {
     /// Whether something has changed that may allow held-back records to be sent, so that `release`
     /// must check again.
     has_changed: bool,
+    /// For each target that an earlier process held back, the position from which it did.
+    unsent_from: AHashMap<u64, Position>,
 }
 
 impl HeldTargets {
@@ -202,7 +205,17 @@ impl ShardQueue {
         };
         for target in targets {
             self.held.hold(handover, *target, from);
+            if self.is_live && from < self.resend_end {
+                let unsent_from = self.held.unsent_from.entry(*target).or_insert(from);
+                *unsent_from = from.min(*unsent_from);
+            }
         }
+    }
+
+    /// Whether an earlier process may have sent this record.
+    pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
+        let unsent_from = self.held.unsent_from.get(&slice.target);
+        slice.position < self.resend_end && unsent_from.is_none_or(|from| slice.position < *from)
     }
 
     /// Allows the records held back for this handover to be sent, because the previous owner has

@@ -55,6 +55,8 @@ pub(super) struct Pace {
     wrote_at: Instant,
     synced_at: Instant,
     kept_at: Instant,
+    /// When housekeeping last found moved cursors to save.
+    saved_at: Instant,
     /// The time of the last lag check, and the log's end at that time.
     mark: (Instant, Position),
     lagging: bool,
@@ -67,6 +69,7 @@ impl Pace {
             wrote_at: now,
             synced_at: now,
             kept_at: now,
+            saved_at: now,
             mark: (now, Position::default()),
             lagging: true,
         }
@@ -80,7 +83,14 @@ impl Pace {
             self.mark = (now, view.end);
         }
         let write_at = self.write_at(now, view);
-        let keep_at = self.kept_at + HOUSEKEEPING_INTERVAL;
+        // After a quiet second, save moved cursors at once. With few requests, the saved cursors
+        // then tell exactly which records a killed process had sent.
+        let since = if view.cursors_moved {
+            self.saved_at
+        } else {
+            self.kept_at
+        };
+        let keep_at = since + HOUSEKEEPING_INTERVAL;
         let sync_at = match self.policy {
             SyncPolicy::Every(interval) => view.unsynced.then(|| self.synced_at + interval),
             SyncPolicy::Always | SyncPolicy::Never => None,
@@ -105,6 +115,9 @@ impl Pace {
         }
         if due.housekeep {
             self.kept_at = now;
+            if view.cursors_moved {
+                self.saved_at = now;
+            }
         }
         due
     }

@@ -17,6 +17,7 @@ use crate::metrics::EndpointFigures;
 use crate::options::RunError;
 use crate::task;
 use bytes::Bytes;
+use ringscrape_shard::orders::Order;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -237,7 +238,7 @@ impl Adopted {
             return Err(STOPPING.to_owned());
         }
         for (from, to) in incoming.into_iter().flat_map(|one| one.moves) {
-            predecessors.moved(&from, &to).await;
+            predecessors.moved(&from, &to, i64::MAX).await;
         }
         info!(
             node = manifest.origin,
@@ -249,6 +250,7 @@ impl Adopted {
     async fn start(&self, manifest: Arc<Manifest>) -> Result<Predecessors, String> {
         let path = self.dir.path_of(&manifest.log);
         let mut sender = LogSender::open(&path).map_err(|error| error.to_string())?;
+        sender.shards.order(|| Order::TrustCursors);
         let links = self.links.clone();
         (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
         let mailboxes = sender.shards.mailboxes();

@@ -1,7 +1,7 @@
 //! Handles the questions and handovers of other nodes on the control loop.
 
 use super::condition::Condition;
-use super::requests::{self, Request};
+use super::requests::{self, Request, Source};
 use super::{Clustering, handover};
 use crate::api::Query;
 use crate::api::cluster::peers;
@@ -48,9 +48,23 @@ impl Clustering {
             Some((Request::Forward { from, id }, payload)) => {
                 let scrapes = handover::decode(&from, payload.into()).await;
                 if let Ok(scrapes) = &scrapes {
-                    self.arrivals.take(&from, id, scrapes, shards).await;
+                    let source = Some(Source::own_log_of(&from));
+                    self.arrivals.take(source, id, scrapes, shards).await;
                 }
                 reply(scrapes.map(|_| requests::encode(&(), &[])));
+            }
+            Some((Request::PassOn { id, unsent_in }, payload)) => {
+                let scrapes = handover::decode("(passed on)", payload.into()).await;
+                if let Ok(scrapes) = &scrapes {
+                    self.arrivals.take(unsent_in, id, scrapes, shards).await;
+                    self.unclaimed.count_missed(scrapes, jobs);
+                }
+                reply(scrapes.map(|_| requests::encode(&(), &[])));
+            }
+            Some((Request::Owners { targets }, _)) => {
+                let view = self.timeline.view_at(i64::MAX);
+                let owners = targets.iter().map(|(key, job)| jobs.owner(*key, job, view));
+                reply(Ok(requests::encode(&Vec::from_iter(owners), &[])));
             }
             Some((request, payload)) => {
                 let answering = self.serving.clone().answer(request, payload);
@@ -68,9 +82,11 @@ impl Clustering {
     ) -> Result<(), String> {
         let id = handover::id(&bytes);
         let scrapes = handover::decode(from, bytes).await?;
-        self.arrivals.take(from, id, &scrapes, shards).await;
+        let source = Some(Source::own_log_of(from));
+        self.arrivals.take(source, id, &scrapes, shards).await;
         let last_view = self.timeline.view_at(i64::MAX);
-        self.arrivals.redirect((from, id), scrapes, jobs, last_view);
+        let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
+        self.unclaimed.add((from, id), unknown);
         Ok(())
     }
 
@@ -80,6 +96,7 @@ impl Clustering {
             relayed: self.serving.links.relayed(),
             recent_crashes: self.runs.recent_crashes(),
             slots_missed_by_restart: self.slots_missed_by_restart,
+            slots_missed_by_discovery: self.unclaimed.slots_missed,
             origins: self.serving.adopted.origins(),
             adopted: self.serving.adopted.figures(),
         }

@@ -1,10 +1,11 @@
 //! Continues the series of targets that come to this node: by a handover, after a crash, or by
-//! replacing a target with the same labels. Marks as stale the series that no node continues.
+//! replacing a target with the same labels.
 
 use super::gossip::GossipPeers;
 use super::handover::{self, by_shard};
 use super::predecessors::{Cause, Predecessors};
-use super::requests::{self, Request};
+use super::requests::{self, Request, Source};
+use super::unclaimed::job_label;
 use crate::control::jobs::{Change, Jobs};
 use crate::control::shards::Shards;
 use crate::labels::Labels;
@@ -12,16 +13,13 @@ use crate::task;
 use ahash::AHashSet;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_runtime::clock;
-use ringscrape_wal::definition::{Route, Target};
+use ringscrape_wal::definition::Target;
 use ringscrape_wal::scrape::Scrape;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::debug;
 
-/// How long a handed-over target may be unknown here before its series are marked stale. A handover
-/// can arrive early, by at most the time between agreeing on a change and its taking effect.
-const UNCLAIMED_AFTER: Duration = Duration::from_secs(4);
 /// With more jobs than this, searching all of them for each handed-over target would take too long.
 const JOBS_SEARCHED_MAX: usize = 100;
 const ASSIGNED_KEPT_FOR: Duration = Duration::from_secs(1);
@@ -31,9 +29,6 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Arrivals {
     peers: Arc<GossipPeers>,
     predecessors: Predecessors,
-    /// The last scrapes of handed-over targets that no job here has, and when to mark their series
-    /// stale.
-    unclaimed: VecDeque<(Instant, Vec<Arc<Scrape>>)>,
     /// The cached keys of the targets assigned to this node, and when they were collected.
     assigned: Option<(Instant, AHashSet<u64>)>,
 }
@@ -43,32 +38,42 @@ impl Arrivals {
         Self {
             peers,
             predecessors,
-            unclaimed: VecDeque::new(),
             assigned: None,
         }
     }
 
-    /// Holds back the samples of the targets in handover `id`, and passes their last scrapes to the
-    /// shards.
-    pub(super) async fn take(&self, from: &str, id: u64, scrapes: &[Arc<Scrape>], shards: &Shards) {
-        let keys = scrapes.iter().map(|scrape| scrape.target.key);
-        let targets = by_shard(keys, shards.len());
-        (self.predecessors.follow(from, id, targets, Cause::Handover)).await;
+    /// Passes the last scrapes of the targets in handover `id` to the shards, and holds their new
+    /// samples back until the log `unsent_in` has been sent up to that handover.
+    pub(super) async fn take(
+        &self,
+        unsent_in: Option<Source>,
+        id: u64,
+        scrapes: &[Arc<Scrape>],
+        shards: &Shards,
+    ) {
+        if let Some(source) = unsent_in {
+            let keys = scrapes.iter().map(|scrape| scrape.target.key);
+            let targets = by_shard(keys, shards.len());
+            (self
+                .predecessors
+                .follow(source, id, targets, Cause::Handover))
+            .await;
+        }
         for (shard, message) in handover::messages(scrapes, shards.len()) {
             shards.send(shard, message).await;
         }
     }
 
     /// Finds the handed-over targets that no job on this node has. If another target has the same
-    /// labels, forwards the series to the node that owns that target according to `view`. Otherwise
-    /// the series are marked stale soon.
+    /// labels, forwards the series to the node that owns that target according to `view`. Returns
+    /// the others.
     pub(super) fn redirect(
         &mut self,
         (from, id): (&str, u64),
         mut scrapes: Vec<Arc<Scrape>>,
         jobs: &Jobs,
         view: &View,
-    ) {
+    ) -> Vec<Arc<Scrape>> {
         if jobs.count() > JOBS_SEARCHED_MAX {
             let assigned = self.assigned(jobs);
             scrapes.retain(|scrape| !assigned.contains(&scrape.target.key));
@@ -99,9 +104,7 @@ impl Arrivals {
                 }
             });
         }
-        if !scrapes.is_empty() {
-            (self.unclaimed).push_back((Instant::now() + UNCLAIMED_AFTER, scrapes));
-        }
+        scrapes
     }
 
     /// The keys of the targets assigned to this node. The set is cached, so it may be slightly out
@@ -111,34 +114,6 @@ impl Arrivals {
             .take_if(|(at, _)| at.elapsed() > ASSIGNED_KEPT_FOR);
         let fresh = || (Instant::now(), jobs.assigned_keys().collect());
         &self.assigned.get_or_insert_with(fresh).1
-    }
-
-    /// When to next mark as stale the series of handed-over targets that no job on this node has.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.unclaimed.front().map(|(due, _)| *due)
-    }
-
-    /// Marks as stale the series of handed-over targets that no job on this node has by `now`. A
-    /// handover from an older release does not say which endpoints get the series, so they are
-    /// marked only if all jobs here send to the same endpoints.
-    pub(super) fn end_unclaimed(&mut self, now: Instant, jobs: &Jobs, shards: &Shards) {
-        while let Some((_, scrapes)) = self.unclaimed.pop_front_if(|(due, _)| *due <= now) {
-            let only_route = jobs.only_route();
-            let routed = |scrape: Arc<Scrape>| match scrape.route.endpoints.is_empty() {
-                true => only_route.clone().map(|route| rerouted(&scrape, route)),
-                false => Some(scrape),
-            };
-            let is_unclaimed = |scrape: &Arc<Scrape>| !jobs.is_in_use(scrape.target.key);
-            let ended = Vec::from_iter(scrapes.into_iter().filter(is_unclaimed).filter_map(routed));
-            if !ended.is_empty() {
-                let targets = ended.len();
-                debug!(
-                    targets,
-                    "handed-over targets no longer exist; marking their series stale"
-                );
-                shards.end_series(ended);
-            }
-        }
     }
 
     /// Holds back the samples of the targets that `changes` takes over from crashed nodes, in case
@@ -167,21 +142,10 @@ impl Arrivals {
             // the node returns and is asked, it answers with the current end of its logs.
             let id = keys[0] ^ clock::now_us();
             let targets = by_shard(keys, shards.len());
-            (self.predecessors.follow(owner, id, targets, Cause::Crash)).await;
+            (self
+                .predecessors
+                .follow(Source::own_log_of(owner), id, targets, Cause::Crash))
+            .await;
         }
     }
-}
-
-/// The value of a target's `job` label, which is usually the name of its job.
-fn job_label(scrape: &Scrape) -> &str {
-    let mut labels = scrape.target.labels.iter();
-    let found = labels.find(|(name, _)| &**name == "job");
-    found.map_or("", |(_, value)| value)
-}
-
-fn rerouted(scrape: &Scrape, route: Arc<Route>) -> Arc<Scrape> {
-    Arc::new(Scrape {
-        route,
-        ..scrape.clone()
-    })
 }

@@ -15,6 +15,7 @@ pub(in crate::control) struct Condition {
     pub(super) relayed: u64,
     pub(super) recent_crashes: usize,
     pub(super) slots_missed_by_restart: u64,
+    pub(super) slots_missed_by_discovery: u64,
     /// The nodes whose unsent logs this node has adopted and is sending.
     pub(super) origins: Vec<String>,
     /// The counters and backlogs of the adopted logs, by endpoint.
@@ -31,6 +32,8 @@ impl Condition {
         out.sample(&CLUSTER_CRASHES, &[], self.recent_crashes as f64);
         let missed = self.slots_missed_by_restart as f64;
         out.sample(&SLOTS_MISSED, &[("cause", "restart")], missed);
+        let missed = self.slots_missed_by_discovery as f64;
+        out.sample(&SLOTS_MISSED, &[("cause", "discovery")], missed);
     }
 
     /// Asks the shards for their part of the node's health data. The returned future gives `None`

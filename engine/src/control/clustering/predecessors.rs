@@ -17,6 +17,7 @@ use super::requests::{self, Request, Source};
 use crate::api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
 use crate::control::outage::endpoints_down;
 use crate::task;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
 use std::path::Path;
@@ -88,10 +89,16 @@ impl Predecessors {
         held.into_iter().for_each(|wait| self.add(wait));
     }
 
-    /// Holds back the samples of targets that moved here from `node`, until that node has sent its
-    /// older ones. `targets` has the target keys of each shard.
-    pub(super) async fn follow(&self, node: &str, id: u64, targets: Vec<Arc<[u64]>>, cause: Cause) {
-        let mut wait = Wait::new(Source::own_log_of(node), id, targets);
+    /// Holds back the samples of targets that moved here, until their older ones in the log `source`
+    /// have been sent. `targets` has the target keys of each shard.
+    pub(super) async fn follow(
+        &self,
+        source: Source,
+        id: u64,
+        targets: Vec<Arc<[u64]>>,
+        cause: Cause,
+    ) {
+        let mut wait = Wait::new(source, id, targets);
         wait.is_after_crash = cause == Cause::Crash;
         let positions = self.hold(&mut wait, false).await;
         // Wait for the shards' replies in a task, so that the control loop is not blocked.
@@ -157,16 +164,30 @@ impl Predecessors {
             .await;
     }
 
-    /// Records that a previous owner's log has moved, so that the node that now has it is asked
-    /// whether it has been sent.
-    pub(super) async fn moved(&self, from: &Source, to: &Source) {
+    /// Records that a previous owner's log moved at `at_ms`, so that the node that now has it is
+    /// asked whether it has been sent. Later waits are for the log of the owner's next run.
+    pub(super) async fn moved(&self, from: &Source, to: &Source, at_ms: i64) {
+        let is_its = |wait: &Wait| wait.source == *from && wait.source_since_ms < at_ms;
         let redirect = |wait: &mut Wait| {
             (wait.source, wait.answered_at) = (to.clone(), Instant::now());
+            wait.source_since_ms = at_ms.min(clock::now_ms());
         };
-        if self.waits.change(|wait| wait.source == *from, redirect) {
+        if self.waits.change(is_its, redirect) {
             self.poll(to.clone());
+            self.waits.save().await;
         }
-        self.waits.save().await;
+    }
+
+    /// Records that a previous owner stopped at `at_ms` with nothing left to send.
+    pub(super) async fn left(&self, node: &str, at_ms: i64) {
+        let is_its = |wait: &Wait| wait.source.node == node && wait.source_since_ms < at_ms;
+        self.release(is_its, &[]).await;
+    }
+
+    /// Whether samples are held back for a node that has not answered for this long.
+    pub(super) fn has_silent(&self, least: Duration) -> bool {
+        let is_silent = |wait: &Wait| wait.answered_at.elapsed() >= least;
+        !self.waits.select(is_silent).is_empty()
     }
 
     /// Saves `handovers.json`, and keeps it unchanged for as long as the returned guard lives.
@@ -198,6 +219,12 @@ impl Predecessors {
             self.waits.add(wait);
         }
         self.waits.save().await;
+    }
+
+    /// The log that still has unsent samples from before handover `id`, if any.
+    pub(super) fn source_of(&self, id: u64) -> Option<Source> {
+        let wait = self.waits.select(|wait| wait.id == id).pop();
+        wait.map(|wait| wait.source)
     }
 
     pub(super) fn is_empty(&self) -> bool {

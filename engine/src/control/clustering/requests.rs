@@ -35,6 +35,10 @@ pub(super) enum Request {
     CommitLog { log: String },
     /// A log has moved, so questions about it must go to `to` from now on. The reply is `()`.
     LogMoved { from: Source, to: Source },
+    /// The node stops, and each log that it had is sent or has moved. The reply is `()`.
+    Left { node: String },
+    /// Asks for the latest `LogMoved` and `Left` requests that the node got. The reply is a `Heard`.
+    Notices,
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
     AboutLog { log: String, question: Question },
@@ -44,6 +48,12 @@ pub(super) enum Request {
     /// have since been replaced by others with the same labels. The payload has them under the new
     /// targets' keys. The reply is `()`.
     Forward { from: String, id: u64 },
+    /// Asks who owns these targets, each given by its key and its `job` label. The reply is a
+    /// `Vec<Owner>`.
+    Owners { targets: Vec<(u64, String)> },
+    /// The payload has last scrapes from handover `id`, which went to a node that had not found
+    /// their targets. `unsent_in` is the log that still has older samples. The reply is `()`.
+    PassOn { id: u64, unsent_in: Option<Source> },
 }
 
 /// Where a log is: on the node that wrote it, or adopted by another.

@@ -112,6 +112,13 @@ impl Runs {
         (until_ms > 0).then(|| until_ms.saturating_add(WRITE_PAUSE_MS / 2))
     }
 
+    /// Whether the previous run ended at least this long ago. Other nodes have then sent newer
+    /// samples of its targets. True after a clean stop, in which the targets were handed over.
+    pub(super) fn has_stayed_down(&self, least_ms: u64) -> bool {
+        let is_long_ago = |at_ms| clock::now_ms().abs_diff(at_ms) >= least_ms;
+        self.crashed_ms().is_none_or(is_long_ago)
+    }
+
     /// The endpoints that could not be reached when the previous run crashed.
     pub(super) fn endpoints_were_down(&self) -> Arc<[String]> {
         self.0.before.endpoints_down.as_slice().into()

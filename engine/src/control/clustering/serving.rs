@@ -1,6 +1,7 @@
 //! Answers the requests of other nodes that need no state of the control loop.
 
 use super::adopted::Adopted;
+use super::notices::{Notice, Notices};
 use super::predecessors::Predecessors;
 use super::relay::Links;
 use super::requests::{Request, encode};
@@ -11,6 +12,7 @@ use bytes::Bytes;
 pub(super) struct Serving {
     pub(super) links: Links,
     pub(super) adopted: Adopted,
+    pub(super) notices: Notices,
     /// Tracks the samples in this node's own log that are held back until their targets' previous
     /// owners have sent older ones.
     pub(super) predecessors: Predecessors,
@@ -23,6 +25,12 @@ impl Serving {
         let mut all = self.adopted.predecessors();
         all.push(self.predecessors.clone());
         all
+    }
+
+    async fn hear(&self, notice: Notice) -> Vec<u8> {
+        self.notices.add(notice.clone());
+        notice.apply(i64::MAX, &self.all_predecessors()).await;
+        encode(&(), &[])
     }
 
     /// The encoded reply to a request.
@@ -43,18 +51,20 @@ impl Serving {
             }
             Request::LogMoved { from, to } => {
                 adopted.note_move(&from, &to);
-                for predecessors in self.all_predecessors() {
-                    predecessors.moved(&from, &to).await;
-                }
-                encode(&(), &[])
+                self.hear(Notice::Moved { from, to }).await
             }
+            Request::Left { node } => self.hear(Notice::Left { node }).await,
+            Request::Notices => encode(&self.notices.all(), &[]),
             Request::Forget { node } => {
                 for predecessors in self.all_predecessors() {
                     predecessors.forget(&node).await;
                 }
                 encode(&(), &[])
             }
-            Request::Report { .. } | Request::Forward { .. } => {
+            Request::Report { .. }
+            | Request::Forward { .. }
+            | Request::Owners { .. }
+            | Request::PassOn { .. } => {
                 return Err("it is stopping".to_owned());
             }
         })

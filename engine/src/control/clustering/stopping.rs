@@ -58,10 +58,13 @@ pub(super) async fn stop_after_leave(
             // Move the adopted logs first and this node's own log last. Its samples may be held
             // back until the adopted logs are sent, so it must record their new locations before it
             // is copied.
+            let mut have_all_moved = true;
             for unsent in adopted {
-                mover.move_adopted(unsent).await;
+                have_all_moved &= mover.move_adopted(unsent).await;
             }
-            mover.move_own(&figures).await;
+            if mover.move_own(&figures).await && have_all_moved {
+                mover.announce_end().await;
+            }
         };
         let limit = Duration::from_millis(flush.deadline_ms.max(MOVE_MS_MIN));
         let reason = tokio::select! {

@@ -7,8 +7,11 @@ use crate::control::job::Job;
 use crate::discovery::JobUpdate;
 use crate::labels::Labels;
 use crate::target::{Target, TargetGroup};
+use ringscrape_cluster::View;
 use ringscrape_cluster::member::JobId;
+use ringscrape_runtime::clock;
 use ringscrape_wal::definition::Route;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// What discovery has found for a clustered job.
@@ -24,6 +27,17 @@ pub(in crate::control) struct Found {
     /// The longest `refresh_interval` of the job's sources that poll; 0 if all report changes at
     /// once.
     pub(in crate::control) poll_ms: u64,
+}
+
+/// What a node knows of a target's owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::control) enum Owner {
+    Node(String),
+    /// The node's discovery has not found the target.
+    NotFound,
+    /// The node cannot tell, for example because it has other settings for the job than the
+    /// cluster has agreed on.
+    Undecided,
 }
 
 /// The number of targets before relabelling.
@@ -83,6 +97,45 @@ impl Jobs {
         newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains_key(&key)))
     }
 
+    /// The job named `likely`, or else all jobs: relabelling may have changed the `job` label.
+    fn candidates(&self, likely: &str) -> &[Job] {
+        self.by_name(likely)
+            .map_or(&self.jobs, std::slice::from_ref)
+    }
+
+    /// The owner that `view` gives the target with this key and this `job` label.
+    pub(in crate::control) fn owner(&self, key: u64, likely: &str, view: &View) -> Owner {
+        let mut verdict = Owner::NotFound;
+        for job in self.candidates(likely) {
+            let Some(ring) = view.job(job.id) else {
+                continue;
+            };
+            let agreed = job.versions.iter().find(|one| one.hash == ring.config_hash);
+            let Some(version) = agreed.filter(|_| job.has_answered) else {
+                verdict = Owner::Undecided;
+                continue;
+            };
+            let found = version.found.get(&key);
+            if let Some(owner) = found.and_then(|target| view.owner_of(job.id, &target.spot)) {
+                return Owner::Node(owner.to_owned());
+            }
+        }
+        verdict
+    }
+
+    /// The number of a target's scrapes that were due after the one at `last_ms` and before this
+    /// node's first.
+    pub(in crate::control) fn slots_before_own(&self, key: u64, likely: &str, last_ms: i64) -> u64 {
+        let of_job = |job: &Job| {
+            let slots = job.versions.last()?.found.get(&key)?.slots();
+            let sent = job.sent.get(&key);
+            let from_ms = sent.map_or_else(clock::now_ms, |sent| sent.from_ms);
+            let last = slots.number_at(last_ms);
+            u64::try_from(slots.number_from(from_ms).saturating_sub(last + 1)).ok()
+        };
+        self.candidates(likely).iter().find_map(of_job).unwrap_or(0)
+    }
+
     /// Whether any job yields this target, under its current settings or under older ones that are
     /// still in use.
     pub(in crate::control) fn is_in_use(&self, key: u64) -> bool {
@@ -94,8 +147,7 @@ impl Jobs {
     pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
         // Building a job's index of targets by labels is slow, so search only the job named by the
         // `job` label, if there is one.
-        let named = self.by_name(labels.get("job"));
-        let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
+        let jobs = self.candidates(labels.get("job")).iter();
         let mut shared = jobs.filter(|job| job.shared_version().is_some());
         shared.find_map(|job| job.versions.last()?.with_labels(labels))
     }

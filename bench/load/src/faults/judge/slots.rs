@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 
 use super::{Case, Rule, Verdict};
 use crate::faults::evidence::{INTERVAL, Ms, Scrape};
+use crate::faults::plan::Kind;
 
 /// How far the timing of a scrape may vary while it still counts as on time.
 const JITTER: Ms = 100;
+/// The longest time between two contacts of healthy nodes: the default `--cluster.detection-time`.
+const CONTACT_GAP: Ms = 2_000;
 
 /// The version numbers of the target's URL and of its labels. The target's scrape times shift when
 /// either changes.
@@ -63,6 +66,20 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
         let last = scrapes.last().map_or(end, |scrape| scrape.at);
         doubtful += (first - life.added.max(0)).max(0) / INTERVAL + (end - last).max(0) / INTERVAL;
     }
+    // The other nodes date a crash back to their last contact with the node, and count its slots
+    // as missed from then on. They cannot know which of them it still scraped.
+    let is_after_last_contact = |scrape: &&Scrape| {
+        evidence.faults.iter().any(|fault| {
+            matches!(fault.kind, Kind::Kill | Kind::KillForGood | Kind::Pause)
+                && fault.node == scrape.node
+                && (fault.from - CONTACT_GAP..=fault.from + JITTER).contains(&scrape.at)
+        })
+    };
+    doubtful += evidence
+        .scrapes
+        .iter()
+        .filter(is_after_last_contact)
+        .count() as i64;
     let (least, counted) = (missed.len() as u64, evidence.counted.slots);
     if !(least..=least + doubtful as u64).contains(&counted) {
         let text = format!(

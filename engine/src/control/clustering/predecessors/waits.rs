@@ -4,6 +4,7 @@
 use crate::api::cluster::peers::Mark;
 use crate::control::clustering::requests::Source;
 use crate::storage::{read_json, replace_file};
+use ringscrape_runtime::clock;
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -40,6 +41,8 @@ impl Part {
 pub(super) struct Wait {
     /// The previous owner's log, which holds the targets' older samples.
     pub(super) source: Source,
+    /// Since when the samples have waited for `source`, in ms since the Unix epoch.
+    pub(super) source_since_ms: i64,
     /// The id under which the previous owner knows the move.
     pub(super) id: u64,
     /// Where the previous owner's logs ended at the move; `None` until it has said so.
@@ -67,6 +70,7 @@ impl Wait {
         let now = Instant::now();
         Self {
             source,
+            source_since_ms: clock::now_ms(),
             id,
             mark: None,
             parts: targets.into_iter().map(part).collect(),
@@ -79,7 +83,7 @@ impl Wait {
     }
 }
 
-/// A `Wait` as it is saved in `handovers.json`. Older releases ignore the last two fields.
+/// A `Wait` as it is saved in `handovers.json`. Older releases ignore the last three fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Saved {
     #[serde(default)]
@@ -90,6 +94,8 @@ struct Saved {
     log: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_after_crash: bool,
+    #[serde(default)]
+    since_ms: Option<i64>,
 }
 
 /// The content of `handovers.json`: the waits, by the name of the node that they wait for.
@@ -137,6 +143,7 @@ impl Waits {
                     mark: saved.mark,
                     parts: saved.parts,
                     is_after_crash: saved.is_after_crash,
+                    source_since_ms: saved.since_ms.unwrap_or_else(clock::now_ms),
                     ..Wait::new(Source { node, log }, saved.id, Vec::new())
                 });
             }
@@ -155,6 +162,7 @@ impl Waits {
                 parts: wait.parts,
                 log: wait.source.log,
                 is_after_crash: wait.is_after_crash,
+                since_ms: Some(wait.source_since_ms),
             });
         }
         if written.as_ref() == Some(&file) {

@@ -1,0 +1,60 @@
+//! Describes this node's place in the cluster, for the API and the metrics.
+
+use super::Clustering;
+use crate::api::Readiness;
+use crate::api::cluster::{Fleet, status};
+use crate::control::cluster_figures::ClusterFigures;
+use crate::control::jobs::Jobs;
+use ringscrape_runtime::clock;
+
+impl Clustering {
+    /// A node is ready once it has its share of the targets.
+    pub(in crate::control) fn readiness(&self) -> Readiness {
+        let view = self.timeline.view_at(clock::now_ms());
+        match view.index_of(self.timeline.me()) {
+            None => Readiness::Starting,
+            Some(_) if self.is_isolated => Readiness::Isolated,
+            Some(_) => Readiness::Ready,
+        }
+    }
+
+    /// A snapshot of all targets and their owners.
+    pub(in crate::control) fn fleet(&self, jobs: &Jobs) -> Fleet {
+        Fleet {
+            me: self.timeline.me().clone(),
+            now_ms: clock::now_ms(),
+            targets: jobs.targets(),
+            timeline: Some(self.timeline.clone()),
+            local_jobs: jobs.local_names(),
+            peers: Some(self.gossip.peers()),
+        }
+    }
+
+    /// Fetches the members, without target counts, and the gossip counters. Returns `None` if the
+    /// gossip thread does not answer.
+    pub(in crate::control) fn figures(
+        &self,
+        jobs: &Jobs,
+    ) -> impl Future<Output = Option<ClusterFigures>> + Send + use<> {
+        let (options, timeline) = (self.gossip.options.clone(), self.timeline.clone());
+        let (log, events) = (&self.history.moves, self.history.counts);
+        let (moves, moved) = (log.moves(), log.totals().clone());
+        let (jobs, asked) = (jobs.names(), self.gossip.status());
+        async move {
+            let gossip = asked.await?;
+            let setup = status::Setup {
+                name: &options.cluster_name,
+                minimum_size: options.wait_for_size,
+                jobs: &Vec::from_iter(jobs.iter().map(String::as_str)),
+            };
+            let view = timeline.view_at(gossip.now_ms);
+            Some(ClusterFigures {
+                view: status::of_snapshot(&gossip.snapshot, view, setup, moves, gossip.now_ms),
+                moved,
+                packets: gossip.counters,
+                streams: gossip.streams,
+                events,
+            })
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Decides what becomes of handed-over targets that this node's discovery has not found.
+//!
+//! Either such a target no longer exists, and its series need staleness markers, or this node's
+//! discovery is late. The peers tell which. A target that they know is kept until a node that has
+//! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
+
+use super::gossip::GossipPeers;
+use super::predecessors::Predecessors;
+use super::requests::{self, Request};
+use crate::control::jobs::{Jobs, Owner};
+use crate::control::shards::Shards;
+use crate::task;
+use futures_util::future::join_all;
+use ringscrape_cluster::View;
+use ringscrape_wal::definition::Route;
+use ringscrape_wal::scrape::Scrape;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tracing::debug;
+
+/// The time before the peers are first asked, and between two questions. A handover can arrive
+/// early, by at most the time between agreeing on a change and its taking effect.
+const PAUSE: Duration = Duration::from_secs(4);
+/// The time that peers get to learn of a change of owners before they are asked.
+const SPREAD: Duration = Duration::from_millis(150);
+/// After this long, receivers treat a series as ended without a marker.
+const KEPT_MAX: Duration = Duration::from_secs(600);
+const PEERS_MAX: usize = 6;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last scrapes of the unknown targets of one handover.
+pub(in crate::control) struct Batch {
+    from: String,
+    id: u64,
+    scrapes: Vec<Arc<Scrape>>,
+    arrived: Instant,
+    due: Instant,
+    /// What each peer that answered knows of each target.
+    answers: Vec<Vec<Owner>>,
+}
+
+/// The handed-over targets that no job on this node has.
+pub(super) struct Unclaimed {
+    peers: Arc<GossipPeers>,
+    predecessors: Predecessors,
+    waiting: Vec<Batch>,
+    sender: mpsc::UnboundedSender<Batch>,
+    /// The batches about which the peers have been asked, which are to be passed to `conclude`.
+    pub(super) answered: mpsc::UnboundedReceiver<Batch>,
+    /// The scrapes that were missed because a target's owner had not found it.
+    pub(super) slots_missed: u64,
+}
+
+/// The value of a target's `job` label, which is usually the name of its job.
+pub(super) fn job_label(scrape: &Scrape) -> &str {
+    let mut labels = scrape.target.labels.iter();
+    let found = labels.find(|(name, _)| &**name == "job");
+    found.map_or("", |(_, value)| value)
+}
+
+impl Unclaimed {
+    pub(super) fn new(peers: Arc<GossipPeers>, predecessors: Predecessors) -> Self {
+        let (sender, answered) = mpsc::unbounded_channel();
+        Self {
+            peers,
+            predecessors,
+            waiting: Vec::new(),
+            sender,
+            answered,
+            slots_missed: 0,
+        }
+    }
+
+    pub(super) fn add(&mut self, (from, id): (&str, u64), scrapes: Vec<Arc<Scrape>>) {
+        if !scrapes.is_empty() {
+            let arrived = Instant::now();
+            self.waiting.push(Batch {
+                from: from.to_owned(),
+                id,
+                scrapes,
+                arrived,
+                due: arrived + PAUSE,
+                answers: Vec::new(),
+            });
+        }
+    }
+
+    /// When to call `ask_if_due`.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.waiting.iter().map(|batch| batch.due).min()
+    }
+
+    /// Asks the peers soon, because the targets may get another owner.
+    pub(super) fn hurry(&mut self) {
+        let soon = Instant::now() + SPREAD;
+        for batch in &mut self.waiting {
+            batch.due = batch.due.min(soon);
+        }
+    }
+
+    pub(super) fn ask_if_due(&mut self) {
+        let now = Instant::now();
+        for mut batch in self.waiting.extract_if(.., |batch| batch.due <= now) {
+            let (peers, sender) = (self.peers.clone(), self.sender.clone());
+            task::spawn(async move {
+                batch.answers = ask(&peers, &batch).await;
+                // Ignore the error: the control loop may have ended.
+                let _ = sender.send(batch);
+            });
+        }
+    }
+
+    /// Marks the batch's targets as stale, passes them to their owners, or keeps them.
+    pub(super) fn conclude(&mut self, mut batch: Batch, view: &View, jobs: &Jobs, shards: &Shards) {
+        let (mut ended, mut by_owner) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
+        let age = batch.arrived.elapsed();
+        for (index, scrape) in std::mem::take(&mut batch.scrapes).into_iter().enumerate() {
+            let own = jobs.owner(scrape.target.key, job_label(&scrape), view);
+            let has_found = matches!(own, Owner::Node(_));
+            let of_peers = batch.answers.iter().filter_map(|all| all.get(index));
+            match if has_found {
+                Some(&own)
+            } else {
+                elect(of_peers)
+            } {
+                Some(Owner::Node(owner)) if has_found || **owner != *self.peers.me => {
+                    by_owner.entry(owner.clone()).or_default().push(scrape);
+                }
+                _ if age > KEPT_MAX => {}
+                Some(_) => batch.scrapes.push(scrape),
+                None if age < PAUSE => batch.scrapes.push(scrape),
+                None if jobs.is_in_use(scrape.target.key) => {}
+                None => ended.push(scrape),
+            }
+        }
+        end_series(ended, jobs, shards);
+        for (owner, scrapes) in by_owner {
+            match *owner == *self.peers.me {
+                true => self.count_missed(&scrapes, jobs),
+                false => self.pass_on(owner, &batch, scrapes),
+            }
+        }
+        if !batch.scrapes.is_empty() {
+            batch.due = if age < PAUSE {
+                batch.arrived
+            } else {
+                Instant::now()
+            } + PAUSE;
+            self.waiting.push(batch);
+        }
+    }
+
+    /// Counts the scrapes that were due between these last ones and this node's first.
+    pub(super) fn count_missed(&mut self, scrapes: &[Arc<Scrape>], jobs: &Jobs) {
+        for last in scrapes {
+            let (key, job) = (last.target.key, job_label(last));
+            self.slots_missed += jobs.slots_before_own(key, job, last.timestamp_ms);
+        }
+    }
+
+    fn pass_on(&self, owner: String, batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
+        let (peers, id) = (self.peers.clone(), batch.id);
+        let unsent_in = self.predecessors.source_of(id);
+        task::spawn(async move {
+            let bytes = ringscrape_wal::handover::encode(&scrapes);
+            let message = (&Request::PassOn { id, unsent_in }, &bytes[..]);
+            if let Err(error) = requests::ask::<()>(&*peers, &owner, message, ANSWER_TIMEOUT).await
+            {
+                debug!(node = owner, %error, "cannot pass handed-over series on to their owner");
+            }
+        });
+    }
+}
+
+/// Asks peers about the batch's targets. Their previous owner is left out: it may be the late one.
+async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
+    let target = |last: &Arc<Scrape>| (last.target.key, job_label(last).to_owned());
+    let targets = batch.scrapes.iter().map(target).collect();
+    let request = &Request::Owners { targets };
+    let mut others = peers.running().await;
+    others.retain(|(name, _)| **name != *batch.from);
+    let ask = |name| requests::ask(peers, name, (request, &[]), ANSWER_TIMEOUT);
+    let answers = join_all(others.iter().take(PEERS_MAX).map(|(name, _)| ask(name))).await;
+    answers.into_iter().flatten().collect()
+}
+
+/// An answer that names a target's owner, if at least half of the peers that can tell have found
+/// the target. Peers may know different agreements for a moment, so all must name the same owner;
+/// if they do not, the result is `Undecided`.
+fn elect<'a>(answers: impl Iterator<Item = &'a Owner>) -> Option<&'a Owner> {
+    let (unknown, found): (Vec<_>, Vec<_>) = answers
+        .filter(|answer| **answer != Owner::Undecided)
+        .partition(|answer| **answer == Owner::NotFound);
+    let first = *found.first().filter(|_| found.len() >= unknown.len())?;
+    let is_agreed = found.iter().all(|answer| *answer == first);
+    Some(if is_agreed { first } else { &Owner::Undecided })
+}
+
+/// Writes staleness markers. A handover from an older release does not say which endpoints get the
+/// series, so they are marked only if all jobs here send to the same endpoints.
+fn end_series(scrapes: Vec<Arc<Scrape>>, jobs: &Jobs, shards: &Shards) {
+    if scrapes.is_empty() {
+        return;
+    }
+    debug!(
+        targets = scrapes.len(),
+        "handed-over targets no longer exist; marking their series stale"
+    );
+    let only_route = jobs.only_route();
+    let routed = |scrape: Arc<Scrape>| match scrape.route.endpoints.is_empty() {
+        true => only_route.clone().map(|route| rerouted(&scrape, route)),
+        false => Some(scrape),
+    };
+    shards.end_series(scrapes.into_iter().filter_map(routed).collect());
+}
+
+fn rerouted(scrape: &Scrape, route: Arc<Route>) -> Arc<Scrape> {
+    Arc::new(Scrape {
+        route,
+        ..scrape.clone()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Owner::*;
+
+    #[test]
+    fn a_target_exists_if_half_of_the_peers_that_can_tell_have_found_it() {
+        let [a, b] = ["a", "b"].map(|name| move || Node(name.to_owned()));
+        for (answers, expected) in [
+            (vec![], None),
+            (vec![Undecided], None),
+            (vec![a(), NotFound, NotFound], None),
+            (vec![a(), NotFound, Undecided, Undecided], Some(a())),
+            (vec![a(), b()], Some(Undecided)),
+        ] {
+            assert_eq!(elect(answers.iter()), expected.as_ref(), "{answers:?}");
+        }
+    }
+}
