@@ -20,7 +20,7 @@ const CHECK_PAUSE_MS: u64 = 5_000;
 const URGENT_PAUSE_MS: u64 = 300;
 const URGENT_FOR_MS: u64 = 5_000;
 /// How often a healthy node compares its targets with one peer's.
-const SAMPLE_PAUSE_MS: u64 = 20_000;
+const SAMPLE_PAUSE_MS: u64 = 10_000;
 /// The most peers that this node compares itself with. In a larger cluster they are chosen at
 /// random.
 const PEERS_MAX: usize = 12;
@@ -209,6 +209,11 @@ impl<U> Checks<U> {
         measured
     }
 
+    /// Sets the time between two polls of discovery, by job id, for the jobs whose sources poll.
+    pub fn set_polls_ms(&mut self, polls_ms: BTreeMap<u64, u64>) {
+        self.findings.set_polls_ms(polls_ms);
+    }
+
     /// Starts a check. `own` is this node's report. Pass the answers to [`Checks::conclude`].
     pub fn begin(&mut self, own: &Report, now_ms: u64) -> Asking {
         self.due_ms = None;
@@ -247,6 +252,7 @@ impl<U> Checks<U> {
             self.findings.observe(&faults, now_ms);
         } else {
             self.has_seen_difference = peers.iter().flatten().any(|peer| peer.jobs != own.jobs);
+            is_urgent |= self.has_seen_difference;
         }
         let is_early = now_ms < self.urgent_until_ms;
         self.awaits_verdict &= is_early && peers.is_empty();

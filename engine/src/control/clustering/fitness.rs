@@ -180,6 +180,8 @@ impl Fitness {
         let peers = Vec::from_iter(round.peers.iter().map(|(_, report)| report.as_ref()));
         if round.asked.is_full {
             self.choose_relays(&own, &round);
+            let polls_ms = jobs.found().map(|job| (job.id.0, job.poll_ms));
+            self.checks.set_polls_ms(polls_ms.collect());
         }
         let before = BTreeSet::from_iter(self.checks.faults().cloned());
         (self.checks).conclude(

@@ -2,11 +2,15 @@
 //! discovery has found.
 
 use super::Jobs;
+use crate::config::ScrapeConfig;
 use crate::control::job::Job;
 use crate::discovery::JobUpdate;
 use crate::labels::Labels;
 use crate::target::{Target, TargetGroup};
+use ringscrape_cluster::View;
+use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_cluster::member::JobId;
+use ringscrape_runtime::clock;
 use ringscrape_wal::definition::Route;
 use std::sync::Arc;
 
@@ -20,6 +24,9 @@ pub(in crate::control) struct Found {
     pub(in crate::control) discovered: usize,
     /// A digest of the targets after relabelling.
     pub(in crate::control) digest: u64,
+    /// The longest `refresh_interval` of the job's sources that poll; 0 if all report changes at
+    /// once.
+    pub(in crate::control) poll_ms: u64,
 }
 
 /// The number of targets before relabelling.
@@ -35,7 +42,16 @@ fn found(job: &Job) -> Option<Found> {
         has_answered: job.has_answered,
         discovered: discovered(&job.groups),
         digest: newest.digest,
+        poll_ms: poll_ms(&newest.config),
     })
+}
+
+fn poll_ms(config: &ScrapeConfig) -> u64 {
+    let of_http = config.http_sd_configs.iter();
+    let of_others = config.sd_configs.iter();
+    let of_others = of_others.map(|one| one.settings.count("refresh_interval"));
+    let all = of_http.map(|one| one.refresh_interval_ms).chain(of_others);
+    all.max().unwrap_or(0)
 }
 
 impl Jobs {
@@ -70,6 +86,45 @@ impl Jobs {
         newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains_key(&key)))
     }
 
+    /// The job named `likely`, or else all jobs: relabelling may have changed the `job` label.
+    fn candidates(&self, likely: &str) -> &[Job] {
+        self.by_name(likely)
+            .map_or(&self.jobs, std::slice::from_ref)
+    }
+
+    /// The owner that `view` gives the target with this key and this `job` label.
+    pub(in crate::control) fn owner(&self, key: u64, likely: &str, view: &View) -> Owner {
+        let mut verdict = Owner::NotFound;
+        for job in self.candidates(likely) {
+            let Some(ring) = view.job(job.id) else {
+                continue;
+            };
+            let agreed = job.versions.iter().find(|one| one.hash == ring.config_hash);
+            let Some(version) = agreed.filter(|_| job.has_answered) else {
+                verdict = Owner::Undecided;
+                continue;
+            };
+            let found = version.found.get(&key);
+            if let Some(owner) = found.and_then(|target| view.owner_of(job.id, &target.spot)) {
+                return Owner::Node(owner.to_owned());
+            }
+        }
+        verdict
+    }
+
+    /// The number of a target's scrapes that were due after the one at `last_ms` and before this
+    /// node's first.
+    pub(in crate::control) fn slots_before_own(&self, key: u64, likely: &str, last_ms: i64) -> u64 {
+        let of_job = |job: &Job| {
+            let slots = job.versions.last()?.found.get(&key)?.slots();
+            let sent = job.sent.get(&key);
+            let from_ms = sent.map_or_else(clock::now_ms, |sent| sent.from_ms);
+            let last = slots.number_at(last_ms);
+            u64::try_from(slots.number_from(from_ms).saturating_sub(last + 1)).ok()
+        };
+        self.candidates(likely).iter().find_map(of_job).unwrap_or(0)
+    }
+
     /// Whether any job yields this target, under its current settings or under older ones that are
     /// still in use.
     pub(in crate::control) fn is_in_use(&self, key: u64) -> bool {
@@ -81,8 +136,7 @@ impl Jobs {
     pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
         // Building a job's index of targets by labels is slow, so search only the job named by the
         // `job` label, if there is one.
-        let named = self.by_name(labels.get("job"));
-        let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
+        let jobs = self.candidates(labels.get("job")).iter();
         let mut shared = jobs.filter(|job| job.shared_version().is_some());
         shared.find_map(|job| job.versions.last()?.with_labels(labels))
     }
@@ -109,11 +163,5 @@ impl Jobs {
             .map(|one| one.target.slots());
         let counts = slots.map(|slots| slots.number_at(to_ms) - slots.number_at(from_ms));
         counts.sum::<i64>().max(0).unsigned_abs()
-    }
-
-    /// The targets that discovery has replaced by others with the same labels since the last call,
-    /// as (old, new) pairs.
-    pub(in crate::control) fn take_replaced(&mut self) -> Vec<(Arc<Target>, Arc<Target>)> {
-        std::mem::take(&mut self.replaced)
     }
 }
