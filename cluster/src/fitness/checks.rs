@@ -38,6 +38,7 @@ pub struct Checks<U> {
     urgent_until_ms: u64,
     sampled_ms: u64,
     /// Whether the peer in the last routine comparison had discovered other targets than this node.
+    /// It is set at the start too, so that the first check asks enough peers.
     has_seen_difference: bool,
     /// Whether this node would take a share of the targets if it were healthy.
     is_willing: bool,
@@ -84,7 +85,7 @@ impl<U> Checks<U> {
             due_ms: Some(now_ms + pause_ms(is_crash_looping)),
             urgent_until_ms: now_ms + if is_crash_looping { URGENT_FOR_MS } else { 0 },
             sampled_ms: now_ms,
-            has_seen_difference: false,
+            has_seen_difference: true,
             is_willing: false,
             awaits_verdict: is_crash_looping,
             doubted: BTreeMap::new(),
@@ -245,7 +246,9 @@ impl<U> Checks<U> {
         let mut is_urgent = !self.doubted.is_empty() && !asked.is_full;
         if asked.is_full {
             self.settle_doubts(own, peers);
-            let (mut faults, cover) = (judge::faults(own, peers), judge::Cover::of(own, peers));
+            let known = Vec::from_iter(self.faults().cloned());
+            let mut faults = judge::faults(own, peers, &known);
+            let cover = judge::Cover::of(own, peers);
             faults.retain(|fault| !(has_budgets && matches!(fault, Fault::Receiver(_))));
             faults.retain(|fault| cover.allows(fault));
             self.findings.dismiss(|fault| !cover.allows(fault));

@@ -19,6 +19,8 @@ pub(super) struct Findings {
     returned_ms: u64,
     /// The time between two polls of discovery, by job id, for the jobs whose sources poll.
     polls_ms: BTreeMap<u64, u64>,
+    /// When the process first compared itself with its peers.
+    first_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -63,6 +65,7 @@ impl Findings {
         if self.open.is_empty() && now_ms - self.returned_ms > RELAPSE_MS {
             self.returns = 0;
         }
+        let first_ms = *self.first_ms.get_or_insert(now_ms);
         for fault in faults {
             let finding = self.open.entry(fault.clone()).or_insert(Finding {
                 first_ms: now_ms,
@@ -74,7 +77,15 @@ impl Findings {
                 Fault::Discovery(id, Symptom::Differs) => self.polls_ms.get(id).copied(),
                 _ => None,
             };
-            let delay_ms = (delays_s(fault).0 * 1_000).saturating_add(poll_ms.unwrap_or(0));
+            // Discovery that has lacked most targets since the start is as good as silent. Without
+            // this, each restart would leave the node's share unscraped for the longer delay.
+            let like = match fault {
+                Fault::Discovery(id, Symptom::Shrunk) if finding.first_ms == first_ms => {
+                    &Fault::Discovery(*id, Symptom::Silent)
+                }
+                _ => fault,
+            };
+            let delay_ms = (delays_s(like).0 * 1_000).saturating_add(poll_ms.unwrap_or(0));
             finding.is_confirmed |= now_ms - finding.first_ms >= delay_ms;
         }
         let mut has_returned = false;
@@ -137,6 +148,19 @@ mod tests {
             findings.set_polls_ms(BTreeMap::from_iter(polls_ms));
             let is_confirmed = |second: &u64| {
                 findings.observe(&faults, second * 1_000);
+                findings.confirmed().next().is_some()
+            };
+            assert_eq!((0..200).find(is_confirmed), Some(expected));
+        }
+    }
+
+    #[test]
+    fn discovery_that_is_empty_from_the_start_is_not_waited_for() {
+        for (from, expected) in [(0, 4), (1, 36)] {
+            let mut findings = Findings::default();
+            let is_confirmed = |second: &u64| {
+                let fault = (*second >= from).then_some(Fault::Discovery(7, Symptom::Shrunk));
+                findings.observe(&BTreeSet::from_iter(fault), second * 1_000);
                 findings.confirmed().next().is_some()
             };
             assert_eq!((0..200).find(is_confirmed), Some(expected));

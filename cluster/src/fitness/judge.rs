@@ -70,7 +70,8 @@ pub(super) fn is_suspicious(own: &Report) -> bool {
 }
 
 /// The faults of the node whose health report is `own`. A peer that did not report is `None`.
-pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault> {
+/// `known` are the faults for which the node has given up targets.
+pub(super) fn faults(own: &Report, peers: &[Option<&Report>], known: &[Fault]) -> BTreeSet<Fault> {
     // Leave out peers that are starting, drained or leaving: they do not scrape, so they are no
     // basis for comparison.
     let counts = |peer: &&Option<&Report>| peer.is_none_or(|one| one.is_scraping || one.is_unfit);
@@ -80,12 +81,17 @@ pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault>
         2 * scraping().filter(|peer| is_well(peer)).count() >= nodes
     };
     let mut faults = BTreeSet::new();
-    for identity in own.receivers.keys() {
-        if are_half(&|peer| can_relay(own, peer, identity)) {
-            faults.insert(Fault::Receiver(identity.clone()));
+    // A known fault lasts while the node has its symptom, even if the peers get it too: nothing
+    // moves where all are equally badly off, so nothing moves back either.
+    for (identity, receiver) in &own.receivers {
+        let fault = Fault::Receiver(identity.clone());
+        let lasts = receiver.failing_ms.is_some() && known.contains(&fault);
+        if are_half(&|peer| lasts || can_relay(own, peer, identity)) {
+            faults.insert(fault);
         }
     }
-    if own.is_log_failing && are_half(&|peer| !peer.is_log_failing) {
+    let lasts = known.contains(&Fault::Log);
+    if own.is_log_failing && are_half(&|peer| lasts || !peer.is_log_failing) {
         faults.insert(Fault::Log);
     }
     let are_most_up = |peer: &Report| peer.targets_up > peer.targets_down.saturating_mul(4);
@@ -94,6 +100,11 @@ pub(super) fn faults(own: &Report, peers: &[Option<&Report>]) -> BTreeSet<Fault>
     }
     if own.is_crash_looping && are_half(&|peer| !peer.is_crash_looping) {
         faults.insert(Fault::CrashLoop);
+    }
+    // The faults so far make the node give up all jobs, so half of the nodes must keep each.
+    let keeps = |peer: &Report, id| peer.jobs.get(id).is_none_or(|job| !job.is_given_up);
+    if !faults.is_empty() && !own.jobs.keys().all(|id| are_half(&|peer| keeps(peer, id))) {
+        faults.clear();
     }
     for (id, job) in &own.jobs {
         let of_peer = |peer: &Report| {
@@ -283,9 +294,9 @@ mod tests {
                 let peer = |n| Some(if n < others_sick { &sick } else { &well });
                 let peers = Vec::from_iter((0..4).map(peer));
                 let expected = BTreeSet::from_iter((others_sick < 2).then(|| fault.clone()));
-                assert_eq!(faults(&sick, &peers), expected, "{others_sick} more");
+                assert_eq!(faults(&sick, &peers, &[]), expected, "{others_sick} more");
             }
-            assert_eq!(faults(&well, &[Some(&sick), Some(&well)]), [].into());
+            assert_eq!(faults(&well, &[Some(&sick), Some(&well)], &[]), [].into());
         }
     }
 
@@ -302,8 +313,34 @@ mod tests {
                 &[None, None, Some(&well)],
                 &[Some(&unfit), Some(&well)],
             ] {
-                assert_eq!(faults(&sick, peers), [].into(), "{sick:?} {peers:?}");
+                assert_eq!(faults(&sick, peers, &[]), [].into(), "{sick:?} {peers:?}");
             }
+        }
+    }
+
+    #[test]
+    fn half_of_the_nodes_keep_each_job() {
+        let (well, lacking) = (report(|_| ()), report(|one| job(one).is_given_up = true));
+        for (harm, fault) in harms() {
+            let found = |last| {
+                faults(
+                    &report(harm),
+                    &[&well, &well, &lacking, last].map(Some),
+                    &[],
+                )
+            };
+            assert_eq!((found(&well), found(&lacking)), ([fault].into(), [].into()));
+        }
+    }
+
+    #[test]
+    fn a_known_fault_lasts_when_the_peers_get_it_too() {
+        for (harm, fault) in &harms()[..2] {
+            let (sick, known) = (report(*harm), [fault.clone()]);
+            let peers = [Some(&sick); 4];
+            assert_eq!(faults(&sick, &peers, &known), known.clone().into());
+            assert_eq!(faults(&report(|_| ()), &peers, &known), [].into());
+            assert_eq!(faults(&sick, &[Some(&sick), None, None], &known), [].into());
         }
     }
 

@@ -6,7 +6,7 @@ mod seeds;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use ringscrape_simulator::time::{MILLI, SECOND, text};
-use ringscrape_simulator::{Links, Round, Shape, Simulation};
+use ringscrape_simulator::{Links, Round, Shape, Simulation, steady_traffic};
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -81,6 +81,8 @@ struct Flags {
 enum Command {
     /// Runs five nodes with discovery, logs and senders under overlapping faults, for many seeds.
     Drill(seeds::Seeds),
+    /// Measures the bytes per node and second between 100 healthy nodes with 1,000 jobs.
+    Traffic,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -96,8 +98,10 @@ const FAULTS: u32 = 20;
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
-    if let Some(Command::Drill(seeds)) = &flags.command {
-        return seeds.run();
+    match &flags.command {
+        Some(Command::Drill(seeds)) => return seeds.run(),
+        Some(Command::Traffic) => return print_traffic(),
+        None => {}
     }
     let simulation = Simulation::new(shape(&flags));
     let mut shown = Instant::now();
@@ -131,6 +135,17 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn print_traffic() -> ExitCode {
+    let written = match steady_traffic(100, 1_000) {
+        Ok(traffic) => writeln!(std::io::stdout().lock(), "{traffic:.0?}").is_ok(),
+        Err(breach) => {
+            eprintln!("{breach}");
+            false
+        }
+    };
+    ExitCode::from(u8::from(!written))
 }
 
 fn shape(flags: &Flags) -> Shape {

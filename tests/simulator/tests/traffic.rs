@@ -3,7 +3,7 @@
 use ringscrape_simulator::steady_traffic;
 
 /// The bytes per node and second that the simulator of release `0b7c0af` sends in the same run.
-const RELEASED: f64 = 2_000.0;
+const RELEASED: f64 = 1_052.0;
 
 #[test]
 fn a_hundred_nodes_send_at_most_half_more_than_the_release() {
@@ -13,5 +13,4 @@ fn a_hundred_nodes_send_at_most_half_more_than_the_release() {
         traffic.membership + traffic.reports <= 1.5 * RELEASED,
         "{traffic:?}"
     );
-    eprintln!("{traffic:?}");
 }

@@ -10,7 +10,8 @@ use crate::report::Report;
 use crate::run;
 
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
-const RUNS: [(&str, &str); 3] = [
+const RUNS: [(&str, &str); 4] = [
+    ("10,000 seeds of overlapping faults", "drill --seeds 10000"),
     (
         "50 nodes, 300 faults",
         "--nodes 50 --spares 5 --targets 20000 --rounds 0 --faults 300 --seed 301",

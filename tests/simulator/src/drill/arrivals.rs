@@ -1,20 +1,21 @@
 //! Models how targets come to a node by a handover or after a crash, after the engine's
-//! `clustering/handover.rs` and `arrivals.rs`.
+//! `clustering/{handover,arrivals,unclaimed}.rs`.
 
 use super::job::Change;
+use super::limits::Limit;
 use super::log::{Source, Wait};
-use super::node::{Handover, id_of};
+use super::node::{Handover, Unclaimed, id_of};
+use super::shard::Last;
 use super::targets::{Target, job_id};
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
 use ringscrape_cluster::View;
+use ringscrape_cluster::fitness::unclaimed::{self, Owner, Verdict};
 use std::collections::BTreeMap;
 
 /// For how long a handover is retried if it is refused, and if the new owner is paused.
 const RETRY_MS: Ms = 800;
 const RETRY_PAUSED_MS: Ms = 15 * SECOND;
-/// How long a handed-over target may be unknown before its series are marked stale.
-const UNCLAIMED_AFTER_MS: Ms = 4 * SECOND;
 
 fn owner(view: &View, target: &Target) -> Option<NodeId> {
     (view.owner_of(job_id(target.job()), &target.placement())).map(id_of)
@@ -32,6 +33,10 @@ impl Drill {
                 self.nodes[id].handovers.push(handover);
             } else {
                 self.note(id, format_args!("cannot hand over to node-{}", handover.to));
+                for last in &handover.scrapes {
+                    self.books
+                        .note_limit(&last.target, Limit::HandoverFailed, self.now_ms);
+                }
             }
         }
         let node = &mut self.nodes[id];
@@ -51,41 +56,54 @@ impl Drill {
         }
     }
 
-    fn receive_handover(&mut self, from: NodeId, handover: Handover) {
-        let Handover {
-            id, to, scrapes, ..
-        } = handover;
-        self.follow(
-            to,
-            (from, id),
-            scrapes.iter().map(|last| last.target),
-            false,
+    fn receive_handover(&mut self, from: NodeId, mut handover: Handover) {
+        self.take(
+            handover.to,
+            (Some(Source::own_log_of(from)), handover.id),
+            &handover.scrapes,
         );
-        let node = &mut self.nodes[to];
-        for last in scrapes {
-            node.shard.inherit(last);
-            if !node.jobs[last.target.job()].version.has(last.target.key) {
-                (node.unclaimed).push_back((self.now_ms + UNCLAIMED_AFTER_MS, last));
-            }
+        let node = &mut self.nodes[handover.to];
+        (handover.scrapes)
+            .retain(|last| !node.jobs[last.target.job()].version.has(last.target.key));
+        if !handover.scrapes.is_empty() {
+            handover.since_ms = self.now_ms;
+            node.unclaimed.push(Unclaimed {
+                from,
+                handover,
+                due_ms: self.now_ms + unclaimed::PAUSE_MS as Ms,
+            });
         }
     }
 
-    /// Holds back the records of `targets` from now on, until the log of `from` is sent.
+    /// Gives last scrapes to a node. It holds back their targets until the log `unsent_in` is sent.
+    fn take(&mut self, id: NodeId, (unsent_in, handover): (Option<Source>, u64), scrapes: &[Last]) {
+        if let Some(source) = unsent_in {
+            self.follow(
+                id,
+                (source, handover),
+                scrapes.iter().map(|last| last.target),
+                false,
+            );
+        }
+        scrapes
+            .iter()
+            .for_each(|last| self.nodes[id].shard.inherit(*last));
+    }
+
+    /// Holds back the records of `targets` from now on, until the log `source` is sent.
     fn follow(
         &mut self,
         id: NodeId,
-        (from, handover): (NodeId, u64),
+        (source, handover): (Source, u64),
         targets: impl Iterator<Item = Target> + Clone,
         is_after_crash: bool,
     ) {
         let instances = Vec::from_iter(targets.clone().map(|one| one.instance));
-        self.note(id, format_args!("holds {instances:?} for node-{from}"));
+        self.note(id, format_args!("holds {instances:?} for {source:?}"));
         let log = &mut self.nodes[id].logs[0];
         let wait = Wait {
-            source: Source {
-                node: from,
-                log: None,
-            },
+            source,
+            source_since_ms: self.now_ms,
             id: handover,
             mark: None,
             keys: targets.map(|one| one.key).collect(),
@@ -100,15 +118,97 @@ impl Drill {
         self.save_waits(id);
     }
 
-    pub(super) fn end_unclaimed(&mut self, id: NodeId) {
-        let now_ms = self.now_ms;
-        while let Some((_, last)) = self.nodes[id].unclaimed.pop_front_if(|one| one.0 <= now_ms) {
-            if !self.nodes[id].jobs[last.target.job()]
-                .version
-                .has(last.target.key)
-            {
-                self.on_shard(id, |shard, io| shard.end_unclaimed(&last, io));
+    /// What a node knows of a target's future owner.
+    fn owner_known_to(&self, id: NodeId, target: &Target) -> Owner {
+        let (job, view) = (
+            &self.nodes[id].jobs[target.job()],
+            self.nodes[id].applied.view_at(Ms::MAX),
+        );
+        match view.job(job_id(target.job())) {
+            Some(ring) if ring.config_hash != job.version.hash || !job.has_answered => {
+                Owner::Undecided
             }
+            _ => {
+                let owner = view.owner_of(job_id(target.job()), &target.placement());
+                let owner = owner.filter(|_| job.version.has(target.key));
+                owner.map_or(Owner::NotFound, |name| Owner::Node(name.to_owned()))
+            }
+        }
+    }
+
+    /// Asks the peers about the handed-over targets that this node has not found, if that is due.
+    pub(super) fn settle_unclaimed(&mut self, id: NodeId) {
+        let now_ms = self.now_ms;
+        while let Some(index) = self.nodes[id]
+            .unclaimed
+            .iter()
+            .position(|one| one.due_ms <= now_ms)
+        {
+            let mut batch = self.nodes[id].unclaimed.remove(index);
+            let mut peers = Vec::from_iter(self.running(id).into_iter().map(|(peer, _)| peer));
+            peers.retain(|peer| *peer != batch.from && self.nodes[*peer].is_serving());
+            let (me, age_ms) = (
+                crate::process::name(id),
+                (now_ms - batch.handover.since_ms) as u64,
+            );
+            for last in std::mem::take(&mut batch.handover.scrapes) {
+                let (target, own) = (last.target, self.owner_known_to(id, &last.target));
+                let answers =
+                    Vec::from_iter(peers.iter().map(|peer| self.owner_known_to(*peer, &target)));
+                let verdict = unclaimed::decide((&me, &own), answers.iter(), age_ms);
+                self.note(
+                    id,
+                    format_args!(
+                        "judges t{} by {own:?} {answers:?}: {verdict:?}",
+                        target.instance
+                    ),
+                );
+                match verdict {
+                    Verdict::GoesTo(owner) => {
+                        self.pass_on((id, batch.handover.id), id_of(owner), last)
+                    }
+                    Verdict::Kept => batch.handover.scrapes.push(last),
+                    Verdict::Ended
+                        if !self.nodes[id].jobs[target.job()].version.has(target.key) =>
+                    {
+                        self.on_shard(id, |shard, io| shard.end_unclaimed(&last, io));
+                    }
+                    Verdict::Ended | Verdict::Dropped => {}
+                }
+            }
+            if !batch.handover.scrapes.is_empty() {
+                batch.due_ms = now_ms + unclaimed::pause_ms(age_ms) as Ms;
+                self.nodes[id].unclaimed.push(batch);
+            }
+        }
+    }
+
+    /// Gives a last scrape to its target's owner, which counts the slots that were missed since.
+    fn pass_on(&mut self, (id, handover): (NodeId, u64), owner: NodeId, last: Last) {
+        let target = last.target;
+        if !self.nodes[owner].is_serving() {
+            return self
+                .books
+                .note_limit(&target, Limit::UnclaimedLost, self.now_ms);
+        }
+        if owner != id {
+            let wait = self.nodes[id].logs[0]
+                .waits
+                .iter()
+                .find(|wait| wait.id == handover);
+            self.take(owner, (wait.map(|wait| wait.source), handover), &[last]);
+        }
+        let job = &self.nodes[owner].jobs[target.job()];
+        if job.version.has(target.key) {
+            let from_ms = job
+                .sent
+                .get(&target.key)
+                .map_or(self.now_ms, |(_, own)| own.from_ms);
+            let slots = target.slots();
+            (self.books).count_missed(
+                &target,
+                slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1,
+            );
         }
     }
 
@@ -122,7 +222,7 @@ impl Drill {
             }
         }
         for (owner, targets) in by_owner {
-            let from = (owner, self.random.next());
+            let from = (Source::own_log_of(owner), self.random.next());
             self.follow(id, from, targets.into_iter(), true);
         }
     }

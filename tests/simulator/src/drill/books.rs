@@ -2,6 +2,7 @@
 //! window.
 
 use super::Ms;
+use super::limits::Limit;
 use super::targets::{STEADY, Series, Target};
 use crate::network::NodeId;
 
@@ -49,6 +50,8 @@ pub(super) struct Account {
     pub(super) stored: [Vec<RecordId>; 2],
     /// The time of the newest successful scrape at the receiver.
     pub(super) newest_ms: Ms,
+    /// The known limits of the product that the nodes have run into with this instance, and when.
+    pub(super) limits: Vec<(Limit, Ms)>,
 }
 
 impl Books {
@@ -59,6 +62,10 @@ impl Books {
 
     pub(super) fn count_missed(&mut self, target: &Target, slots: i64) {
         self.accounts[target.instance].missed += slots.max(0).unsigned_abs();
+    }
+
+    pub(super) fn note_limit(&mut self, target: &Target, limit: Limit, at_ms: Ms) {
+        self.accounts[target.instance].limits.push((limit, at_ms));
     }
 
     /// Offers a record to the receiver, which takes it only if it is the newest of its series.

@@ -38,7 +38,7 @@ impl Drill {
         if has_polled {
             self.discover(id);
         }
-        self.end_unclaimed(id);
+        self.settle_unclaimed(id);
         if self.check_health(id) || has_timeline || has_polled {
             for update in self.nodes[id].checks.take_confirmed() {
                 self.apply_targets(id, update);

@@ -5,6 +5,7 @@ use super::node::{DETECTION_MS, Phase, id_of};
 use super::{Drill, Ms, STEP_MS, now};
 use crate::network::NodeId;
 use crate::process::name;
+use ringscrape_cluster::fitness::unclaimed::SPREAD_MS;
 use ringscrape_cluster::state::{Event, MemberState};
 
 /// How often a node probes a peer, and tries its join addresses.
@@ -47,6 +48,9 @@ impl Drill {
             match &event {
                 Event::TimelineChanged => {
                     node.apply_ms = Ms::MIN;
+                    for batch in &mut node.unclaimed {
+                        batch.due_ms = batch.due_ms.min(self.now_ms + SPREAD_MS as Ms);
+                    }
                     continue;
                 }
                 Event::Crashed { name, .. } => self.note_crash(id, id_of(name)),

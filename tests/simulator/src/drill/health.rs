@@ -16,6 +16,7 @@ impl Drill {
     pub(super) fn check_health(&mut self, id: NodeId) -> bool {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
         if let Some(round) = node.round.take_if(|round| round.over_ms <= now_ms) {
+            self.catch_up(id);
             self.conclude(id, &round);
             return true;
         }

@@ -30,10 +30,18 @@ pub(super) struct Source {
     pub(super) log: Option<u64>,
 }
 
+impl Source {
+    pub(super) fn own_log_of(node: NodeId) -> Self {
+        Self { node, log: None }
+    }
+}
+
 /// Targets whose records are held back until a log of their previous owner is sent.
 #[derive(Debug, Clone)]
 pub(super) struct Wait {
     pub(super) source: Source,
+    /// Since when the wait has had this source.
+    pub(super) source_since_ms: Ms,
     /// The id under which the previous owner knows the move.
     pub(super) id: u64,
     /// Where the previous owner's log ended at the move.

@@ -7,7 +7,7 @@
 //! - `targets`, `books`: the targets, their scrapes and the receiver.
 //! - `node`, `job`, `shard`, `log`: the parts of one node.
 //! - `gossip`, `control`, `health`, `arrivals`, `sending`, `process`: what a node does in a step.
-//! - `judge`: the checks.
+//! - `judge`, `limits`: the checks, and the cases in which they are known to fail.
 
 mod arrivals;
 mod books;
@@ -16,6 +16,7 @@ mod gossip;
 mod health;
 mod job;
 mod judge;
+mod limits;
 mod log;
 mod node;
 mod plan;
@@ -28,8 +29,9 @@ mod targets;
 use crate::network::NodeId;
 use crate::random::Random;
 use books::Books;
+pub use judge::Outcome;
 use judge::Watch;
-pub use judge::{Limit, Outcome};
+pub use limits::Limit;
 use node::Node;
 use plan::{Fault, NODES};
 use ringscrape_cluster::Now;
@@ -90,8 +92,9 @@ impl Drill {
         let mut books = Books::default();
         books.accounts.resize(world.lives.len(), Default::default());
         let mut nodes = Vec::from_iter((0..=NODES).map(|id| Node::new(id, false, 0, START_MS)));
+        // The others start once the first node scrapes alone.
         for node in &mut nodes[1..NODES] {
-            node.start_ms = Some(START_MS + STEP_MS * random.between(1, 40) as Ms);
+            node.start_ms = Some(START_MS + STEP_MS * random.between(20, 24) as Ms);
         }
         let mut drill = Self {
             now_ms: START_MS,
@@ -122,8 +125,8 @@ impl Drill {
     }
 
     fn step(&mut self) {
-        // Scrapes come first, because they were due a little earlier. A node that has just been
-        // resumed notices its pause before it scrapes.
+        // Scrapes come first, because they were due a little earlier. A node that is resumed in
+        // this step notices its pause before it scrapes.
         for id in 0..self.nodes.len() {
             let node = &self.nodes[id];
             if node.is_up() && node.shard.is_due(self.now_ms) {

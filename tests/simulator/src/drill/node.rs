@@ -1,7 +1,7 @@
 //! Holds one node: what is on its disk, and the state of its process.
 
 use super::job::Job;
-use super::log::Log;
+use super::log::{Log, Source};
 use super::plan::NODES;
 use super::shard::{Last, Shard};
 use super::targets::{JOBS, ListId, Target};
@@ -11,7 +11,6 @@ use crate::process::{address, name};
 use ringscrape_cluster::fitness::{Asking, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The defaults of `--cluster.detection-time` and `--cluster.forget-after`.
@@ -68,6 +67,26 @@ pub(super) struct Handover {
     pub(super) since_ms: Ms,
 }
 
+/// The targets of a handover that no job on this node has.
+#[derive(Debug)]
+pub(super) struct Unclaimed {
+    pub(super) from: NodeId,
+    pub(super) handover: Handover,
+    /// When to ask the peers about them.
+    pub(super) due_ms: Ms,
+}
+
+/// What became of a stopping node's logs.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Notice {
+    Moved {
+        from: Source,
+        to: Source,
+    },
+    /// Each log that the node had is sent or has moved.
+    Left(NodeId),
+}
+
 /// A running health check.
 #[derive(Debug)]
 pub(super) struct Round {
@@ -117,8 +136,9 @@ pub(super) struct Node {
     pub(super) jobs: [Job; JOBS],
     pub(super) shard: Shard,
     pub(super) handovers: Vec<Handover>,
-    /// The handed-over targets that no job here has, and when to mark their series stale.
-    pub(super) unclaimed: VecDeque<(Ms, Last)>,
+    pub(super) unclaimed: Vec<Unclaimed>,
+    /// What stopping nodes have said about their logs, and when.
+    pub(super) notices: Vec<(Ms, Notice)>,
     pub(super) link: Link,
 
     pub(super) checks: Checks<Update>,
@@ -168,7 +188,8 @@ impl Node {
             jobs: std::array::from_fn(|job| Job::new(job, 1 + u64::from(is_rolled))),
             shard: Shard::default(),
             handovers: Vec::new(),
-            unclaimed: VecDeque::new(),
+            unclaimed: Vec::new(),
+            notices: Vec::new(),
             link: Link::default(),
             checks: Checks::new(false, now(now_ms).monotonic_ms),
             round: None,

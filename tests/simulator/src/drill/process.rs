@@ -2,8 +2,9 @@
 //! `clustering/{runs,leave,stopping,log_move}.rs`.
 
 use super::books::Record;
+use super::limits::Limit;
 use super::log::Source;
-use super::node::{Leaving, Node, Phase, Runs};
+use super::node::{Leaving, Node, Notice, Phase, Runs};
 use super::plan::Kind;
 use super::shard::{Last, Shard};
 use super::{Drill, Ms, SECOND};
@@ -79,6 +80,10 @@ impl Drill {
         if std::mem::replace(&mut node.phase, Phase::Off) != Phase::Off {
             node.paused_ms = None;
             node.logs[0].lose_unwritten(&mut self.books);
+            for last in node.unclaimed.iter().flat_map(|one| &one.handover.scrapes) {
+                self.books
+                    .note_limit(&last.target, Limit::UnclaimedLost, self.now_ms);
+            }
             self.note(id, format_args!("has ended"));
         }
     }
@@ -132,13 +137,21 @@ impl Drill {
             node.logs.iter_mut().for_each(|log| log.save_cursor());
             node.runs = Runs::default();
         }
+        let mut have_all_moved = true;
         for index in (1..node.logs.len()).rev() {
-            if self.move_log(id, index) {
-                self.nodes[id].logs.remove(index);
+            match self.move_log(id, index) {
+                true => drop(self.nodes[id].logs.remove(index)),
+                false => have_all_moved = false,
             }
         }
-        if self.nodes[id].logs[0].has_unsent() && self.move_log(id, 0) && can_write {
-            self.nodes[id].logs[0].mark_sent();
+        if self.nodes[id].logs[0].has_unsent() {
+            match self.move_log(id, 0) {
+                true if can_write => self.nodes[id].logs[0].mark_sent(),
+                is_known => have_all_moved &= is_known,
+            }
+        }
+        if have_all_moved {
+            self.announce(id, Notice::Left(id));
         }
         self.say_goodbye(id);
         self.kill(id);
@@ -166,11 +179,18 @@ impl Drill {
         let copy = log.reopened(to.log, self.now_ms);
         self.nodes[adopter].logs.push(copy);
         self.note(id, format_args!("moves {from:?} to {to:?}"));
+        self.announce(id, Notice::Moved { from, to })
+    }
+
+    /// Tells a stopping node's notice to the running nodes. Returns whether all active ones got it.
+    fn announce(&mut self, id: NodeId, notice: Notice) -> bool {
         let mut have_all = true;
-        for (peer, is_active) in running.into_iter().chain([(id, false)]) {
-            match self.nodes[peer].is_up() {
-                true => self.note_move(peer, from, to),
-                false => have_all &= !is_active,
+        for (peer, is_active) in self.running(id).into_iter().chain([(id, false)]) {
+            if self.nodes[peer].is_up() {
+                self.nodes[peer].notices.push((self.now_ms, notice));
+                self.apply_notice(peer, notice, Ms::MAX);
+            } else {
+                have_all &= !is_active;
             }
         }
         have_all

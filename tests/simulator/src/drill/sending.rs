@@ -1,14 +1,17 @@
 //! Models the requests to the receiver, direct or through a peer, and the polls that release
-//! held-back records. It follows the engine's `clustering/relay.rs` and `predecessors.rs`.
+//! held-back records. It follows the engine's `clustering/{relay,predecessors,notices}.rs`.
 
-use super::log::{Source, Wait};
-use super::node::Phase;
+use super::log::Wait;
+use super::node::{Notice, Phase};
 use super::plan::Kind;
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
 
 /// How long a silent previous owner is waited for.
 const SILENCE_TIMEOUT_MS: Ms = 300 * SECOND;
+/// How long a previous owner must be silent before peers are asked for their notices, and how many.
+const SILENCE_MS: Ms = 2 * SECOND;
+const PEERS_MAX: usize = 3;
 /// The pause between polls doubles from the first value to the second.
 const PAUSE_MS: (Ms, Ms) = (100, SECOND);
 
@@ -147,15 +150,40 @@ impl Drill {
         });
     }
 
-    /// Tells node `id` that a log has moved.
-    pub(super) fn note_move(&mut self, id: NodeId, from: Source, to: Source) {
+    /// Applies a notice to the waits of node `id` that began before `at_ms`.
+    pub(super) fn apply_notice(&mut self, id: NodeId, notice: Notice, at_ms: Ms) {
         let now_ms = self.now_ms;
-        self.change_waits(id, |wait| {
-            let is_its = wait.source == from;
-            if is_its {
-                (wait.source, wait.answered_ms) = (to, now_ms);
+        match notice {
+            Notice::Moved { from, to } => self.change_waits(id, |wait| {
+                let is_its = wait.source == from && wait.source_since_ms < at_ms;
+                if is_its {
+                    (wait.source, wait.answered_ms) = (to, now_ms);
+                    wait.source_since_ms = at_ms.min(now_ms);
+                }
+                is_its
+            }),
+            Notice::Left(node) => {
+                for log in &mut self.nodes[id].logs {
+                    log.waits
+                        .retain(|wait| wait.source.node != node || wait.source_since_ms >= at_ms);
+                    log.hurry(now_ms);
+                }
+                self.save_waits(id);
             }
-            is_its
-        });
+        }
+    }
+
+    /// If a previous owner is silent, asks some peers what became of its logs.
+    pub(super) fn catch_up(&mut self, id: NodeId) {
+        let mut waits = self.nodes[id].logs.iter().flat_map(|log| &log.waits);
+        if waits.any(|wait| self.now_ms - wait.answered_ms >= SILENCE_MS) {
+            for (peer, _) in self.running(id).into_iter().take(PEERS_MAX) {
+                if self.nodes[peer].is_up() {
+                    for (at_ms, notice) in self.nodes[peer].notices.clone() {
+                        self.apply_notice(id, notice, at_ms);
+                    }
+                }
+            }
+        }
     }
 }

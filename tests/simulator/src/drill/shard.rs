@@ -3,6 +3,7 @@
 
 use super::Ms;
 use super::books::{Books, Fate, Record};
+use super::limits::Limit;
 use super::log::Log;
 use super::targets::{AUTOMATIC, INTERVAL_MS, Series, Target};
 use crate::network::NodeId;
@@ -139,6 +140,10 @@ impl Shard {
             let known = self.entries.swap_remove(index);
             entry.last = known.last;
             if !own.after_crash {
+                if own.from_ms < known.from_ms && entry.last_slot < before(known.from_ms) {
+                    io.books
+                        .note_limit(&target, Limit::StartMovedEarlier, io.now_ms);
+                }
                 entry.last_slot = entry.last_slot.max(known.last_slot);
                 if matches!(known.lifecycle, Lifecycle::Removed(_)) {
                     entry.last_slot = entry.last_slot.max(before(io.now_ms));
@@ -180,6 +185,13 @@ impl Shard {
         } else {
             let was_leaving = matches!(entry.lifecycle, Lifecycle::Leaving);
             if let (Ending::HandOverTo(node), false) = (series, was_leaving) {
+                if entry
+                    .last
+                    .is_none_or(|last| last.timestamp_ms < entry.from_ms)
+                {
+                    io.books
+                        .note_limit(&entry.target, Limit::OwnerWithoutScrape, at_ms);
+                }
                 let last = entry
                     .last
                     .or_else(|| self.inherited.remove(&entry.target.key));

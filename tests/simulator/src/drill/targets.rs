@@ -31,7 +31,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn job(&self) -> usize {
-        self.instance % JOBS
+        job_of(self.instance)
     }
 
     pub(super) fn placement(&self) -> PlacementKey {
@@ -47,6 +47,10 @@ impl Target {
         let is_there = (at_ms / (3 * INTERVAL_MS) + self.instance as Ms) % 2 == 0;
         AUTOMATIC | STEADY | if is_there { PASSING } else { 0 }
     }
+}
+
+pub(super) fn job_of(instance: usize) -> usize {
+    instance % JOBS
 }
 
 pub(super) fn job_id(job: usize) -> JobId {

@@ -1,15 +1,13 @@
 //! Checks that the receiver has a recent successful scrape of each target, except in the time that
 //! the cluster may take to recover from a fault.
 
-use super::{CATCH_UP_MS, Limit};
+use super::{CATCH_UP_MS, Rule, SICK_MS};
 use crate::drill::plan::{Fault, Kind, WARM_MS};
 use crate::drill::targets::INTERVAL_MS;
 use crate::drill::{Drill, Ms, SECOND, START_MS};
 
 /// The greatest age of a recent scrape: two intervals, and the time to fill and send a request.
 const AGE_MS_MAX: Ms = 2 * INTERVAL_MS + 8 * SECOND;
-/// How long the cluster may take to work around a sick node.
-const SICK_MS: Ms = 60 * SECOND;
 
 fn allows(fault: &Fault, at_ms: Ms) -> bool {
     let until_ms = match fault.kind {
@@ -30,24 +28,9 @@ impl Drill {
         for (instance, life) in self.world.lives.iter().enumerate() {
             let newest_ms = self.books.accounts[instance].newest_ms.max(life.added_ms);
             if life.removed_ms.is_none() && now_ms - newest_ms > AGE_MS_MAX {
-                let limit = self.limit_of_stale(instance, newest_ms);
-                self.watch.add("freshness", (instance, now_ms), limit);
+                let limit = self.excuse(Rule::Stale, (instance, newest_ms), &self.watch);
+                self.watch.add(Rule::Stale, (instance, now_ms), limit);
             }
         }
-    }
-
-    fn limit_of_stale(&self, instance: usize, newest_ms: Ms) -> Option<Limit> {
-        let records = self.books.records.iter().rev();
-        let mut since = records.take_while(|one| one.logged_ms > newest_ms);
-        let failed = since.find(|one| one.target.instance == instance && one.samples == 1)?;
-        let node = &self.nodes[failed.node];
-        if self.watch.has_given_up_targets(
-            (failed.node, node.started_ms),
-            failed.logged_ms - 120 * SECOND,
-        ) {
-            return Some(Limit::TargetsTriedAgain);
-        }
-        let (up, down) = node.shard.up_and_down();
-        (up + down < 10).then_some(Limit::FewTargets)
     }
 }

@@ -1,15 +1,17 @@
 //! Checks a run: the books, the losses, freshness, staleness markers, and which nodes stepped back.
 
+mod excuses;
 mod freshness;
-mod limits;
 mod markers;
 mod samples;
 mod slots;
 mod steps;
+#[cfg(test)]
+mod tests;
 
+use super::limits::Limit;
 use super::plan::Kind;
 use super::{Drill, Ms, SECOND, seconds};
-pub use limits::Limit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -17,8 +19,40 @@ use std::fmt;
 const AROUND_MS: Ms = 10 * SECOND;
 /// How long after an outage of the receiver the nodes may still have a backlog.
 const CATCH_UP_MS: Ms = 30 * SECOND;
+/// How long the cluster may take to work around a sick node.
+const SICK_MS: Ms = 60 * SECOND;
+/// A node that cannot reach its targets has to take them back to find out more. It may do so after
+/// this time.
+const RETRY_MS: Ms = 120 * SECOND;
 /// What was scraped this shortly before the end of a run need not have arrived.
 const DRAIN_MS: Ms = 10 * SECOND;
+
+/// A way in which a run can fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rule {
+    /// A record is neither at the receiver, nor counted, nor on a lost disk.
+    Unsent,
+    /// A record ended with its process, and is older than the second before a kill.
+    Unwritten,
+    /// The receiver refused a scrape, and no kill, pause or full disk was near.
+    Refused,
+    /// Fewer slots are counted as missed than were.
+    Uncounted,
+    /// More slots are counted as missed than were.
+    Overcounted,
+    /// A target has no recent sample at the receiver.
+    Stale,
+    /// A series ended without a staleness marker.
+    NoMarker,
+    /// A target that goes on has staleness markers.
+    FalseMarker,
+    /// A healthy node gives up targets.
+    NeedlessStep,
+    /// A node gives up its targets twice for one fault.
+    Flapping,
+    /// More than half of the nodes have given up a job.
+    TooManySteps,
+}
 
 /// The result of one run.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,7 +69,7 @@ pub struct Outcome {
 }
 
 /// For each broken rule, the instances or nodes concerned and the times.
-type Breaches = BTreeMap<&'static str, Vec<(usize, Ms)>>;
+type Breaches = BTreeMap<Rule, Vec<(usize, Ms)>>;
 
 /// What the checks have seen so far.
 #[derive(Debug, Default)]
@@ -43,11 +77,13 @@ pub(super) struct Watch {
     breaches: Breaches,
     limits: BTreeSet<Limit>,
     steps: Vec<steps::Step>,
+    /// When records were last held back for each of these limits.
+    held_for: BTreeMap<Limit, Ms>,
 }
 
 impl Watch {
     /// Records that a rule is broken for an instance or a node, unless a known limit explains it.
-    fn add(&mut self, rule: &'static str, spot: (usize, Ms), limit: Option<Limit>) {
+    fn add(&mut self, rule: Rule, spot: (usize, Ms), limit: Option<Limit>) {
         match limit {
             Some(limit) => _ = self.limits.insert(limit),
             None => self.breaches.entry(rule).or_default().push(spot),
@@ -58,6 +94,7 @@ impl Watch {
 impl Drill {
     /// The checks that run once a second.
     pub(super) fn observe(&mut self) {
+        self.note_blocked_waits();
         self.check_freshness();
         self.check_share_given_up();
     }
@@ -71,7 +108,7 @@ impl Drill {
         let mut story = self.story.take();
         if let Some(story) = &mut story {
             let spots = watch.breaches.values().flatten();
-            let shown = BTreeSet::from_iter(spots.map(|spot| spot.0).take(2));
+            let shown = BTreeSet::from_iter(spots.map(|spot| spot.0));
             let records = self.books.records.iter();
             for one in records.filter(|one| shown.contains(&one.target.instance)) {
                 let (at, target) = (seconds(one.timestamp_ms), one.target);
@@ -128,7 +165,7 @@ impl fmt::Display for Outcome {
             let concerned = BTreeSet::from_iter(spots.iter().map(|spot| spot.0));
             writeln!(
                 to,
-                "  {rule}: {} times at {from}..{until} s, {concerned:?}",
+                "  {rule:?}: {} times at {from}..{until} s, {concerned:?}",
                 spots.len()
             )?;
         }

@@ -1,8 +1,9 @@
 //! Checks that each record has reached the receiver, or is missing for a cause that is counted and
 //! that a kill, a pause or a full disk explains.
 
-use super::{DRAIN_MS, Limit, Watch};
+use super::{DRAIN_MS, Rule, Watch};
 use crate::drill::books::{Fate, Record};
+use crate::drill::limits::Limit;
 use crate::drill::node::Phase;
 use crate::drill::plan::{KILLS, Kind};
 use crate::drill::{Drill, SECOND};
@@ -28,18 +29,22 @@ impl Drill {
             match record.fate {
                 Fate::Delivered => {}
                 Fate::Unsent if at_ms > self.now_ms - DRAIN_MS || on_lost_disks.contains(&id) => {}
-                Fate::Unsent => watch.add("books: neither sent nor counted", spot, None),
+                Fate::Unsent => {
+                    watch.add(Rule::Unsent, spot, self.excuse(Rule::Unsent, spot, watch))
+                }
                 Fate::Unwritten if self.is_unwritten_second(record) => {}
                 Fate::Unwritten => {
                     let mut full = self.faults.iter().filter(|one| one.kind == Kind::FullDisk);
                     let is_full = full
                         .any(|one| one.node == Some(record.node) && at_ms >= one.from_ms - SECOND);
                     let limit = is_full.then_some(Limit::MemoryOnFullDisk);
-                    watch.add("books: never written", spot, limit);
+                    watch.add(Rule::Unwritten, spot, limit);
                 }
                 // Whether refused markers were needed is checked with the series.
                 Fate::Refused if record.samples == 0 || self.is_around(&harms, at_ms) => {}
-                Fate::Refused => watch.add("loss: refused as out of order", spot, None),
+                Fate::Refused => {
+                    watch.add(Rule::Refused, spot, self.excuse(Rule::Refused, spot, watch))
+                }
             }
         }
     }

@@ -1,10 +1,16 @@
 //! Checks that the nodes have counted the slots that none of them scraped.
 
-use super::{Limit, Watch};
+use super::{Rule, Watch};
 use crate::drill::books::Record;
+use crate::drill::limits::Limit;
 use crate::drill::plan::{Kind, WARM_MS};
 use crate::drill::targets::INTERVAL_MS;
-use crate::drill::{Drill, START_MS};
+use crate::drill::{Drill, Ms, SECOND, START_MS};
+
+/// A crash is dated back to the last contact, which may be this many slots before it.
+const SLOTS_PER_CRASH: i64 = 2;
+/// How long discovery may take to report a change.
+const DISCOVERY_MS: Ms = SECOND;
 
 impl Drill {
     pub(super) fn check_slots(&self, watch: &mut Watch) {
@@ -43,20 +49,27 @@ impl Drill {
                 .map(|one| one.map_or(end_ms, |one| one.timestamp_ms));
             doubtful += (first_ms - life.added_ms).max(0) / INTERVAL_MS
                 + (end_ms - last_ms).max(0) / INTERVAL_MS;
+            // Slots of a new instance that are due after discovery should have found it.
+            let unseen_ms = first_ms - life.added_ms.max(START_MS + WARM_MS) - DISCOVERY_MS;
+            let unseen = unseen_ms.max(0) / INTERVAL_MS;
             let counted = self.books.accounts[instance].missed as i64;
-            let (rule, off) = match counted < missed {
-                true => ("books: missed slots are not counted", missed - counted),
-                false => (
-                    "books: scraped slots are counted as missed",
-                    counted - missed - doubtful,
-                ),
+            let (rule, off) = match counted < missed + unseen {
+                true => (Rule::Uncounted, missed + unseen - counted),
+                false => (Rule::Overcounted, counted - missed - doubtful),
             };
             if off > 0 {
-                watch.add(
-                    rule,
-                    (instance, at_ms),
-                    (off <= crashes).then_some(Limit::SlotsAfterCrash),
-                );
+                let limit = if off <= SLOTS_PER_CRASH * crashes {
+                    Some(Limit::SlotsAfterCrash)
+                } else if rule == Rule::Uncounted
+                    && off <= unseen
+                    && self.blind(instance).count() > 0
+                {
+                    Some(Limit::NewTargetUnseen)
+                } else {
+                    // The count has no times, so anything in the run may explain it.
+                    self.excuse(rule, (instance, START_MS), watch)
+                };
+                watch.add(rule, (instance, at_ms), limit);
             }
         }
     }

@@ -1,16 +1,12 @@
 //! Checks that only sick nodes step back, that none flaps, and that at least half go on scraping.
 
-use super::Watch;
+use super::{RETRY_MS, Rule, Watch};
 use crate::drill::node::Phase;
 use crate::drill::plan::Kind;
 use crate::drill::targets::{JOBS, job_id};
-use crate::drill::{Drill, Ms, SECOND};
+use crate::drill::{Drill, Ms};
 use crate::network::NodeId;
 use ringscrape_cluster::fitness::Fault;
-
-/// A node that cannot reach its targets has to take them back to find out more. It may do so after
-/// this time.
-const RETRY_MS: Ms = 120 * SECOND;
 
 /// A process: its node, and when it was started.
 type Process = (NodeId, Ms);
@@ -82,9 +78,9 @@ impl Drill {
                 old.process == step.process && is_same(&old.fault, &step.fault) && !is_retry
             };
             if causes == 0 {
-                watch.add("steps: a healthy node steps back", spot, None);
+                watch.add(Rule::NeedlessStep, spot, None);
             } else if steps[..index].iter().filter(is_repeated).count() >= causes {
-                watch.add("steps: a node flaps", spot, None);
+                watch.add(Rule::Flapping, spot, None);
             }
         }
     }
@@ -98,8 +94,7 @@ impl Drill {
                 .filter(|one| one.checks.faults().any(concerns))
                 .count();
             if 2 * count > running().count() {
-                self.watch
-                    .add("steps: most nodes give up a job", (job, self.now_ms), None);
+                self.watch.add(Rule::TooManySteps, (job, self.now_ms), None);
             }
         }
     }

@@ -1,0 +1,176 @@
+//! Recognises the known limits of the product, each by its cause and only for the rules that it
+//! can break.
+
+use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
+use crate::drill::books::{Fate, Record};
+use crate::drill::limits::Limit;
+use crate::drill::node::Phase;
+use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES};
+use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
+use crate::drill::{Drill, Ms, SECOND};
+use std::collections::BTreeSet;
+
+/// A node steps back only if at least this many of its targets are down.
+const TARGETS_DOWN_MIN: u64 = 10;
+
+impl Drill {
+    /// The limit that explains why `rule` is broken for an instance from this time on, if any.
+    pub(super) fn excuse(
+        &self,
+        rule: Rule,
+        (instance, from_ms): (usize, Ms),
+        watch: &Watch,
+    ) -> Option<Limit> {
+        use Rule::*;
+        let covers = |limit| match limit {
+            Limit::OwnerWithoutScrape | Limit::HandoverFailed => matches!(rule, Refused | NoMarker),
+            Limit::StartMovedEarlier => rule == Uncounted,
+            Limit::UnclaimedLost => matches!(rule, Refused | NoMarker | Uncounted),
+            _ => false,
+        };
+        // A limit also harms the older records that are still unsent when it is met.
+        let mut noted = self.books.accounts[instance].limits.iter();
+        let noted = noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + INTERVAL_MS);
+        noted.map(|(limit, _)| *limit).or_else(|| match rule {
+            Stale => self.excuse_stale(instance, from_ms, watch),
+            Unsent => self.blocked_by(watch),
+            _ if self.has_flipped_back(instance) => Some(Limit::SettingsFlipBack),
+            _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
+            Uncounted | Overcounted if self.was_killed_during(&[Kind::FullDisk]) => {
+                Some(Limit::KillOnFullDisk)
+            }
+            Uncounted | Overcounted if self.has_crash_without_discovery(instance) => {
+                Some(Limit::TakeoverWithoutDiscovery)
+            }
+            _ => None,
+        })
+    }
+
+    fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
+        let records = self.books.records.iter();
+        records.filter(move |one| one.target.instance == instance && one.samples != 0)
+    }
+
+    /// Whether any instance of this one's job went back from the new labels to the old ones.
+    fn has_flipped_back(&self, instance: usize) -> bool {
+        let records = self.books.records.iter();
+        let of_job = records.filter(|one| one.samples != 0 && one.target.job() == job_of(instance));
+        let mut later = of_job.skip_while(|one| !one.target.is_relabelled);
+        later.next().is_some_and(|first| {
+            later.any(|one| !one.target.is_relabelled && one.logged_ms > first.logged_ms + 100)
+        })
+    }
+
+    fn was_revived(&self, instance: usize) -> bool {
+        let Some(removed_ms) = self.world.lives[instance].removed_ms else {
+            return false;
+        };
+        let scrapes = Vec::from_iter(self.scrapes_of(instance));
+        let is_new = |pair: &[&Record]| {
+            pair[0].node != pair[1].node
+                || pair[1].logged_ms - pair[0].logged_ms > 2 * INTERVAL_MS - SECOND
+        };
+        scrapes
+            .windows(2)
+            .any(|pair| pair[1].logged_ms > removed_ms && is_new(pair))
+    }
+
+    /// Whether a node was killed while it had a fault of one of these kinds.
+    fn was_killed_during(&self, kinds: &[Kind]) -> bool {
+        let mut faults = self.faults.iter().filter(|one| kinds.contains(&one.kind));
+        faults.any(|one| {
+            self.kills.iter().any(|(id, at_ms)| {
+                one.node == Some(*id) && (one.from_ms..one.to_ms + SECOND).contains(at_ms)
+            })
+        })
+    }
+
+    /// The faults of discovery that affect the instance's job.
+    pub(super) fn blind(&self, instance: usize) -> impl Iterator<Item = &Fault> {
+        let of_job = self
+            .faults
+            .iter()
+            .filter(move |one| one.affects_job(job_of(instance)));
+        of_job.filter(|one| matches!(one.kind, Kind::DiscoveryEmpty | Kind::DiscoveryLate))
+    }
+
+    fn has_crash_without_discovery(&self, instance: usize) -> bool {
+        let crashes = || {
+            self.faults
+                .iter()
+                .filter(|one| KILLS.contains(&one.kind) || one.kind == Kind::Pause)
+        };
+        let mut blind = self.blind(instance);
+        blind.any(|one| {
+            crashes()
+                .any(|crash| crash.from_ms < one.to_ms && one.from_ms < crash.to_ms + AROUND_MS)
+        })
+    }
+
+    fn excuse_stale(&self, instance: usize, newest_ms: Ms, watch: &Watch) -> Option<Limit> {
+        let mut since = self
+            .scrapes_of(instance)
+            .rev()
+            .take_while(|one| one.logged_ms > newest_ms);
+        if let Some(failed) = since.find(|one| one.samples == AUTOMATIC) {
+            let node = &self.nodes[failed.node];
+            let (up, down) = node.shard.up_and_down();
+            if watch
+                .has_given_up_targets((failed.node, node.started_ms), failed.logged_ms - RETRY_MS)
+            {
+                return Some(Limit::TargetsTriedAgain);
+            } else if (1..TARGETS_DOWN_MIN).contains(&(up + down)) {
+                return Some(Limit::FewTargets);
+            }
+        }
+        let is_unsent = self
+            .scrapes_of(instance)
+            .next_back()
+            .is_some_and(|one| one.fate == Fate::Unsent);
+        if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
+            return Some(limit);
+        }
+        // The faults that may have kept the instance from being scraped or sent since `newest_ms`.
+        let lasting = || self.faults.iter().filter(|one| one.from_ms <= self.now_ms);
+        let sicknesses =
+            || lasting().filter(|one| SICKNESSES.contains(&one.kind) && newest_ms < one.to_ms);
+        let is_forgotten = |one: &Fault| {
+            let started_ms = one.node.map_or(Ms::MIN, |id| self.nodes[id].started_ms);
+            one.kind != Kind::CrashLoop
+                && started_ms > one.from_ms
+                && self.now_ms < started_ms + SICK_MS
+        };
+        if sicknesses().any(is_forgotten) {
+            return Some(Limit::SicknessForgotten);
+        }
+        let gone = lasting().filter(|one| {
+            matches!(one.kind, Kind::Leave | Kind::KillForGood) || SICKNESSES.contains(&one.kind)
+        });
+        let unwell = BTreeSet::from_iter(gone.filter_map(|one| one.node));
+        (sicknesses().next().is_some() && unwell.len() >= 3).then_some(Limit::TooFewWell)
+    }
+
+    /// The limit for which records were held back a moment ago.
+    fn blocked_by(&self, watch: &Watch) -> Option<Limit> {
+        let mut held = watch.held_for.iter();
+        held.find_map(|(limit, at_ms)| (self.now_ms - at_ms < AROUND_MS).then_some(*limit))
+    }
+
+    pub(super) fn note_blocked_waits(&mut self) {
+        for node in self.nodes.iter().filter(|one| one.phase != Phase::Off) {
+            for wait in node.logs.iter().flat_map(|log| &log.waits) {
+                let source = &self.nodes[wait.source.node];
+                let has_left = source.phase == Phase::Off && !source.runs.is_running;
+                if has_left && !wait.is_after_crash && self.now_ms - wait.answered_ms > AROUND_MS {
+                    self.watch
+                        .held_for
+                        .insert(Limit::LeftNodeAwaited, self.now_ms);
+                } else if wait.is_after_crash && node.is_crash_looping(self.now_ms) {
+                    self.watch
+                        .held_for
+                        .insert(Limit::CrashLoopAwaited, self.now_ms);
+                }
+            }
+        }
+    }
+}

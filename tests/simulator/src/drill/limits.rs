@@ -1,0 +1,43 @@
+//! Names the known limits of the product. A run that meets one passes, and is counted.
+
+/// A case in which a rule is known not to hold. `README.md` says what each may excuse.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Limit {
+    /// A series ends around a kill or a pause.
+    MarkersAfterCrash,
+    /// A crash is dated back to the last contact, so the count of missed slots is inexact.
+    SlotsAfterCrash,
+    /// A process ends while its disk is full, with records that are only in memory.
+    MemoryOnFullDisk,
+    /// A process is killed while its disk is full, so the next does not learn when.
+    KillOnFullDisk,
+    /// A node owns a target so briefly that it does not scrape it, and breaks the chain of
+    /// handovers.
+    OwnerWithoutScrape,
+    /// An assignment that has not begun is moved to an earlier time, and keeps the later start.
+    StartMovedEarlier,
+    /// The new owner of a target does not answer its handover.
+    HandoverFailed,
+    /// A node ends, or cannot reach the owner, while it keeps a target that it has not found.
+    UnclaimedLost,
+    /// A node with faulty discovery takes over from a crashed one, or is restarted.
+    TakeoverWithoutDiscovery,
+    /// A new target's owner has not found it, so no node counts its missed slots.
+    NewTargetUnseen,
+    /// A node with late discovery scrapes a removed target that had another owner.
+    RemovedTargetRevived,
+    /// During a rollout, the old settings regain the majority.
+    SettingsFlipBack,
+    /// A sick node is restarted, and takes targets until it has noticed again.
+    SicknessForgotten,
+    /// Three nodes are sick or gone, so a sick one may not step back.
+    TooFewWell,
+    /// A node has too few targets to tell that it is the one that cannot reach them.
+    FewTargets,
+    /// A node that could not reach its targets takes them back to try again.
+    TargetsTriedAgain,
+    /// Records are held back for a node that has left, but not all had heard of its log's move.
+    LeftNodeAwaited,
+    /// Records are held back for a node that keeps crashing before it releases its own.
+    CrashLoopAwaited,
+}
