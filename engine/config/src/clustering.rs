@@ -12,7 +12,7 @@ pub(crate) const CLUSTERING: Section = Section::new(
             "Whether a target is scraped by one node of the cluster, not by each node that has \
              the job. Without `--cluster.enabled` there is one node.",
         ),
-        key("key_labels", "list of names", "URL and all labels").doc(
+        key("key_labels", "list of names", "all labels").doc(
             "Only these labels decide which node scrapes a target: it stays where it is when \
              others change. Targets with the same values in all of them move together.",
         ),
