@@ -2,7 +2,7 @@
 //! until shutdown.
 
 use crate::config::Config;
-use crate::control::{Control, Gossip, Service, Shards, Threads};
+use crate::control::{Control, Gossip, Service, Shards, Threads, has_saved_waits};
 use crate::gossip::{ClusterOptions, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::metrics::{nofile_limits, raise_nofile_limit};
 use crate::options::{FILES_RESERVED, MoreOptions, RunError, RunOptions};
@@ -87,7 +87,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             .shards
             .unwrap_or_else(|| shards_default(&cores))
             .max(1);
-        let former = storage.former_logs(shard_count, options.cluster.is_some())?;
+        let is_holding = options.cluster.is_some() && has_saved_waits(storage.path());
+        let former = storage.former_logs(shard_count, is_holding)?;
         let former: Arc<[OldShardLog]> = former.into();
         let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);
         let connections_max = connections_max(shard_count);

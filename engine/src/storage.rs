@@ -129,7 +129,8 @@ impl Storage {
     /// the old directories are set aside, to be sent before the new ones.
     ///
     /// With `keeps_url_keys`, logs in which target keys include the URL stay in use. That suits a
-    /// cluster node, which changes the keys by handovers, and a process that only sends.
+    /// process that only sends, and a node that holds samples back, which it can do only in its
+    /// current logs.
     ///
     /// # Errors
     /// The saved shard count cannot be read or written, or a directory cannot be moved.
@@ -146,8 +147,7 @@ impl Storage {
         let before = match std::fs::read_to_string(&file) {
             Ok(text) => {
                 let is_by_url = text.trim() == format!("{shard_count} {SHARING_BY_URL}");
-                is_same =
-                    text.trim() == present || is_by_url && (keeps_url_keys || shard_count == 1);
+                is_same = text.trim() == present || is_by_url && keeps_url_keys;
                 Some(parse_shard_count(&text).map_err(io("parse", &file))?)
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,

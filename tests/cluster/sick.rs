@@ -68,7 +68,10 @@ fn a_node_whose_discovery_lags_gives_up_the_job_and_no_series_is_scraped_under_t
     bed.wait_rounds(1);
     let refused =
         |node: &node::Node| node.metric("prometheus_remote_storage_samples_failed_total", &[]);
-    assert_eq!(bed.nodes.iter().map(refused).sum::<f64>(), 0.0);
+    // A new URL shifts a target's scrape times, so at the handover two scrapes can almost coincide.
+    // Scraping under both URLs would cost hundreds of samples.
+    let refused: f64 = bed.nodes.iter().map(refused).sum();
+    assert!(refused <= 18.0, "{refused}");
 }
 
 #[test]

@@ -48,6 +48,7 @@ use leave::Leaving;
 use log_move::LogMover;
 use marks::Marks;
 use predecessors::Predecessors;
+pub(crate) use predecessors::has_saved_waits;
 use relay::Links;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
@@ -343,7 +344,8 @@ impl Clustering {
         let before = std::mem::replace(&mut self.applied, self.timeline.clone());
         self.arrivals.hold_orphans(&changes, &before, shards).await;
         if let Some(identity) = self.upgrade.identity() {
-            changes.extend(jobs.set_identity(identity, now_ms));
+            let touched = jobs.set_identity(identity, now_ms);
+            changes.extend(jobs.reconcile(&touched, clock::now_ms()));
         }
         changes
     }

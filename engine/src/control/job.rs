@@ -183,18 +183,20 @@ impl Job {
 
     fn cache_for(&self, config: &Arc<ScrapeConfig>) -> Option<&TargetCache> {
         let mut caches = self.versions.iter().rev().map(|version| &version.cache);
-        caches.find(|known| known.identity() == self.upcoming.identity() && known.holds_for(config))
+        caches.find(|known| known.holds_for(config))
     }
 
     /// Makes `fresh` the newest version of the job's settings, reusing cached targets.
     pub(super) fn take(&mut self, mut fresh: Version) {
-        let mut upcoming = std::mem::replace(&mut self.upcoming, fresh.cache.clone());
-        if upcoming.identity() != fresh.cache.identity() {
-            upcoming = fresh.cache.clone();
+        let identity = fresh.cache.identity();
+        let mut upcoming = std::mem::replace(&mut self.upcoming, TargetCache::new(identity));
+        if upcoming.identity() != identity {
+            upcoming = upcoming.with_identity(identity);
         }
         let same = |version: &Version| version.hash == fresh.hash;
         let Some(index) = self.versions.iter().position(same) else {
-            fresh.cache = self.cache_for(&fresh.config).cloned().unwrap_or(upcoming);
+            let known = self.cache_for(&fresh.config);
+            fresh.cache = known.map_or(upcoming, |cache| cache.with_identity(identity));
             return self.versions.push(fresh);
         };
         let mut known = self.versions.remove(index);

@@ -167,7 +167,8 @@ impl Jobs {
     }
 
     /// Changes how target keys are computed. For each job that is like a change of its settings.
-    pub(super) fn set_identity(&mut self, identity: Identity, now_ms: i64) -> Vec<Change> {
+    /// Returns the jobs to `reconcile`.
+    pub(super) fn set_identity(&mut self, identity: Identity, now_ms: i64) -> Vec<usize> {
         if std::mem::replace(&mut self.identity, identity) == identity {
             return Vec::new();
         }
@@ -179,7 +180,7 @@ impl Jobs {
         }
         let all = Vec::from_iter(0..self.jobs.len());
         self.note_versions(&all);
-        self.reconcile(&all, now_ms)
+        all
     }
 
     pub(super) fn named(&mut self, name: &str) -> Option<&mut Job> {

@@ -59,6 +59,12 @@ pub(super) struct Version {
 
 impl Version {
     pub(super) fn new(config: Arc<ScrapeConfig>, identity: Identity, since_ms: i64) -> Self {
+        // Only the keys of a job that nodes share have to suit other nodes.
+        let identity = if config.is_clustered {
+            identity
+        } else {
+            Identity::Labels
+        };
         Self {
             hash: shared_hash(&config, identity),
             config,

@@ -104,6 +104,25 @@ impl TargetCache {
         }
     }
 
+    /// A cache with this kind of key, and with as many of this cache's results as can be converted.
+    #[doc(hidden)]
+    pub fn with_identity(&self, identity: Identity) -> Self {
+        if identity == self.identity {
+            return self.clone();
+        } else if self.identity != Identity::UrlAndLabels {
+            return Self::new(identity);
+        }
+        let mut cache = Self {
+            identity,
+            ..self.clone()
+        };
+        for outcome in cache.outcomes.values_mut() {
+            *outcome = identity.apply(outcome.clone());
+        }
+        (cache.lists.values_mut()).for_each(|list| list.set_identity(identity));
+        cache
+    }
+
     /// The kind of key that the targets get.
     #[doc(hidden)]
     pub fn identity(&self) -> Identity {

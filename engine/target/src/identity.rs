@@ -96,8 +96,17 @@ mod tests {
     /// The keys and ring positions of the targets at `addresses`, which all have one `instance`.
     fn keys(identity: Identity, text: &str, addresses: &[&str]) -> Vec<(TargetKey, PlacementKey)> {
         let groups = [group(&[("instance", "h:1")], addresses)];
-        let built = TargetCache::new(identity).targets(&job(text), &groups);
-        Vec::from_iter(built.targets.iter().map(|one| (one.key, one.spot)))
+        let keys_of = |cache: &mut TargetCache| {
+            let built = cache.targets(&job(text), &groups);
+            Vec::from_iter(built.targets.iter().map(|one| (one.key, one.spot)))
+        };
+        let keys = keys_of(&mut TargetCache::new(identity));
+        for other in [Identity::UrlAndLabels, Identity::Labels] {
+            let mut cache = TargetCache::new(other);
+            keys_of(&mut cache);
+            assert_eq!(keys_of(&mut cache.with_identity(identity)), keys);
+        }
+        keys
     }
 
     #[test]

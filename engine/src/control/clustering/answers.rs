@@ -57,14 +57,14 @@ impl Clustering {
                 let scrapes = handover::decode("(passed on)", payload.into()).await;
                 if let Ok(scrapes) = &scrapes {
                     self.arrivals.take(unsent_in, id, scrapes, shards).await;
-                    self.unclaimed.count_missed(scrapes, jobs);
+                    let view = self.timeline.view_at(i64::MAX);
+                    self.unclaimed.receive(id, scrapes.clone(), view, jobs);
                 }
                 reply(scrapes.map(|_| requests::encode(&(), &[])));
             }
             Some((Request::Owners { targets }, _)) => {
                 let view = self.timeline.view_at(i64::MAX);
-                let owners = targets.iter().map(|(key, job)| jobs.owner(*key, job, view));
-                reply(Ok(requests::encode(&Vec::from_iter(owners), &[])));
+                reply(Ok(requests::encode(&jobs.owners(&targets, view), &[])));
             }
             Some((request, payload)) => {
                 let answering = self.serving.clone().answer(request, payload);

@@ -16,6 +16,7 @@ use ringscrape_runtime::clock;
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::FsStorage;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +41,8 @@ pub(super) struct LogMover {
 }
 
 impl LogMover {
-    /// Passes a log that this node had adopted on to another node. Returns whether all nodes know of that.
-    pub(super) async fn move_adopted(&self, unsent: Unsent) -> bool {
+    /// Passes a log that this node had adopted on to another node.
+    pub(super) async fn move_adopted(&self, unsent: Unsent) {
         let path = self.adopted.dir.path_of(&unsent.manifest.log);
         let from = Source {
             node: self.peers.me.to_string(),
@@ -52,22 +53,19 @@ impl LogMover {
             .adopted
             .hashes(manifest.endpoints.keys().map(String::as_str));
         manifest.endpoints.extend(present);
-        let Some((to, manifest)) = self.give(&path, manifest, &unsent.predecessors).await else {
-            return false;
-        };
-        let is_known = self.announce(from, to).await;
-        if is_known {
+        if let Some((to, manifest)) = self.give(&path, manifest, &unsent.predecessors).await
+            && self.announce(from, to).await
+        {
             let dir = self.adopted.dir.clone();
             if let Err(error) = on_disk(move || dir.delete(&manifest.log)).await {
                 error!(error, "cannot delete a log that another node has adopted");
             }
         }
-        is_known
     }
 
-    /// Moves this node's own log to a peer. `figures` has the final state of each endpoint, which
-    /// shows what is unsent. Returns false if unsent samples stay here.
-    pub(super) async fn move_own(&self, figures: &[EndpointFigures]) -> bool {
+    /// The endpoints for which this node's own log has unsent samples, with the hashes of their
+    /// settings. `figures` has the final state of each endpoint.
+    pub(super) fn unsent_for(&self, figures: &[EndpointFigures]) -> BTreeMap<String, u64> {
         // Offer the log for each endpoint that has unsent samples, or that some shard did not
         // report. A shard that was still recovering its log reports nothing, and may have unsent
         // samples for any endpoint.
@@ -77,9 +75,17 @@ impl LogMover {
             let shards = figures.iter().filter(|one| one.identity == *name).count();
             lacking.contains(name.as_str()) || shards < self.shard_count
         });
-        if endpoints.is_empty() {
-            return true;
-        }
+        endpoints
+    }
+
+    /// Tells all nodes that this node stops with nothing left to send.
+    pub(super) async fn announce_end(&self) {
+        let node = self.peers.me.to_string();
+        self.peers.tell_all(&Request::Left { node }).await;
+    }
+
+    /// Moves this node's own log to a peer, which is to send it to these endpoints.
+    pub(super) async fn move_own(&self, endpoints: BTreeMap<String, u64>) {
         let id = ahash::RandomState::new().hash_one(clock::now_us());
         let manifest = Manifest {
             log: format!("{id:016x}"),
@@ -89,11 +95,11 @@ impl LogMover {
         };
         let given = self.give(&self.storage_path, manifest, &self.predecessors);
         let Some((to, manifest)) = given.await else {
-            return false;
+            return;
         };
         let from = Source::own_log_of(&self.peers.me);
         if !self.announce(from, to.clone()).await {
-            return false;
+            return;
         }
         let path = self.storage_path.clone();
         match on_disk(move || mark_sent(&path, &manifest)).await {
@@ -103,14 +109,6 @@ impl LogMover {
             }
             Err(error) => error!(error, "cannot mark the log as sent; it will be sent again"),
         }
-        true
-    }
-
-    /// Tells all nodes that they need not wait for any log on this node. The notices of moved logs
-    /// precede this one, so it ends only the waits for logs that are sent.
-    pub(super) async fn announce_end(&self) {
-        let node = self.peers.me.to_string();
-        self.peers.tell_all(&Request::Left { node }).await;
     }
 
     /// Tells all nodes that a log has moved, and returns whether all active ones got the message. A

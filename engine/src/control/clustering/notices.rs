@@ -24,7 +24,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum Notice {
     /// Questions about the log must go to `to` from now on.
     Moved { from: Source, to: Source },
-    /// Each log that the node had is sent or has moved.
+    /// The node had nothing left to send.
     Left { node: String },
 }
 

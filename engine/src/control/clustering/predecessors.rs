@@ -41,6 +41,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A wait longer than this is logged.
 const LOG_AFTER: Duration = Duration::from_secs(3);
 
+/// Whether the previous run stopped while it held samples back. Blocks on the disk.
+pub(crate) fn has_saved_waits(storage_path: &Path) -> bool {
+    !Waits::new(storage_path).read().is_empty()
+}
+
 /// How targets came to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {

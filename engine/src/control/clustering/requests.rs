@@ -35,7 +35,7 @@ pub(super) enum Request {
     CommitLog { log: String },
     /// A log has moved, so questions about it must go to `to` from now on. The reply is `()`.
     LogMoved { from: Source, to: Source },
-    /// The node stops, and each log that it had is sent or has moved. The reply is `()`.
+    /// The node stops, and has nothing left to send. The reply is `()`.
     Left { node: String },
     /// Asks for the latest `LogMoved` and `Left` requests that the node got. The reply is a `Heard`.
     Notices,

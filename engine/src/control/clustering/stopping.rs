@@ -53,17 +53,19 @@ pub(super) async fn stop_after_leave(
     let stopping = async {
         let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
         let (figures, adopted) = join(stopping, serving.adopted.close()).await;
-        let figures = figures?;
+        let endpoints = mover.unsent_for(&figures?);
         let moving = async {
+            if adopted.is_empty() && endpoints.is_empty() {
+                return mover.announce_end().await;
+            }
             // Move the adopted logs first and this node's own log last. Its samples may be held
             // back until the adopted logs are sent, so it must record their new locations before it
             // is copied.
-            let mut have_all_moved = true;
             for unsent in adopted {
-                have_all_moved &= mover.move_adopted(unsent).await;
+                mover.move_adopted(unsent).await;
             }
-            if mover.move_own(&figures).await && have_all_moved {
-                mover.announce_end().await;
+            if !endpoints.is_empty() {
+                mover.move_own(endpoints).await;
             }
         };
         let limit = Duration::from_millis(flush.deadline_ms.max(MOVE_MS_MIN));

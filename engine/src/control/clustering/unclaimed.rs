@@ -7,6 +7,7 @@
 use super::gossip::GossipPeers;
 use super::predecessors::Predecessors;
 use super::requests::{self, Request};
+use crate::api::cluster::peers::AskError;
 use crate::control::jobs::{Jobs, Owner};
 use crate::control::shards::Shards;
 use crate::task;
@@ -27,6 +28,8 @@ const PAUSE: Duration = Duration::from_secs(4);
 const SPREAD: Duration = Duration::from_millis(150);
 /// After this long, receivers treat a series as ended without a marker.
 const KEPT_MAX: Duration = Duration::from_secs(600);
+/// How long a target is kept while no peer can tell whether it exists.
+const UNDECIDED_MAX: Duration = Duration::from_secs(20);
 const PEERS_MAX: usize = 6;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,7 +40,9 @@ pub(in crate::control) struct Batch {
     scrapes: Vec<Arc<Scrape>>,
     arrived: Instant,
     due: Instant,
-    /// What each peer that answered knows of each target.
+    /// When the targets arrived, or a peer last confirmed that one of them exists.
+    confirmed: Instant,
+    /// What each peer that was asked knows of each target; empty for one that did not answer.
     answers: Vec<Vec<Owner>>,
 }
 
@@ -58,6 +63,11 @@ pub(super) fn job_label(scrape: &Scrape) -> &str {
     let mut labels = scrape.target.labels.iter();
     let found = labels.find(|(name, _)| &**name == "job");
     found.map_or("", |(_, value)| value)
+}
+
+fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
+    let target = |last: &Arc<Scrape>| (last.target.key, job_label(last).to_owned());
+    scrapes.iter().map(target).collect()
 }
 
 impl Unclaimed {
@@ -81,6 +91,7 @@ impl Unclaimed {
                 id,
                 scrapes,
                 arrived,
+                confirmed: arrived,
                 due: arrived + PAUSE,
                 answers: Vec::new(),
             });
@@ -112,25 +123,42 @@ impl Unclaimed {
         }
     }
 
+    /// Takes the last scrapes that another node has passed on to this one as their owner.
+    pub(super) fn receive(&mut self, id: u64, scrapes: Vec<Arc<Scrape>>, view: &View, jobs: &Jobs) {
+        let mut owners = jobs.owners(&keys_and_jobs(&scrapes), view).into_iter();
+        let me = Some(Owner::Node(self.peers.me.to_string()));
+        let (own, others): (Vec<_>, _) = scrapes.into_iter().partition(|_| owners.next() == me);
+        self.count_missed(&own, jobs);
+        self.add(("", id), others);
+    }
+
     /// Marks the batch's targets as stale, passes them to their owners, or keeps them.
     pub(super) fn conclude(&mut self, mut batch: Batch, view: &View, jobs: &Jobs, shards: &Shards) {
         let (mut ended, mut by_owner) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
-        let age = batch.arrived.elapsed();
+        let (age, is_patient) = (
+            batch.arrived.elapsed(),
+            batch.confirmed.elapsed() < UNDECIDED_MAX,
+        );
+        let own = jobs.owners(&keys_and_jobs(&batch.scrapes), view);
         for (index, scrape) in std::mem::take(&mut batch.scrapes).into_iter().enumerate() {
-            let own = jobs.owner(scrape.target.key, job_label(&scrape), view);
-            let has_found = matches!(own, Owner::Node(_));
-            let of_peers = batch.answers.iter().filter_map(|all| all.get(index));
+            let has_found = matches!(own[index], Owner::Node(_));
+            let of_peers = || batch.answers.iter().filter_map(|all| all.get(index));
+            let is_undecided =
+                !batch.answers.is_empty() && of_peers().all(|one| *one == Owner::Undecided);
             match if has_found {
-                Some(&own)
+                Some(&own[index])
             } else {
-                elect(of_peers)
+                elect(of_peers())
             } {
                 Some(Owner::Node(owner)) if has_found || **owner != *self.peers.me => {
                     by_owner.entry(owner.clone()).or_default().push(scrape);
                 }
                 _ if age > KEPT_MAX => {}
-                Some(_) => batch.scrapes.push(scrape),
-                None if age < PAUSE => batch.scrapes.push(scrape),
+                Some(_) => {
+                    batch.confirmed = Instant::now();
+                    batch.scrapes.push(scrape);
+                }
+                None if age < PAUSE || is_undecided && is_patient => batch.scrapes.push(scrape),
                 None if jobs.is_in_use(scrape.target.key) => {}
                 None => ended.push(scrape),
             }
@@ -153,37 +181,52 @@ impl Unclaimed {
     }
 
     /// Counts the scrapes that were due between these last ones and this node's first.
-    pub(super) fn count_missed(&mut self, scrapes: &[Arc<Scrape>], jobs: &Jobs) {
-        for last in scrapes {
-            let (key, job) = (last.target.key, job_label(last));
-            self.slots_missed += jobs.slots_before_own(key, job, last.timestamp_ms);
-        }
+    fn count_missed(&mut self, scrapes: &[Arc<Scrape>], jobs: &Jobs) {
+        let last_ms = scrapes.iter().map(|last| last.timestamp_ms);
+        self.slots_missed += jobs.slots_before_own(&keys_and_jobs(scrapes), last_ms);
     }
 
+    /// Sends last scrapes to their targets' owner. If it does not answer, they are kept.
     fn pass_on(&self, owner: String, batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
-        let (peers, id) = (self.peers.clone(), batch.id);
+        let (peers, sender, id) = (self.peers.clone(), self.sender.clone(), batch.id);
         let unsent_in = self.predecessors.source_of(id);
+        let kept = Batch {
+            from: batch.from.clone(),
+            scrapes,
+            confirmed: Instant::now(),
+            answers: vec![Vec::new()],
+            ..*batch
+        };
         task::spawn(async move {
-            let bytes = ringscrape_wal::handover::encode(&scrapes);
+            let bytes = ringscrape_wal::handover::encode(&kept.scrapes);
             let message = (&Request::PassOn { id, unsent_in }, &bytes[..]);
-            if let Err(error) = requests::ask::<()>(&*peers, &owner, message, ANSWER_TIMEOUT).await
-            {
-                debug!(node = owner, %error, "cannot pass handed-over series on to their owner");
+            let sent = requests::ask::<()>(&*peers, &owner, message, ANSWER_TIMEOUT).await;
+            if let Err(AskError::Unavailable(error)) = sent {
+                debug!(
+                    node = owner,
+                    error, "cannot pass handed-over series on to their owner"
+                );
+                tokio::time::sleep(PAUSE).await;
+                if kept.arrived.elapsed() < KEPT_MAX {
+                    // Ignore the error: the control loop may have ended.
+                    let _ = sender.send(kept);
+                }
             }
         });
     }
 }
 
-/// Asks peers about the batch's targets. Their previous owner is left out: it may be the late one.
+/// Asks peers about the batch's targets. Their previous owner is left out, since it may be the late
+/// one, and so are nodes of a release that cannot answer.
 async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
-    let target = |last: &Arc<Scrape>| (last.target.key, job_label(last).to_owned());
-    let targets = batch.scrapes.iter().map(target).collect();
+    let targets = keys_and_jobs(&batch.scrapes);
     let request = &Request::Owners { targets };
     let mut others = peers.running().await;
     others.retain(|(name, _)| **name != *batch.from);
     let ask = |name| requests::ask(peers, name, (request, &[]), ANSWER_TIMEOUT);
-    let answers = join_all(others.iter().take(PEERS_MAX).map(|(name, _)| ask(name))).await;
-    answers.into_iter().flatten().collect()
+    let mut answers = join_all(others.iter().take(PEERS_MAX).map(|(name, _)| ask(name))).await;
+    answers.retain(|answer| !matches!(answer, Err(AskError::Unsupported(_))));
+    answers.into_iter().map(Result::unwrap_or_default).collect()
 }
 
 /// An answer that names a target's owner, if at least half of the peers that can tell have found

@@ -44,7 +44,9 @@ impl Upgrade {
         let (peers, sender) = (self.peers.clone(), self.sender.clone());
         task::spawn(async move {
             let status = peers.status().await;
-            if let Some(identity) = status.and_then(|status| identity_of(&status.snapshot)) {
+            if let Some(identity) =
+                status.and_then(|status| identity_of(&status.snapshot, status.now_ms))
+            {
                 // Ignore the error: the control loop may have ended.
                 let _ = sender.send(identity);
             }
@@ -66,10 +68,13 @@ impl Upgrade {
     }
 }
 
-fn identity_of(snapshot: &Snapshot) -> Option<Identity> {
+fn identity_of(snapshot: &Snapshot, now_ms: i64) -> Option<Identity> {
     let is_old = |one: &MemberStatus| {
-        let is_gone = matches!(one.state, MemberState::Left | MemberState::Dead);
-        !is_gone && *one.member.software == *RELEASE_WITH_URL_KEYS
+        // Go by the member's entry, which is the same on all nodes, not by whether it answers.
+        let is_active = |at_ms| one.member.stage_at(at_ms).is_active;
+        *one.member.software == *RELEASE_WITH_URL_KEYS
+            && one.state != MemberState::Dead
+            && (is_active(now_ms) || is_active(i64::MAX))
     };
     snapshot
         .founder

@@ -7,6 +7,7 @@ use crate::control::job::Job;
 use crate::discovery::JobUpdate;
 use crate::labels::Labels;
 use crate::target::{Target, TargetGroup};
+use ahash::AHashMap;
 use ringscrape_cluster::View;
 use ringscrape_cluster::member::JobId;
 use ringscrape_runtime::clock;
@@ -97,43 +98,72 @@ impl Jobs {
         newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains_key(&key)))
     }
 
-    /// The job named `likely`, or else all jobs: relabelling may have changed the `job` label.
-    fn candidates(&self, likely: &str) -> &[Job] {
-        self.by_name(likely)
-            .map_or(&self.jobs, std::slice::from_ref)
+    /// For each target, given by its key and `job` label, the job that has it, or else the job of
+    /// that name. Relabelling may have changed the label, so all jobs may have to be searched.
+    fn jobs_of(&self, targets: &[(u64, String)]) -> Vec<Option<&Job>> {
+        let mut jobs = Vec::from_iter(targets.iter().map(|(_, label)| self.by_name(label)));
+        let unnamed = (0..targets.len()).filter(|index| jobs[*index].is_none());
+        let unnamed = AHashMap::from_iter(unnamed.map(|index| (targets[index].0, index)));
+        for job in self.jobs.iter().filter(|_| !unnamed.is_empty()) {
+            for found in job.versions.iter().map(|version| &version.found) {
+                let mut take = |key: &u64| {
+                    if let Some(index) = unnamed.get(key).filter(|_| found.contains_key(key)) {
+                        jobs[*index] = Some(job);
+                    }
+                };
+                match found.len() < unnamed.len() {
+                    true => found.keys().for_each(&mut take),
+                    false => unnamed.keys().for_each(&mut take),
+                }
+            }
+        }
+        jobs
     }
 
-    /// The owner that `view` gives the target with this key and this `job` label.
-    pub(in crate::control) fn owner(&self, key: u64, likely: &str, view: &View) -> Owner {
-        let mut verdict = Owner::NotFound;
-        for job in self.candidates(likely) {
-            let Some(ring) = view.job(job.id) else {
-                continue;
+    /// The owner that `view` gives each target, which is given by its key and `job` label.
+    pub(in crate::control) fn owners(&self, targets: &[(u64, String)], view: &View) -> Vec<Owner> {
+        let have_answered = self.have_answered(true);
+        let owner = |(job, (key, _)): (Option<&Job>, &(u64, String))| {
+            let Some((job, ring)) = job.and_then(|job| Some((job, view.job(job.id)?))) else {
+                return if have_answered {
+                    Owner::NotFound
+                } else {
+                    Owner::Undecided
+                };
             };
             let agreed = job.versions.iter().find(|one| one.hash == ring.config_hash);
             let Some(version) = agreed.filter(|_| job.has_answered) else {
-                verdict = Owner::Undecided;
-                continue;
+                return Owner::Undecided;
             };
-            let found = version.found.get(&key);
-            if let Some(owner) = found.and_then(|target| view.owner_of(job.id, &target.spot)) {
-                return Owner::Node(owner.to_owned());
-            }
-        }
-        verdict
+            let found = version.found.get(key);
+            let owner = found.and_then(|target| view.owner_of(job.id, &target.spot));
+            owner.map_or(Owner::NotFound, |name| Owner::Node(name.to_owned()))
+        };
+        self.jobs_of(targets)
+            .into_iter()
+            .zip(targets)
+            .map(owner)
+            .collect()
     }
 
-    /// The number of a target's scrapes that were due after the one at `last_ms` and before this
+    /// The number of scrapes that were due after each target's scrape at `last_ms` and before this
     /// node's first.
-    pub(in crate::control) fn slots_before_own(&self, key: u64, likely: &str, last_ms: i64) -> u64 {
-        let of_job = |job: &Job| {
-            let slots = job.versions.last()?.found.get(&key)?.slots();
-            let sent = job.sent.get(&key);
-            let from_ms = sent.map_or_else(clock::now_ms, |sent| sent.from_ms);
+    pub(in crate::control) fn slots_before_own(
+        &self,
+        targets: &[(u64, String)],
+        last_ms: impl Iterator<Item = i64>,
+    ) -> u64 {
+        let count = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
+            let slots = job?.versions.last()?.found.get(key)?.slots();
+            let from_ms = job?
+                .sent
+                .get(key)
+                .map_or_else(clock::now_ms, |sent| sent.from_ms);
             let last = slots.number_at(last_ms);
             u64::try_from(slots.number_from(from_ms).saturating_sub(last + 1)).ok()
         };
-        self.candidates(likely).iter().find_map(of_job).unwrap_or(0)
+        let all = self.jobs_of(targets).into_iter().zip(targets).zip(last_ms);
+        all.filter_map(count).sum()
     }
 
     /// Whether any job yields this target, under its current settings or under older ones that are
@@ -147,7 +177,8 @@ impl Jobs {
     pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
         // Building a job's index of targets by labels is slow, so search only the job named by the
         // `job` label, if there is one.
-        let jobs = self.candidates(labels.get("job")).iter();
+        let named = self.by_name(labels.get("job"));
+        let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
         let mut shared = jobs.filter(|job| job.shared_version().is_some());
         shared.find_map(|job| job.versions.last()?.with_labels(labels))
     }

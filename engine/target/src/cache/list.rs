@@ -38,6 +38,14 @@ impl ListCache {
         }
     }
 
+    /// Converts the results, whose keys must include the URL, to another kind of key.
+    pub(super) fn set_identity(&mut self, identity: Identity) {
+        self.identity = identity;
+        for kept in &mut self.kept {
+            kept.outcome = identity.apply(kept.outcome.clone());
+        }
+    }
+
     /// Relabels the targets of at least one new discovered object (such as a pod), and continues
     /// while `has_time` returns true. Returns whether all objects are done.
     pub(super) fn prepare(&mut self, list: &ObjectList, has_time: &dyn Fn() -> bool) -> bool {
