@@ -45,6 +45,8 @@ pub struct Stream {
     answerer: u64,
     /// When the last frame was sent, in monotonic ms.
     sent_ms: u64,
+    /// When the first frame was sent, in monotonic ms.
+    opened_ms: Option<u64>,
 }
 
 /// Why a node opens a stream.
@@ -179,6 +181,7 @@ impl Stream {
             asker: 0,
             answerer: 0,
             sent_ms: 0,
+            opened_ms: None,
         }
     }
 
@@ -290,7 +293,11 @@ impl Conversation<'_> {
             (Step::Counter, Body::Counter(theirs, delta, wants)) => {
                 self.merge(delta);
                 self.heard(&theirs, round_trip_ms);
-                self.state.answered(round_trip_ms, self.now);
+                // The peer's first frame may have waited out a pause of this process. The peer has
+                // then sent only what differed before the pause.
+                if theirs.digest == self.state.digest() {
+                    self.state.answered(round_trip_ms, self.now);
+                }
                 let delta = self.state.requested(&theirs, &wants);
                 self.is_news |= !delta.is_nothing();
                 let own = self.state.summary(Some(&theirs.name), self.now);
@@ -301,7 +308,10 @@ impl Conversation<'_> {
             (Step::Done, Body::Done(theirs, delta)) => {
                 self.merge(delta);
                 self.heard(&theirs, round_trip_ms);
-                self.state.answered(round_trip_ms, self.now);
+                // The tables were compared when the stream began, which may be before a pause.
+                let opened_ms = stream.opened_ms.unwrap_or_default();
+                let age_ms = self.now.monotonic_ms.saturating_sub(opened_ms);
+                self.state.answered(age_ms, self.now);
                 then(Then::Over(None))
             }
             (Step::First, Body::Hello(speaker)) => {
@@ -408,6 +418,7 @@ impl Conversation<'_> {
 
     fn frame(&mut self, stream: &mut Stream, body: Body) -> Vec<u8> {
         stream.sent_ms = self.now.monotonic_ms;
+        stream.opened_ms.get_or_insert(stream.sent_ms);
         let frame = Frame {
             asker: stream.asker,
             answerer: stream.answerer,

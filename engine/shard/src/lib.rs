@@ -271,7 +271,8 @@ impl Shard {
                 self.urgent_until_ms = clock::monotonic_ms() + URGENT_MS;
             }
             more |= self.scrapes.hand_over_some();
-            if self.scrapes.handovers.take_needs_flush() {
+            // While the log cannot be written, a crash would lose all that is unsent.
+            if self.scrapes.handovers.take_needs_flush() || self.log.borrow().suspended() {
                 self.sending.hurry();
             }
             let next_record_ms = self.next_record_ms();

@@ -45,7 +45,7 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
     // The scrapes that were certainly missed, and the number of those that may have been.
     let (mut missed, mut doubtful) = (Vec::new(), 0);
     for (target, scrapes) in case.scrapes.iter().enumerate() {
-        let phases = phases(scrapes);
+        let (phases, life) = (phases(scrapes), evidence.targets[target]);
         for pair in scrapes.windows(2).filter(|pair| pair[1].at >= 0) {
             let (before, after) = (&pair[0], &pair[1]);
             let count = if version(before) == version(after) {
@@ -56,11 +56,12 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
                 doubtful += i64::from(after.at - before.at > INTERVAL);
                 (after.at - before.at - JITTER) / INTERVAL - 1
             };
-            missed.extend((1..=count).map(|slot| (target, before.at + slot * INTERVAL)));
+            // A node with late discovery may scrape a target again long after its removal.
+            let due = (1..=count).map(|slot| (target, before.at + slot * INTERVAL));
+            missed.extend(due.filter(|(_, at)| life.removed.is_none_or(|removed| *at < removed)));
         }
         // Service discovery is not instant, so scrapes just after a target was added or just before
         // it was removed only count as possibly missed.
-        let life = evidence.targets[target];
         let end = life.removed.unwrap_or(evidence.end);
         let first = scrapes.first().map_or(end, |scrape| scrape.at);
         let last = scrapes.last().map_or(end, |scrape| scrape.at);

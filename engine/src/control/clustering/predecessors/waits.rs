@@ -118,6 +118,7 @@ struct Table {
     /// task.
     polled: HashMap<Source, Arc<Notify>>,
     last_number: u64,
+    is_save_failing: bool,
 }
 
 impl Waits {
@@ -170,8 +171,10 @@ impl Waits {
         }
         // Serialising strings and numbers cannot fail.
         let text = serde_json::to_vec(&file).unwrap_or_default();
-        *written = Some(file);
-        if let Err(error) = replace_file(self.path.clone(), text).await {
+        let result = replace_file(self.path.clone(), text).await;
+        *written = result.is_ok().then_some(file);
+        let was_failing = std::mem::replace(&mut self.table().is_save_failing, result.is_err());
+        if let (Err(error), false) = (result, was_failing) {
             warn!(
                 %error,
                 "cannot save pending handovers; samples may be sent out of order after a restart"
