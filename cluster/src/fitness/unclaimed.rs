@@ -10,7 +10,9 @@ pub const PAUSE_MS: u64 = 4_000;
 pub const SPREAD_MS: u64 = 150;
 pub const PEERS_MAX: usize = 6;
 /// After this long, receivers treat a series as ended without a marker.
-const KEPT_MS_MAX: u64 = 600_000;
+pub const KEPT_MS_MAX: u64 = 600_000;
+/// How long a target is kept while no peer can tell whether it exists.
+const UNDECIDED_MS_MAX: u64 = 20_000;
 
 /// What a node knows of a target's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,28 +30,41 @@ pub enum Owner {
 pub enum Verdict<'a> {
     /// This node, which may be the one that asks, has found the target and owns it.
     GoesTo(&'a str),
-    /// Ask again later.
-    Kept,
+    /// The peers have found the target, but no owner has yet. Ask again later.
+    Exists,
+    /// It is too early to tell. Ask again later.
+    Open,
     /// No owner has turned up in time.
     Dropped,
     /// The target no longer exists, so its series need staleness markers.
     Ended,
 }
 
-/// Decides on a target that was handed over to the node `me` this long ago.
+/// How long ago a target was handed over, and how long ago a peer last confirmed that it exists.
+#[derive(Debug, Clone, Copy)]
+pub struct Ages {
+    pub arrived_ms: u64,
+    pub confirmed_ms: u64,
+}
+
+/// Decides on a target that was handed over to the node `me`. A peer that did not answer is `None`.
 pub fn decide<'a>(
     (me, own): (&str, &'a Owner),
-    of_peers: impl Iterator<Item = &'a Owner>,
-    age_ms: u64,
+    of_peers: &[Option<&'a Owner>],
+    ages: Ages,
 ) -> Verdict<'a> {
     if let Owner::Node(owner) = own {
         return Verdict::GoesTo(owner);
     }
-    match elect(of_peers) {
+    let answers = || of_peers.iter().flatten().copied();
+    let is_undecided = !of_peers.is_empty() && answers().all(|one| *one == Owner::Undecided);
+    match elect(answers()) {
         Some(Owner::Node(owner)) if owner != me => Verdict::GoesTo(owner),
-        _ if age_ms > KEPT_MS_MAX => Verdict::Dropped,
-        None if age_ms >= PAUSE_MS => Verdict::Ended,
-        _ => Verdict::Kept,
+        _ if ages.arrived_ms > KEPT_MS_MAX => Verdict::Dropped,
+        Some(_) => Verdict::Exists,
+        None if ages.arrived_ms < PAUSE_MS => Verdict::Open,
+        None if is_undecided && ages.confirmed_ms < UNDECIDED_MS_MAX => Verdict::Open,
+        None => Verdict::Ended,
     }
 }
 

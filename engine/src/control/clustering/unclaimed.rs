@@ -7,12 +7,13 @@
 use super::gossip::GossipPeers;
 use super::predecessors::Predecessors;
 use super::requests::{self, Request};
+use crate::api::cluster::peers::AskError;
 use crate::control::jobs::Jobs;
 use crate::control::shards::Shards;
 use crate::task;
 use futures_util::future::join_all;
 use ringscrape_cluster::View;
-use ringscrape_cluster::fitness::unclaimed::{self, Owner, PEERS_MAX, Verdict};
+use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdict};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -21,6 +22,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::debug;
 
+const PAUSE: Duration = Duration::from_millis(unclaimed::PAUSE_MS);
+const SPREAD: Duration = Duration::from_millis(unclaimed::SPREAD_MS);
+const KEPT_MAX: Duration = Duration::from_millis(unclaimed::KEPT_MS_MAX);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The last scrapes of the unknown targets of one handover.
@@ -30,7 +34,9 @@ pub(in crate::control) struct Batch {
     scrapes: Vec<Arc<Scrape>>,
     arrived: Instant,
     due: Instant,
-    /// What each peer that answered knows of each target.
+    /// When the targets arrived, or a peer last confirmed that one of them exists.
+    confirmed: Instant,
+    /// What each peer that was asked knows of each target; empty for one that did not answer.
     answers: Vec<Vec<Owner>>,
 }
 
@@ -51,6 +57,11 @@ pub(super) fn job_label(scrape: &Scrape) -> &str {
     let mut labels = scrape.target.labels.iter();
     let found = labels.find(|(name, _)| &**name == "job");
     found.map_or("", |(_, value)| value)
+}
+
+fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
+    let target = |last: &Arc<Scrape>| (last.target.key, job_label(last).to_owned());
+    scrapes.iter().map(target).collect()
 }
 
 impl Unclaimed {
@@ -74,7 +85,8 @@ impl Unclaimed {
                 id,
                 scrapes,
                 arrived,
-                due: arrived + Duration::from_millis(unclaimed::PAUSE_MS),
+                confirmed: arrived,
+                due: arrived + PAUSE,
                 answers: Vec::new(),
             });
         }
@@ -87,7 +99,7 @@ impl Unclaimed {
 
     /// Asks the peers soon, because the targets may get another owner.
     pub(super) fn hurry(&mut self) {
-        let soon = Instant::now() + Duration::from_millis(unclaimed::SPREAD_MS);
+        let soon = Instant::now() + SPREAD;
         for batch in &mut self.waiting {
             batch.due = batch.due.min(soon);
         }
@@ -105,18 +117,34 @@ impl Unclaimed {
         }
     }
 
+    /// Takes the last scrapes that another node has passed on to this one as their owner.
+    pub(super) fn receive(&mut self, id: u64, scrapes: Vec<Arc<Scrape>>, view: &View, jobs: &Jobs) {
+        let mut owners = jobs.owners(&keys_and_jobs(&scrapes), view).into_iter();
+        let me = Some(Owner::Node(self.peers.me.to_string()));
+        let (own, others): (Vec<_>, _) = scrapes.into_iter().partition(|_| owners.next() == me);
+        self.count_missed(&own, jobs);
+        self.add(("", id), others);
+    }
+
     /// Marks the batch's targets as stale, passes them to their owners, or keeps them.
     pub(super) fn conclude(&mut self, mut batch: Batch, view: &View, jobs: &Jobs, shards: &Shards) {
         let (mut ended, mut by_owner) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
-        let age_ms = batch.arrived.elapsed().as_millis() as u64;
+        let ages = Ages {
+            arrived_ms: batch.arrived.elapsed().as_millis() as u64,
+            confirmed_ms: batch.confirmed.elapsed().as_millis() as u64,
+        };
+        let own = jobs.owners(&keys_and_jobs(&batch.scrapes), view);
         for (index, scrape) in std::mem::take(&mut batch.scrapes).into_iter().enumerate() {
-            let own = jobs.owner(scrape.target.key, job_label(&scrape), view);
-            let of_peers = batch.answers.iter().filter_map(|all| all.get(index));
-            match unclaimed::decide((&self.peers.me, &own), of_peers, age_ms) {
+            let of_peers = Vec::from_iter(batch.answers.iter().map(|all| all.get(index)));
+            match unclaimed::decide((&self.peers.me, &own[index]), &of_peers, ages) {
                 Verdict::GoesTo(owner) => {
                     by_owner.entry(owner.to_owned()).or_default().push(scrape)
                 }
-                Verdict::Kept => batch.scrapes.push(scrape),
+                Verdict::Exists => {
+                    batch.confirmed = Instant::now();
+                    batch.scrapes.push(scrape);
+                }
+                Verdict::Open => batch.scrapes.push(scrape),
                 Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
                 Verdict::Ended | Verdict::Dropped => {}
             }
@@ -129,43 +157,59 @@ impl Unclaimed {
             }
         }
         if !batch.scrapes.is_empty() {
-            batch.due = Instant::now() + Duration::from_millis(unclaimed::pause_ms(age_ms));
+            batch.due =
+                Instant::now() + Duration::from_millis(unclaimed::pause_ms(ages.arrived_ms));
             self.waiting.push(batch);
         }
     }
 
     /// Counts the scrapes that were due between these last ones and this node's first.
-    pub(super) fn count_missed(&mut self, scrapes: &[Arc<Scrape>], jobs: &Jobs) {
-        for last in scrapes {
-            let (key, job) = (last.target.key, job_label(last));
-            self.slots_missed += jobs.slots_before_own(key, job, last.timestamp_ms);
-        }
+    fn count_missed(&mut self, scrapes: &[Arc<Scrape>], jobs: &Jobs) {
+        let last_ms = scrapes.iter().map(|last| last.timestamp_ms);
+        self.slots_missed += jobs.slots_before_own(&keys_and_jobs(scrapes), last_ms);
     }
 
+    /// Sends last scrapes to their targets' owner. If it does not answer, they are kept.
     fn pass_on(&self, owner: String, batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
-        let (peers, id) = (self.peers.clone(), batch.id);
+        let (peers, sender, id) = (self.peers.clone(), self.sender.clone(), batch.id);
         let unsent_in = self.predecessors.source_of(id);
+        let kept = Batch {
+            from: batch.from.clone(),
+            scrapes,
+            confirmed: Instant::now(),
+            answers: vec![Vec::new()],
+            ..*batch
+        };
         task::spawn(async move {
-            let bytes = ringscrape_wal::handover::encode(&scrapes);
+            let bytes = ringscrape_wal::handover::encode(&kept.scrapes);
             let message = (&Request::PassOn { id, unsent_in }, &bytes[..]);
-            if let Err(error) = requests::ask::<()>(&*peers, &owner, message, ANSWER_TIMEOUT).await
-            {
-                debug!(node = owner, %error, "cannot pass handed-over series on to their owner");
+            let sent = requests::ask::<()>(&*peers, &owner, message, ANSWER_TIMEOUT).await;
+            if let Err(AskError::Unavailable(error)) = sent {
+                debug!(
+                    node = owner,
+                    error, "cannot pass handed-over series on to their owner"
+                );
+                tokio::time::sleep(PAUSE).await;
+                if kept.arrived.elapsed() < KEPT_MAX {
+                    // Ignore the error: the control loop may have ended.
+                    let _ = sender.send(kept);
+                }
             }
         });
     }
 }
 
-/// Asks peers about the batch's targets. Their previous owner is left out: it may be the late one.
+/// Asks peers about the batch's targets. Their previous owner is left out, since it may be the late
+/// one, and so are nodes of a release that cannot answer.
 async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
-    let target = |last: &Arc<Scrape>| (last.target.key, job_label(last).to_owned());
-    let targets = batch.scrapes.iter().map(target).collect();
+    let targets = keys_and_jobs(&batch.scrapes);
     let request = &Request::Owners { targets };
     let mut others = peers.running().await;
     others.retain(|(name, _)| **name != *batch.from);
     let ask = |name| requests::ask(peers, name, (request, &[]), ANSWER_TIMEOUT);
-    let answers = join_all(others.iter().take(PEERS_MAX).map(|(name, _)| ask(name))).await;
-    answers.into_iter().flatten().collect()
+    let mut answers = join_all(others.iter().take(PEERS_MAX).map(|(name, _)| ask(name))).await;
+    answers.retain(|answer| !matches!(answer, Err(AskError::Unsupported(_))));
+    answers.into_iter().map(Result::unwrap_or_default).collect()
 }
 
 /// Writes staleness markers. A handover from an older release does not say which endpoints get the

@@ -9,8 +9,9 @@ use super::shard::Last;
 use super::targets::{Target, job_id};
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
+use crate::process::name;
 use ringscrape_cluster::View;
-use ringscrape_cluster::fitness::unclaimed::{self, Owner, Verdict};
+use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, Verdict};
 use std::collections::BTreeMap;
 
 /// For how long a handover is retried if it is refused, and if the new owner is paused.
@@ -65,11 +66,16 @@ impl Drill {
         let node = &mut self.nodes[handover.to];
         (handover.scrapes)
             .retain(|last| !node.jobs[last.target.job()].version.has(last.target.key));
+        self.keep_unclaimed(Some(from), handover);
+    }
+
+    fn keep_unclaimed(&mut self, from: Option<NodeId>, mut handover: Handover) {
         if !handover.scrapes.is_empty() {
             handover.since_ms = self.now_ms;
-            node.unclaimed.push(Unclaimed {
+            self.nodes[handover.to].unclaimed.push(Unclaimed {
                 from,
                 handover,
+                confirmed_ms: self.now_ms,
                 due_ms: self.now_ms + unclaimed::PAUSE_MS as Ms,
             });
         }
@@ -125,6 +131,7 @@ impl Drill {
             self.nodes[id].applied.view_at(Ms::MAX),
         );
         match view.job(job_id(target.job())) {
+            None if self.nodes[id].jobs.iter().any(|one| !one.has_answered) => Owner::Undecided,
             Some(ring) if ring.config_hash != job.version.hash || !job.has_answered => {
                 Owner::Undecided
             }
@@ -146,70 +153,87 @@ impl Drill {
         {
             let mut batch = self.nodes[id].unclaimed.remove(index);
             let mut peers = Vec::from_iter(self.running(id).into_iter().map(|(peer, _)| peer));
-            peers.retain(|peer| *peer != batch.from && self.nodes[*peer].is_serving());
-            let (me, age_ms) = (
-                crate::process::name(id),
-                (now_ms - batch.handover.since_ms) as u64,
-            );
+            peers.retain(|peer| Some(*peer) != batch.from);
+            let ages = Ages {
+                arrived_ms: (now_ms - batch.handover.since_ms).unsigned_abs(),
+                confirmed_ms: (now_ms - batch.confirmed_ms).unsigned_abs(),
+            };
             for last in std::mem::take(&mut batch.handover.scrapes) {
-                let (target, own) = (last.target, self.owner_known_to(id, &last.target));
-                let answers =
-                    Vec::from_iter(peers.iter().map(|peer| self.owner_known_to(*peer, &target)));
-                let verdict = unclaimed::decide((&me, &own), answers.iter(), age_ms);
-                self.note(
-                    id,
-                    format_args!(
-                        "judges t{} by {own:?} {answers:?}: {verdict:?}",
-                        target.instance
-                    ),
-                );
-                match verdict {
-                    Verdict::GoesTo(owner) => {
-                        self.pass_on((id, batch.handover.id), id_of(owner), last)
-                    }
-                    Verdict::Kept => batch.handover.scrapes.push(last),
-                    Verdict::Ended
-                        if !self.nodes[id].jobs[target.job()].version.has(target.key) =>
-                    {
-                        self.on_shard(id, |shard, io| shard.end_unclaimed(&last, io));
-                    }
-                    Verdict::Ended | Verdict::Dropped => {}
-                }
+                self.settle(&mut batch, last, &peers, ages);
             }
             if !batch.handover.scrapes.is_empty() {
-                batch.due_ms = now_ms + unclaimed::pause_ms(age_ms) as Ms;
+                batch.due_ms = now_ms + unclaimed::pause_ms(ages.arrived_ms) as Ms;
                 self.nodes[id].unclaimed.push(batch);
             }
         }
     }
 
-    /// Gives a last scrape to its target's owner, which counts the slots that were missed since.
-    fn pass_on(&mut self, (id, handover): (NodeId, u64), owner: NodeId, last: Last) {
-        let target = last.target;
-        if !self.nodes[owner].is_serving() {
-            return self
-                .books
-                .note_limit(&target, Limit::UnclaimedLost, self.now_ms);
+    /// Passes on a target's last scrape, marks its series stale, or puts it back into `batch`.
+    fn settle(&mut self, batch: &mut Unclaimed, last: Last, peers: &[NodeId], ages: Ages) {
+        let (id, target) = (batch.handover.to, last.target);
+        let ask = |peer: &NodeId| {
+            self.nodes[*peer]
+                .is_serving()
+                .then(|| self.owner_known_to(*peer, &target))
+        };
+        let (own, answers) = (
+            self.owner_known_to(id, &target),
+            Vec::from_iter(peers.iter().map(ask)),
+        );
+        let answers = Vec::from_iter(answers.iter().map(Option::as_ref));
+        let verdict = unclaimed::decide((&name(id), &own), &answers, ages);
+        self.note(
+            id,
+            format_args!(
+                "judges t{} by {own:?} {answers:?}: {verdict:?}",
+                target.instance
+            ),
+        );
+        match verdict {
+            Verdict::GoesTo(owner) if self.nodes[id_of(owner)].is_serving() => {
+                self.pass_on((id, batch.handover.id), id_of(owner), last);
+            }
+            Verdict::GoesTo(_) | Verdict::Exists => {
+                batch.confirmed_ms = self.now_ms;
+                batch.handover.scrapes.push(last);
+            }
+            Verdict::Open => batch.handover.scrapes.push(last),
+            Verdict::Ended if !self.nodes[id].jobs[target.job()].version.has(target.key) => {
+                self.on_shard(id, |shard, io| shard.end_unclaimed(&last, io));
+            }
+            Verdict::Ended | Verdict::Dropped => {}
         }
-        if owner != id {
-            let wait = self.nodes[id].logs[0]
+    }
+
+    /// Gives a last scrape to its target's owner, which counts the slots that were missed since.
+    fn pass_on(&mut self, (from, id): (NodeId, u64), to: NodeId, last: Last) {
+        let (target, since_ms) = (last.target, self.now_ms);
+        if to != from {
+            let wait = self.nodes[from].logs[0]
                 .waits
                 .iter()
-                .find(|wait| wait.id == handover);
-            self.take(owner, (wait.map(|wait| wait.source), handover), &[last]);
+                .find(|wait| wait.id == id);
+            self.take(to, (wait.map(|wait| wait.source), id), &[last]);
         }
-        let job = &self.nodes[owner].jobs[target.job()];
-        if job.version.has(target.key) {
-            let from_ms = job
-                .sent
-                .get(&target.key)
-                .map_or(self.now_ms, |(_, own)| own.from_ms);
-            let slots = target.slots();
-            (self.books).count_missed(
-                &target,
-                slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1,
+        if self.owner_known_to(to, &target) != Owner::Node(name(to)) {
+            let scrapes = vec![last];
+            return self.keep_unclaimed(
+                None,
+                Handover {
+                    id,
+                    to,
+                    scrapes,
+                    since_ms,
+                },
             );
         }
+        let sent = self.nodes[to].jobs[target.job()].sent.get(&target.key);
+        let (slots, from_ms) = (
+            target.slots(),
+            sent.map_or(self.now_ms, |(_, own)| own.from_ms),
+        );
+        let missed = slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1;
+        self.books.count_missed(&target, missed);
     }
 
     /// Holds back the targets that `change` takes over from crashed nodes. `before` has their

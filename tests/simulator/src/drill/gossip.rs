@@ -155,7 +155,9 @@ impl Drill {
         let of_a = a.summary(Some(&of_b.name), now);
         b.merge(delta, now);
         b.heard(&of_a, Some(0), now);
-        b.answered(0, now);
+        if of_a.digest == b.digest() {
+            b.answered(0, now);
+        }
         a.merge(b.requested(&of_a, &wants), now);
         a.heard(&b.summary(Some(&of_a.name), now), Some(0), now);
         a.answered(0, now);

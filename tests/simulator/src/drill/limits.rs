@@ -18,7 +18,7 @@ pub enum Limit {
     StartMovedEarlier,
     /// The new owner of a target does not answer its handover.
     HandoverFailed,
-    /// A node ends, or cannot reach the owner, while it keeps a target that it has not found.
+    /// A process ends while it keeps a handed-over target that it has not found.
     UnclaimedLost,
     /// A node with faulty discovery takes over from a crashed one, or is restarted.
     TakeoverWithoutDiscovery,

@@ -70,8 +70,11 @@ pub(super) struct Handover {
 /// The targets of a handover that no job on this node has.
 #[derive(Debug)]
 pub(super) struct Unclaimed {
-    pub(super) from: NodeId,
+    /// The previous owner, unless the targets were passed on.
+    pub(super) from: Option<NodeId>,
     pub(super) handover: Handover,
+    /// When a peer last confirmed that one of them exists.
+    pub(super) confirmed_ms: Ms,
     /// When to ask the peers about them.
     pub(super) due_ms: Ms,
 }
@@ -83,7 +86,7 @@ pub(super) enum Notice {
         from: Source,
         to: Source,
     },
-    /// Each log that the node had is sent or has moved.
+    /// The node had nothing left to send.
     Left(NodeId),
 }
 

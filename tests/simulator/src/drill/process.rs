@@ -50,10 +50,13 @@ impl Drill {
         self.note(id, format_args!("starts"));
     }
 
-    /// Writes what is due, unless the disk is full.
+    /// Writes what is due. While the disk is full, records are sent at once instead.
     pub(super) fn write(&mut self, id: NodeId) {
         let age_ms = self.now_ms - self.nodes[id].started_ms;
-        if age_ms % WRITE_MS != 0 || self.is_disk_full(id) {
+        if age_ms % WRITE_MS != 0 {
+            return;
+        } else if self.is_disk_full(id) {
+            self.nodes[id].logs[0].hurry(self.now_ms);
             return;
         }
         let node = &mut self.nodes[id];
@@ -137,21 +140,16 @@ impl Drill {
             node.logs.iter_mut().for_each(|log| log.save_cursor());
             node.runs = Runs::default();
         }
-        let mut have_all_moved = true;
-        for index in (1..node.logs.len()).rev() {
-            match self.move_log(id, index) {
-                true => drop(self.nodes[id].logs.remove(index)),
-                false => have_all_moved = false,
-            }
-        }
-        if self.nodes[id].logs[0].has_unsent() {
-            match self.move_log(id, 0) {
-                true if can_write => self.nodes[id].logs[0].mark_sent(),
-                is_known => have_all_moved &= is_known,
-            }
-        }
-        if have_all_moved {
+        if node.logs.len() == 1 && !node.logs[0].has_unsent() {
             self.announce(id, Notice::Left(id));
+        }
+        for index in (1..self.nodes[id].logs.len()).rev() {
+            if self.move_log(id, index) {
+                self.nodes[id].logs.remove(index);
+            }
+        }
+        if self.nodes[id].logs[0].has_unsent() && self.move_log(id, 0) && can_write {
+            self.nodes[id].logs[0].mark_sent();
         }
         self.say_goodbye(id);
         self.kill(id);
