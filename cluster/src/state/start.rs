@@ -438,6 +438,10 @@ impl State {
         if put == Put::Matters || !self.start.is_published {
             self.derived.mark_changed();
         }
+        if !self.start.is_published {
+            // Until now this node has ignored datagrams, so its peers only seemed silent.
+            self.peers.restart_silences(now);
+        }
         self.plan.note_written(now);
         self.start.is_published = true;
         self.start.waits_since_ms = None;

@@ -81,7 +81,7 @@ struct Flags {
 enum Command {
     /// Runs five nodes with discovery, logs and senders under overlapping faults, for many seeds.
     Drill(seeds::Seeds),
-    /// Measures the bytes per node and second between 100 healthy nodes with 1,000 jobs.
+    /// Measures the bytes per node and second between 100 healthy nodes with 2,048 jobs.
     Traffic,
 }
 
@@ -138,7 +138,7 @@ fn main() -> ExitCode {
 }
 
 fn print_traffic() -> ExitCode {
-    let written = match steady_traffic(100, 1_000) {
+    let written = match steady_traffic(100, 2_048) {
         Ok(traffic) => writeln!(std::io::stdout().lock(), "{traffic:.0?}").is_ok(),
         Err(breach) => {
             eprintln!("{breach}");

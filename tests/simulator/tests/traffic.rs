@@ -7,7 +7,8 @@ const RELEASED: f64 = 1_052.0;
 
 #[test]
 fn a_hundred_nodes_send_at_most_half_more_than_the_release() {
-    let traffic = steady_traffic(100, 1_000).unwrap();
+    // Reports stop growing at this number of jobs.
+    let traffic = steady_traffic(100, 2_048).unwrap();
     assert!(traffic.reports > 0.0, "{traffic:?}");
     assert!(
         traffic.membership + traffic.reports <= 1.5 * RELEASED,

@@ -8,6 +8,7 @@ mod forged;
 mod forgetting;
 mod network;
 mod rejections;
+mod returns;
 mod starts;
 mod tables;
 

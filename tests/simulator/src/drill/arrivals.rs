@@ -2,6 +2,7 @@
 //! `clustering/{handover,arrivals,unclaimed}.rs`.
 
 use super::job::Change;
+use super::judge::AROUND_MS;
 use super::limits::Limit;
 use super::log::{Source, Wait};
 use super::node::{Handover, Unclaimed, id_of};
@@ -171,6 +172,13 @@ impl Drill {
     /// Passes on a target's last scrape, marks its series stale, or puts it back into `batch`.
     fn settle(&mut self, batch: &mut Unclaimed, last: Last, peers: &[NodeId], ages: Ages) {
         let (id, target) = (batch.handover.to, last.target);
+        let is_blind = self
+            .blind(target.instance)
+            .any(|one| one.node == Some(id) && one.from_ms <= self.now_ms);
+        if is_blind && self.is_rolling(AROUND_MS) {
+            self.books
+                .note_limit(&target, Limit::UnclaimedInRollout, self.now_ms);
+        }
         let ask = |peer: &NodeId| {
             self.nodes[*peer]
                 .is_serving()

@@ -20,6 +20,12 @@ pub enum Limit {
     HandoverFailed,
     /// A process ends while it keeps a handed-over target that it has not found.
     UnclaimedLost,
+    /// During a rollout, a target is handed to a node whose discovery has not found it.
+    UnclaimedInRollout,
+    /// A target's old labels are marked stale a few seconds before a rollout changes them.
+    MarkedBeforeSwitch,
+    /// A target that is down is removed between a handover and the new owner's first scrape.
+    DownTargetRemoved,
     /// A node with faulty discovery takes over from a crashed one, or is restarted.
     TakeoverWithoutDiscovery,
     /// A new target's owner has not found it, so no node counts its missed slots.
@@ -30,6 +36,10 @@ pub enum Limit {
     SettingsFlipBack,
     /// A sick node is restarted, and takes targets until it has noticed again.
     SicknessForgotten,
+    /// During a rollout, too few peers have targets or a sick node's settings to compare with.
+    SickInRollout,
+    /// A node that keeps crashing steps back before it has heard of all others that have.
+    StepOnPartialView,
     /// Three nodes are sick or gone, so a sick one may not step back.
     TooFewWell,
     /// A node has too few targets to tell that it is the one that cannot reach them.

@@ -16,6 +16,12 @@ impl Drill {
         fault.filter(|one| (one.from_ms..one.to_ms).contains(&self.now_ms))
     }
 
+    /// Whether a rolling restart is under way, or has ended within this time.
+    pub(super) fn is_rolling(&self, within_ms: Ms) -> bool {
+        let mut rollouts = self.faults.iter().filter(|one| one.kind == Kind::Rollout);
+        rollouts.any(|one| (one.from_ms..one.to_ms + within_ms).contains(&self.now_ms))
+    }
+
     pub(super) fn play(&mut self) {
         for index in 0..self.faults.len() {
             let fault = self.faults[index];
@@ -65,7 +71,8 @@ impl Drill {
             Kind::Pause if is_first && node.is_up() => node.paused_ms = Some(now_ms),
             Kind::Pause if is_last => node.paused_ms = None,
             Kind::Rollout => {
-                if self.roll() && is_last {
+                let goes_on = self.roll();
+                if goes_on && is_last {
                     self.faults[index].to_ms += STEP_MS;
                 }
             }

@@ -256,6 +256,9 @@ impl Shard {
             .or(inherited.filter(|last| last.series != AUTOMATIC));
         if let Some(last) = last {
             io.append(entry.target, at_ms, 0, last.series);
+        } else if inherited.is_some() {
+            io.books
+                .note_limit(&entry.target, Limit::DownTargetRemoved, at_ms);
         }
     }
 

@@ -26,14 +26,29 @@ impl Drill {
             Limit::OwnerWithoutScrape | Limit::HandoverFailed => matches!(rule, Refused | NoMarker),
             Limit::StartMovedEarlier => rule == Uncounted,
             Limit::UnclaimedLost => matches!(rule, Refused | NoMarker | Uncounted),
+            Limit::UnclaimedInRollout => {
+                matches!(rule, Refused | NoMarker | Uncounted | Overcounted)
+            }
+            Limit::DownTargetRemoved => rule == NoMarker,
             _ => false,
         };
-        // A limit also harms the older records that are still unsent when it is met.
+        // A limit also harms the older records that are still unsent when it is met, and the next
+        // ones.
         let mut noted = self.books.accounts[instance].limits.iter();
-        let noted = noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + INTERVAL_MS);
+        let noted =
+            noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + 2 * INTERVAL_MS);
         noted.map(|(limit, _)| *limit).or_else(|| match rule {
             Stale => self.excuse_stale(instance, from_ms, watch),
             Unsent => self.blocked_by(watch),
+            NoMarker
+                if self.is_around(&[Kind::FullDisk], from_ms)
+                    && self.has_lost_after(instance, from_ms) =>
+            {
+                Some(Limit::MemoryOnFullDisk)
+            }
+            Refused | NoMarker | FalseMarker if self.was_marked_before_switch(instance) => {
+                Some(Limit::MarkedBeforeSwitch)
+            }
             _ if self.has_flipped_back(instance) => Some(Limit::SettingsFlipBack),
             _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
             Uncounted | Overcounted if self.was_killed_during(&[Kind::FullDisk]) => {
@@ -49,6 +64,27 @@ impl Drill {
     fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
         let records = self.books.records.iter();
         records.filter(move |one| one.target.instance == instance && one.samples != 0)
+    }
+
+    /// Whether the record that follows this time has not reached the receiver.
+    fn has_lost_after(&self, instance: usize, at_ms: Ms) -> bool {
+        let mut records = self.books.records.iter();
+        let next = records.find(|one| one.target.instance == instance && one.timestamp_ms > at_ms);
+        next.is_some_and(|one| one.fate != Fate::Delivered)
+    }
+
+    /// Whether the old labels were scraped after their markers, and then replaced soon.
+    fn was_marked_before_switch(&self, instance: usize) -> bool {
+        let mut records = self.books.records.iter();
+        let markers = records.find(|one| one.target.instance == instance && one.samples == 0);
+        markers.is_some_and(|markers| {
+            let mut later = self
+                .scrapes_of(instance)
+                .filter(|one| one.timestamp_ms > markers.timestamp_ms - INTERVAL_MS);
+            let is_soon = |one: &Record| one.timestamp_ms < markers.timestamp_ms + AROUND_MS;
+            later.any(|one| one.target.key == markers.target.key)
+                && later.any(|one| one.target.is_relabelled && is_soon(one))
+        })
     }
 
     /// Whether any instance of this one's job went back from the new labels to the old ones.
@@ -86,7 +122,7 @@ impl Drill {
     }
 
     /// The faults of discovery that affect the instance's job.
-    pub(super) fn blind(&self, instance: usize) -> impl Iterator<Item = &Fault> {
+    pub(in crate::drill) fn blind(&self, instance: usize) -> impl Iterator<Item = &Fault> {
         let of_job = self
             .faults
             .iter()
@@ -142,6 +178,8 @@ impl Drill {
         };
         if sicknesses().any(is_forgotten) {
             return Some(Limit::SicknessForgotten);
+        } else if sicknesses().next().is_some() && self.is_rolling(SICK_MS) {
+            return Some(Limit::SickInRollout);
         }
         let gone = lasting().filter(|one| {
             matches!(one.kind, Kind::Leave | Kind::KillForGood) || SICKNESSES.contains(&one.kind)

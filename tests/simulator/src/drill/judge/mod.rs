@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// For how long before and after a fault its effects are put down to it.
-const AROUND_MS: Ms = 10 * SECOND;
+pub(super) const AROUND_MS: Ms = 10 * SECOND;
 /// How long after an outage of the receiver the nodes may still have a backlog.
 const CATCH_UP_MS: Ms = 30 * SECOND;
 /// How long the cluster may take to work around a sick node.

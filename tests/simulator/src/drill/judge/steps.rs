@@ -1,10 +1,11 @@
 //! Checks that only sick nodes step back, that none flaps, and that at least half go on scraping.
 
 use super::{RETRY_MS, Rule, Watch};
-use crate::drill::node::Phase;
+use crate::drill::limits::Limit;
+use crate::drill::node::{Node, Phase};
 use crate::drill::plan::Kind;
 use crate::drill::targets::{JOBS, job_id};
-use crate::drill::{Drill, Ms};
+use crate::drill::{Drill, Ms, SECOND};
 use crate::network::NodeId;
 use ringscrape_cluster::fitness::Fault;
 
@@ -94,7 +95,12 @@ impl Drill {
                 .filter(|one| one.checks.faults().any(concerns))
                 .count();
             if 2 * count > running().count() {
-                self.watch.add(Rule::TooManySteps, (job, self.now_ms), None);
+                let is_new = |one: &Node| {
+                    one.is_crash_looping(self.now_ms) && self.now_ms - one.started_ms < 6 * SECOND
+                };
+                let limit = running().any(is_new).then_some(Limit::StepOnPartialView);
+                self.watch
+                    .add(Rule::TooManySteps, (job, self.now_ms), limit);
             }
         }
     }
