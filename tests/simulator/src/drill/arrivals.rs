@@ -172,13 +172,6 @@ impl Drill {
     /// Passes on a target's last scrape, marks its series stale, or puts it back into `batch`.
     fn settle(&mut self, batch: &mut Unclaimed, last: Last, peers: &[NodeId], ages: Ages) {
         let (id, target) = (batch.handover.to, last.target);
-        let is_blind = self
-            .blind(target.instance)
-            .any(|one| one.node == Some(id) && one.from_ms <= self.now_ms);
-        if is_blind && self.is_rolling(AROUND_MS) {
-            self.books
-                .note_limit(&target, Limit::UnclaimedInRollout, self.now_ms);
-        }
         let ask = |peer: &NodeId| {
             self.nodes[*peer]
                 .is_serving()
@@ -197,6 +190,14 @@ impl Drill {
                 target.instance
             ),
         );
+        let is_blind = self
+            .blind(target.instance)
+            .any(|one| one.node == Some(id) && one.from_ms <= self.now_ms);
+        let exists = matches!(verdict, Verdict::GoesTo(_) | Verdict::Exists);
+        if (is_blind || exists) && self.is_rolling(AROUND_MS) {
+            self.books
+                .note_limit(&target, Limit::UnclaimedInRollout, self.now_ms);
+        }
         match verdict {
             Verdict::GoesTo(owner) if self.nodes[id_of(owner)].is_serving() => {
                 self.pass_on((id, batch.handover.id), id_of(owner), last);
@@ -240,6 +241,10 @@ impl Drill {
             target.slots(),
             sent.map_or(self.now_ms, |(_, own)| own.from_ms),
         );
+        if from_ms < self.now_ms && to != from {
+            self.books
+                .note_limit(&target, Limit::PassedOnLate, self.now_ms);
+        }
         let missed = slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1;
         self.books.count_missed(&target, missed);
     }

@@ -20,7 +20,9 @@ pub enum Limit {
     HandoverFailed,
     /// A process ends while it keeps a handed-over target that it has not found.
     UnclaimedLost,
-    /// During a rollout, a target is handed to a node whose discovery has not found it.
+    /// A handed-over target that a node has not found reaches its owner after the first slot.
+    PassedOnLate,
+    /// During a rollout, a target that goes on is handed to a node that has not found it.
     UnclaimedInRollout,
     /// A target's old labels are marked stale a few seconds before a rollout changes them.
     MarkedBeforeSwitch,
@@ -46,8 +48,11 @@ pub enum Limit {
     FewTargets,
     /// A node that could not reach its targets takes them back to try again.
     TargetsTriedAgain,
-    /// Records are held back for a node that has left, but not all had heard of its log's move.
-    LeftNodeAwaited,
+    /// Records are held back for a node that ended while it had no targets, and so is never
+    /// declared dead.
+    SilentNodeAwaited,
+    /// After two crashes, nodes hold records back for each other in a circle.
+    CircularWait,
     /// Records are held back for a node that keeps crashing before it releases its own.
     CrashLoopAwaited,
 }

@@ -5,13 +5,15 @@ use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
 use crate::drill::books::{Fate, Record};
 use crate::drill::limits::Limit;
 use crate::drill::node::Phase;
-use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES};
+use crate::drill::plan::{Fault, KILLS, Kind, NODES, SICKNESSES};
 use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
 use crate::drill::{Drill, Ms, SECOND};
 use std::collections::BTreeSet;
 
 /// A node steps back only if at least this many of its targets are down.
 const TARGETS_DOWN_MIN: u64 = 10;
+/// The time from having that many until other nodes have sent samples of them.
+const STEP_BACK_MS: Ms = 35 * SECOND;
 
 impl Drill {
     /// The limit that explains why `rule` is broken for an instance from this time on, if any.
@@ -23,7 +25,9 @@ impl Drill {
     ) -> Option<Limit> {
         use Rule::*;
         let covers = |limit| match limit {
-            Limit::OwnerWithoutScrape | Limit::HandoverFailed => matches!(rule, Refused | NoMarker),
+            Limit::OwnerWithoutScrape | Limit::HandoverFailed | Limit::PassedOnLate => {
+                matches!(rule, Refused | NoMarker)
+            }
             Limit::StartMovedEarlier => rule == Uncounted,
             Limit::UnclaimedLost => matches!(rule, Refused | NoMarker | Uncounted),
             Limit::UnclaimedInRollout => {
@@ -48,6 +52,12 @@ impl Drill {
             }
             Refused | NoMarker | FalseMarker if self.was_marked_before_switch(instance) => {
                 Some(Limit::MarkedBeforeSwitch)
+            }
+            // New labels make a new target.
+            Uncounted
+                if self.blind(instance).count() > 0 && self.faults.iter().any(Fault::relabels) =>
+            {
+                Some(Limit::NewTargetUnseen)
             }
             _ if self.has_flipped_back(instance) => Some(Limit::SettingsFlipBack),
             _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
@@ -150,12 +160,11 @@ impl Drill {
             .take_while(|one| one.logged_ms > newest_ms);
         if let Some(failed) = since.find(|one| one.samples == AUTOMATIC) {
             let node = &self.nodes[failed.node];
-            let (up, down) = node.shard.up_and_down();
             if watch
                 .has_given_up_targets((failed.node, node.started_ms), failed.logged_ms - RETRY_MS)
             {
                 return Some(Limit::TargetsTriedAgain);
-            } else if (1..TARGETS_DOWN_MIN).contains(&(up + down)) {
+            } else if self.now_ms - watch.few_down_ms < STEP_BACK_MS {
                 return Some(Limit::FewTargets);
             }
         }
@@ -194,21 +203,53 @@ impl Drill {
         held.find_map(|(limit, at_ms)| (self.now_ms - at_ms < AROUND_MS).then_some(*limit))
     }
 
-    pub(super) fn note_blocked_waits(&mut self) {
-        for node in self.nodes.iter().filter(|one| one.phase != Phase::Off) {
+    /// Notes the causes of limits that can be seen only while they last.
+    pub(super) fn note_causes(&mut self) {
+        // For each node, the nodes that it has been waiting for.
+        let mut awaited = [0u8; NODES + 1];
+        for (id, node) in self.nodes.iter().enumerate().filter(|(_, one)| one.is_up()) {
             for wait in node.logs.iter().flat_map(|log| &log.waits) {
-                let source = &self.nodes[wait.source.node];
-                let has_left = source.phase == Phase::Off && !source.runs.is_running;
-                if has_left && !wait.is_after_crash && self.now_ms - wait.answered_ms > AROUND_MS {
+                let is_silent = self.nodes[wait.source.node].phase == Phase::Off
+                    && self.now_ms - wait.answered_ms > AROUND_MS;
+                if is_silent && !wait.is_after_crash {
                     self.watch
                         .held_for
-                        .insert(Limit::LeftNodeAwaited, self.now_ms);
+                        .insert(Limit::SilentNodeAwaited, self.now_ms);
                 } else if wait.is_after_crash && node.is_crash_looping(self.now_ms) {
                     self.watch
                         .held_for
                         .insert(Limit::CrashLoopAwaited, self.now_ms);
+                } else if self.now_ms - wait.source_since_ms > AROUND_MS {
+                    awaited[id] |= 1 << wait.source.node;
                 }
             }
+            let (up, down) = node.shard.up_and_down();
+            if down > 0 && up + down < TARGETS_DOWN_MIN {
+                self.watch.few_down_ms = self.now_ms;
+            }
+        }
+        if self.crashes() >= 2 && has_circle(awaited) {
+            self.watch.held_for.insert(Limit::CircularWait, self.now_ms);
         }
     }
+
+    /// The number of kills and pauses.
+    pub(super) fn crashes(&self) -> usize {
+        let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
+        self.kills.len() + pauses.count()
+    }
+}
+
+/// Whether a graph has a cycle. Each node's successors are given as bits.
+fn has_circle(mut successors: [u8; NODES + 1]) -> bool {
+    for through in 0..successors.len() {
+        let further = successors[through];
+        for reached in successors
+            .iter_mut()
+            .filter(|one| **one & (1 << through) != 0)
+        {
+            *reached |= further;
+        }
+    }
+    (successors.iter().enumerate()).any(|(id, reached)| reached & (1 << id) != 0)
 }

@@ -79,6 +79,8 @@ pub(super) struct Watch {
     steps: Vec<steps::Step>,
     /// When records were last held back for each of these limits.
     held_for: BTreeMap<Limit, Ms>,
+    /// When a node that could not reach its targets last had too few of them to step back.
+    few_down_ms: Ms,
 }
 
 impl Watch {
@@ -94,7 +96,7 @@ impl Watch {
 impl Drill {
     /// The checks that run once a second.
     pub(super) fn observe(&mut self) {
-        self.note_blocked_waits();
+        self.note_causes();
         self.check_freshness();
         self.check_share_given_up();
     }

@@ -3,7 +3,7 @@
 use super::{Rule, Watch};
 use crate::drill::books::Record;
 use crate::drill::limits::Limit;
-use crate::drill::plan::{Kind, WARM_MS};
+use crate::drill::plan::WARM_MS;
 use crate::drill::targets::INTERVAL_MS;
 use crate::drill::{Drill, Ms, SECOND, START_MS};
 
@@ -18,8 +18,7 @@ impl Drill {
         for record in self.books.records.iter().filter(|one| one.samples != 0) {
             scrapes[record.target.instance].push(record);
         }
-        let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
-        let crashes = (self.kills.len() + pauses.count()) as i64;
+        let crashes = self.crashes() as i64;
         for (instance, scrapes) in scrapes.iter().enumerate() {
             // The slots that were certainly missed, and those that may have been.
             let (mut missed, mut doubtful, mut at_ms) = (0, 0, self.now_ms);
@@ -51,7 +50,8 @@ impl Drill {
                 + (end_ms - last_ms).max(0) / INTERVAL_MS;
             // Slots of a new instance that are due after discovery should have found it.
             let unseen_ms = first_ms - life.added_ms.max(START_MS + WARM_MS) - DISCOVERY_MS;
-            let unseen = unseen_ms.max(0) / INTERVAL_MS;
+            let is_shifted = scrapes.first().is_some_and(|one| one.target.is_relabelled);
+            let unseen = (unseen_ms / INTERVAL_MS - i64::from(is_shifted)).max(0);
             let counted = self.books.accounts[instance].missed as i64;
             let (rule, off) = match counted < missed + unseen {
                 true => (Rule::Uncounted, missed + unseen - counted),
