@@ -75,6 +75,51 @@ fn a_node_whose_discovery_lags_gives_up_the_job_and_no_series_is_scraped_under_t
 }
 
 #[test]
+fn targets_that_move_to_a_node_with_late_discovery_are_not_marked_stale_and_count_their_gap() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.nodes[2].stop();
+    bed.discover(&["a", "b"], 0..TARGETS + 30, "old");
+    node::wait_shared(&bed.nodes, TARGETS + 30);
+    bed.wait_rounds(3);
+    bed.start(2);
+    bed.wait_problem("c disagrees with its peers");
+    node::wait_shared(&bed.nodes[..2], TARGETS + 30);
+    let sum = |name, labels| {
+        bed.nodes
+            .iter()
+            .map(|node| node.metric(name, labels))
+            .sum::<f64>()
+    };
+    wait::until_true("the gap is counted", LIMIT, || {
+        sum("ringscrape_slots_missed_total", &["discovery"]) > 0.0
+    });
+    assert_eq!(sum("ringscrape_stale_markers_total", &[]), 0.0);
+}
+
+#[test]
+fn a_node_that_was_down_when_a_log_moved_does_not_wait_for_the_node_that_left() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.cut(&NAMES);
+    bed.wait_rounds(2);
+    bed.nodes[2].command(&["drain"]).expect(0);
+    wait_taken_over(&bed);
+    bed.nodes[1].process().wait_for_log("holding back samples");
+    bed.nodes[1].kill();
+    bed.nodes[0].process().wait_for_log("another node is dead");
+    bed.nodes[2].stop();
+    bed.start(1);
+    bed.wait_rounds(2);
+    bed.cut(&[]);
+    let since = bed.scrapes();
+    bed.wait_rounds(2);
+    bed.wait_arrived(since..bed.scrapes());
+}
+
+#[test]
 fn a_node_whose_discovery_never_answers_takes_no_share_of_the_job() {
     let Some(mut bed) = Bed::new() else { return };
     let groups = bed.groups(0..TARGETS, "old");

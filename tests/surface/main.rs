@@ -21,6 +21,7 @@ mod routes;
 mod scrape_client;
 mod scrape_keys;
 mod storage;
+mod target_changes;
 mod targets;
 mod tutorial;
 mod version2;

@@ -55,8 +55,14 @@ impl Scrapes {
         let Some(index) = self.targets.find(removal.key) else {
             return;
         };
-        fetcher.forget(index as u32);
-        self.targets.slab[index].running = None;
+        let running = &mut self.targets.slab[index].running;
+        // A fetch may go on until the staleness markers are due. Where another target continues the
+        // series, its result could come out of order.
+        let is_fetching = running.as_ref().is_some_and(|one| one.waits_for.is_none());
+        if !is_fetching || removal.series != Ending::Stale {
+            fetcher.forget(index as u32);
+            *running = None;
+        }
         match &removal.series {
             Ending::Stale => return self.mark_removed(index, false),
             Ending::Replaced => return self.mark_removed(index, true),

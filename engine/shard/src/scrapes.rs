@@ -87,6 +87,9 @@ impl Scrapes {
                 continue;
             };
             entry.timer = None;
+            if entry.lifecycle.is_removed() {
+                entry.running = None;
+            }
             match entry.running.as_deref() {
                 Some(&RunningScrape {
                     waits_for: Some(phase),
@@ -260,6 +263,11 @@ impl Scrapes {
         let Some(running) = entry.running.take() else {
             return;
         };
+        let is_removed = entry.lifecycle.is_removed();
+        if is_removed && result.is_err() {
+            // A target that has gone is expected to fail, and is not reported as down.
+            return;
+        }
         let now_ms = clock::now_ms();
         let duration_us = match &result {
             Ok(stats) => stats.duration_ns / 1_000,
@@ -308,6 +316,9 @@ impl Scrapes {
             self.targets.record_cost(index, outcome.layout.len);
         }
         self.log_outcome(index, outcome, now_ms);
+        if is_removed {
+            return;
+        }
         let entry = &mut self.targets.slab[index];
         let until_ms = entry.lifecycle.until_ms();
         let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);

@@ -46,12 +46,19 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
     let (mut missed, mut doubtful) = (Vec::new(), 0);
     for (target, scrapes) in case.scrapes.iter().enumerate() {
         let (phases, life) = (phases(scrapes), evidence.targets[target]);
-        for pair in scrapes.windows(2).filter(|pair| pair[1].at >= 0) {
+        for (index, pair) in scrapes
+            .windows(2)
+            .enumerate()
+            .filter(|(_, pair)| pair[1].at >= 0)
+        {
             let (before, after) = (&pair[0], &pair[1]);
             let count = if version(before) == version(after) {
                 let phase = phases[&version(before)];
                 let slot = |at: Ms| (at - phase + JITTER).div_euclid(INTERVAL);
-                slot(after.at) - slot(before.at) - 1
+                // A very late scrape looks like an early one of the next slot, which then has two.
+                let next = scrapes.get(index + 2);
+                let is_late = next.is_some_and(|next| next.at - after.at < JITTER);
+                slot(after.at) - slot(before.at) - 1 - i64::from(is_late)
             } else {
                 doubtful += i64::from(after.at - before.at > INTERVAL);
                 (after.at - before.at - JITTER) / INTERVAL - 1
