@@ -3,6 +3,7 @@
 //! Runs on the control plane. Both are returned as the same `Arc` until they change, so
 //! `Arc::ptr_eq` detects a change. Files are read at most once a second.
 
+use crate::basic_auth::basic_of_bytes;
 pub use crate::basic_auth::{basic, user_of};
 use crate::files::Files;
 use crate::tls::{Tls, TlsSource};
@@ -49,6 +50,14 @@ impl Credentials {
         }
     }
 
+    /// Like [`Credentials::new`], but the TLS settings also tell the fetcher of `enable_http2`.
+    #[doc(hidden)]
+    pub fn for_scrapes(config: Arc<HttpClientConfig>, networks: Option<Arc<Networks>>) -> Self {
+        let mut credentials = Self::new(config, networks);
+        credentials.tls.allows_http2 = credentials.config.enable_http2;
+        credentials
+    }
+
     /// Returns the `Authorization` header and the `http_headers`. May wait up to 20 s for a token.
     ///
     /// # Errors
@@ -91,8 +100,8 @@ impl Credentials {
         }
         Ok(Some(match &self.config.auth {
             Some(Auth::Basic { username, password }) => {
-                let username = self.files.text(username).await?;
-                basic(username.expose(), self.files.text(password).await?.expose())
+                let username = self.files.bytes(username).await?;
+                basic_of_bytes(&username.0, &self.files.bytes(password).await?.0)
             }
             Some(Auth::Authorization { kind, credentials }) => {
                 let credentials = self.files.line(credentials, "credentials").await?;

@@ -1,20 +1,52 @@
 //! Turns TLS errors and rejections by servers or proxies into messages that say what to do.
 
 use crate::rustls::pki_types::UnixTime;
-use crate::rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage};
+use crate::rustls::{
+    AlertDescription as Alert, CertificateError, Error, InvalidMessage, OtherError,
+    PeerIncompatible,
+};
+use crate::x509::refusal::Refusal;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The most host names of a certificate that a message lists.
 const NAMES_MAX: usize = 10;
+/// The length of the longest host name.
+const NAME_CHARS_MAX: usize = 253;
 /// The Unix time of the last second of the year 9999.
 const YEAR_9999_S: u64 = 253_402_300_799;
 
 const UNTRUSTED_CLIENT: &str = "the server requires a client certificate that it trusts: check \
                                 `cert_file` and `key_file` in `tls_config`";
 
+const SUITES: &str = "only TLS 1.2 and 1.3 are supported, with ECDHE (X25519, P-256, P-384, P-521) \
+                      and AES-GCM or ChaCha20; CBC, DHE and RSA key exchange are not";
+
+/// What the alert `handshake_failure` means, which depends on when the server sends it.
+#[derive(Debug, thiserror::Error)]
+enum HandshakeFailure {
+    #[error("the server takes none of the cipher suites, curves or signatures offered: {SUITES}")]
+    Offer,
+    #[error("{UNTRUSTED_CLIENT}")]
+    Client,
+}
+
+/// Narrows down the cause of a refused handshake, for [`tls_error`]. `is_first_record` says whether
+/// the error came with the server's first record.
+#[doc(hidden)]
+pub fn in_handshake(error: Error, is_first_record: bool) -> Error {
+    let Error::AlertReceived(Alert::HandshakeFailure | Alert::InsufficientSecurity) = error else {
+        return error;
+    };
+    Error::Other(OtherError(Arc::new(match is_first_record {
+        true => HandshakeFailure::Offer,
+        false => HandshakeFailure::Client,
+    })))
+}
+
 /// Explains why a TLS connection failed.
 pub fn tls_error(error: &Error) -> String {
-    let advice = match error {
+    let advice: &str = match error {
         Error::InvalidCertificate(error) => return certificate_error(error),
         Error::InvalidMessage(
             InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
@@ -22,6 +54,17 @@ pub fn tls_error(error: &Error) -> String {
             return "the server does not answer with TLS: if it speaks plain HTTP, use http \
                     instead of https"
                 .to_owned();
+        }
+        Error::InvalidMessage(
+            InvalidMessage::HandshakePayloadTooLarge | InvalidMessage::CertificatePayloadTooLarge,
+        ) => {
+            return "the server's certificates or another of its handshake messages exceed 64 KiB, \
+                    which is not supported: use a certificate with fewer names"
+                .to_owned();
+        }
+        Error::Other(other) if other.0.is::<HandshakeFailure>() => return other.0.to_string(),
+        Error::AlertReceived(Alert::NoApplicationProtocol) => {
+            "the server speaks none of the offered versions of HTTP: check `enable_http2`"
         }
         Error::AlertReceived(Alert::CertificateRequired) => {
             "the server requires a client certificate: set `cert_file` and `key_file` in \
@@ -36,14 +79,18 @@ pub fn tls_error(error: &Error) -> String {
             | Alert::UnsupportedCertificate
             | Alert::AccessDenied,
         ) => UNTRUSTED_CLIENT,
-        Error::AlertReceived(Alert::ProtocolVersion) | Error::PeerIncompatible(_) => {
+        Error::AlertReceived(Alert::ProtocolVersion)
+        | Error::PeerIncompatible(
+            PeerIncompatible::ServerDoesNotSupportTls12Or13
+            | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig,
+        ) => {
             "no TLS version in common with the server: check `min_version` and `max_version` in \
              `tls_config`; versions before 1.2 are not supported"
         }
-        Error::AlertReceived(Alert::HandshakeFailure | Alert::InsufficientSecurity) => {
-            "the server refuses the TLS handshake: it may require a client certificate, or have no \
-             cipher suite with ECDHE and AES-GCM or ChaCha20"
-        }
+        Error::AlertReceived(Alert::HandshakeFailure | Alert::InsufficientSecurity) => &format!(
+            "the server refuses the TLS handshake: it requires a client certificate, or has no \
+                 cipher suite in common; {SUITES}"
+        ),
         Error::AlertReceived(Alert::UnrecognisedName) => {
             "the server has no certificate for this name: check `server_name` in `tls_config`"
         }
@@ -54,6 +101,7 @@ pub fn tls_error(error: &Error) -> String {
 
 fn certificate_error(error: &CertificateError) -> String {
     let what = match error {
+        CertificateError::Other(other) if other.0.is::<Refusal>() => return other.0.to_string(),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             format!(
                 "is signed by an unknown authority ({error:?}): name that authority in `ca_file` of `tls_config`"
@@ -68,11 +116,14 @@ fn certificate_error(error: &CertificateError) -> String {
             expected,
             presented,
         } => {
-            let names: Vec<_> = presented
+            let mut names: Vec<_> = presented
                 .iter()
                 .take(NAMES_MAX)
                 .map(|name| bare(name))
                 .collect();
+            if presented.len() > NAMES_MAX {
+                names.push(format!("{} more", presented.len() - NAMES_MAX));
+            }
             format!(
                 "is valid for {}, not for {}: use one of these names, or set it as `server_name` \
                  in `tls_config` (certificate not valid for name)",
@@ -100,7 +151,8 @@ fn certificate_error(error: &CertificateError) -> String {
 /// Extracts the name from its debug form: `DnsName("a")` becomes `a`.
 fn bare(name: &str) -> String {
     let inner = name.split_once('(').map_or(name, |(_, inner)| inner);
-    inner.trim_matches(['"', ')']).escape_debug().to_string()
+    let shown = inner.trim_matches(['"', ')']).escape_debug();
+    shown.take(NAME_CHARS_MAX).collect()
 }
 
 fn date(time: UnixTime) -> String {

@@ -1,6 +1,6 @@
 //! Reads settings that are given inline or in a file. Each file is read at most once a second.
 
-use ringscrape_model::http_client::{Secret, Source};
+use ringscrape_model::http_client::{HIDDEN, Secret, Source};
 use ringscrape_runtime::task;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -21,26 +21,47 @@ pub(crate) struct Files(Mutex<Vec<Reading>>);
 struct Reading {
     path: PathBuf,
     at: Instant,
-    text: Result<Secret, String>,
+    text: Result<SecretBytes, String>,
+}
+
+/// A secret that need not be UTF-8.
+#[derive(Clone, Default)]
+pub(crate) struct SecretBytes(pub(crate) Vec<u8>);
+
+impl SecretBytes {
+    /// Replaces what is not UTF-8. That suits PEM and JSON, but no password.
+    pub(crate) fn text(&self) -> Secret {
+        Secret::new(String::from_utf8_lossy(&self.0))
+    }
+}
+
+impl std::fmt::Debug for SecretBytes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(HIDDEN)
+    }
 }
 
 impl Files {
     /// Returns the inline value or the file's trimmed contents. Errors name the key and the file.
     pub(crate) async fn text(&self, source: &Source) -> Result<Secret, String> {
+        Ok(self.bytes(source).await?.text())
+    }
+
+    /// Like [`Files::text`], but keeps bytes that are not UTF-8.
+    pub(crate) async fn bytes(&self, source: &Source) -> Result<SecretBytes, String> {
         match source {
-            Source::Inline(text) => Ok(text.clone()),
-            Source::File { key, path } => self.read(key, path).await,
+            Source::Inline(text) => Ok(SecretBytes(text.expose().into())),
+            Source::File { key, path } => self.read_bytes(key, path).await,
         }
     }
 
     /// Returns the inline value or the file's trimmed contents, and checks that the result is a
     /// valid header value.
     pub(crate) async fn line(&self, source: &Source, key: &str) -> Result<Secret, String> {
-        let text = self.text(source).await?;
-        match http::HeaderValue::from_str(text.expose()) {
-            Ok(_) => Ok(text),
-            Err(_) => Err(format!(
-                "{} cannot be sent: it must be one line without control characters",
+        match String::from_utf8(self.bytes(source).await?.0) {
+            Ok(text) if http::HeaderValue::from_str(&text).is_ok() => Ok(Secret::new(text)),
+            _ => Err(format!(
+                "{} cannot be sent: it must be one line of UTF-8 without control characters",
                 name_of(source, key)
             )),
         }
@@ -48,6 +69,10 @@ impl Files {
 
     /// Returns the trimmed contents of `path`. `key` is the configuration key to name in errors.
     pub(crate) async fn read(&self, key: &str, path: &Path) -> Result<Secret, String> {
+        Ok(self.read_bytes(key, path).await?.text())
+    }
+
+    async fn read_bytes(&self, key: &str, path: &Path) -> Result<SecretBytes, String> {
         let mut readings = self.0.lock().await;
         readings.retain(|reading| reading.at.elapsed() < READ_INTERVAL);
         let text = match readings.iter().find(|reading| reading.path == path) {
@@ -69,7 +94,7 @@ impl Files {
     }
 }
 
-fn read(path: &Path) -> io::Result<Secret> {
+fn read(path: &Path) -> io::Result<SecretBytes> {
     // Opening a FIFO would block until it has a writer.
     if std::os::unix::fs::FileTypeExt::is_fifo(&path.metadata()?.file_type()) {
         return Err(io::Error::other("it is a pipe, which cannot be read again"));
@@ -83,7 +108,8 @@ fn read(path: &Path) -> io::Result<Secret> {
             "it has more than {FILE_BYTES_MAX} bytes"
         )));
     }
-    Ok(Secret::new(String::from_utf8_lossy(&bytes).trim()))
+    let trimmed = str::from_utf8(&bytes).map_or(bytes.trim_ascii(), |text| text.trim().as_bytes());
+    Ok(SecretBytes(trimmed.to_vec()))
 }
 
 /// Describes a source for messages: its key and path if it is a file, otherwise `inline_key`.

@@ -9,6 +9,7 @@ pub mod check;
 mod client;
 mod connect;
 pub mod credentials;
+mod crypto;
 pub mod explain;
 mod files;
 pub mod pem;
@@ -21,6 +22,7 @@ pub mod tls;
 mod tokens;
 mod transport;
 pub mod verify;
+mod x509;
 pub mod xml;
 
 pub use aws::aws_region;

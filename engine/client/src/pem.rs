@@ -56,7 +56,35 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> 
 pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     // Do not pass on the library's error: it refers to the library's own types, which would not
     // help a user.
-    PrivateKeyDer::from_pem_slice(pem).map_err(|_| "no usable private key in it".to_owned())
+    PrivateKeyDer::from_pem_slice(pem).map_err(|_| {
+        match String::from_utf8_lossy(pem).contains("ENCRYPTED") {
+            true => "the private key is encrypted: decrypt it with `openssl pkey`".to_owned(),
+            false => "no usable private key in it".to_owned(),
+        }
+    })
+}
+
+/// Parses each certificate block on its own, so that a damaged one, which becomes `None`, does not
+/// take the next with it.
+pub(crate) fn certificate_blocks(pem: &[u8]) -> Vec<Option<CertificateDer<'static>>> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    let text = String::from_utf8_lossy(pem);
+    let is_line_start = |at: &usize| *at == 0 || text[..*at].ends_with(['\n', '\r']);
+    let starts = text.match_indices(BEGIN).map(|(at, _)| at);
+    let mut bounds: Vec<_> = starts.filter(is_line_start).collect();
+    bounds.push(text.len());
+    let blocks = bounds.windows(2).map(|at| &text.as_bytes()[at[0]..at[1]]);
+    blocks
+        .map(|block| CertificateDer::from_pem_slice(block).ok())
+        .collect()
+}
+
+/// Says why `pem` has no usable CA certificate.
+pub(crate) fn why_unusable(pem: &[u8]) -> String {
+    match certificates(pem) {
+        Ok(all) => format!("{} certificates, none of them usable", all.len()),
+        Err(reason) => reason,
+    }
 }
 
 /// Parses the CA certificates in `pem`, skipping unusable ones.
@@ -65,8 +93,8 @@ pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 /// Fails if there is no usable certificate.
 pub fn roots(pem: &[u8]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    match roots.add_parsable_certificates(certificates(pem)?) {
-        (0, ignored) => Err(format!("{ignored} certificates, none of them usable")),
+    match roots.add_parsable_certificates(certificate_blocks(pem).into_iter().flatten()) {
+        (0, _) => Err(why_unusable(pem)),
         _ => Ok(roots),
     }
 }

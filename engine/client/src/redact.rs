@@ -28,5 +28,5 @@ pub(crate) fn without(text: &str, sent: Vec<&str>) -> String {
 
 fn password(value: &str) -> Option<String> {
     let pair = BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok()?;
-    Some(str::from_utf8(&pair).ok()?.split_once(':')?.1.to_owned())
+    Some(String::from_utf8_lossy(&pair).split_once(':')?.1.to_owned())
 }

@@ -1,5 +1,6 @@
 //! Builds rustls settings from `tls_config`, and rebuilds them when one of its files changes.
 
+use crate::crypto::{client_provider, private_key};
 use crate::files::{Files, name_of};
 use crate::pem;
 use crate::rustls::client::Resumption;
@@ -18,7 +19,8 @@ use tokio::sync::{Mutex, OnceCell};
 /// The settings for opening a TLS connection.
 #[derive(Debug)]
 pub struct Tls {
-    /// The rustls configuration, with session resumption and without ALPN protocols.
+    /// The rustls configuration, with session resumption. It has ALPN protocols only for a job
+    /// whose scrapes may use HTTP/2.
     pub config: Arc<ClientConfig>,
     /// The configured `server_name`, which is used instead of the URL's host for SNI and for
     /// verifying the certificate.
@@ -51,6 +53,8 @@ pub fn server_name(text: &str) -> Result<ServerName<'static>, String> {
 #[derive(Debug)]
 pub(crate) struct TlsSource {
     config: TlsConfig,
+    /// Whether the settings name HTTP/2 and HTTP/1.1 as ALPN protocols.
+    pub(crate) allows_http2: bool,
     files: Files,
     made: Mutex<Option<(Texts, Arc<Tls>)>>,
 }
@@ -67,6 +71,7 @@ impl TlsSource {
     pub(crate) fn new(config: TlsConfig) -> Self {
         Self {
             config,
+            allows_http2: false,
             files: Files::default(),
             made: Mutex::default(),
         }
@@ -103,7 +108,7 @@ impl TlsSource {
             TlsVersions::Tls12 => &[&TLS12],
             TlsVersions::Tls13 => &[&TLS13],
         };
-        let builder = ClientConfig::builder_with_provider(provider())
+        let builder = ClientConfig::builder_with_provider(client_provider())
             .with_protocol_versions(versions)
             .map_err(|error| error.to_string())?
             .dangerous()
@@ -113,6 +118,9 @@ impl TlsSource {
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::store(Arc::new(Sessions::default()));
+        if self.allows_http2 {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
         Ok(Tls {
             config: Arc::new(config),
             server_name: self
@@ -143,14 +151,12 @@ fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCert
         .map_err(|cause| format!("{cert}: {cause}"))?;
     let private = pem::private_key(texts.key.expose().as_bytes())
         .map_err(|cause| format!("{key}: {cause}"))?;
-    let signer = provider()
-        .key_provider
-        .load_private_key(private)
-        .map_err(|_| {
-            format!(
-                "{key}: the key must be RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519"
-            )
-        })?;
+    let signer = private_key::load(&private).ok_or_else(|| {
+        format!(
+            "{key}: the key is damaged or not supported: it must be RSA of 1024 to 8192 bits, \
+             ECDSA P-256, P-384 or P-521, or Ed25519"
+        )
+    })?;
     let pair = CertifiedKey::new(chain, signer);
     // Ignore other errors: rustls cannot parse X.509 v1 certificates, but a server may accept them.
     if pair.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {

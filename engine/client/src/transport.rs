@@ -1,7 +1,7 @@
 //! Sends HTTP requests over pooled connections, which are dropped when a certificate changes. It
 //! follows no redirects and has no request timeout.
 
-use crate::basic_auth::{basic, user_of};
+use crate::basic_auth::basic_of_url;
 use crate::connect::{CONNECT_TIMEOUT, Connector, KEEP_ALIVE, Resolver};
 use crate::explain::causes;
 use crate::proxy::{Proxies, ProxyKind};
@@ -69,14 +69,13 @@ impl Request {
 
     /// Moves user and password from the URL into `Authorization`.
     pub(crate) fn move_user(&mut self) -> Result<(), String> {
-        let Some((user, password)) = user_of(&self.url) else {
+        let Some(credentials) = basic_of_url(&self.url) else {
             return Ok(());
         };
         self.url = without_user(self.url.clone());
         if self.headers.contains_key(AUTHORIZATION) {
             return Ok(());
         }
-        let credentials = basic(&user, password.expose());
         self.add("authorization", credentials.expose(), true)
     }
 

@@ -1,38 +1,57 @@
 //! Verifies server certificates.
 
+use crate::crypto::signature::{Algorithm, SCHEMES};
 use crate::pem;
 use crate::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use crate::rustls::client::{WebPkiServerVerifier, verify_server_name};
 use crate::rustls::crypto::{CryptoProvider, ring};
 use crate::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use crate::rustls::server::ParsedCertificate;
-use crate::rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use crate::rustls::{
+    CertificateError, DigitallySignedStruct, Error, OtherError, PeerMisbehaved, SignatureScheme,
+};
+use crate::x509::certificate::key_of;
+use crate::x509::chain::Roots;
+use crate::x509::refusal::{Fault, Refusal};
 use std::sync::Arc;
 
-/// Returns the crypto provider that the whole process uses.
+/// Returns the crypto provider with the algorithms of ring.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// A verifier that trusts certificates signed by the given CAs. As Go does, it also accepts one of
-/// those CA certificates as the server's own, because `openssl req -x509` marks a self-signed
-/// server certificate as a CA.
+/// A verifier that trusts the given certificates, and those that they have signed.
 #[derive(Debug)]
-pub(crate) struct Authorities {
-    chains: Arc<WebPkiServerVerifier>,
-    certificates: Vec<CertificateDer<'static>>,
-}
+pub(crate) struct Authorities(Roots);
 
 impl Authorities {
     pub(crate) fn new(text: &[u8]) -> Result<Arc<Self>, String> {
-        let chains =
-            WebPkiServerVerifier::builder_with_provider(pem::roots(text)?.into(), provider());
-        Ok(Arc::new(Self {
-            chains: chains.build().map_err(|error| error.to_string())?,
-            certificates: pem::certificates(text)?,
-        }))
+        let roots = Roots::new(pem::certificate_blocks(text));
+        match roots.is_empty() {
+            true => Err(pem::why_unusable(text)),
+            false => Ok(Arc::new(Self(roots))),
+        }
+    }
+}
+
+fn refused(refusal: Refusal) -> Error {
+    CertificateError::Other(OtherError(Arc::new(refusal))).into()
+}
+
+/// Checks that the handshake is signed with the key of the server's certificate.
+fn verify_handshake(
+    message: &[u8],
+    certificate: &[u8],
+    signed: &DigitallySignedStruct,
+    is_tls13: bool,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = key_of(certificate).map_err(|fault| refused(fault.at(0)))?;
+    let algorithm = Algorithm::of(signed.scheme)
+        .filter(|algorithm| !is_tls13 || algorithm.suits_tls13(key.kind))
+        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    match key.signed(algorithm, message, signed.signature()) {
+        true => Ok(HandshakeSignatureValid::assertion()),
+        false => Err(refused(Fault::HandshakeSignature.at(0))),
     }
 }
 
@@ -41,33 +60,19 @@ impl ServerCertVerifier for Authorities {
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
+        server: &ServerName<'_>,
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verdict = self
-            .chains
-            .verify_server_cert(certificate, intermediates, name, ocsp, now);
-        // With these two errors, the server's certificate may itself be one of the trusted ones.
-        // Its validity period needs no second check: webpki reports them only after checking that.
-        let has_no_chain = match &verdict {
-            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
-            Err(Error::InvalidCertificate(CertificateError::Other(other))) => {
-                matches!(
-                    other.0.downcast_ref(),
-                    Some(webpki::Error::CaUsedAsEndEntity)
-                )
-            }
-            _ => false,
-        };
-        if !has_no_chain {
-            return verdict;
+        let verified = self.0.verify(certificate, intermediates, now.as_secs());
+        let names = verified.map_err(refused)?.names;
+        if names.iter().any(|name| name.matches(server)) {
+            return Ok(ServerCertVerified::assertion());
         }
-        if !self.certificates.iter().any(|own| own == certificate) {
-            return Err(CertificateError::UnknownIssuer.into());
-        }
-        verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-        Ok(ServerCertVerified::assertion())
+        Err(Error::from(CertificateError::NotValidForNameContext {
+            expected: server.to_owned(),
+            presented: names.iter().filter_map(|name| name.of_server()).collect(),
+        }))
     }
 
     fn verify_tls12_signature(
@@ -76,8 +81,7 @@ impl ServerCertVerifier for Authorities {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains
-            .verify_tls12_signature(message, certificate, signed)
+        verify_handshake(message, certificate, signed, false)
     }
 
     fn verify_tls13_signature(
@@ -86,12 +90,11 @@ impl ServerCertVerifier for Authorities {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains
-            .verify_tls13_signature(message, certificate, signed)
+        verify_handshake(message, certificate, signed, true)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        AnyCertificate.supported_verify_schemes()
     }
 }
 
@@ -131,8 +134,9 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider()
-            .signature_verification_algorithms
-            .supported_schemes()
+        SCHEMES.iter().map(|(scheme, _)| *scheme).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -35,7 +35,7 @@ pub(crate) struct Machine {
 
 /// Why no credentials were issued.
 pub(crate) enum IssueError {
-    /// The server responded with an error status.
+    /// The server responded with an error.
     Refused(String),
     /// There was no complete response.
     Failed(String),
@@ -125,7 +125,10 @@ impl Machine {
             );
         }
         let body = String::from_utf8_lossy(&body).into_owned();
-        if response.status.is_success() {
+        // Some OAuth 2.0 servers report errors with status 200.
+        let answer = fields(&body);
+        let is_error = answer["error"].is_string() && answer["access_token"].is_null();
+        if response.status.is_success() && !is_error {
             return Ok(body);
         }
         let mut message = format!("{server} answers {}", response.status);
@@ -148,9 +151,15 @@ impl Machine {
     }
 }
 
+/// Reads an answer that is JSON or form-encoded.
+fn fields(body: &str) -> Value {
+    body.parse()
+        .unwrap_or_else(|_| form_urlencoded::parse(body.trim().as_bytes()).collect())
+}
+
 /// Extracts the OAuth 2.0 (RFC 6749, section 5.2) or AWS STS error from a response body.
 fn reason(body: &str) -> Option<String> {
-    let json: Value = body.parse().unwrap_or_default();
+    let json = fields(body);
     let code = json["error"].as_str().or_else(|| element(body, "Code"))?;
     let description = json["error_description"].as_str();
     let description = description.or_else(|| element(body, "Message"));
@@ -181,9 +190,7 @@ pub(crate) fn form(url: &str, fields: &[(&str, &str)]) -> Result<Request, String
 
 /// Parses a token response (JSON or form-encoded) into an `Authorization` value and its lifetime.
 pub(crate) fn bearer(body: &str) -> Result<Lease<Secret>, String> {
-    let answer: Value = body
-        .parse()
-        .unwrap_or_else(|_| form_urlencoded::parse(body.trim().as_bytes()).collect());
+    let answer = fields(body);
     let text = |name: &str| answer[name].as_str().filter(|text| !text.is_empty());
     let seconds = |name: &str| {
         let number = answer[name].as_f64().or_else(|| text(name)?.parse().ok());

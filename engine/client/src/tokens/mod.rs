@@ -75,8 +75,8 @@ impl Tokens {
         let machine = &self.machine;
         // The configured secret, if any. A new token is fetched when it changes.
         let secret = match &self.kind {
-            Kind::OAuth2(flow) => machine.files.text(flow.secret()).await?,
-            _ => Secret::default(),
+            Kind::OAuth2(flow) => machine.files.bytes(flow.secret()).await?,
+            _ => Default::default(),
         };
         let (key, fetch): (_, Pending<'_, _>) = match &self.kind {
             Kind::OAuth2(flow) => ("oauth2", Box::pin(flow.token(machine, &secret))),
@@ -86,7 +86,8 @@ impl Tokens {
                 Box::pin(google::token(machine, file.as_ref(), scope)),
             ),
         };
-        let token = self.renewal.current(&secret, fetch).await;
+        let version = Secret::new(crate::hex(&secret.0));
+        let token = self.renewal.current(&version, fetch).await;
         token.map_err(|cause| format!("{key}: cannot get a token: {cause}"))
     }
 }

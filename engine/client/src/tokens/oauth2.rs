@@ -5,7 +5,7 @@ use super::issuer::{IssueError, Machine, bearer, form, form_encoded};
 use super::jwt;
 use super::renewal::Lease;
 use crate::basic_auth::basic;
-use crate::files::name_of;
+use crate::files::{SecretBytes, name_of};
 use crate::redact;
 use crate::transport::Request;
 use ringscrape_model::http_client::{Grant, JWT_BEARER, OAuth2, Secret, Source};
@@ -38,9 +38,10 @@ impl Flow {
     pub(super) async fn token(
         &self,
         machine: &Machine,
-        secret: &Secret,
+        bytes: &SecretBytes,
     ) -> Result<Lease<Secret>, String> {
-        let (settings, secret) = (&self.settings, secret.expose());
+        let (settings, text) = (&self.settings, bytes.text());
+        let secret = text.expose();
         let Grant::JwtBearer {
             key,
             key_id,
@@ -48,10 +49,10 @@ impl Flow {
             claims: more,
         } = &settings.grant
         else {
-            let answer = self.by_secret(machine, secret).await;
-            return bearer(
-                &answer.map_err(|refusal| redact::without(&String::from(refusal), vec![secret]))?,
-            );
+            let encoded: String = url::form_urlencoded::byte_serialize(&bytes.0).collect();
+            let answer = self.by_secret(machine, &encoded).await;
+            let hide = |refusal| redact::without(&String::from(refusal), vec![secret, &encoded]);
+            return bearer(&answer.map_err(hide)?);
         };
         let mut claims = jwt::claims(&settings.client_id, settings.token_url.expose())?;
         if !settings.scopes.is_empty() {
@@ -68,16 +69,24 @@ impl Flow {
     }
 
     /// Requests a token with the client secret. Servers expect it either as basic authentication or
-    /// in the form body, so after a rejection the other way is tried.
+    /// in the form body, so after a rejection the other way is tried. `secret` is form-encoded.
     async fn by_secret(&self, machine: &Machine, secret: &str) -> Result<String, IssueError> {
         let is_in_form = self.is_secret_in_form.load(Relaxed);
-        match machine.ask(self.with_secret(secret, is_in_form)?).await {
-            Err(IssueError::Refused(_)) => {
-                let answer = machine.ask(self.with_secret(secret, !is_in_form)?).await?;
+        let first = match machine.ask(self.with_secret(secret, is_in_form)?).await {
+            Err(IssueError::Refused(first)) => first,
+            result => return result,
+        };
+        match machine.ask(self.with_secret(secret, !is_in_form)?).await {
+            Ok(answer) => {
                 self.is_secret_in_form.store(!is_in_form, Relaxed);
                 Ok(answer)
             }
-            result => result,
+            // Only the way that the server expects gives the true reason, and it may be either.
+            Err(second) => Err(IssueError::Refused(match String::from(second) {
+                second if second == first => first,
+                second if is_in_form => format!("{first}; with the secret in a header: {second}"),
+                second => format!("{first}; with the secret in the form: {second}"),
+            })),
         }
     }
 
@@ -85,10 +94,16 @@ impl Flow {
         let grant = ("grant_type", "client_credentials");
         let id = &self.settings.client_id;
         if is_in_form {
-            return self.request(&[grant, ("client_id", id), ("client_secret", secret)]);
+            let mut request = self.request(&[grant, ("client_id", id)])?;
+            let more = &self.settings.endpoint_params;
+            if !secret.is_empty() && more.iter().all(|(name, _)| name != "client_secret") {
+                let field = [&request.body[..], b"&client_secret=", secret.as_bytes()];
+                request.body = field.concat().into();
+            }
+            return Ok(request);
         }
         let mut request = self.request(&[grant])?;
-        let credentials = basic(&form_encoded(id), &form_encoded(secret));
+        let credentials = basic(&form_encoded(id), secret);
         request.add("authorization", credentials.expose(), true)?;
         Ok(request)
     }

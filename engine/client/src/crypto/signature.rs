@@ -1,0 +1,152 @@
+//! Verifies the signatures of certificates and of TLS handshakes.
+
+use crate::rustls::SignatureScheme;
+use p521::ecdsa::signature::hazmat::PrehashVerifier;
+use ring::signature::{self as by_ring, UnparsedPublicKey, VerificationAlgorithm};
+use rsa::pkcs1::DecodeRsaPublicKey;
+use rsa::sha2::{Sha256, Sha384, Sha512};
+
+/// The smallest RSA key that ring takes with every padding and hash.
+const RING_RSA_BITS_MIN: usize = 2048;
+
+/// The kind of a public key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyKind {
+    Rsa { bits: usize },
+    P256,
+    P384,
+    P521,
+    Ed25519,
+}
+
+/// A public key as a certificate holds it: PKCS #1 for RSA, and otherwise the point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PublicKey<'a> {
+    pub(crate) kind: KeyKind,
+    pub(crate) bytes: &'a [u8],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hash {
+    Sha256,
+    Sha384,
+    Sha512,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Algorithm {
+    RsaPkcs1(Hash),
+    /// The salt is as long as the hash.
+    RsaPss(Hash),
+    Ecdsa(Hash),
+    Ed25519,
+}
+
+/// The schemes that a client offers, in order of preference. ECDSA with SHA-512 is last, so that a
+/// TLS 1.2 server does not choose it for a key that ring could verify.
+pub(crate) const SCHEMES: [(SignatureScheme, Algorithm); 10] = {
+    use {Algorithm::*, Hash::*};
+    [
+        (SignatureScheme::ECDSA_NISTP384_SHA384, Ecdsa(Sha384)),
+        (SignatureScheme::ECDSA_NISTP256_SHA256, Ecdsa(Sha256)),
+        (SignatureScheme::ED25519, Ed25519),
+        (SignatureScheme::RSA_PSS_SHA512, RsaPss(Sha512)),
+        (SignatureScheme::RSA_PSS_SHA384, RsaPss(Sha384)),
+        (SignatureScheme::RSA_PSS_SHA256, RsaPss(Sha256)),
+        (SignatureScheme::RSA_PKCS1_SHA512, RsaPkcs1(Sha512)),
+        (SignatureScheme::RSA_PKCS1_SHA384, RsaPkcs1(Sha384)),
+        (SignatureScheme::RSA_PKCS1_SHA256, RsaPkcs1(Sha256)),
+        (SignatureScheme::ECDSA_NISTP521_SHA512, Ecdsa(Sha512)),
+    ]
+};
+
+impl Algorithm {
+    /// The algorithm of a handshake's signature, or `None` if the scheme was not offered.
+    pub(crate) fn of(scheme: SignatureScheme) -> Option<Self> {
+        let found = SCHEMES.iter().find(|(known, _)| *known == scheme);
+        found.map(|(_, algorithm)| *algorithm)
+    }
+
+    /// Whether TLS 1.3 allows this for `key`: it binds each curve to one hash, and has no PKCS #1.
+    pub(crate) fn suits_tls13(self, key: KeyKind) -> bool {
+        matches!(
+            (self, key),
+            (Self::RsaPss(_), KeyKind::Rsa { .. })
+                | (Self::Ecdsa(Hash::Sha256), KeyKind::P256)
+                | (Self::Ecdsa(Hash::Sha384), KeyKind::P384)
+                | (Self::Ecdsa(Hash::Sha512), KeyKind::P521)
+                | (Self::Ed25519, KeyKind::Ed25519)
+        )
+    }
+}
+
+impl PublicKey<'_> {
+    /// Whether `signature` is this key's signature of `message`.
+    pub(crate) fn signed(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+        if let Some(known) = in_ring(self.kind, algorithm) {
+            let key = UnparsedPublicKey::new(known, self.bytes);
+            return key.verify(message, signature).is_ok();
+        }
+        match (self.kind, algorithm) {
+            (KeyKind::Rsa { .. }, _) => self.verify_rsa(algorithm, message, signature),
+            (_, Algorithm::Ecdsa(hash)) => self.verify_ecdsa(hash, message, signature),
+            _ => None,
+        }
+        .is_some()
+    }
+
+    fn verify_rsa(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> Option<()> {
+        let key = rsa::PublicKey::from_pkcs1_der(self.bytes).ok()?;
+        match algorithm {
+            Algorithm::RsaPkcs1(Hash::Sha256) => key.pkcs1v15_verify::<Sha256>(message, signature),
+            Algorithm::RsaPkcs1(Hash::Sha384) => key.pkcs1v15_verify::<Sha384>(message, signature),
+            Algorithm::RsaPkcs1(Hash::Sha512) => key.pkcs1v15_verify::<Sha512>(message, signature),
+            Algorithm::RsaPss(Hash::Sha256) => key.pss_verify::<Sha256>(message, signature),
+            Algorithm::RsaPss(Hash::Sha384) => key.pss_verify::<Sha384>(message, signature),
+            Algorithm::RsaPss(Hash::Sha512) => key.pss_verify::<Sha512>(message, signature),
+            Algorithm::Ecdsa(_) | Algorithm::Ed25519 => return None,
+        }
+        .ok()
+    }
+
+    fn verify_ecdsa(self, hash: Hash, message: &[u8], signature: &[u8]) -> Option<()> {
+        let hash = match hash {
+            Hash::Sha256 => &ring::digest::SHA256,
+            Hash::Sha384 => &ring::digest::SHA384,
+            Hash::Sha512 => &ring::digest::SHA512,
+        };
+        let digest = ring::digest::digest(hash, message);
+        macro_rules! on {
+            ($curve:ident) => {{
+                let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes(self.bytes).ok()?;
+                let signature = $curve::ecdsa::Signature::from_der(signature).ok()?;
+                key.verify_prehash(digest.as_ref(), &signature).ok()
+            }};
+        }
+        match self.kind {
+            KeyKind::P256 => on!(p256),
+            KeyKind::P384 => on!(p384),
+            KeyKind::P521 => on!(p521),
+            KeyKind::Rsa { .. } | KeyKind::Ed25519 => None,
+        }
+    }
+}
+
+fn in_ring(key: KeyKind, algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+    use {Algorithm::*, Hash::*, KeyKind::Rsa};
+    Some(match (key, algorithm) {
+        (Rsa { bits }, _) if bits < RING_RSA_BITS_MIN => return None,
+        (Rsa { .. }, RsaPkcs1(Sha256)) => &by_ring::RSA_PKCS1_2048_8192_SHA256,
+        (Rsa { .. }, RsaPkcs1(Sha384)) => &by_ring::RSA_PKCS1_2048_8192_SHA384,
+        (Rsa { .. }, RsaPkcs1(Sha512)) => &by_ring::RSA_PKCS1_2048_8192_SHA512,
+        (Rsa { .. }, RsaPss(Sha256)) => &by_ring::RSA_PSS_2048_8192_SHA256,
+        (Rsa { .. }, RsaPss(Sha384)) => &by_ring::RSA_PSS_2048_8192_SHA384,
+        (Rsa { .. }, RsaPss(Sha512)) => &by_ring::RSA_PSS_2048_8192_SHA512,
+        (KeyKind::P256, Ecdsa(Sha256)) => &by_ring::ECDSA_P256_SHA256_ASN1,
+        (KeyKind::P256, Ecdsa(Sha384)) => &by_ring::ECDSA_P256_SHA384_ASN1,
+        (KeyKind::P384, Ecdsa(Sha256)) => &by_ring::ECDSA_P384_SHA256_ASN1,
+        (KeyKind::P384, Ecdsa(Sha384)) => &by_ring::ECDSA_P384_SHA384_ASN1,
+        (KeyKind::Ed25519, Ed25519) => &by_ring::ED25519,
+        _ => return None,
+    })
+}

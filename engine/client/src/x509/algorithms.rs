@@ -1,0 +1,87 @@
+//! Recognises the kinds of keys and signatures in a certificate by their object identifiers.
+
+use super::refusal::Fault;
+use super::schema::{AlgorithmIdentifier, PssParameters, PublicKeyInfo, RsaPublicKey};
+use crate::crypto::signature::{Algorithm, Hash, KeyKind, PublicKey};
+use der::Decode;
+use der::asn1::{AnyRef, ObjectIdentifier};
+
+const fn id(text: &str) -> ObjectIdentifier {
+    ObjectIdentifier::new_unwrap(text)
+}
+
+const RSA: ObjectIdentifier = id("1.2.840.113549.1.1.1");
+const RSA_MD5: ObjectIdentifier = id("1.2.840.113549.1.1.4");
+const RSA_SHA1: ObjectIdentifier = id("1.2.840.113549.1.1.5");
+const MGF1: ObjectIdentifier = id("1.2.840.113549.1.1.8");
+const RSA_PSS: ObjectIdentifier = id("1.2.840.113549.1.1.10");
+const RSA_SHA256: ObjectIdentifier = id("1.2.840.113549.1.1.11");
+const RSA_SHA384: ObjectIdentifier = id("1.2.840.113549.1.1.12");
+const RSA_SHA512: ObjectIdentifier = id("1.2.840.113549.1.1.13");
+const EC: ObjectIdentifier = id("1.2.840.10045.2.1");
+const P256: ObjectIdentifier = id("1.2.840.10045.3.1.7");
+const P384: ObjectIdentifier = id("1.3.132.0.34");
+const P521: ObjectIdentifier = id("1.3.132.0.35");
+const ECDSA_SHA1: ObjectIdentifier = id("1.2.840.10045.4.1");
+const ECDSA_SHA256: ObjectIdentifier = id("1.2.840.10045.4.3.2");
+const ECDSA_SHA384: ObjectIdentifier = id("1.2.840.10045.4.3.3");
+const ECDSA_SHA512: ObjectIdentifier = id("1.2.840.10045.4.3.4");
+const ED25519: ObjectIdentifier = id("1.3.101.112");
+const SHA256: ObjectIdentifier = id("2.16.840.1.101.3.4.2.1");
+const SHA384: ObjectIdentifier = id("2.16.840.1.101.3.4.2.2");
+const SHA512: ObjectIdentifier = id("2.16.840.1.101.3.4.2.3");
+
+fn decoded(id: AnyRef<'_>) -> Option<ObjectIdentifier> {
+    id.decode_as().ok()
+}
+
+pub(super) fn public_key<'a>(info: &PublicKeyInfo<'a>) -> Result<PublicKey<'a>, Fault> {
+    let bytes = info.key.as_bytes().ok_or(Fault::Malformed)?;
+    let curve = info.algorithm.parameters.and_then(decoded);
+    let kind = match (decoded(info.algorithm.id), curve) {
+        (Some(RSA), _) => {
+            let modulus = RsaPublicKey::from_der(bytes)?.modulus.as_bytes();
+            let zeros = modulus.first().map_or(0, |first| first.leading_zeros());
+            match modulus.len() * 8 - zeros as usize {
+                bits @ 1024..=8192 => KeyKind::Rsa { bits },
+                _ => return Err(Fault::KeyKind),
+            }
+        }
+        (Some(EC), Some(P256)) => KeyKind::P256,
+        (Some(EC), Some(P384)) => KeyKind::P384,
+        (Some(EC), Some(P521)) => KeyKind::P521,
+        (Some(ED25519), _) => KeyKind::Ed25519,
+        _ => return Err(Fault::KeyKind),
+    };
+    Ok(PublicKey { kind, bytes })
+}
+
+pub(super) fn signature(algorithm: AlgorithmIdentifier<'_>) -> Result<Algorithm, Fault> {
+    Ok(match decoded(algorithm.id) {
+        Some(RSA_SHA256) => Algorithm::RsaPkcs1(Hash::Sha256),
+        Some(RSA_SHA384) => Algorithm::RsaPkcs1(Hash::Sha384),
+        Some(RSA_SHA512) => Algorithm::RsaPkcs1(Hash::Sha512),
+        Some(ECDSA_SHA256) => Algorithm::Ecdsa(Hash::Sha256),
+        Some(ECDSA_SHA384) => Algorithm::Ecdsa(Hash::Sha384),
+        Some(ECDSA_SHA512) => Algorithm::Ecdsa(Hash::Sha512),
+        Some(ED25519) if algorithm.parameters.is_none() => Algorithm::Ed25519,
+        Some(RSA_PSS) => Algorithm::RsaPss(pss_hash(algorithm).ok_or(Fault::SignatureKind)?),
+        Some(RSA_SHA1 | ECDSA_SHA1) => return Err(Fault::BrokenHash("SHA-1")),
+        Some(RSA_MD5) => return Err(Fault::BrokenHash("MD5")),
+        _ => return Err(Fault::SignatureKind),
+    })
+}
+
+/// The hash of an RSA-PSS signature, if its mask uses the same one and its salt is as long.
+fn pss_hash(algorithm: AlgorithmIdentifier<'_>) -> Option<Hash> {
+    let pss: PssParameters<'_> = algorithm.parameters?.decode_as().ok()?;
+    let mask_hash: AlgorithmIdentifier<'_> = pss.mask.parameters?.decode_as().ok()?;
+    let hash = match (decoded(pss.hash.id)?, pss.salt_bytes) {
+        (SHA256, 32) => Hash::Sha256,
+        (SHA384, 48) => Hash::Sha384,
+        (SHA512, 64) => Hash::Sha512,
+        _ => return None,
+    };
+    let has_usual_mask = decoded(pss.mask.id)? == MGF1 && mask_hash.id == pss.hash.id;
+    (has_usual_mask && pss.trailer.unwrap_or(1) == 1).then_some(hash)
+}

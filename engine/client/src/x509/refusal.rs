@@ -1,0 +1,110 @@
+//! Says why a server's certificate is refused, and what to do.
+//!
+//! No message quotes a name from a certificate, because stored configurations may not see those.
+
+use der::DateTime;
+use der::asn1::ObjectIdentifier;
+use std::fmt;
+use std::time::Duration;
+
+/// What is wrong with one certificate. The text continues a sentence that names the certificate.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Fault {
+    #[error("is not valid X.509: issue it again")]
+    Malformed,
+    #[error("expired at {}: renew it, or check this machine's clock", date(*.0))]
+    Expired(u64),
+    #[error("is not valid before {}: check this machine's clock", date(*.0))]
+    NotValidYet(u64),
+    #[error(
+        "has a critical extension{} that is not supported: issue it again without that",
+        .0.map(|id| format!(" ({id})")).unwrap_or_default()
+    )]
+    CriticalExtension(Option<ObjectIdentifier>),
+    #[error(
+        "has a key that is not supported: it must be RSA of 1024 to 8192 bits, ECDSA P-256, P-384 \
+         or P-521, or Ed25519"
+    )]
+    KeyKind,
+    #[error(
+        "is signed with {0}, which is insecure: issue it again with SHA-256, or name this very \
+         certificate in `ca_file` of `tls_config`"
+    )]
+    BrokenHash(&'static str),
+    #[error(
+        "is signed with an algorithm that is not supported: it must be RSA or ECDSA with SHA-256, \
+         SHA-384 or SHA-512, or Ed25519; the salt of RSA-PSS must be as long as the hash"
+    )]
+    SignatureKind,
+    #[error(
+        "is not signed by the known authority that has its issuer's name (BadSignature): if that \
+         authority has a new key, update `ca_file` of `tls_config`"
+    )]
+    BadSignature,
+    #[error(
+        "is signed by an unknown authority (UnknownIssuer): name that authority in `ca_file` of \
+         `tls_config`, or let the server send its intermediate certificates{}",
+        damaged_note(*.damaged)
+    )]
+    UnknownIssuer { damaged: usize },
+    #[error("is not an authority: its basic constraints lack CA:TRUE")]
+    NotAuthority,
+    #[error("may not sign certificates: its key usage lacks keyCertSign")]
+    KeyUsage,
+    #[error("allows at most {0} intermediate authorities below it (path length constraint)")]
+    PathLength(u64),
+    #[error("is not for servers: its extended key usage lacks serverAuth")]
+    ExtendedKeyUsage,
+    #[error("has name constraints that do not allow {0} of a certificate below it")]
+    NameConstraint(&'static str),
+    #[error("lacks a certificate policy that its authorities require")]
+    Policy,
+    #[error("has a chain with too many candidates or name constraints to check")]
+    TooComplex,
+    #[error("does not have the key that signed the handshake")]
+    HandshakeSignature,
+}
+
+impl From<der::Error> for Fault {
+    fn from(_: der::Error) -> Self {
+        Self::Malformed
+    }
+}
+
+impl Fault {
+    /// Lays the fault on the certificate `depth` steps above the server's own.
+    pub(crate) fn at(self, depth: usize) -> Refusal {
+        Refusal { depth, fault: self }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    /// 0 for the server's own certificate, 1 for its issuer, and so on.
+    pub(super) depth: usize,
+    pub(super) fault: Fault,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.depth {
+            0 => {}
+            1 => f.write_str("the issuer of ")?,
+            depth => write!(f, "the issuer {depth} steps above ")?,
+        }
+        write!(f, "the server's certificate {}", self.fault)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+fn date(unix_s: u64) -> DateTime {
+    DateTime::from_unix_duration(Duration::from_secs(unix_s)).unwrap_or(DateTime::INFINITY)
+}
+
+fn damaged_note(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!("; damaged certificates in the CA file: {count}"),
+    }
+}
