@@ -1,7 +1,10 @@
 //! Scrapes real servers with TLS, credentials, proxies and Unix sockets, and checks each target's
 //! health and error.
 
+mod certificates;
 mod changes;
+mod http2;
+mod secrets;
 mod site;
 
 use ringscrape_tests::net::free_address;

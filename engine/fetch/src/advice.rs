@@ -3,8 +3,30 @@
 use crate::error::{FetchError, Phase};
 use crate::request::FetchRequest;
 use crate::response::ResponseError;
+use ringscrape_client::rustls::{AlertDescription, Error};
 
-pub(crate) fn explain(error: FetchError, request: &FetchRequest) -> FetchError {
+/// Whether servers that speak only HTTP/2 fail a request of HTTP/1.1 in this way. `is_closing` says
+/// whether the server has ended the connection with its response.
+pub(crate) fn refuses_http1(error: &FetchError, is_closing: bool) -> bool {
+    match error {
+        FetchError::Response {
+            error: ResponseError::NoResponse | ResponseError::NotHttp(_),
+            phase,
+        }
+        | FetchError::Connection { phase, .. } => {
+            matches!(phase, Phase::Send | Phase::Wait | Phase::Head)
+        }
+        FetchError::Status { status, .. } => {
+            matches!(status, 421 | 426 | 505) || (is_closing && matches!(status, 400 | 403))
+        }
+        FetchError::Tls(tls) => {
+            *tls.0 == Error::AlertReceived(AlertDescription::NoApplicationProtocol)
+        }
+        _ => false,
+    }
+}
+
+pub(crate) fn explain(error: FetchError, request: &FetchRequest, is_closing: bool) -> FetchError {
     if let (Some(path), Some(address)) = (request.unix_socket(), error.address()) {
         let message = error.to_string().replacen("dial tcp", "dial unix", 1);
         return FetchError::Body {
@@ -43,6 +65,9 @@ pub(crate) fn explain(error: FetchError, request: &FetchRequest) -> FetchError {
             error: ResponseError::NotHttp(first),
             ..
         } if first == "\u{15}" => "the server speaks TLS on this port, use https instead of http",
+        _ if request.allows_http2() == Some(false) && refuses_http1(&error, is_closing) => {
+            "if the port speaks only HTTP/2, set `enable_http2: true`"
+        }
         _ => return error,
     };
     error.advise(advice)

@@ -1,7 +1,8 @@
-//! The optional layers between a socket and HTTP: TLS to a proxy, a tunnel through the proxy, and
-//! TLS to the target.
+//! The optional layers between a socket and HTTP: TLS to a proxy, a tunnel through the proxy, TLS
+//! to the target, and HTTP/2.
 
 use crate::error::{FetchError, Phase};
+use crate::http2::Http2;
 use crate::pool::BodyPool;
 use crate::route::{Route, TlsPeer};
 use crate::tls::{Input, Session, Tls};
@@ -11,6 +12,9 @@ use std::sync::Arc;
 /// How many bytes one handshake step counts as, in the budget that limits the work of a
 /// `Fetcher::poll` call. Two steps use up the default budget.
 const HANDSHAKE_STEP_BYTES: usize = 128 << 10;
+/// For how long HTTP/2 is offered to a target that has refused HTTP/1.1. After that the faster way
+/// gets another try.
+const HTTP2_PERIOD_NS: u64 = 3_600_000_000_000;
 
 /// The TLS and proxy layers of one target's connection, and the TLS sessions cached for resumption.
 #[derive(Default)]
@@ -21,6 +25,9 @@ pub(crate) struct Channel {
     /// Set while the tunnel is being negotiated.
     tunnel: Option<Box<Tunnel>>,
     tls: Option<Tls>,
+    http2: Option<Box<Http2>>,
+    /// Until when new connections offer HTTP/2.
+    http2_until_ns: u64,
     layer: Layer,
     /// Bytes waiting to be sent. Holds no memory when empty.
     pub(crate) output: Vec<u8>,
@@ -76,7 +83,16 @@ impl Channel {
     }
 
     pub(crate) fn is_reusable(&self) -> bool {
-        self.layers().all(Tls::is_reusable)
+        self.layers().all(Tls::is_reusable) && self.http2.as_ref().is_none_or(|h2| !h2.is_last)
+    }
+
+    /// Makes the next connections offer HTTP/2. Returns false if they already do.
+    pub(crate) fn offer_http2(&mut self, now_ns: u64) -> bool {
+        let is_new = now_ns >= self.http2_until_ns;
+        if is_new {
+            self.http2_until_ns = now_ns.saturating_add(HTTP2_PERIOD_NS);
+        }
+        is_new
     }
 
     /// Fails if EOF here would truncate a TLS record. As in Go, EOF between two records is accepted
@@ -105,15 +121,21 @@ impl Channel {
         let Some(route) = self.route.clone() else {
             return Ok(());
         };
-        let mut connect = |peer: &TlsPeer, session: &mut Session, output: &mut Vec<u8>| {
-            pool.budget = pool.budget.saturating_sub(HANDSHAKE_STEP_BYTES / 2);
-            Tls::connect(session.config(peer, now_ns), peer.name.clone(), output)
-        };
+        let mut connect =
+            |peer: &TlsPeer, session: &mut Session, offers_http2: bool, output: &mut Vec<u8>| {
+                pool.budget = pool.budget.saturating_sub(HANDSHAKE_STEP_BYTES / 2);
+                let mut config = session.config(peer, now_ns);
+                // Most servers would choose HTTP/2 if they could.
+                if !offers_http2 && peer.allows_http2() {
+                    Arc::make_mut(&mut config).alpn_protocols.clear();
+                }
+                Tls::connect(config, peer.name.clone(), output)
+            };
         let mut output = Vec::new();
         if self.layer == Layer::Socket {
             self.layer = Layer::ProxyTls;
             if let Some(peer) = &route.proxy_tls {
-                let tls = connect(peer, &mut self.proxy_session, &mut self.output);
+                let tls = connect(peer, &mut self.proxy_session, false, &mut self.output);
                 self.proxy_tls = Some(tls.map_err(FetchError::of_proxy_tls)?);
             }
         }
@@ -124,12 +146,16 @@ impl Channel {
         if self.layer == Layer::Tunnel && self.tunnel.is_none() {
             self.layer = Layer::Tls;
             if let Some(peer) = &route.tls {
-                let tls = connect(peer, &mut self.session, &mut output);
+                let offers_http2 = now_ns < self.http2_until_ns;
+                let tls = connect(peer, &mut self.session, offers_http2, &mut output);
                 self.tls = Some(tls.map_err(FetchError::of_tls)?);
             }
         }
         if self.layer == Layer::Tls && self.layers().all(Tls::is_established) {
             self.layer = Layer::Ready;
+            if self.tls.as_ref().is_some_and(|tls| tls.is_http2) {
+                self.http2 = Some(Box::new(Http2::new()?));
+            }
         }
         self.queue(output)
     }
@@ -162,18 +188,33 @@ impl Channel {
         }
         self.queue(output)?;
         opened.map_err(FetchError::of_tls)?;
-        match self.is_ready() {
-            true => Ok(()),
-            false => self.set_up(now_ns, pool),
+        if !self.is_ready() {
+            self.set_up(now_ns, pool)?;
         }
+        let Some(http2) = &mut self.http2 else {
+            return Ok(());
+        };
+        http2.is_last |= now_ns >= self.http2_until_ns;
+        let frames = http2.receive(input, pool)?;
+        self.encrypt(&frames)
     }
 
     /// Queues a request for sending, encrypted if the connection uses TLS.
     pub(crate) fn seal(&mut self, request: &[u8]) -> Result<(), FetchError> {
+        match &mut self.http2 {
+            Some(http2) => {
+                let frames = http2.send(request)?;
+                self.encrypt(&frames)
+            }
+            None => self.encrypt(request),
+        }
+    }
+
+    fn encrypt(&mut self, plain: &[u8]) -> Result<(), FetchError> {
         let mut output = Vec::new();
         match &mut self.tls {
-            Some(tls) => tls.seal(request, &mut output).map_err(FetchError::of_tls)?,
-            None => output.extend_from_slice(request),
+            Some(tls) => tls.seal(plain, &mut output).map_err(FetchError::of_tls)?,
+            None => output.extend_from_slice(plain),
         }
         self.queue(output)
     }
@@ -203,6 +244,7 @@ impl Channel {
         if let Some(mut tls) = self.proxy_tls.take() {
             let _ = tls.close(&mut self.output);
         }
+        self.http2 = None;
         (self.route, self.tunnel, self.layer) = (None, None, Layer::Socket);
         std::mem::take(&mut self.output)
     }

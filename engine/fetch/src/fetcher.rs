@@ -4,6 +4,7 @@
 //! Each target keeps one connection between scrapes. It has an `Exchange`, the state of a request
 //! and its response, only during a fetch.
 
+mod http2;
 mod layered;
 mod steps;
 

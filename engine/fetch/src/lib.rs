@@ -6,10 +6,11 @@
 //! Invariants:
 //!
 //! 1. Every started fetch ends in exactly one [`BodySink::done`], unless its id is forgotten.
-//! 2. An idle connection costs a file descriptor, a table entry and its TLS keys, but no buffer.
+//! 2. An idle connection costs a file descriptor, a table entry and its TLS keys, but no buffer,
+//!    unless it speaks HTTP/2.
 //! 3. [`FetcherLimits`] bounds the memory that a hostile server can occupy.
 //!
-//! Resolving names and reading credentials block, so the caller does them. HTTP/2 is not supported.
+//! Resolving names and reading credentials block, so the caller does them.
 
 mod admission;
 mod advice;
@@ -22,6 +23,7 @@ mod error;
 mod exchange;
 mod fetcher;
 pub mod fuzz;
+mod http2;
 pub mod inflate;
 mod limits;
 mod pool;

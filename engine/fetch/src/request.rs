@@ -247,6 +247,11 @@ impl FetchRequest {
         self.via.as_ref().is_some_and(|via| via.transport.is_https)
     }
 
+    /// Whether the job has `enable_http2`, or `None` for a request without TLS.
+    pub(crate) fn allows_http2(&self) -> Option<bool> {
+        Some(self.route()?.tls.as_ref()?.allows_http2())
+    }
+
     pub(crate) fn unix_socket(&self) -> Option<&Path> {
         self.route()?.unix_socket.as_deref()
     }

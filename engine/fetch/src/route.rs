@@ -109,6 +109,11 @@ impl Route {
 }
 
 impl TlsPeer {
+    /// Whether the job has `enable_http2`.
+    pub(crate) fn allows_http2(&self) -> bool {
+        self.config.alpn_protocols.iter().any(|name| name == b"h2")
+    }
+
     fn new(tls: &Tls, name: Result<ServerName<'static>, String>) -> Result<TlsPeer, FetchError> {
         Ok(TlsPeer {
             config: tls.config.clone(),

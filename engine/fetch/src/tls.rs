@@ -56,6 +56,8 @@ pub(crate) struct Tls {
     traffic: Option<Box<Traffic>>,
     /// The beginning of a record whose end has not arrived.
     partial: Vec<u8>,
+    /// Whether the server has chosen HTTP/2.
+    pub(crate) is_http2: bool,
 }
 
 impl Tls {
@@ -69,6 +71,7 @@ impl Tls {
             handshake: Some(Box::new(Handshake::begin(config, name, output)?)),
             traffic: None,
             partial: Vec::new(),
+            is_http2: false,
         })
     }
 
@@ -147,6 +150,7 @@ impl Tls {
             return self.traffic()?.open(record);
         };
         handshake.read(record, output)?;
+        self.is_http2 = handshake.is_http2();
         match handshake.is_complete() {
             true => self.traffic = Some(Box::new(handshake.into_traffic()?)),
             false => self.handshake = Some(handshake),

@@ -28,7 +28,10 @@ impl AccessReader {
         };
         let known = self.sources.get(&common).and_then(Weak::upgrade);
         let source = known.unwrap_or_else(|| {
-            let source = Arc::new(Credentials::new(key.config.clone(), key.networks.clone()));
+            let source = Arc::new(Credentials::for_scrapes(
+                key.config.clone(),
+                key.networks.clone(),
+            ));
             self.sources.retain(|_, source| source.strong_count() > 0);
             self.sources.insert(common, Arc::downgrade(&source));
             source

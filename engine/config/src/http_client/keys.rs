@@ -18,7 +18,7 @@ pub(crate) const CLIENT: Section = Section::new(
         key("follow_redirects", FLAG, "true")
             .doc("Whether redirects are followed; `remote_write` follows only 307 and 308."),
         key("enable_http2", FLAG, "true; `remote_write`: false").doc(
-            "Whether discovery and `remote_write` offer HTTP/2 over TLS. Scrapes use HTTP/1.1.",
+            "Whether HTTP/2 is offered over TLS; by scrapes only if a target refuses HTTP/1.1.",
         ),
     ],
 );

@@ -1,5 +1,6 @@
 //! Runs the steps of a fetch without blocking: connect, send, receive and follow a redirect.
 
+use super::http2::send_replies;
 use super::{Fetcher, Turn};
 use crate::channel::Channel;
 use crate::driver::{Driver, OpenError};
@@ -138,7 +139,7 @@ impl<D: Driver> Fetcher<D> {
         Ok(())
     }
 
-    /// Fails a fetch, adding troubleshooting advice to the error.
+    /// Fails a fetch, adding troubleshooting advice to the error, unless HTTP/2 is yet to be tried.
     pub(super) fn fail<S: BodySink>(
         &mut self,
         id: u32,
@@ -147,7 +148,10 @@ impl<D: Driver> Fetcher<D> {
         error: FetchError,
         sink: &mut S,
     ) {
-        let error = advice::explain(error, &exchange.request);
+        if self.may_need_http2(id, &exchange, keep_alive, &error) {
+            return self.start_again(id, exchange);
+        }
+        let error = advice::explain(error, &exchange.request, !keep_alive);
         self.end(id, exchange, keep_alive);
         sink.done(id, Err(error));
     }
@@ -180,6 +184,9 @@ impl<D: Driver> Fetcher<D> {
                 .channel
                 .as_deref_mut()
                 .filter(|channel| channel.is_ready());
+            if let Some(channel) = &mut channel {
+                send_replies(&mut self.driver, connection, channel)?;
+            }
             let mut input = Input {
                 lent: &mut [],
                 range: 0..exchange.pending.len(),
@@ -210,15 +217,19 @@ impl<D: Driver> Fetcher<D> {
                 }
                 if let Some(channel) = &mut channel {
                     channel.open(&mut input, exchange.started.monotonic_ns, &mut self.pool)?;
-                    drained &= !channel.is_closed();
+                    // Replies of HTTP/2 are sent by the next round of this loop.
+                    drained &= !channel.is_closed() && channel.output.is_empty();
                 }
             }
             let (pool, head, range) = (&mut self.pool, &mut self.head, input.range.clone());
             match exchange.receive(id, input.buffer(), range.clone(), pool, head, sink)? {
                 Flow::Ended { keep_alive } => {
                     self.pool.give_buffer(input.owned);
-                    let keep_alive =
-                        keep_alive && channel.as_deref().is_none_or(Channel::is_reusable);
+                    let keep_alive = keep_alive
+                        && channel.is_none_or(|channel| {
+                            send_replies(&mut self.driver, connection, channel).is_ok()
+                                && channel.is_reusable()
+                        });
                     return Ok(Turn::Ended { keep_alive });
                 }
                 Flow::Finishing => {

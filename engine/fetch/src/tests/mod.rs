@@ -5,6 +5,7 @@ use ringscrape_model::settings::{ScrapeProtocol, ScrapeRules};
 use std::sync::Arc;
 
 mod gzip;
+mod http2;
 mod inflaters;
 mod loopback;
 mod many;

@@ -361,3 +361,28 @@ fn a_job_that_is_bound_to_networks_leaves_no_name_to_a_proxy() {
         assert_eq!(request.via(transport.clone()).is_ok(), is_allowed, "{host}");
     }
 }
+
+#[test]
+fn a_refusal_of_http1_is_repeated_once_an_hour_if_http2_is_enabled() {
+    for (is_enabled, expected) in [(true, [2, 1, 1, 2]), (false, [1; 4])] {
+        let mut client = Client::usual(Some(ProxyKind::Https));
+        let mut config = client_config();
+        if is_enabled {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        let server_name = None;
+        client.access.tls = Some(Arc::new(Tls {
+            config,
+            server_name,
+        }));
+        client.peers().response = b"HTTP/1.0 505 No\r\nContent-Length: 0\r\n\r\n".to_vec();
+        let connections = [0, 1, 59, 61].map(|minutes| {
+            client.now.monotonic_ns = minutes * 60_000_000_000;
+            let error = client.fetch().unwrap_err().to_string();
+            assert!(error.contains("505"), "{error}");
+            assert_eq!(error.contains("enable_http2"), !is_enabled, "{error}");
+            std::mem::take(&mut client.peers().hellos)
+        });
+        assert_eq!(connections, expected);
+    }
+}

@@ -2,6 +2,7 @@
 //! its keys.
 
 use super::traffic::Traffic;
+use ringscrape_client::explain::in_handshake;
 use ringscrape_client::rustls::client::UnbufferedClientConnection;
 use ringscrape_client::rustls::pki_types::ServerName;
 use ringscrape_client::rustls::unbuffered::{ConnectionState, EncodeError};
@@ -49,7 +50,7 @@ impl Handshake {
                 Err(error) => {
                     // Emit the alert that tells the server why the handshake failed.
                     while self.connection.wants_write() && self.step(output) == Ok(true) {}
-                    return Err(error);
+                    return Err(in_handshake(error, self.received_bytes == record.len()));
                 }
             }
         }
@@ -85,6 +86,10 @@ impl Handshake {
 
     pub(super) fn is_complete(&self) -> bool {
         !self.connection.is_handshaking()
+    }
+
+    pub(super) fn is_http2(&self) -> bool {
+        self.connection.alpn_protocol() == Some(b"h2")
     }
 
     pub(super) fn into_traffic(self) -> Result<Traffic, Error> {
