@@ -66,7 +66,8 @@ pub mod tls {
     }
 
     fn read<T>(path: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, String> {
-        let text = std::fs::read(path).map_err(|error| error.to_string());
+        use ringscrape_config::text::{SMALL_BYTES_MAX, read_bytes};
+        let text = read_bytes(path, SMALL_BYTES_MAX).map_err(|error| error.to_string());
         let parsed = text.and_then(|text| parse(&text));
         parsed.map_err(|reason| format!("{}: {reason}", path.display()))
     }

@@ -1,6 +1,7 @@
 //! Watches the configuration files and triggers a reload when they change (`--config.auto-reload`).
 
-use crate::config::{Config, files_matching, text};
+use crate::config::{Config, files_matching};
+use ringscrape_config::text;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::info;
@@ -29,14 +30,15 @@ pub(crate) async fn reload_on_change(file: PathBuf, interval_ms: u64) {
 
 /// Hashes the configuration file and the files that its `scrape_config_files` match.
 fn hash(file: &Path) -> Option<u64> {
-    let bytes = std::fs::read(file).ok()?;
+    let bytes = text::read_bytes(file, text::DOCUMENT_BYTES_MAX).ok()?;
     let mut hash = Xxh3::new();
     hash.update(&bytes);
     let text = text::decode(&bytes).ok()?;
     if let Ok(config) = Config::parse(file, &text, &|_| None) {
         let patterns = config.scrape_config_files.iter();
         for path in patterns.flat_map(|pattern| files_matching(pattern)) {
-            hash.update(&std::fs::read(path).unwrap_or_default());
+            let bytes = text::read_bytes(&path, text::DOCUMENT_BYTES_MAX);
+            hash.update(&bytes.unwrap_or_default());
         }
     }
     Some(hash.digest())

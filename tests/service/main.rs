@@ -3,6 +3,7 @@
 mod agent;
 mod cluster;
 mod gossip;
+mod limits;
 mod one_node;
 
 use std::net::SocketAddr;

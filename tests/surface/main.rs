@@ -22,6 +22,7 @@ mod scrape_client;
 mod scrape_keys;
 mod storage;
 mod targets;
+mod terminal;
 mod tutorial;
 mod version2;
 mod victoria;

@@ -1,11 +1,12 @@
 //! The error type for configuration files, which lists each problem with its line and column.
 
 use super::yaml::At;
+use ringscrape_model::shown;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// A configuration file that can't be used. Prints one line per problem, `FILE:LINE:COL: message`;
-/// `{:#}` prints all of them, however many there are.
+/// `{:#}` prints all of them. Control characters in names and messages are escaped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     path: PathBuf,
@@ -64,7 +65,8 @@ impl ConfigError {
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = self.path.display();
+        let path = self.path.to_string_lossy();
+        let path = shown::line(&path);
         for (index, Problem { at, message }) in self.problems.iter().enumerate() {
             if index > 0 {
                 writeln!(f)?;
@@ -72,6 +74,7 @@ impl fmt::Display for ConfigError {
             if index == PROBLEMS_SHOWN_MAX && !f.alternate() {
                 return write!(f, "{path}: and {} more", self.problems.len() - index);
             }
+            let message = shown::line(message);
             match at {
                 At { line: 0, .. } => write!(f, "{path}: {message}")?,
                 At { line, column } => write!(f, "{path}:{line}:{column}: {message}")?,

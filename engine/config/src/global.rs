@@ -6,6 +6,7 @@ use super::section::{Fields, Key, Section, key, one_of, pick};
 use super::yaml::Value;
 use super::{Features, ScrapeProtocol, ScrapeRules, StartTimestamps, storage};
 use ringscrape_model::labels::Labels;
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 /// The keys at the top level of the file.
@@ -127,6 +128,9 @@ const INTERVAL_MS_DEFAULT: u64 = 60_000;
 /// `scrape_timeout`, default 10s.
 const TIMEOUT_MS_DEFAULT: u64 = 10_000;
 
+/// The size limit of `external_labels`, where each label counts 16 bytes more.
+const EXTERNAL_BYTES_MAX: usize = 6 << 10;
+
 const PROTOCOL_NAMES: [(ScrapeProtocol, &str); 5] = [
     (ScrapeProtocol::OpenMetricsText1_0_0, "OpenMetricsText1.0.0"),
     (ScrapeProtocol::OpenMetricsText0_0_1, "OpenMetricsText0.0.1"),
@@ -205,11 +209,18 @@ pub(crate) fn read(
     naming.check_external_labels(fields);
     let flag = |name| fields.flag(name).unwrap_or(false);
     let extra = fields.flag("extra_scrape_metrics");
+    // Stop expanding variables once the labels will be refused anyway.
+    let expanded_bytes = Cell::new(0);
+    let variable = |name: &str| {
+        let value = (expanded_bytes.get() <= EXTERNAL_BYTES_MAX).then(|| variable(name))??;
+        expanded_bytes.set(expanded_bytes.get() + value.len());
+        Some(value)
+    };
     Global {
         is_stored: false,
         scrape_interval_ms,
         scrape_timeout_ms: scrape_timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT.min(scrape_interval_ms)),
-        external_labels: fields.labels("external_labels", |value| expand(value, variable)),
+        external_labels: external_labels(fields, |value| expand(value, variable)),
         scrape_protocols: protocols(fields),
         scrape_native_histograms: flag("scrape_native_histograms"),
         always_scrape_classic_histograms: flag("always_scrape_classic_histograms"),
@@ -221,6 +232,20 @@ pub(crate) fn read(
         limits: Limits::read(fields, Limits::default()),
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
     }
+}
+
+/// Reads `external_labels`, applying `change` to each value.
+pub(crate) fn external_labels(fields: &Fields<'_>, change: impl Fn(&str) -> String) -> Labels {
+    let labels = fields.labels("external_labels", change);
+    // Count as relabelling does, so that these labels never use up the limit of a series.
+    if labels.byte_len() + 14 * labels.len() > EXTERNAL_BYTES_MAX {
+        let message = format!(
+            "`external_labels` have more than {EXTERNAL_BYTES_MAX} bytes, and each series gets a \
+             copy: shorten them"
+        );
+        fields.refuse("external_labels", message);
+    }
+    labels
 }
 
 /// Returns the `given` timeout, and reports a problem if it is longer than the interval.

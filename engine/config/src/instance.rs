@@ -4,13 +4,16 @@
 //! Nothing here reads a file or an environment variable.
 
 use super::error::Problem;
-use super::global::Global;
+use super::global::{self, Global};
 use super::http_client::is_client_key;
 use super::section::{Fields, Problems, Section, key, parse_yaml};
 use super::yaml::{Entry, Node, Value};
 use super::{Endpoint, ScrapeConfig, remote_write, scrape, sd};
 use ringscrape_model::labels::Labels;
-use ringscrape_model::relabel::with_regex_bytes_max;
+use ringscrape_model::relabel::{
+    STORED_REGEX_BYTES_MAX, with_regex_bytes_max, with_regex_total_max,
+};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +22,9 @@ use std::sync::Arc;
 const RULES_MAX: usize = 500;
 /// The limit for each compiled regular expression, so that rules cannot exhaust a node's memory.
 const REGEX_BYTES_MAX: usize = 512 << 10;
+
+/// The most bytes that all `${secret:NAME}` of one configuration may stand for.
+const SECRET_BYTES_MAX: usize = 16 << 20;
 
 /// The keys in whose values `${secret:NAME}` is expanded. Messages never quote these values, except
 /// for a proxy's host.
@@ -110,7 +116,11 @@ pub fn read(
 ) -> Result<InstanceConfig, Vec<Problem>> {
     let mut root = parse_yaml(text)?;
     let problems = Problems::default();
-    insert_secrets(&mut root, secrets, &problems);
+    let secrets = Secrets {
+        by_name: secrets,
+        inserted_bytes: Cell::new(0),
+    };
+    insert_secrets(&mut root, &secrets, &problems);
     refuse_files(&mut root, &problems);
     refuse_excess(&mut root, &problems);
     let fields = Fields::new(&root, &INSTANCE, &problems);
@@ -134,7 +144,7 @@ pub fn read(
         fields.refuse("write_stale_on_shutdown", message);
     }
     defaults.naming.check_external_labels(&fields);
-    let own = fields.labels("external_labels", str::to_owned);
+    let own = global::external_labels(&fields, str::to_owned);
     // If a name occurs twice the last value wins, so the stored configuration overrides the file.
     let external_labels = Labels::from_pairs(defaults.external_labels.iter().chain(own.iter()));
     let global = Global {
@@ -144,9 +154,12 @@ pub fn read(
         ..defaults.clone()
     };
     let by = fields.choice("distribute_by", &[(false, "target"), (true, "config")]);
-    let (scrape_configs, endpoints) = with_regex_bytes_max(REGEX_BYTES_MAX, || {
+    let read = || {
         let jobs = scrape::read(&fields, &global, Path::new(""), &[]);
         (jobs, remote_write::read(&fields, &global, Path::new("")))
+    };
+    let (scrape_configs, endpoints) = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
+        with_regex_bytes_max(REGEX_BYTES_MAX, read)
     });
     let config = InstanceConfig {
         scrape_configs,
@@ -177,8 +190,14 @@ fn items_of<'a>(node: &'a mut Node, key: &str) -> &'a mut [Node] {
     }
 }
 
+/// The node's secrets, and how much of them one configuration has used.
+struct Secrets<'a> {
+    by_name: &'a BTreeMap<String, String>,
+    inserted_bytes: Cell<usize>,
+}
+
 /// Expands `${secret:NAME}` in endpoint headers, HTTP client settings and discovery settings.
-fn insert_secrets(root: &mut Node, secrets: &BTreeMap<String, String>, problems: &Problems) {
+fn insert_secrets(root: &mut Node, secrets: &Secrets<'_>, problems: &Problems) {
     let into_client = |owner: &mut Node| {
         for Entry { key, node, .. } in entries_of(owner) {
             if key == "headers" || is_client_key(key) {
@@ -202,12 +221,7 @@ fn insert_secrets(root: &mut Node, secrets: &BTreeMap<String, String>, problems:
     }
 }
 
-fn insert_below(
-    key: &str,
-    node: &mut Node,
-    secrets: &BTreeMap<String, String>,
-    problems: &Problems,
-) {
+fn insert_below(key: &str, node: &mut Node, secrets: &Secrets<'_>, problems: &Problems) {
     let takes_secrets = TAKING_SECRETS.contains(&key) || sd::is_secret_key(key);
     match &mut node.value {
         Value::Text(text) if takes_secrets => match with_secrets(text, secrets) {
@@ -241,19 +255,26 @@ fn insert_below(
     }
 }
 
-fn with_secrets(text: &str, secrets: &BTreeMap<String, String>) -> Result<String, String> {
+fn with_secrets(text: &str, secrets: &Secrets<'_>) -> Result<String, String> {
     let mut full = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${secret:") {
         let Some((name, after)) = after.split_once('}') else {
             return Err("`${secret:` without its `}`".to_owned());
         };
-        let Some(secret) = secrets.get(name) else {
+        let Some(secret) = secrets.by_name.get(name) else {
             return Err(format!(
                 "there is no secret {name:?}: name its file under \
                  `scraping_service.secrets`"
             ));
         };
+        let inserted_bytes = secrets.inserted_bytes.get() + secret.len();
+        if inserted_bytes > SECRET_BYTES_MAX {
+            return Err(format!(
+                "secrets expand to more than {SECRET_BYTES_MAX} bytes: name them less often"
+            ));
+        }
+        secrets.inserted_bytes.set(inserted_bytes);
         full.push_str(before);
         full.push_str(secret);
         rest = after;

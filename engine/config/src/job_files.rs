@@ -52,11 +52,18 @@ impl Config {
     /// Fails if a file cannot be read or is invalid.
     pub(crate) fn add_job_files(&mut self) -> Result<(), ConfigError> {
         let patterns = self.scrape_config_files.clone();
+        let mut bytes = 0;
         for path in patterns.iter().flat_map(|pattern| matching(pattern)) {
             let text = text::read(&path).map_err(|cause| {
                 let message = format!("cannot read this file of `scrape_config_files`: {cause}");
                 ConfigError::of_file(&path, message)
             })?;
+            bytes += text.len() as u64;
+            if bytes > text::DOCUMENT_BYTES_MAX {
+                let most = text::DOCUMENT_BYTES_MAX;
+                let message = format!("with it, `scrape_config_files` have more than {most} bytes");
+                return Err(ConfigError::of_file(&path, message));
+            }
             self.add_jobs(&path, &text)?;
             self.keep_text(&path, text);
         }

@@ -14,12 +14,14 @@ mod expand;
 mod features;
 mod file_checks;
 mod global;
+mod group_labels;
 mod http_client;
 mod instance;
 mod job_files;
 mod kvstore;
 pub mod model;
 mod naming;
+mod problems;
 mod reference;
 mod relabel;
 pub mod remote_write;
@@ -43,6 +45,8 @@ pub mod yaml;
 pub use error::{ConfigError, Problem};
 pub use features::Features;
 pub use global::Global;
+#[doc(hidden)]
+pub use group_labels::{GroupLabels, TooManyCopies};
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
 pub use model::*;
@@ -53,6 +57,7 @@ pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
 pub use web::{cost, read as read_web};
 
+use ringscrape_model::relabel::{FILE_REGEX_BYTES_MAX, with_regex_total_max};
 use section::{Fields, Problems, parse_yaml};
 use std::path::Path;
 use yaml::At;
@@ -72,6 +77,10 @@ impl Config {
     /// # Errors
     /// As [`Config::load`].
     pub fn load_with(path: &Path, features: Features) -> Result<Self, ConfigError> {
+        with_regex_total_max(FILE_REGEX_BYTES_MAX, || Self::load_files(path, features))
+    }
+
+    fn load_files(path: &Path, features: Features) -> Result<Self, ConfigError> {
         let text = text::read(path).map_err(|cause| {
             let message = format!("cannot read the configuration file: {cause}");
             ConfigError::of_file(path, message)
@@ -118,7 +127,9 @@ impl Config {
         text: &str,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        Self::parse_with(path, text, Features::default(), variable)
+        with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
+            Self::parse_with(path, text, Features::default(), variable)
+        })
     }
 
     fn parse_with(

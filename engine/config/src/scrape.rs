@@ -1,12 +1,14 @@
 //! Parses `scrape_configs` into jobs, with the defaults of `global` filled in.
 
 use super::global::{self, *};
+use super::group_labels::GroupLabels;
 use super::http_client::{self, Reader};
 use super::model::NATIVE_SCHEMAS;
 use super::naming::{self, Naming};
 use super::section::{Fields, Problems, Section, key};
 use super::yaml::{At, Node, Value};
 use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel, sd};
+use ahash::AHashMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -90,22 +92,24 @@ pub(crate) fn read(
     others: &[Arc<ScrapeConfig>],
 ) -> Vec<Arc<ScrapeConfig>> {
     let mut jobs = Vec::<Arc<ScrapeConfig>>::new();
-    let mut names = Vec::<(&str, At)>::new();
+    let mut names = AHashMap::<&str, At>::new();
+    let mut copies = GroupLabels::default();
     for node in file.items("scrape_configs") {
         let fields =
             Fields::with_keys(node, &SCRAPE, SCRAPE.path, sd::keys_of_job(), file.problems);
         let name = fields.text("job_name").unwrap_or_default();
         if name.is_empty() {
             fields.refuse("job_name", "`job_name` is missing or empty");
-        } else if let Some((_, at)) = names.iter().find(|(have, _)| *have == name) {
+        } else if let Some(at) = names.get(name) {
             let message = format!("job name {name:?} is taken by the job at line {}", at.line);
             fields.refuse("job_name", message);
         } else if others.iter().any(|other| other.job_name == name) {
             let message = format!("job name {name:?} is taken by a job of another file");
             fields.refuse("job_name", message);
         }
-        names.push((name, fields.at("job_name")));
+        names.entry(name).or_insert(fields.at("job_name"));
         let mut job = job(&fields, name, global, folder);
+        count_copies(&fields, &job, &mut copies);
         // Jobs with equal rules share one `Arc`, and with it the data derived from the rules.
         if let Some(same) = jobs.iter().find(|have| have.rules == job.rules) {
             job.rules = same.rules.clone();
@@ -113,6 +117,22 @@ pub(crate) fn read(
         jobs.push(Arc::new(job));
     }
     jobs
+}
+
+/// Counts what each static target gets a copy of: its group's labels, and the job's name, path and
+/// parameters.
+fn count_copies(fields: &Fields<'_>, job: &ScrapeConfig, copies: &mut GroupLabels) {
+    let params = job
+        .params
+        .iter()
+        .flat_map(|(name, values)| values.iter().map(|value| name.len() + value.len() + 2));
+    let of_job = job.job_name.len() + job.metrics_path.len() + params.sum::<usize>();
+    let nodes = fields.list("static_configs").unwrap_or_default();
+    for (group, node) in job.static_configs.iter().zip(nodes) {
+        if let Err(error) = copies.add(of_job + group.labels.byte_len(), group.targets.len()) {
+            fields.refuse_at(node.at, error);
+        }
+    }
 }
 
 /// Reads `kubernetes_monitors`.

@@ -3,11 +3,11 @@
 //! Reading continues after a problem, so that all problems are reported at once.
 
 use super::error::Problem;
+pub(crate) use super::problems::Problems;
 use super::suggest::unknown_key;
 use super::units::{self, DURATION_FORM, SIZE_FORM};
 use super::yaml::{self, At, Entry, Node, Value};
 use ringscrape_model::labels::Labels;
-use std::cell::RefCell;
 use std::fmt::Display;
 
 /// The schema of one kind of YAML mapping. Its keys are in the order in which they are documented.
@@ -126,31 +126,6 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Node, Vec<Problem>> {
         let message = format!("not YAML: {message}");
         vec![Problem { at, message }]
     })
-}
-
-/// Collects the problems of one document.
-#[derive(Default)]
-pub(crate) struct Problems(RefCell<Vec<Problem>>);
-
-impl Problems {
-    pub(crate) fn add(&self, at: At, message: impl Display) {
-        self.0.borrow_mut().push(Problem {
-            at,
-            message: message.to_string(),
-        });
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.0.borrow().len()
-    }
-
-    /// Fails with all problems, sorted by position.
-    pub(crate) fn finish(self) -> Result<(), Vec<Problem>> {
-        let mut all = self.0.into_inner();
-        all.sort();
-        all.dedup();
-        if all.is_empty() { Ok(()) } else { Err(all) }
-    }
 }
 
 /// Typed access to the known keys of one mapping. As in Prometheus, a key without a value reads as

@@ -1,8 +1,14 @@
 //! Builds the error message for an unknown key, with a "did you mean" suggestion.
 
+use ringscrape_model::shown::shortened;
+
+/// How much of an unknown key is shown and compared with the known ones.
+const NAME_BYTES_MAX: usize = 100;
+
 /// Builds the message for the unknown key `name`. `known` are the valid keys of the mapping at
 /// `path`; `refused` are its unsupported Prometheus keys.
 pub(crate) fn unknown_key(name: &str, path: &str, known: &[&str], refused: &[&str]) -> String {
+    let name = &*shortened(name, NAME_BYTES_MAX);
     let near = known
         .iter()
         .chain(refused)

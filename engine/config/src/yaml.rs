@@ -20,6 +20,11 @@ const BLANKS_MAX: usize = 1_000;
 /// The most bytes that are parsed in total while repairing a document that lacks spaces which YAML
 /// requires. The document is parsed again after each inserted space.
 const MENDING_BYTES_MAX: usize = 16 << 20;
+/// Anchors and aliases may copy this many bytes of text, and `COPIED_FACTOR` times the document.
+const COPIED_BYTES_FREE: usize = 256 << 10;
+const COPIED_FACTOR: usize = 256;
+/// The most bytes of text that they may copy, however long the document is.
+const COPIED_BYTES_MAX: usize = 64 << 20;
 /// The number of keys from which a mapping gets a hash index. Smaller mappings are searched
 /// linearly.
 const KEYS_SEARCHED: usize = 16;
@@ -120,13 +125,13 @@ fn with_missing_blanks(text: &str) -> Option<String> {
 }
 
 fn parse_exactly(text: &str) -> Result<Node, Problem> {
-    let mut builder = Builder::default();
+    let mut builder = Builder::new(text);
     let mut document = None;
     for next in Parser::new_from_str(text) {
         let (event, span) = next.map_err(|error| not_yaml(&error, text))?;
         let at = At::from(span.start);
         match event {
-            Event::DocumentStart(..) => builder = Builder::default(),
+            Event::DocumentStart(..) => builder = Builder::new(text),
             Event::DocumentEnd => {
                 let root = builder.root.take();
                 let is_empty = root
@@ -191,6 +196,8 @@ struct Anchored {
 #[derive(Debug, Clone, Copy, Default)]
 struct Size {
     nodes: usize,
+    /// The bytes of all scalars, keys included.
+    bytes: usize,
     depth: usize,
 }
 
@@ -237,22 +244,31 @@ struct Builder {
     nodes: usize,
     /// The number of nodes copied for anchors and aliases.
     copied_nodes: usize,
+    copied_bytes: usize,
+    copied_bytes_max: usize,
     root: Option<Node>,
 }
 
 impl Builder {
+    fn new(text: &str) -> Self {
+        Self {
+            copied_bytes_max: COPIED_BYTES_MAX.min(COPIED_BYTES_FREE + COPIED_FACTOR * text.len()),
+            ..Self::default()
+        }
+    }
+
     fn take(&mut self, event: Event<'_>, at: At) -> Result<(), Problem> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_plain = style == ScalarStyle::Plain;
                 let value = scalar(&text, is_plain, tag.as_deref(), at)?;
                 let is_merge = is_plain && text == "<<" && tag.is_none();
-                self.add(
-                    Node { at, value },
-                    Size { nodes: 1, depth: 1 },
-                    anchor,
-                    is_merge,
-                )
+                let size = Size {
+                    nodes: 1,
+                    bytes: text.len(),
+                    depth: 1,
+                };
+                self.add(Node { at, value }, size, anchor, is_merge)
             }
             Event::SequenceStart(_, anchor, _) => self.begin(at, anchor, Content::List(Vec::new())),
             Event::MappingStart(_, anchor, _) => {
@@ -291,6 +307,7 @@ impl Builder {
         };
         let size = Size {
             nodes: open.size.nodes + 1,
+            bytes: open.size.bytes,
             depth: open.size.depth + 1,
         };
         self.add(Node { at: open.at, value }, size, open.anchor, false)
@@ -316,6 +333,7 @@ impl Builder {
             return Ok(());
         };
         open.size.nodes += size.nodes;
+        open.size.bytes += size.bytes;
         open.size.depth = open.size.depth.max(size.depth);
         match &mut open.content {
             Content::List(items) => items.push(node),
@@ -339,6 +357,14 @@ impl Builder {
 
     /// Limits the expansion of aliases, which can be exponential.
     fn check_copies(&mut self, at: At, size: Size) -> Result<(), Problem> {
+        self.copied_bytes += size.bytes;
+        if self.copied_bytes > self.copied_bytes_max {
+            let most = self.copied_bytes_max;
+            let message = format!(
+                "aliases (`*name`) expand to more than {most} bytes; repeat long texts less often"
+            );
+            return Err(problem(at, message));
+        }
         self.copied_nodes += size.nodes;
         let nodes = self.nodes + self.copied_nodes;
         let share = self.copied_nodes as f64 / nodes as f64;

@@ -11,15 +11,11 @@ use ringscrape_config::{FileSdConfig, files_matching, text};
 use ringscrape_target::TargetGroup;
 use ringscrape_target::groups::{self, ParsedGroups};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
-
-/// Largest file that is read.
-const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// How long to wait for further changes after one is noticed, before the files are read.
 const SETTLE: Duration = Duration::from_millis(50);
@@ -120,15 +116,8 @@ fn read_all(patterns: &[PathBuf], mut known: Files, cell: &SourceCell) -> Files 
 }
 
 pub(super) fn read(path: &Path, before: Option<&ParsedGroups>) -> Result<ParsedGroups, String> {
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).map_err(|cause| cause.to_string())?;
-    let mut bounded = file.take(FILE_BYTES_MAX + 1);
-    bounded
-        .read_to_end(&mut bytes)
-        .map_err(|cause| cause.to_string())?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("larger than {FILE_BYTES_MAX} bytes"));
-    }
+    let bytes = text::read_bytes(path, text::DOCUMENT_BYTES_MAX);
+    let mut bytes = bytes.map_err(|cause| cause.to_string())?;
     ParsedGroups::read(&mut bytes, before, |bytes| parse(path, bytes))
 }
 

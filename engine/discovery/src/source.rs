@@ -159,7 +159,7 @@ impl Source {
     /// The trimmed text of a file. An error names `key` and `path`.
     pub async fn read_file(&self, key: &str, path: &str) -> Result<String> {
         let owned = path.to_owned();
-        match task::blocking(|| std::fs::read_to_string(owned)).await {
+        match task::blocking(|| ringscrape_config::text::read_small(owned)).await {
             Ok(Ok(text)) => Ok(text.trim().to_owned()),
             Ok(Err(cause)) => Err(format!("cannot read `{key}` {path}: {cause}").into()),
             Err(_) => Err("the runtime is shutting down".into()),

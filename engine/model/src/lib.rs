@@ -8,3 +8,5 @@ pub mod networks;
 pub mod relabel;
 mod secret;
 pub mod settings;
+#[doc(hidden)]
+pub mod shown;

@@ -20,13 +20,14 @@ use super::edits::{Edits, EditsBuilder};
 use super::encode::{TargetLabels, clip};
 use super::generations::Generations;
 use super::metadata::Metadata;
+use super::oversized::{Oversized, OversizedBlocks};
 use super::pack::Pack;
 use super::references::References;
 use super::request::Uses;
 use super::wire::{Malformed, get_label, put_label};
 use ahash::AHashMap;
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
-use ringscrape_model::relabel::{Rules, Verdict};
+use ringscrape_model::relabel::{Limit, Rules, Verdict};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
@@ -64,7 +65,7 @@ pub struct KnownTarget {
     pub labels: TargetLabels,
     /// The index of the target's `Shape`: its label names, plus the values that write relabelling
     /// reads. Always 0 if the endpoint has no external labels and no write relabelling.
-    shape: u32,
+    pub(super) shape: u32,
 }
 
 /// A target's label names, each with its value if a write relabelling rule reads it.
@@ -97,6 +98,7 @@ pub struct Deriver {
     runs: (u64, u64),
     edits_builder: EditsBuilder,
     malformed_blocks: u64,
+    pub(super) oversized: OversizedBlocks,
 }
 
 impl Deriver {
@@ -118,6 +120,7 @@ impl Deriver {
             runs: (0, 0),
             edits_builder: EditsBuilder::default(),
             malformed_blocks: 0,
+            oversized: OversizedBlocks::new(),
         }
     }
 
@@ -275,7 +278,10 @@ impl Deriver {
             }
             None => {
                 let shape = &self.shapes_by_index[target.shape as usize];
-                let derived = derive(block, shape, &self.external_labels, &self.rules);
+                let mut oversized = None;
+                let (labels, rules) = (&self.external_labels, &self.rules);
+                let derived = derive(block, shape, labels, rules, &mut oversized);
+                self.oversized.insert(key, oversized);
                 Arc::new(derived.unwrap_or_else(|Malformed| {
                     self.malformed_blocks += 1;
                     without_series(block)
@@ -306,6 +312,7 @@ impl Deriver {
             .retain(&|key, _| with_edits * EDITS_SHARE >= runs && lives(key));
         self.packs.retain(&|key, _| lives(key));
         self.references.retain(&|key, _| lives(key));
+        self.oversized.retain(&lives);
         self.blocks.retain(&|key, block| {
             if block.labels.is_compressed() {
                 block.labels.compress(Prefer::Size);
@@ -338,6 +345,7 @@ impl Deriver {
         self.edits.clear();
         self.packs.clear();
         self.references.clear();
+        self.oversized.retain(&|_| false);
     }
 
     fn shape(&mut self, target: &Target) -> u32 {
@@ -372,6 +380,7 @@ fn derive(
     shape: &Shape,
     external_labels: &Labels,
     rules: &Rules,
+    oversized: &mut Option<Oversized>,
 ) -> Result<Block, Malformed> {
     let (id, block) = (block.id, &*block.labels.get());
     let mut bytes = Vec::with_capacity(block.bytes.len());
@@ -385,7 +394,13 @@ fn derive(
                 labels.set_text(name, value);
             }
         }
-        if rules.apply(&mut labels) == Verdict::Keep {
+        let own = &block.bytes[block.entry(index).0];
+        let verdict = rules.apply_within(&mut labels, Limit::of_series(own.len()));
+        if let Err(excess) = verdict {
+            let first = || Oversized::new(own, excess);
+            oversized.get_or_insert_with(first).indexes.push(index);
+        }
+        if verdict == Ok(Verdict::Keep) {
             // `labelmap` can produce an empty name, which no receiver accepts.
             for (name, value) in labels.iter().filter(|(name, _)| !name.is_empty()) {
                 match value {

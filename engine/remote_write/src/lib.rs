@@ -20,6 +20,7 @@ pub mod derive;
 pub mod encode;
 mod generations;
 pub mod metadata;
+mod oversized;
 mod stamp;
 mod wire;
 

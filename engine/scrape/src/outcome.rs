@@ -72,7 +72,8 @@ pub enum ScrapeError {
     /// Labels that are not valid, before or after relabelling.
     #[error("{0}")]
     Series(String),
-    /// A series exceeds `label_limit`, `label_name_length_limit` or `label_value_length_limit`.
+    /// A series exceeds `label_limit`, `label_name_length_limit` or `label_value_length_limit`, or
+    /// `metric_relabel_configs` make its labels too large.
     #[error("{0}")]
     LabelLimit(String),
     /// The body exceeds `sample_limit`.

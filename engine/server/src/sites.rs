@@ -5,6 +5,7 @@ use super::figures::{Figures, FiguresNow};
 use super::passwords::{Passwords, Verdict};
 use axum::http::{HeaderName, HeaderValue};
 use ringscrape_config::read_web;
+use ringscrape_config::text;
 use ringscrape_config::web_settings::{Pem, TlsSettings, WebSettings};
 use ringscrape_runtime::clock;
 use sha2::{Digest, Sha256};
@@ -72,7 +73,7 @@ impl WebFiles {
     }
 
     fn read(path: &Path, digest: &mut Sha256) -> Result<Self, String> {
-        let text = std::fs::read_to_string(path).map_err(|error| {
+        let text = text::read_small(path).map_err(|error| {
             format!(
                 "cannot read the web configuration {}: {error}",
                 path.display()
@@ -118,9 +119,8 @@ impl WebFiles {
 fn read_pem_files(tls: &TlsSettings) -> Result<PemFiles, String> {
     let bytes = |pem: &Pem| match pem {
         Pem::Text(text) => Ok(text.clone().into_bytes()),
-        Pem::File(path) => {
-            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
-        }
+        Pem::File(path) => text::read_bytes(path, text::SMALL_BYTES_MAX)
+            .map_err(|error| format!("cannot read {}: {error}", path.display())),
     };
     Ok(PemFiles {
         certificate: bytes(&tls.certificate)?,

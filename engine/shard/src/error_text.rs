@@ -95,6 +95,10 @@ pub(super) fn scrape_error(error: &ScrapeError, is_stored: bool) -> String {
         }
         ScrapeError::Histogram(_) => "a native histogram is inconsistent".to_owned(),
         ScrapeError::Series(_) => "a series in the response has invalid labels".to_owned(),
+        // This reason names a rule, and quotes nothing of the response.
+        ScrapeError::LabelLimit(reason) if reason.starts_with("`metric_relabel_configs`") => {
+            reason.clone()
+        }
         ScrapeError::LabelLimit(_) => "label_limit, label_name_length_limit or \
                                        label_value_length_limit exceeded"
             .to_owned(),

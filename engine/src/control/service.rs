@@ -179,7 +179,7 @@ fn interval(settings: &ServiceSettings) -> Duration {
 fn rules(config: &Config, settings: &ServiceSettings) -> Result<InstanceRules, String> {
     let mut secrets = BTreeMap::new();
     for (name, file) in &settings.secrets {
-        let text = std::fs::read_to_string(file).map_err(|error| {
+        let text = ringscrape_config::text::read_small(file).map_err(|error| {
             format!(
                 "cannot read secret {name:?} from {}: {error}",
                 file.display()

@@ -6,8 +6,9 @@
 mod list;
 mod prefilter;
 
-use super::{Discovered, FAILED_KEPT_MAX, FailedTarget, JobTargets, Outcome, populate};
-use crate::TargetGroup;
+use super::{Discovered, FAILED_KEPT_MAX, FailedTarget, JobTargets, Outcome};
+use crate::size::JobRoom;
+use crate::{TargetGroup, populate, populate_large};
 use ahash::{AHashMap, AHashSet};
 use list::ListCache;
 use ringscrape_cluster::TargetKey;
@@ -20,6 +21,9 @@ use std::sync::Arc;
 /// cluster would make gigabytes of JSON.
 const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
 
+/// Invalid targets are kept for display until their discovered labels have this many bytes.
+const FAILED_BYTES_MAX: usize = 4 << 20;
+
 /// The results of relabelling a job's discovered targets.
 #[derive(Debug, Default, Clone)]
 pub struct TargetCache {
@@ -31,6 +35,8 @@ pub struct TargetCache {
     /// Relabelling results for each `ObjectList` (a source's discovered objects, such as pods),
     /// keyed by its id.
     lists: AHashMap<u64, ListCache>,
+    /// The large targets for which the job had room.
+    large: AHashMap<Discovered, Outcome>,
 }
 
 /// The position reached in an incremental pass over the targets of some groups.
@@ -108,6 +114,7 @@ impl TargetCache {
             _ => {
                 self.outcomes.clear();
                 self.lists.clear();
+                self.large.clear();
                 Arc::new(without_sources(config))
             }
         };
@@ -142,6 +149,10 @@ impl TargetCache {
             config,
             dropped_max: dropped_max(usize::MAX),
             keys: AHashSet::with_capacity(before.len()),
+            room: JobRoom::new(config),
+            large_before: std::mem::take(&mut self.large),
+            large: AHashMap::new(),
+            failed_bytes: 0,
             result: JobTargets::default(),
         };
         self.outcomes.reserve(before.len());
@@ -177,8 +188,12 @@ impl TargetCache {
             result.dropped_count += dropped_count as u64;
         }
         let Collector {
-            keys, mut result, ..
+            keys,
+            large,
+            mut result,
+            ..
         } = collector;
+        self.large = large;
         result.target_limit_exceeded =
             config.target_limit > 0 && keys.len() as u64 > config.target_limit;
         result
@@ -187,9 +202,14 @@ impl TargetCache {
 
 /// Sorts one job's relabelling results into valid, duplicate, dropped and invalid targets.
 struct Collector<'a> {
-    config: &'a ScrapeConfig,
+    config: &'a Arc<ScrapeConfig>,
     dropped_max: usize,
     keys: AHashSet<TargetKey>,
+    room: JobRoom,
+    /// The large targets of the previous pass, and of this one.
+    large_before: AHashMap<Discovered, Outcome>,
+    large: AHashMap<Discovered, Outcome>,
+    failed_bytes: usize,
     result: JobTargets,
 }
 
@@ -214,15 +234,35 @@ impl Collector<'_> {
             }
             Outcome::Failed(reason) => {
                 result.failed_count += 1;
-                if result.failed.len() < FAILED_KEPT_MAX {
+                if result.failed.len() < FAILED_KEPT_MAX && self.failed_bytes < FAILED_BYTES_MAX {
+                    let discovered = discovered.labels(self.config);
+                    self.failed_bytes += discovered.byte_len();
                     result.failed.push(FailedTarget {
                         source: group.source.clone(),
-                        discovered: discovered.labels(self.config),
+                        discovered,
                         reason: reason.to_string(),
                     });
                 }
             }
+            Outcome::Large(added_bytes) => {
+                let outcome = self.large(discovered, *added_bytes);
+                self.add(group, discovered, &outcome);
+            }
         }
+    }
+
+    /// Builds a large target if the job has room for it. Those that are listed first get the room.
+    fn large(&mut self, discovered: &Discovered, added_bytes: usize) -> Outcome {
+        if let Some(listed_twice) = self.large.get(discovered) {
+            return listed_twice.clone();
+        }
+        if let Err(reason) = self.room.take(added_bytes) {
+            return Outcome::failed(&reason);
+        }
+        let known = self.large_before.remove(discovered);
+        let outcome = known.unwrap_or_else(|| populate_large(self.config, discovered));
+        self.large.insert(discovered.clone(), outcome.clone());
+        outcome
     }
 }
 

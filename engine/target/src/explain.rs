@@ -1,6 +1,6 @@
 //! Traces what each relabelling rule does to a discovered target.
 
-use crate::{Discovered, Outcome, TargetGroup, populate};
+use crate::{Discovered, Outcome, TargetGroup, populate, populate_large, size};
 use ringscrape_cluster::TargetKey;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
@@ -22,15 +22,21 @@ impl Discovered {
     /// Applies the rules in order and records each result, up to a rule that drops the target.
     pub fn steps(&self, config: &ScrapeConfig) -> Vec<Step> {
         let mut steps = Vec::new();
+        self.for_each_step(config, &mut |step| steps.push(step));
+        steps
+    }
+
+    /// Like [`Discovered::steps`], but keeps none: each has a copy of all labels.
+    #[doc(hidden)]
+    pub fn for_each_step(&self, config: &ScrapeConfig, take: &mut dyn FnMut(Step)) {
         let rules = &config.relabel_configs;
         rules.apply_observed(&mut self.builder(config), &mut |rule, labels, verdict| {
-            steps.push(Step {
+            take(Step {
                 rule: rule.clone(),
                 output: labels.to_labels(),
                 keeps: verdict == Verdict::Keep,
             });
         });
-        steps
     }
 
     /// The key that identifies the relabelled target and is shared by all its replicas, or `None`
@@ -39,11 +45,21 @@ impl Discovered {
     /// # Errors
     /// The relabelled target is invalid.
     pub fn key(&self, config: &Arc<ScrapeConfig>) -> Result<Option<TargetKey>, String> {
-        match populate(config, self) {
+        match populate_large(config, self) {
             Outcome::Target(target) => Ok(Some(target.common_key)),
             Outcome::Replicas(replicas) => Ok(Some(replicas[0].common_key)),
-            Outcome::Dropped => Ok(None),
+            Outcome::Dropped | Outcome::Large(_) => Ok(None),
             Outcome::Failed(reason) => Err(reason.to_string()),
+        }
+    }
+
+    /// Why a valid target is left out although it is no duplicate: its job makes it large, and has
+    /// no room for more of these. `None` if it is not large.
+    #[doc(hidden)]
+    pub fn lack_of_room(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
+        match populate(config, self) {
+            Outcome::Large(added_bytes) => Some(size::JobRoom::new(config).refusal(added_bytes)),
+            _ => None,
         }
     }
 }

@@ -5,8 +5,8 @@
 
 use crate::objects::ObjectList;
 use ahash::AHashSet;
-use ringscrape_config::text;
 use ringscrape_config::yaml::{self, At, Entry, Node, Value};
+use ringscrape_config::{GroupLabels, text};
 use ringscrape_model::labels::Labels;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use std::collections::BTreeMap;
@@ -217,6 +217,7 @@ fn finish(
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
+    let mut copies = GroupLabels::default();
     let groups = groups.into_iter().enumerate().map(|(index, group)| {
         let group = group.ok_or_else(|| format!("target group {index} is null"))?;
         let mut labels = group.labels.unwrap_or_default();
@@ -228,14 +229,16 @@ fn finish(
         labels.insert(extra.0.to_owned(), Some(extra.1.to_owned()));
         let targets = group.targets.into_iter().flatten();
         let targets: Vec<String> = targets.map(Option::unwrap_or_default).collect();
+        let labels = labels.into_iter();
+        let labels =
+            Labels::from_pairs(labels.map(|(name, value)| (name, value.unwrap_or_default())));
+        copies
+            .add(labels.byte_len(), targets.len())
+            .map_err(|error| format!("target group {index}: {error}"))?;
         Ok(Arc::new(TargetGroup {
             source: format!("{origin}:{index}"),
             targets: addresses(&targets),
-            labels: Labels::from_pairs(
-                labels
-                    .into_iter()
-                    .map(|(name, value)| (name, value.unwrap_or_default())),
-            ),
+            labels,
             objects: None,
         }))
     });

@@ -12,6 +12,7 @@ pub mod explain;
 pub mod groups;
 mod histograms;
 mod objects;
+mod size;
 #[cfg(test)]
 mod tests;
 mod url;
@@ -27,7 +28,8 @@ use ringscrape_cluster::member::{JobId, ZoneId};
 use ringscrape_cluster::{PlacementKey, Replica, Slots, TargetKey};
 use ringscrape_config::{KeyLabels, ScrapeConfig, ScrapeRules, format_duration, parse_duration_ms};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
-use ringscrape_model::relabel::Verdict;
+use ringscrape_model::relabel::{Limit, Verdict};
+use ringscrape_model::shown::shortened;
 use std::sync::Arc;
 
 /// A scrape target. It is immutable: changing its labels or settings creates a new target.
@@ -142,6 +144,9 @@ pub struct FailedTarget {
 /// Maximum number of invalid targets per job that are kept for display.
 pub const FAILED_KEPT_MAX: usize = 1000;
 
+/// The longest reason for which a target is invalid. It may quote a label, and each target has one.
+const REASON_BYTES_MAX: usize = 400;
+
 const ADDRESS: &str = "__address__";
 const INTERVAL: &str = "__scrape_interval__";
 const TIMEOUT: &str = "__scrape_timeout__";
@@ -171,17 +176,47 @@ enum Outcome {
     Dropped,
     /// The relabelled target is invalid, for this reason.
     Failed(Arc<String>),
+    /// The job adds this many bytes to the target, so it is kept only if the job has room for it.
+    Large(usize),
 }
 
-fn populate(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
-    let mut labels = discovered.builder(config);
-    if config.relabel_configs.apply(&mut labels) == Verdict::Drop {
-        return Outcome::Dropped;
+impl Outcome {
+    fn failed(reason: &str) -> Self {
+        Self::Failed(Arc::new(shortened(reason, REASON_BYTES_MAX).into_owned()))
     }
-    let target = match build(config, labels, discovered) {
+}
+
+/// Relabels a target, but does not keep a large one.
+fn populate(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
+    relabel(config, discovered, false)
+}
+
+/// Relabels a target. The outcome is never `Large`.
+fn populate_large(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
+    relabel(config, discovered, true)
+}
+
+fn relabel(config: &Arc<ScrapeConfig>, discovered: &Discovered, keeps_large: bool) -> Outcome {
+    let mut labels = discovered.builder(config);
+    let discovered_bytes = size::discovered_bytes(discovered, &labels);
+    let limit = Limit::of_target(&labels);
+    match config.relabel_configs.apply_within(&mut labels, limit) {
+        Ok(Verdict::Keep) => {}
+        Ok(Verdict::Drop) => return Outcome::Dropped,
+        Err(excess) => return Outcome::failed(&format!("`relabel_configs`: {excess}")),
+    }
+    let mut target = match build(config, labels, discovered) {
         Ok(target) => target,
-        Err(reason) => return Outcome::Failed(Arc::new(reason)),
+        Err(reason) => return Outcome::failed(&reason),
     };
+    if let Some(reason) = &mut target.blocked {
+        *reason = shortened(reason, REASON_BYTES_MAX).into_owned();
+    }
+    match size::added_bytes(&target, discovered_bytes) {
+        Ok(added @ 1..) if !keeps_large => return Outcome::Large(added),
+        Ok(_) => {}
+        Err(reason) => return Outcome::failed(&reason),
+    }
     if config.replica_label.is_empty() {
         return Outcome::Target(Arc::new(target));
     }

@@ -218,3 +218,34 @@ fn secrets_are_followed_and_a_refused_object_harms_no_other() {
     agent.expect_no_error();
     assert!(!agent.running.process.log().contains("sesame"));
 }
+
+#[test]
+fn a_monitor_whose_endpoints_multiply_text_is_refused() {
+    let api = ApiServer::start(&cluster());
+    api.state()
+        .put(&secret("shop", "big", &"x".repeat(1 << 20)));
+    let agent = Agent::start(&section(&api));
+    let with_secret = json!({"bearerTokenSecret": {"name": "big", "key": "token"}});
+    // One such expression is within the limit. An empty repetition compiles quickly.
+    let with_regex = |number| {
+        let regex = format!("{number}(?:{}){{0}}", r"\pL".repeat(1_500));
+        json!({"relabelings": [{"action": "drop", "regex": regex}]})
+    };
+    for (spec, error) in [
+        (
+            json!({"targetLabels": ["x".repeat(20_000)], "endpoints": vec![json!({"port": "p"}); 100]}),
+            "its endpoints each get a copy",
+        ),
+        (
+            json!({"endpoints": vec![with_secret; 40]}),
+            "its references stand for more",
+        ),
+        (
+            json!({"endpoints": [with_regex(1), with_regex(2)]}),
+            "need more than 64 MiB",
+        ),
+    ] {
+        api.state().put(&object("ServiceMonitor", "bad", spec));
+        agent.expect_error(error);
+    }
+}

@@ -35,7 +35,10 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
             print,
             agent: _,
         } => return check_configs(files, lint, *lint_fatal, *syntax_only, *print),
-        CheckCommand::WebConfig { file } => ringscrape_engine::check_web_config(file),
+        CheckCommand::WebConfig { file } => match ringscrape_engine::check_web_config(file) {
+            Ok(summary) => Ok(summary),
+            Err(problems) => return report_problems(&problems),
+        },
         CheckCommand::Metrics {
             openmetrics,
             extended,
@@ -55,14 +58,20 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
 fn report(result: Result<String, String>) -> ExitCode {
     match result {
         Ok(text) => {
-            eprintln!("ok: {text}");
+            say!("ok: {text}");
             ExitCode::SUCCESS
         }
         Err(text) => {
-            eprintln!("ringscrape: {text}");
+            say!("ringscrape: {text}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// Prints the text of a `ConfigError`, which has a line for each problem.
+fn report_problems(problems: &str) -> ExitCode {
+    crate::terminal::say_lines(&format!("ringscrape: {problems}"));
+    ExitCode::FAILURE
 }
 
 fn ask(address: &str, access: &crate::http::AccessArguments, path: &str) -> Result<String, String> {
@@ -87,7 +96,7 @@ fn check_configs(
             Ok(config) => config,
             Err(error) => {
                 // The alternate format lists every problem.
-                eprintln!("ringscrape: {error:#}");
+                report_problems(&format!("{error:#}"));
                 is_wrong = true;
                 continue;
             }
@@ -113,7 +122,7 @@ fn check_configs(
             notes.extend(problems);
         }
         if is_printed && let Err(cause) = print::print(file, &config) {
-            eprintln!("ringscrape: {cause}");
+            say!("ringscrape: {cause}");
             is_wrong = true;
             continue;
         }
@@ -131,13 +140,15 @@ fn check_configs(
                 ));
             }
         }
-        let notes: String = notes.iter().map(|note| format!("\nnote: {note}")).collect();
-        eprintln!(
-            "ok: {}: {} scrape configs, {} remote write endpoints{notes}",
+        say!(
+            "ok: {}: {} scrape configs, {} remote write endpoints",
             file.display(),
             config.scrape_configs.len(),
             config.remote_write.len()
         );
+        for note in notes {
+            say!("note: {note}");
+        }
     }
     match (is_wrong, has_findings && is_lint_fatal) {
         (true, _) => ExitCode::FAILURE,

@@ -3,7 +3,8 @@
 
 use crate::cluster::client::Client;
 use crate::http::{AccessArguments, Failure};
-use crate::text::{Text, print};
+use crate::terminal::print;
+use crate::text::Text;
 use clap::Args;
 use serde_json::Value;
 use std::process::ExitCode;
@@ -59,14 +60,14 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
         _ => print(&Vec::from_iter(targets.iter().map(explanation)).join("\n")),
     }
     if targets.is_empty() {
-        eprintln!(
+        say!(
             "ringscrape: discovery has found no such target; the page /service-discovery shows \
              the state of each source"
         );
         return Ok(ExitCode::FAILURE);
     }
     if data["hasMore"] == true {
-        eprintln!("ringscrape: more targets match; narrow the search or raise --limit");
+        say!("ringscrape: more targets match; narrow the search or raise --limit");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -32,7 +32,7 @@ pub(crate) fn run(command: &GenerateCommand, program: Command) -> ExitCode {
     };
     match result {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            eprintln!("ringscrape: cannot write to {place}: {error}");
+            say!("ringscrape: cannot write to {place}: {error}");
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,

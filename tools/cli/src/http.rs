@@ -39,7 +39,7 @@ impl Failure {
 
     /// Prints the failure and returns its exit code.
     pub(crate) fn report(self) -> ExitCode {
-        eprintln!("ringscrape: {self}");
+        say!("ringscrape: {self}");
         self.exit_code()
     }
 }
@@ -225,7 +225,7 @@ impl AccessArguments {
 /// # Errors
 /// The file cannot be read or is empty.
 fn read_secret(path: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(path)
+    let text = ringscrape_config::text::read_small(path)
         .map_err(|error| format!("cannot read password file {}: {error}", path.display()))?;
     let text = text.trim_end_matches(['\r', '\n']);
     match text.is_empty() {

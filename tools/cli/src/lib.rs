@@ -1,6 +1,11 @@
 //! The `ringscrape` command line: parses the arguments and runs the command.
 
 #![forbid(unsafe_code)]
+// Output goes through `terminal`, which escapes control characters.
+#![deny(clippy::print_stderr)]
+
+#[macro_use]
+mod terminal;
 
 mod check;
 mod cluster;
@@ -27,6 +32,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use http::Failure;
 use options::{Cli, Command, LoadCommand};
+use ringscrape_engine::RunError;
 use std::process::ExitCode;
 
 /// Parses the process's arguments and runs the chosen subcommand.
@@ -48,7 +54,8 @@ pub fn main() -> ExitCode {
                 .more_options(filtered.features, flags.values)
                 .and_then(|more| Ok((arguments.into_options(flags.given)?, more)))
                 .unwrap_or_else(|text| usage_error(ErrorKind::ArgumentConflict, text));
-            ringscrape_engine::run_with(options, more).map_or_else(fail, |()| ExitCode::SUCCESS)
+            ringscrape_engine::run_with(options, more)
+                .map_or_else(fail_to_run, |()| ExitCode::SUCCESS)
         }
         Command::Check { what } => check::check(&what),
         Command::Cluster(arguments) => cluster::run(&arguments).unwrap_or_else(Failure::report),
@@ -76,7 +83,18 @@ fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {
 }
 
 fn usage_error(kind: ErrorKind, text: String) -> ! {
-    Cli::command().error(kind, text).exit()
+    Cli::command()
+        .error(kind, ringscrape_model::shown::lines(&text))
+        .exit()
+}
+
+/// Prints why `run` has failed. A configuration's problems have a line each.
+fn fail_to_run(error: RunError) -> ExitCode {
+    if !matches!(error, RunError::Config(_) | RunError::WebConfig { .. }) {
+        return fail(error);
+    }
+    terminal::say_lines(&format!("ringscrape: {error}"));
+    ExitCode::FAILURE
 }
 
 /// Prints an error and its causes in one line.
@@ -89,6 +107,6 @@ fn fail(error: impl std::error::Error) -> ExitCode {
             text = format!("{text}: {cause}");
         }
     }
-    eprintln!("ringscrape: {text}");
+    say!("ringscrape: {text}");
     ExitCode::FAILURE
 }

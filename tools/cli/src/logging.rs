@@ -2,22 +2,43 @@
 
 use crate::logfmt::Logfmt;
 use crate::options::{LogFormat, LogLevel};
+use ringscrape_model::shown;
 use std::io::{self, IsTerminal, Write};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::prelude::*;
 
-/// Writes to standard error and ignores failures, such as a full disk.
-struct LossyStderr;
+/// Writes to standard error and ignores failures, such as a full disk. Each write is one event.
+struct LossyStderr {
+    /// Whether to escape the control characters that a format leaves, as JSON does with U+009B.
+    /// The human format cannot be escaped here, because it has colours.
+    escapes: bool,
+}
 
 impl Write for LossyStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let _ = io::stderr().write_all(line);
+        let _ = match self.escapes {
+            true => io::stderr().write_all(shown::lines(&String::from_utf8_lossy(line)).as_bytes()),
+            false => io::stderr().write_all(line),
+        };
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         let _ = io::stderr().flush();
         Ok(())
+    }
+}
+
+/// Formats the message and the fields of the human format, with control characters escaped.
+struct EscapedFields;
+
+impl FormatFields<'_> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut out: Writer<'_>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        out.write_str(&shown::line(&text))
     }
 }
 
@@ -38,12 +59,16 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
         ("hyper", LevelFilter::INFO),
         ("h2", LevelFilter::INFO),
     ]);
+    let escapes = !matches!(format, LogFormat::Human);
     let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
         .with_target(false)
-        .with_writer(|| LossyStderr);
+        .with_writer(move || LossyStderr { escapes });
     let lines = match format {
-        LogFormat::Human => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Human => lines
+            .fmt_fields(EscapedFields)
+            .with_ansi(io::stderr().is_terminal())
+            .boxed(),
         LogFormat::Logfmt => lines.event_format(Logfmt).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };

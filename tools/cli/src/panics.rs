@@ -1,7 +1,6 @@
 //! Makes every panic print its backtrace, because a crash in production may never repeat.
 
 use std::backtrace::Backtrace;
-use std::io::Write;
 
 /// Adds a backtrace to the usual panic message, unless the user has set `RUST_BACKTRACE`.
 pub(crate) fn print_backtraces() {
@@ -12,7 +11,7 @@ pub(crate) fn print_backtraces() {
         let thread = std::thread::current();
         let (name, backtrace) = (thread.name().unwrap_or("?"), Backtrace::force_capture());
         let text = format!("thread '{name}' {panic}\nstack backtrace:\n{backtrace}");
-        let _ = std::io::stderr().write_all(text.as_bytes());
+        crate::terminal::say_lines(text.trim_end());
     }));
 }
 

@@ -1,8 +1,8 @@
 //! Formats tables, times and sizes for a terminal.
 
-use std::io::Write;
+use ringscrape_model::shown;
 
-/// Text for a terminal. Control characters, which the terminal would obey, become spaces.
+/// Text for a terminal. Control characters, which the terminal would obey, are escaped.
 #[derive(Default)]
 pub(crate) struct Text(String);
 
@@ -14,10 +14,11 @@ impl Text {
         text.0
     }
 
-    /// Lets `writeln!` append to the text.
+    /// Lets `writeln!` append one line: each line feed but a final one is escaped.
     pub(crate) fn write_fmt(&mut self, arguments: std::fmt::Arguments<'_>) {
-        let is_unsafe = |c: char| c.is_control() && c != '\n';
-        self.0 += &arguments.to_string().replace(is_unsafe, " ");
+        let text = arguments.to_string();
+        let line = text.strip_suffix('\n').unwrap_or(&text);
+        self.0.extend([&*shown::line(line), &text[line.len()..]]);
     }
 
     /// Appends aligned columns. In `head`, commas separate the titles, and `>` aligns a column to
@@ -27,10 +28,10 @@ impl Text {
         let rows: Vec<Vec<String>> = [titles.collect()].into_iter().chain(rows).collect();
         let mut lines = vec![String::new(); rows.len()];
         for (column, title) in head.split(", ").enumerate() {
-            let length = |row: &Vec<String>| row[column].chars().count();
+            let length = |row: &Vec<String>| shown::line(&row[column]).chars().count();
             let width = rows.iter().map(length).max().unwrap_or(0);
             for (line, row) in lines.iter_mut().zip(&rows) {
-                let cell = row[column].replace('\n', " ");
+                let cell = shown::line(&row[column]).into_owned();
                 let padding = " ".repeat(width - length(row));
                 match title.starts_with('>') {
                     true => line.extend([&padding, &cell, "  "]),
@@ -44,13 +45,7 @@ impl Text {
     }
 }
 
-/// Writes to standard output. The reader may close the pipe early, as `head` does.
-pub(crate) fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
-}
-
-/// Writes to standard output and ignores errors, because the reader may close the pipe early, as
-/// `head` does.
+/// A number with its noun, such as `1 shard` or `2 shards`.
 pub(crate) fn count(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
@@ -101,6 +96,16 @@ pub(crate) fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_value_can_neither_begin_a_line_nor_shift_a_column() {
+        let value = "a\n\u{1b}";
+        let text = Text::of(|out| {
+            writeln!(out, "is {value}\n");
+            out.table("A, B", [vec![value.into(), "b".into()]].into_iter());
+        });
+        assert_eq!(text, "is a\\n\\u001b\\n\nA          B\na\\n\\u001b  b\n");
+    }
 
     #[test]
     fn sizes_have_one_decimal_and_a_unit() {

@@ -73,7 +73,7 @@ impl Access {
     /// # Errors
     /// The file cannot be read or has an invalid line.
     pub fn load(path: &Path) -> Result<Self, String> {
-        let text = std::fs::read_to_string(path)
+        let text = ringscrape_config::text::read_small(path)
             .map_err(|error| format!("cannot read the tokens file {}: {error}", path.display()))?;
         Self::parse(&text).map_err(|error| format!("tokens file {}: {error}", path.display()))
     }

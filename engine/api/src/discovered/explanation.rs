@@ -5,9 +5,15 @@ use crate::cluster::Fleet;
 use crate::json::labels_object;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::RuleConfig;
+use ringscrape_model::shown::shortened;
 use ringscrape_target::explain::Step;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+
+/// Once the labels of a target's steps have this many bytes, later steps show long values shortened
+/// to `SHORT_BYTES`. Otherwise the response would grow with rules times labels.
+const STEPS_BYTES_MAX: usize = 1 << 20;
+const SHORT_BYTES: usize = 100;
 
 /// The explanation of one target. Relabelling steps of a stored configuration reveal its contents,
 /// so they are omitted unless `shows_stored` is set.
@@ -22,12 +28,7 @@ pub(super) fn json(found: &Found<'_>, fleet: &Fleet, shows_stored: bool) -> Valu
         "discoveredLabels": labels_object(labels.iter()),
     });
     if shows_stored || found.job.stored_in.is_none() {
-        let steps = found.discovered.steps(config);
-        let inputs = std::iter::once(&labels).chain(steps.iter().map(|step| &step.output));
-        out["steps"] = inputs
-            .zip(&steps)
-            .map(|(input, one)| step(input, one))
-            .collect();
+        out["steps"] = steps(found, labels).into();
     }
     if let TargetState::Active(replicas) = found.state {
         out["url"] = json!(replicas[0].scrape_url);
@@ -47,21 +48,42 @@ pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
             format!("scraped by {}", Vec::from_iter(owners).join(" and "))
         }
         TargetState::Dropped => {
-            let steps = found.discovered.steps(&found.job.config);
-            let action = steps.last().map_or("", |step| step.rule.action.name());
-            format!("dropped by rule {} ({action})", steps.len())
+            let (mut number, mut action) = (0, "");
+            found
+                .discovered
+                .for_each_step(&found.job.config, &mut |step| {
+                    (number, action) = (number + 1, step.rule.action.name());
+                });
+            format!("dropped by rule {number} ({action})")
         }
         TargetState::Invalid(reason) => format!("invalid: {reason}"),
         TargetState::Duplicate => "a duplicate of a target with the same URL and labels".to_owned(),
     }
 }
 
-fn step(input: &Labels, step: &Step) -> Value {
+fn steps(found: &Found<'_>, mut input: Labels) -> Vec<Value> {
+    let (mut steps, mut bytes) = (Vec::new(), 0);
+    found
+        .discovered
+        .for_each_step(&found.job.config, &mut |one| {
+            bytes += one.output.byte_len();
+            steps.push(step(&input, &one, bytes > STEPS_BYTES_MAX));
+            input = one.output;
+        });
+    steps
+}
+
+fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
     let Step {
         rule,
         output,
         keeps,
     } = step;
+    let bytes_max = if shortens { SHORT_BYTES } else { usize::MAX };
+    let short = |text: &str| shortened(text, bytes_max).into_owned();
+    let object = |pairs: &mut dyn Iterator<Item = (&str, &str)>| {
+        Value::from_iter(pairs.map(|(name, value)| (short(name), short(value))))
+    };
     let names: BTreeSet<&str> = input
         .iter()
         .chain(output.iter())
@@ -69,7 +91,8 @@ fn step(input: &Labels, step: &Step) -> Value {
         .collect();
     let changes = names.into_iter().filter_map(|name| {
         let (before, after) = (input.get(name), output.get(name));
-        (before != after).then(|| json!({"name": name, "before": before, "after": after}))
+        (before != after)
+            .then(|| json!({"name": short(name), "before": short(before), "after": short(after)}))
     });
     // The actions `keepequal` and `dropequal` compare their input with the value of `target_label`,
     // so show that label too.
@@ -77,9 +100,9 @@ fn step(input: &Labels, step: &Step) -> Value {
     let read = rule.source_labels.iter().flatten().chain(compared);
     json!({
         "rule": rule_text(rule),
-        "read": labels_object(read.map(|name| (name.as_str(), input.get(name)))),
+        "read": object(&mut read.map(|name| (name.as_str(), input.get(name)))),
         "changes": Value::from_iter(changes),
-        "output": labels_object(output.iter()),
+        "output": object(&mut output.iter()),
         "keep": keeps,
     })
 }

@@ -121,7 +121,7 @@ impl Search {
             let Some(&job) = by_name.get(&first.scrape_config.job_name) else {
                 continue;
             };
-            originals.insert(first.common_key, &first.discovered);
+            originals.insert(first.common_key, Some(&first.discovered));
             if self.matches(job, &first.discovered, replicas)
                 && fills_page(job, first.discovered.clone(), TargetState::Active(replicas))
             {
@@ -137,10 +137,13 @@ impl Search {
                     continue;
                 }
                 let state = match discovered.key(&job.config) {
-                    Ok(Some(key)) if originals.get(&key) == Some(&&discovered) => {
-                        originals.remove(&key);
+                    Ok(Some(key)) if originals.get(&key) == Some(&Some(&discovered)) => {
+                        originals.insert(key, None);
                         continue;
                     }
+                    Ok(Some(key)) if !originals.contains_key(&key) => discovered
+                        .lack_of_room(&job.config)
+                        .map_or(TargetState::Duplicate, TargetState::Invalid),
                     Ok(Some(_)) => TargetState::Duplicate,
                     Ok(None) => TargetState::Dropped,
                     Err(reason) => TargetState::Invalid(reason),

@@ -30,7 +30,7 @@ fn inline(text: String) -> Option<Source> {
 
 pub(crate) async fn read_file(path: &std::path::Path) -> Result<String, String> {
     let owned = path.to_owned();
-    let text = task::blocking(move || std::fs::read_to_string(owned)).await;
+    let text = task::blocking(move || ringscrape_config::text::read_small(owned)).await;
     let text = text.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
     text.map_err(|cause| format!("cannot read {}: {cause}", path.display()))
 }

@@ -9,6 +9,8 @@ use serde_json::Map;
 
 /// The most endpoints per monitor, since each becomes a job with its own relabelling rules.
 const ENDPOINTS_MAX: usize = 100;
+/// The size limit of a monitor's other fields times its endpoints, since each job gets a copy.
+const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// Builds the jobs of `object`. `spec` is the output of `fields::convert`; `default_role` is the
 /// discovery role for ServiceMonitors that set none.
@@ -39,6 +41,13 @@ pub(super) fn of(
     let endpoints = endpoints.unwrap_or_default();
     if endpoints.items("").len() > ENDPOINTS_MAX {
         return Err(format!("it has more than {ENDPOINTS_MAX} endpoints"));
+    }
+    let shared_bytes: usize = spec.values().map(|value| value.to_string().len()).sum();
+    if shared_bytes * endpoints.items("").len().saturating_sub(1) > COPIED_BYTES_MAX {
+        return Err(format!(
+            "its endpoints each get a copy of the other fields, more than {COPIED_BYTES_MAX} \
+             bytes in all: shorten its selectors and lists of labels"
+        ));
     }
     // Ignore `selectorMechanism` and always select by relabelling: it finds the same targets, and
     // lets all monitors share watches.

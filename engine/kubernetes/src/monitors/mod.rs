@@ -15,6 +15,7 @@ use crate::scope::Scope;
 use fields::SpecError;
 use ringscrape_config::{Config, Global, ScrapeConfig};
 use ringscrape_discovery::prelude::*;
+use ringscrape_model::relabel::{STORED_REGEX_BYTES_MAX, with_regex_total_max};
 use secrets::Secrets;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -203,8 +204,9 @@ impl Translator {
     ) -> Result<Vec<Arc<ScrapeConfig>>, String> {
         let spec = spec.as_object().cloned().unwrap_or_default();
         let jobs = jobs::of(object, spec, self.source.text("service_discovery_role"))?;
-        jobs.into_iter()
-            .map(|job| settings::read(job, &self.source, defaults))
-            .collect()
+        let read = |job| settings::read(job, &self.source, defaults);
+        with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
+            jobs.into_iter().map(read).collect()
+        })
     }
 }

@@ -11,6 +11,9 @@ use ringscrape_discovery::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+/// The most bytes that the references of one object may stand for.
+const INSERTED_BYTES_MAX: usize = 32 << 20;
+
 pub(super) struct Secrets {
     client: ApiClient,
     refresh_interval: Duration,
@@ -57,15 +60,24 @@ impl Secrets {
         for (path, is_base64) in references {
             self.refresh(path, is_base64).await;
         }
+        let mut bytes = 0;
         fields::convert("", spec, &mut |resource, name, key| {
             let values = self.known[&path(namespace, resource, name)]
                 .values
                 .as_ref()
                 .map_err(SpecError::clone)?;
-            values
-                .get(key)
-                .cloned()
-                .ok_or_else(|| format!("{resource}/{name} has no key {key:?}").into())
+            let Some(value) = values.get(key) else {
+                return Err(format!("{resource}/{name} has no key {key:?}").into());
+            };
+            bytes += value.len();
+            match bytes > INSERTED_BYTES_MAX {
+                true => Err(format!(
+                    "with {resource}/{name}, its references stand for more than \
+                     {INSERTED_BYTES_MAX} bytes"
+                )
+                .into()),
+                false => Ok(value.clone()),
+            }
         })
     }
 

@@ -93,6 +93,12 @@ impl Labels {
         self.0.bytes.iter().filter(|byte| **byte == END).count() / 2
     }
 
+    /// The bytes of all names and values, and two more for each label.
+    #[doc(hidden)]
+    pub fn byte_len(&self) -> usize {
+        self.0.bytes.len()
+    }
+
     /// Whether there is no label.
     pub fn is_empty(&self) -> bool {
         self.0.bytes.is_empty()

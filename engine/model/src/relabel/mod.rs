@@ -5,17 +5,24 @@
 //! in which labels were set, which is random for discovered labels.
 
 mod case;
+mod expression;
+mod limit;
 mod re2;
 mod rule;
 mod template;
 #[cfg(test)]
 mod tests;
 
-pub use rule::with_regex_bytes_max;
+pub use expression::with_regex_bytes_max;
+#[doc(hidden)]
+pub use expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max};
+#[doc(hidden)]
+pub use limit::{Excess, Limit};
 pub use rule::{Action, RuleConfig};
 
 use crate::labels::LabelsBuilder;
 use crate::names::Validation;
+use limit::Room;
 use rule::Rule;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -71,32 +78,32 @@ impl Rules {
         configs: Vec<RuleConfig>,
         validation: Validation,
     ) -> Result<Self, RuleError> {
-        if configs.is_empty() {
-            return Ok(Self::default());
-        }
-        let mut hasher = std::hash::DefaultHasher::new();
-        configs.hash(&mut hasher);
         let rules = configs.into_iter().enumerate().map(|(index, config)| {
             Rule::new(config, validation).map_err(|cause| RuleError { index, cause })
         });
-        let inner = Inner {
-            hash: hasher.finish(),
-            rules: rules.collect::<Result<_, _>>()?,
-        };
-        Ok(Self {
-            inner: Some(Arc::new(inner)),
-        })
+        rules.collect::<Result<_, _>>().map(Self::of)
+    }
+
+    fn of(rules: Vec<Rule>) -> Self {
+        let mut hasher = std::hash::DefaultHasher::new();
+        rules.iter().for_each(|rule| rule.config.hash(&mut hasher));
+        let hash = hasher.finish();
+        Self {
+            inner: (!rules.is_empty()).then(|| Arc::new(Inner { hash, rules })),
+        }
+    }
+
+    /// Each rule by itself, without compiling it again.
+    #[doc(hidden)]
+    pub fn each(&self) -> impl Iterator<Item = Self> {
+        self.rules().iter().map(|rule| Self::of(vec![rule.clone()]))
     }
 
     /// Applies all rules in order, each seeing the result of the one before. After `Drop` the
-    /// labels are in an unspecified state.
+    /// labels are in an unspecified state. A rule that makes them larger than a target's may
+    /// become (see `docs/limits.md`) drops them too.
     pub fn apply(&self, labels: &mut LabelsBuilder) -> Verdict {
-        for rule in self.rules() {
-            if rule.apply(labels) == Verdict::Drop {
-                return Verdict::Drop;
-            }
-        }
-        Verdict::Keep
+        self.apply_observed(labels, &mut |_, _, _| {})
     }
 
     /// As [`Rules::apply`], and calls `observe` with each rule that ran and its result.
@@ -105,14 +112,42 @@ impl Rules {
         labels: &mut LabelsBuilder,
         observe: &mut dyn FnMut(&RuleConfig, &LabelsBuilder, Verdict),
     ) -> Verdict {
+        let limit = Limit::of_target(labels);
+        self.run(labels, limit, observe).unwrap_or(Verdict::Drop)
+    }
+
+    /// As [`Rules::apply`], within `limit`.
+    ///
+    /// # Errors
+    /// The labels outgrow `limit`. They are then in an unspecified state.
+    #[doc(hidden)]
+    pub fn apply_within(
+        &self,
+        labels: &mut LabelsBuilder,
+        limit: Limit,
+    ) -> Result<Verdict, Excess> {
+        self.run(labels, limit, &mut |_, _, _| {})
+    }
+
+    fn run(
+        &self,
+        labels: &mut LabelsBuilder,
+        limit: Limit,
+        observe: &mut dyn FnMut(&RuleConfig, &LabelsBuilder, Verdict),
+    ) -> Result<Verdict, Excess> {
+        if self.is_empty() {
+            return Ok(Verdict::Keep);
+        }
+        let mut room = Room::new(limit, self.rules().len(), labels)?;
         for rule in self.rules() {
-            let verdict = rule.apply(labels);
-            observe(&rule.config, labels, verdict);
-            if verdict == Verdict::Drop {
-                return Verdict::Drop;
+            room.rule += 1;
+            let verdict = rule.apply(labels, &mut room);
+            observe(&rule.config, labels, verdict.unwrap_or(Verdict::Drop));
+            if verdict != Ok(Verdict::Keep) {
+                return verdict;
             }
         }
-        Verdict::Keep
+        Ok(Verdict::Keep)
     }
 
     /// Whether a rule may read or copy the value of label `name`: as a source label, as the

@@ -19,7 +19,14 @@ pub(super) struct Translated {
     pub(super) pattern: String,
     /// Names of the capture groups; `[0]` is the whole match and never named.
     pub(super) group_names: Vec<Option<String>>,
+    /// How many Unicode classes and ranges of more than `NARROW_RANGE_MAX` characters it has.
+    pub(super) wide_classes: usize,
 }
+
+/// A wider range is costly where case is ignored, because each of its characters is looked up.
+const NARROW_RANGE_MAX: u32 = 1000;
+/// The most capture groups. Names are looked up among them one by one.
+const GROUPS_MAX: usize = 10_000;
 
 /// Largest count in `{n,m}`, as in RE2.
 const REPEAT_MAX: u32 = 1000;
@@ -40,6 +47,8 @@ pub(super) fn translate(source: &str) -> Result<Translated, String> {
         at: 0,
         out: String::with_capacity(source.len() + 16),
         group_names: vec![None],
+        wide_classes: 0,
+        last_posix_end: source.rfind(":]"),
         depth: 0,
         last: Last::Nothing,
     };
@@ -47,6 +56,7 @@ pub(super) fn translate(source: &str) -> Result<Translated, String> {
     Ok(Translated {
         pattern: translator.out,
         group_names: translator.group_names,
+        wide_classes: translator.wide_classes,
     })
 }
 
@@ -63,6 +73,9 @@ struct Translator<'a> {
     at: usize,
     out: String,
     group_names: Vec<Option<String>>,
+    wide_classes: usize,
+    /// The offset of the last `:]`, so that each `[:` after it needs no search.
+    last_posix_end: Option<usize>,
     depth: usize,
     last: Last,
 }
@@ -162,6 +175,9 @@ impl<'a> Translator<'a> {
     }
 
     fn begin_group(&mut self, text: &str) -> Result<(), String> {
+        if self.group_names.len() > GROUPS_MAX {
+            return Err(format!("{GROUPS_MAX} or more groups: write `(?:...)`"));
+        }
         self.depth += 1;
         self.out.push_str(text);
         self.last = Last::Nothing;
@@ -207,9 +223,12 @@ impl<'a> Translator<'a> {
     /// Parses what follows `{`. Returns the text `{n,m}` if it is a repetition, and otherwise
     /// consumes nothing.
     fn counts(&mut self) -> Result<Option<String>, String> {
-        let Some((inside, _)) = self.rest().split_once('}') else {
+        let is_inside = |next: char| next.is_ascii_digit() || next == ',';
+        let after = self.rest().trim_start_matches(is_inside);
+        if !after.starts_with('}') {
             return Ok(None);
-        };
+        }
+        let inside = &self.rest()[..self.rest().len() - after.len()];
         let (low, high) = match inside.split_once(',') {
             Some((low, high)) => (low, Some(high)),
             None => (inside, None),
@@ -294,6 +313,7 @@ impl<'a> Translator<'a> {
 
     /// Translates `\pN`, `\p{Name}` or `\p{^Name}`, starting at the `p` or `P`.
     fn unicode_class(&mut self) -> Result<String, String> {
+        self.wide_classes += 1;
         let mut negated = self.next() == Some('P');
         let name = if self.eat("{") {
             let Some((name, _)) = self.rest().split_once('}') else {
@@ -388,6 +408,7 @@ impl<'a> Translator<'a> {
             }
             first = false;
             if rest.starts_with("[:")
+                && self.last_posix_end > Some(self.at + 1)
                 && let Some((name, _)) = rest[2..].split_once(":]")
             {
                 if !POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(name)) {
@@ -421,6 +442,7 @@ impl<'a> Translator<'a> {
             if high < low {
                 return Err(format!("invalid character class range: {low}-{high}"));
             }
+            self.wide_classes += usize::from(high as u32 - low as u32 > NARROW_RANGE_MAX);
             let _ = write!(text, r"\x{{{:x}}}", low as u32);
             if high > low {
                 let _ = write!(text, r"-\x{{{:x}}}", high as u32);

@@ -4,13 +4,14 @@
 
 use super::Verdict;
 use super::case::{to_lower, to_upper};
-use super::re2;
+use super::expression::{self, Expression};
+use super::limit::{Excess, Room, label_size};
 use super::template::Template;
 use crate::labels::{LabelsBuilder, Value};
 use crate::names::{Validation, not_legacy};
 use md5::{Digest, Md5};
-use regex::{Regex, RegexBuilder};
-use std::cell::Cell;
+use regex_automata::util::captures::Captures;
+use std::sync::Arc;
 
 /// One entry of `relabel_configs`, `metric_relabel_configs` or `write_relabel_configs`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -48,22 +49,6 @@ impl Default for RuleConfig {
 const DEFAULT_SEPARATOR: &str = ";";
 const DEFAULT_REPLACEMENT: &str = "$1";
 const DEFAULT_REGEX: &str = "(.*)";
-
-/// The default limit on the compiled size of a regular expression.
-const REGEX_BYTES_MAX: usize = 64 << 20;
-
-thread_local! {
-    static REGEX_LIMIT: Cell<usize> = const { Cell::new(REGEX_BYTES_MAX) };
-}
-
-/// Runs `work` with the compiled size of regular expressions limited to `bytes_max` instead of the
-/// default.
-pub fn with_regex_bytes_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
-    let before = REGEX_LIMIT.replace(bytes_max);
-    let result = work();
-    REGEX_LIMIT.set(before);
-    result
-}
 
 /// What a rule does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -123,7 +108,7 @@ impl Action {
 }
 
 /// A rule ready to apply.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Rule {
     pub(super) config: RuleConfig,
     pub(super) validation: Validation,
@@ -133,11 +118,11 @@ pub(super) struct Rule {
 }
 
 /// What a rule's `regex` accepts.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Matcher {
     /// The default `(.*)`, which matches everything. Group 1 is the whole text.
     Everything,
-    Regex(Regex),
+    Regex(Arc<Expression>),
 }
 
 impl RuleConfig {
@@ -219,21 +204,19 @@ impl Rule {
     /// Validates and compiles a rule.
     ///
     /// # Errors
-    /// The rule is one that Prometheus also rejects, or its regex compiles to more than 64 MiB.
+    /// The rule is one that Prometheus also rejects, or its regex is too large.
     pub(super) fn new(config: RuleConfig, validation: Validation) -> Result<Self, String> {
         let source = config.regex.as_deref().unwrap_or(DEFAULT_REGEX);
-        let (matcher, group_names) = if source == DEFAULT_REGEX {
-            (Matcher::Everything, vec![None, None])
-        } else {
-            let failed = |cause: String| format!("cannot parse `regex` {source:?}: {cause}");
-            // As in Prometheus, the expression is wrapped in `^(?s:...)$` by string concatenation,
-            // so even the unbalanced `a)(b` is valid.
-            let translated = re2::translate(&format!("^(?s:{source})$")).map_err(failed)?;
-            let regex = RegexBuilder::new(&translated.pattern)
-                .size_limit(REGEX_LIMIT.get())
-                .build()
-                .map_err(|error| failed(error.to_string()))?;
-            (Matcher::Regex(regex), translated.group_names)
+        let matcher = match source {
+            DEFAULT_REGEX => Matcher::Everything,
+            _ => {
+                let has_groups = matches!(config.action, Action::Replace | Action::LabelMap);
+                Matcher::Regex(expression::compile(source, has_groups)?)
+            }
+        };
+        let group_names = match &matcher {
+            Matcher::Everything => &[None, None][..],
+            Matcher::Regex(expression) => &expression.group_names,
         };
         config.validate()?;
         if validation == Validation::Legacy {
@@ -241,9 +224,9 @@ impl Rule {
         }
         Ok(Self {
             validation,
+            target_label: Template::new(&config.target_label, group_names),
+            replacement: Template::new(&config.replacement, group_names),
             matcher,
-            target_label: Template::new(&config.target_label, &group_names),
-            replacement: Template::new(&config.replacement, &group_names),
             config,
         })
     }
@@ -263,115 +246,146 @@ impl Rule {
         }
     }
 
-    pub(super) fn apply(&self, labels: &mut LabelsBuilder) -> Verdict {
+    pub(super) fn apply(
+        &self,
+        labels: &mut LabelsBuilder,
+        room: &mut Room,
+    ) -> Result<Verdict, Excess> {
         let config = &self.config;
+        let target = &config.target_label;
+        let source = self.source(labels, room)?;
         match config.action {
-            Action::Keep if !self.matches(&self.source(labels)) => return Verdict::Drop,
-            Action::Drop if self.matches(&self.source(labels)) => return Verdict::Drop,
-            Action::Keep | Action::Drop => {}
-            Action::KeepEqual if labels.text(&config.target_label) != self.source(labels) => {
-                return Verdict::Drop;
-            }
-            Action::DropEqual if labels.text(&config.target_label) == self.source(labels) => {
-                return Verdict::Drop;
-            }
-            Action::KeepEqual | Action::DropEqual => {}
-            Action::Replace => self.replace(labels),
-            Action::Lowercase => {
-                labels.set_text(&config.target_label, &to_lower(&self.source(labels)));
-            }
-            Action::Uppercase => {
-                labels.set_text(&config.target_label, &to_upper(&self.source(labels)));
-            }
+            Action::Keep if !self.matches(&source) => return Ok(Verdict::Drop),
+            Action::Drop if self.matches(&source) => return Ok(Verdict::Drop),
+            Action::KeepEqual if labels.text(target) != source => return Ok(Verdict::Drop),
+            Action::DropEqual if labels.text(target) == source => return Ok(Verdict::Drop),
+            Action::Keep | Action::Drop | Action::KeepEqual | Action::DropEqual => {}
+            Action::Replace => self.replace(&source, labels, room)?,
+            Action::Lowercase => set(labels, target, to_lower(&source), room)?,
+            Action::Uppercase => set(labels, target, to_upper(&source), room)?,
             Action::HashMod => {
-                let bucket = hash(&self.source(labels)) % config.modulus.max(1);
-                labels.set_text(&config.target_label, &bucket.to_string());
+                let bucket = hash(&source) % config.modulus.max(1);
+                set(labels, target, bucket.to_string(), room)?;
             }
-            Action::LabelMap => self.map_names(labels),
+            Action::LabelMap => self.map_names(labels, room)?,
             Action::LabelDrop => labels.retain(|name| !self.matches(name)),
             Action::LabelKeep => labels.retain(|name| self.matches(name)),
         }
-        Verdict::Keep
+        Ok(Verdict::Keep)
     }
 
     /// The values of the source labels, joined.
-    fn source(&self, labels: &LabelsBuilder) -> String {
-        let mut joined = String::new();
-        for (index, name) in self.config.source_labels.iter().flatten().enumerate() {
-            if index > 0 {
-                joined.push_str(&self.config.separator);
-            }
-            joined.push_str(labels.text(name));
-        }
-        joined
+    fn source(&self, labels: &LabelsBuilder, room: &mut Room) -> Result<String, Excess> {
+        let names = match self.config.action {
+            // `labelmap` accepts `source_labels`, and ignores them.
+            Action::LabelMap => &[],
+            _ => self.config.source_labels.as_deref().unwrap_or_default(),
+        };
+        let separator = self.config.separator.as_str();
+        let parts = names.iter().flat_map(|name| [separator, labels.text(name)]);
+        room.join(parts.skip(1))
     }
 
     fn matches(&self, text: &str) -> bool {
         match &self.matcher {
             Matcher::Everything => true,
-            Matcher::Regex(regex) => regex.is_match(text),
+            Matcher::Regex(expression) => expression.regex.is_match(text),
         }
     }
 
-    /// The expanded target label and replacement, if the expression matches `text`.
-    fn expand(&self, text: &str) -> Option<(String, String)> {
-        match &self.matcher {
-            Matcher::Everything => Some((
-                self.target_label.expand(|_| text),
-                self.replacement.expand(|_| text),
-            )),
-            Matcher::Regex(regex) => {
-                let captures = regex.captures(text)?;
-                let group = |index| captures.get(index).map_or("", |found| found.as_str());
-                Some((
-                    self.target_label.expand(group),
-                    self.replacement.expand(group),
-                ))
+    fn replace(
+        &self,
+        source: &str,
+        labels: &mut LabelsBuilder,
+        room: &mut Room,
+    ) -> Result<(), Excess> {
+        let captures = match &self.matcher {
+            Matcher::Everything => None,
+            Matcher::Regex(expression) => {
+                let mut captures = expression.regex.create_captures();
+                expression.regex.captures(source, &mut captures);
+                if !captures.is_match() {
+                    return Ok(());
+                }
+                Some(captures)
             }
-        }
-    }
-
-    fn replace(&self, labels: &mut LabelsBuilder) {
+        };
+        let group = |index| match &captures {
+            Some(captures) => group_of(captures, index, source),
+            None => source,
+        };
+        let name = self.target_label.expand(group, room)?;
         // If the expanded `target_label` is not a valid name, the rule is skipped, as in
         // Prometheus.
-        if let Some((name, value)) = self.expand(&self.source(labels))
-            && self.validation.allows_label(&name)
-        {
-            labels.set_text(&name, &value);
+        if !self.validation.allows_label(&name) {
+            return Ok(());
         }
+        let value = self.replacement.expand(group, room)?;
+        set(labels, &name, value, room)
     }
 
     /// Replaces each match in `name`. Normally the only match is the whole name, but an expression
     /// such as `a)|(b` closes the group that anchors it and so can match a part.
-    fn replace_all(&self, name: &str) -> String {
-        match &self.matcher {
-            Matcher::Everything => self.replacement.expand(|_| name),
-            Matcher::Regex(regex) => {
-                let replace = |captures: &regex::Captures<'_>| {
-                    let group = |index| captures.get(index).map_or("", |found| found.as_str());
-                    self.replacement.expand(group)
-                };
-                regex.replace_all(name, replace).into_owned()
-            }
+    fn replace_all(&self, name: &str, room: &mut Room) -> Result<String, Excess> {
+        let Matcher::Regex(expression) = &self.matcher else {
+            return self.replacement.expand(|_| name, room);
+        };
+        let (mut replaced, mut at) = (String::new(), 0);
+        for captures in expression.regex.captures_iter(name) {
+            let Some(found) = captures.get_match() else {
+                continue;
+            };
+            let group = |index| group_of(&captures, index, name);
+            replaced += &name[at..found.start()];
+            replaced += &self.replacement.expand(group, room)?;
+            room.check_bytes(replaced.len())?;
+            at = found.end();
         }
+        Ok(replaced + &name[at..])
     }
 
     /// Applies `labelmap`. All matching labels are read before any is written.
-    fn map_names(&self, labels: &mut LabelsBuilder) {
+    fn map_names(&self, labels: &mut LabelsBuilder, room: &mut Room) -> Result<(), Excess> {
         let mut copies: Vec<(String, Value)> = Vec::new();
+        let mut bytes = 0;
         for (name, value) in labels.iter() {
             if self.matches(name) {
                 debug_assert!(
                     matches!(value, Value::Text(_)),
                     "BUG: labelmap copies {name}, whose value is a placeholder"
                 );
-                copies.push((self.replace_all(name), value.clone()));
+                let name = self.replace_all(name, room)?;
+                let size = label_size(&name, value);
+                bytes += size;
+                room.spend(size)?;
+                room.check_bytes(bytes)?;
+                room.check_count(labels.len() + copies.len() + 1)?;
+                copies.push((name, value.clone()));
             }
         }
         for (name, value) in copies {
             labels.set(&name, value);
         }
+        room.added(labels, bytes)
     }
+}
+
+fn set(
+    labels: &mut LabelsBuilder,
+    name: &str,
+    text: String,
+    room: &mut Room,
+) -> Result<(), Excess> {
+    let value = Value::Text(text);
+    let bytes = label_size(name, &value);
+    labels.set(name, value);
+    room.added(labels, bytes)
+}
+
+/// The part of `text` that a group matched, or `""` if the group did not take part in the match.
+fn group_of<'a>(captures: &Captures, index: usize, text: &'a str) -> &'a str {
+    let span = captures.get_group(index);
+    span.map_or("", |span| &text[span.range()])
 }
 
 /// The last 8 bytes of the MD5 sum, big-endian, so that `hashmod` splits targets exactly as in

@@ -4,6 +4,9 @@
 //! letters, digits and underscores, so `$1x` means `${1x}`. An unknown group expands to nothing.
 //! `$$` is a literal `$`, and so is a `$` that starts no reference.
 
+use super::limit::{Excess, Room};
+use regex_automata::meta::Regex;
+
 /// A compiled replacement.
 #[derive(Debug, Clone)]
 pub(super) struct Template {
@@ -51,15 +54,15 @@ impl Template {
 
     /// Expands the template. `group` returns the text of a capture group, or `""` if the group did
     /// not take part in the match.
-    pub(super) fn expand<'h>(&self, group: impl Fn(usize) -> &'h str) -> String {
-        let mut out = String::new();
-        for part in &self.parts {
-            out.push_str(match part {
-                Part::Text(text) => text,
-                Part::Group(index) => group(*index),
-            });
-        }
-        out
+    pub(super) fn expand<'a>(
+        &'a self,
+        group: impl Fn(usize) -> &'a str + Copy,
+        room: &mut Room,
+    ) -> Result<String, Excess> {
+        room.join(self.parts.iter().map(move |part| match part {
+            Part::Text(text) => text,
+            Part::Group(index) => group(*index),
+        }))
     }
 }
 
@@ -97,8 +100,8 @@ fn is_name_character(next: char) -> bool {
     if next.is_ascii() {
         return next.is_ascii_alphanumeric() || next == '_';
     }
-    static NAME: std::sync::LazyLock<regex::Regex> = std::sync::LazyLock::new(|| {
-        regex::Regex::new(r"^[\pL\p{Nd}]$").expect("BUG: a constant regex is invalid")
+    static NAME: std::sync::LazyLock<Regex> = std::sync::LazyLock::new(|| {
+        Regex::new(r"^[\pL\p{Nd}]$").expect("BUG: a constant regex is invalid")
     });
-    NAME.is_match(next.encode_utf8(&mut [0; 4]))
+    NAME.is_match(&*next.encode_utf8(&mut [0; 4]))
 }

@@ -360,7 +360,7 @@ fn expressions_mean_what_they_mean_in_re2() {
         ("(?i-)", "unsupported Perl syntax"),
         ("(?P<a>x)(?P<a>y)", "duplicate"),
         ("(?P<a-b>x)", "group name"),
-        (r"\p{Nope}", "regex"),
+        (r"\p{Nope}", "Unicode property not found"),
         (r"\pL{1000}{", ""),
     ] {
         let result = Rules::new(vec![replace("a", regex, "t", "y")]);

@@ -275,21 +275,36 @@ impl ShardQueue {
         now: Now,
     ) {
         let payload = self.take_payload(sequence);
-        self.stats.drop_samples(cause, payload.series.into());
+        self.report_dropped(cause, payload.series, now, || {
+            let series = labels_text(&payload.first_labels(), SHOWN_BYTES_MAX);
+            (series, answer_text(result))
+        });
+        self.end_payload(sequence);
+    }
+
+    /// Counts dropped samples, and gives a notice unless there was one for `cause` lately.
+    /// `describe` returns one of their series and the reason.
+    pub(super) fn report_dropped(
+        &mut self,
+        cause: DropCause,
+        samples: u32,
+        now: Now,
+        describe: impl FnOnce() -> (String, String),
+    ) {
+        self.stats.drop_samples(cause, samples.into());
         let (unreported, quiet_until_ms) = &mut self.given_up[cause as usize];
-        *unreported = unreported.saturating_add(payload.series);
+        *unreported = unreported.saturating_add(samples);
         if now.monotonic_ms >= *quiet_until_ms {
             *quiet_until_ms = now.monotonic_ms + GIVEN_UP_QUIET_MS;
             let samples = std::mem::take(unreported);
-            let series = labels_text(&payload.first_labels(), SHOWN_BYTES_MAX);
+            let (series, answer) = describe();
             self.notice(Notice::Dropped {
                 cause,
                 samples,
                 series,
-                answer: answer_text(result),
+                answer,
             });
         }
-        self.end_payload(sequence);
     }
 
     fn too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {

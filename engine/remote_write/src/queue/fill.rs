@@ -181,10 +181,11 @@ impl ShardQueue {
             self.open.full = self.open.samples >= samples_max
                 || self.open.request.raw_len() >= bytes_max.min(BATCH_BYTES_MAX);
         }
+        let mut relabelled = counts.relabel_dropped - left_out;
+        relabelled -= self.drop_oversized(scrape, &target, from..counts.end, relabelled, now);
         let stats = &mut self.stats;
         stats.histograms += u64::from(counts.histograms);
         stats.exemplars += u64::from(counts.exemplars);
-        let relabelled = counts.relabel_dropped - left_out;
         stats.drop_samples(DropCause::Relabelled, relabelled.into());
         let refused = left_out.saturating_sub(asked);
         stats.drop_samples(DropCause::Refused, refused.into());
@@ -198,6 +199,30 @@ impl ShardQueue {
             self.read_slice = counts.end;
         }
         to - from
+    }
+
+    /// Counts and reports those of the `relabelled` samples that no rule dropped, but that the
+    /// rules made too large. Returns their number.
+    fn drop_oversized(
+        &mut self,
+        scrape: &Scrape,
+        target: &KnownTarget,
+        range: Range<u32>,
+        relabelled: u32,
+        now: Now,
+    ) -> u32 {
+        let oversized = &mut self.deriver.oversized;
+        let Some((samples, first)) = oversized.count(scrape, target.shape, range) else {
+            return 0;
+        };
+        let samples = samples.min(relabelled);
+        if samples > 0 {
+            self.report_dropped(DropCause::TooLarge, samples, now, || {
+                let answer = format!("not sent: `write_relabel_configs`: {}", first.excess);
+                (first.series.clone(), answer)
+            });
+        }
+        samples
     }
 
     /// Queues a separate batch (a probe) with those of the record's previously refused series that

@@ -16,7 +16,7 @@ use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
 use ringscrape_model::labels::{LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
-use ringscrape_model::relabel::{Rules, Verdict};
+use ringscrape_model::relabel::{Limit, Rules, Verdict};
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Id, next_id};
 use std::cell::RefCell;
@@ -224,7 +224,11 @@ impl Derivation {
         } else {
             self.merge(labels);
         }
-        if self.rules.metric_relabel_configs.apply(labels) == Verdict::Drop || labels.is_empty() {
+        let rules = &self.rules.metric_relabel_configs;
+        let verdict = rules.apply_within(labels, Limit::of_series(series.len()));
+        let verdict = verdict
+            .map_err(|excess| Reject::LabelLimit(format!("`metric_relabel_configs`: {excess}")))?;
+        if verdict == Verdict::Drop || labels.is_empty() {
             return Ok(false);
         }
         if labels.get("__name__").is_none() {

@@ -4,7 +4,7 @@
 use crate::META_PREFIX;
 use crate::objects::{LabelWriter, Object};
 use ringscrape_model::labels::LabelsBuilder;
-use ringscrape_model::relabel::{Action, RuleConfig, Rules, Verdict};
+use ringscrape_model::relabel::{Action, Limit, RuleConfig, Rules, Verdict};
 
 /// The `keep` and `drop` rules that read only `__meta_*` labels, before any rule can have changed
 /// those. Each is stored with its source labels.
@@ -15,14 +15,15 @@ impl Prefilter {
     pub(super) fn new(rules: &Rules) -> Self {
         let leading = rules
             .configs()
-            .take_while(|rule| !may_change_meta_labels(rule));
-        let filters = leading.filter_map(|rule| {
+            .zip(rules.each())
+            .take_while(|(rule, _)| !may_change_meta_labels(rule));
+        let filters = leading.filter_map(|(rule, compiled)| {
             let sources = rule.source_labels.clone()?;
             let reads_meta = sources.iter().all(|name| name.starts_with(META_PREFIX));
             if !reads_meta || !matches!(rule.action, Action::Keep | Action::Drop) {
                 return None;
             }
-            Some((sources, Rules::new(vec![rule.clone()]).ok()?))
+            Some((sources, compiled))
         });
         Self(filters.collect())
     }
@@ -34,7 +35,9 @@ impl Prefilter {
             let is_kept = |target: &usize| {
                 let mut labels = LabelsBuilder::new();
                 object.write_labels(*target, &mut LabelWriter::new(&mut labels, Some(sources)));
-                rule.apply(&mut labels) == Verdict::Keep
+                // If the limit is passed, leave it to the full relabelling to report that.
+                let limit = Limit::of_target(&labels);
+                rule.apply_within(&mut labels, limit) != Ok(Verdict::Drop)
             };
             if !sources.iter().all(|name| object.is_common(name)) {
                 targets.retain(is_kept);

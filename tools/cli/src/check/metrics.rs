@@ -2,9 +2,13 @@
 
 use super::families::{Families, Family};
 use super::{EXIT_LINT, report, style};
+use ringscrape_config::text::read_to_end;
 use ringscrape_engine::parse::Dialect;
-use std::io::{Read, Write};
+use ringscrape_model::shown;
 use std::process::ExitCode;
+
+/// The most that is read, so that an endless input ends in an error.
+const BODY_BYTES_MAX: u64 = 1 << 30;
 
 /// Checks the exposition on standard input and returns the exit code.
 pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> ExitCode {
@@ -12,10 +16,10 @@ pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> Exi
         true => Dialect::OpenMetrics,
         false => Dialect::Text,
     };
-    let mut body = Vec::new();
-    if let Err(error) = std::io::stdin().lock().read_to_end(&mut body) {
-        return report(Err(format!("cannot read standard input: {error}")));
-    }
+    let body = match read_to_end(std::io::stdin().lock(), BODY_BYTES_MAX) {
+        Ok(body) => body,
+        Err(error) => return report(Err(format!("cannot read standard input: {error}"))),
+    };
     let families = match Families::read(dialect, &body, lints || is_extended) {
         Ok(families) => families,
         Err(error) => return report(Err(error)),
@@ -23,14 +27,13 @@ pub(super) fn check(is_openmetrics: bool, lints: bool, is_extended: bool) -> Exi
     let mut has_findings = false;
     for (name, family) in families.iter().filter(|_| lints) {
         for finding in style::findings(name, family) {
-            // A closed pipe does not change the exit code.
-            let _ = writeln!(std::io::stderr(), "{name} {finding}");
+            say!("{name} {finding}");
             has_findings = true;
         }
     }
     let total = families.iter().map(|(_, family)| family.samples).sum();
     if is_extended {
-        crate::text::print(&cardinalities(families, total));
+        crate::terminal::print(&cardinalities(families, total));
     }
     match has_findings {
         true => ExitCode::from(EXIT_LINT),
@@ -44,6 +47,7 @@ fn cardinalities(mut families: Vec<(String, Family)>, total: u64) -> String {
     let mut rows = vec![["Metric", "Cardinality", "Percentage"].map(str::to_owned)];
     for (name, Family { samples, .. }) in families {
         let share = 100.0 * samples as f64 / total as f64;
+        let name = shown::line(&name).into_owned();
         rows.push([name, samples.to_string(), format!("{share:.2}%")]);
     }
     rows.push(["Total".to_owned(), total.to_string(), "100%".to_owned()]);

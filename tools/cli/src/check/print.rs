@@ -1,9 +1,9 @@
 //! `check config --print`: prints a configuration and its `scrape_config_files` with secrets
 //! hidden.
 
+use ringscrape_config::text;
 use ringscrape_engine::api::configs::without_secrets;
-use ringscrape_engine::config::{Config, files_matching, text};
-use std::io::Write;
+use ringscrape_engine::config::{Config, files_matching};
 use std::path::Path;
 
 /// Writes one YAML document per file to standard output.
@@ -13,10 +13,9 @@ pub(super) fn print(file: &Path, config: &Config) -> Result<(), String> {
         .iter()
         .flat_map(|pattern| files_matching(pattern));
     for path in std::iter::once(file.to_owned()).chain(more) {
-        let bytes = std::fs::read(&path).map_err(|error| error.to_string());
-        let shown = bytes.and_then(|bytes| without_secrets(&text::decode(&bytes)?));
+        let shown = text::read(&path).and_then(|text| without_secrets(&text));
         let shown = shown.map_err(|cause| format!("{}: {cause}", path.display()))?;
-        write!(std::io::stdout(), "--- # {path:?}\n{shown}")
+        crate::terminal::write(&format!("--- # {path:?}\n{shown}"))
             .map_err(|error| format!("cannot write: {error}"))?;
     }
     Ok(())

@@ -7,22 +7,29 @@ use ringscrape_engine::labels::{Labels, LabelsBuilder};
 use ringscrape_engine::relabel::{Rules, Verdict};
 use ringscrape_engine::target::JobTargets;
 use serde_json::{Map, Value, json};
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Prints the targets to standard output and any errors to standard error.
 pub(super) fn check(file: &Path, job: Option<&str>, timeout: Duration) -> ExitCode {
-    let written = discover(file, job, timeout).and_then(|list| {
-        writeln!(std::io::stdout(), "{:#}", Value::Array(list))
+    let config = match Config::load(file) {
+        Ok(config) => config,
+        Err(error) => return super::report_problems(&error.to_string()),
+    };
+    let written = discover(file, &config, job, timeout).and_then(|list| {
+        crate::terminal::write(&format!("{:#}\n", Value::Array(list)))
             .map_err(|error| format!("cannot write: {error}"))
     });
     written.map_or_else(|error| super::report(Err(error)), |()| ExitCode::SUCCESS)
 }
 
-fn discover(file: &Path, name: Option<&str>, timeout: Duration) -> Result<Vec<Value>, String> {
-    let config = Config::load(file).map_err(|error| error.to_string())?;
+fn discover(
+    file: &Path,
+    config: &Config,
+    name: Option<&str>,
+    timeout: Duration,
+) -> Result<Vec<Value>, String> {
     let mut jobs = config.scrape_configs.clone();
     if let Some(name) = name {
         jobs.retain(|job| job.job_name == name);
@@ -44,7 +51,7 @@ fn discover(file: &Path, name: Option<&str>, timeout: Duration) -> Result<Vec<Va
             State::Failing => source.last_error,
         };
         let (kind, jobs) = (source.kind, source.jobs.join(", "));
-        eprintln!(
+        say!(
             "ringscrape: {kind}_sd_configs ({}) of job {jobs}: {cause}",
             source.description
         );
@@ -59,7 +66,7 @@ fn discover(file: &Path, name: Option<&str>, timeout: Duration) -> Result<Vec<Va
 fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {
     if found.duplicate_count > 0 {
         let count = found.duplicate_count;
-        eprintln!(
+        say!(
             "ringscrape: job {}: {count} targets duplicate another target's labels and URL",
             job.job_name
         );
@@ -69,12 +76,7 @@ fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {
     for target in &found.targets {
         list.push(of_target(&target.discovered_labels(), &target.labels));
     }
-    let validation = job.relabel_configs.validation();
-    let single_rules: Vec<Rules> = job
-        .relabel_configs
-        .configs()
-        .map(|rule| Rules::with_validation(vec![rule.clone()], validation).unwrap_or_default())
-        .collect();
+    let single_rules: Vec<Rules> = job.relabel_configs.each().collect();
     for dropped in &found.dropped {
         let before = dropped.labels(job);
         let mut one = of_target(&before, &Labels::default());

@@ -4,7 +4,7 @@ pub(crate) mod client;
 mod render;
 
 use crate::http::{AccessArguments, Failure};
-use crate::text::{self, Text};
+use crate::text::Text;
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use ringscrape_engine::FitnessView;
@@ -149,8 +149,8 @@ enum TargetState {
 pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
     let client = Client::new(&arguments.address, &arguments.access)?;
     let print = |data: &Value, render: &dyn Fn(&mut Text)| match arguments.output {
-        OutputFormat::Table => text::print(&Text::of(render)),
-        OutputFormat::Json => text::print(&format!("{data:#}\n")),
+        OutputFormat::Table => crate::terminal::print(&Text::of(render)),
+        OutputFormat::Json => crate::terminal::print(&format!("{data:#}\n")),
     };
     match &arguments.command {
         ClusterCommand::Status { check, no_rates } => {

@@ -39,9 +39,11 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
         0 => String::new(),
         count => format!(", {count} of them scraped by nobody"),
     };
-    writeln!(out, "\n{} targets{unowned}", view.targets);
+    writeln!(out);
+    writeln!(out, "{} targets{unowned}", view.targets);
     if !view.moves.is_empty() {
-        writeln!(out, "\nchanges in the last hour:");
+        writeln!(out);
+        writeln!(out, "changes in the last hour:");
         let rows = view.moves.iter().map(|one| {
             let flows: Vec<String> = (one.flows.iter())
                 .map(|flow| {
@@ -179,7 +181,8 @@ pub(super) fn owners(out: &mut Text, view: &OwnersView) {
     }
     let more = view.matched.saturating_sub(view.owners.len() as u64);
     if more > 0 {
-        writeln!(out, "\n{more} more targets match; be more specific");
+        writeln!(out);
+        writeln!(out, "{more} more targets match; be more specific");
     }
 }
 
@@ -214,9 +217,10 @@ fn owner(out: &mut Text, view: &OwnersView, one: &OwnerView) {
 pub(super) fn what_if(out: &mut Text, view: &WhatIfView) {
     writeln!(
         out,
-        "if {} left, {} of {} targets would move, and {} would not be scraped\n",
+        "if {} left, {} of {} targets would move, and {} would not be scraped",
         view.leave, view.moved, view.targets, view.unowned
     );
+    writeln!(out);
     let rows = view.nodes.iter().map(|node| {
         vec![
             node.name.clone(),
@@ -261,9 +265,10 @@ pub(super) fn targets(out: &mut Text, view: &TargetsView) {
     out.table("JOB, OWNER, HEALTH, LAST SCRAPE, URL, ERROR", rows);
     let last = view.offset + view.targets.len() as u64;
     let first = last.min(view.offset.saturating_add(1));
+    writeln!(out);
     writeln!(
         out,
-        "\n{first} to {last} of {} ({} in all)",
+        "{first} to {last} of {} ({} in all)",
         view.matched, view.total
     );
     warnings(out, &view.warnings);

@@ -94,7 +94,7 @@ impl Client {
 }
 
 fn read_token(path: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(path)
+    let text = ringscrape_config::text::read_small(path)
         .map_err(|error| format!("cannot read the token {}: {error}", path.display()))?;
     let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -35,7 +35,7 @@ pub(super) fn read(directory: &Path) -> Result<BTreeMap<String, String>, String>
             ));
             continue;
         }
-        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
+        let text = ringscrape_config::text::read_small(&path).map_err(|error| error.to_string());
         let text = text.and_then(|text| check_syntax(&text).map(|()| text));
         match text {
             Ok(text) => drop(found.insert(name.to_owned(), (path, text))),

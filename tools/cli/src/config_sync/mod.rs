@@ -100,13 +100,12 @@ pub(crate) fn run(arguments: &ConfigSyncArguments) -> ExitCode {
         failure.exit_code()
     });
     let is_coloured = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let text = match arguments.output {
-        OutputFormat::Text => report.text(is_coloured),
-        OutputFormat::Json => report.json(),
-    };
-    crate::text::print(&text);
+    match arguments.output {
+        OutputFormat::Text => crate::terminal::print_coloured(&report.text(is_coloured)),
+        OutputFormat::Json => crate::terminal::print(&report.json()),
+    }
     if let (Some(error), OutputFormat::Text) = (&report.error, arguments.output) {
-        eprintln!("ringscrape: {error}");
+        say!("ringscrape: {error}");
     }
     code
 }
@@ -157,6 +156,6 @@ fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<E
 /// Shows progress on a terminal.
 fn progress(text: &str) {
     if std::io::stderr().is_terminal() {
-        eprintln!("{text} ...");
+        say!("{text} ...");
     }
 }

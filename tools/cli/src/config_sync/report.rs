@@ -57,6 +57,7 @@ impl Report {
     pub(super) fn text(&self, is_coloured: bool) -> String {
         let mut text = String::new();
         let mut line = |colour: &str, words: &str| {
+            let words = ringscrape_model::shown::line(words);
             match is_coloured && !colour.is_empty() {
                 true => text.push_str(&format!("{colour}{words}{PLAIN}\n")),
                 false => text.push_str(&format!("{words}\n")),

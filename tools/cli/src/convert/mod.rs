@@ -11,9 +11,9 @@ mod vmagent;
 
 use clap::Subcommand;
 use report::Report;
+use ringscrape_config::text;
 use ringscrape_engine::api::configs::yaml_text;
-use ringscrape_engine::config::{Config, text};
-use std::io::Write;
+use ringscrape_engine::config::Config;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tree::Mapping;
@@ -43,22 +43,23 @@ pub(crate) fn run(command: &ConvertCommand) -> ExitCode {
     let mut report = Report::default();
     let printed = convert(command, &mut report).and_then(|config| {
         let text = report.header() + &yaml_text(&config.into_node());
-        let written = std::io::stdout().write_all(text.as_bytes());
+        let written = crate::terminal::write(&text);
         written.map_err(|error| format!("cannot write: {error}"))?;
         Ok(text)
     });
     let text = match printed {
         Ok(text) => text,
         Err(error) => {
-            eprintln!("ringscrape: {error}");
+            say!("ringscrape: {error}");
             return ExitCode::FAILURE;
         }
     };
     for note in report.notes() {
-        eprintln!("{note}");
+        say!("{note}");
     }
     if let Err(problems) = Config::parse(Path::new("output"), &text, &|_| None) {
-        eprintln!("edit these lines, or the file will be refused:\n{problems:#}");
+        say!("edit these lines, or the file will be refused:");
+        crate::terminal::say_lines(&format!("{problems:#}"));
         return ExitCode::from(INCOMPLETE);
     }
     match report.is_complete() {
@@ -75,7 +76,5 @@ fn convert(command: &ConvertCommand, report: &mut Report) -> Result<Mapping, Str
 }
 
 fn read_file(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string());
-    let decoded = bytes.and_then(|bytes| text::decode(&bytes));
-    decoded.map_err(|reason| format!("cannot read {}: {reason}", path.display()))
+    text::read(path).map_err(|reason| format!("cannot read {}: {reason}", path.display()))
 }

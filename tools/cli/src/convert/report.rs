@@ -58,7 +58,7 @@ impl Report {
         ));
         notes
             .iter()
-            .map(|note| note.replace(char::is_control, " "))
+            .map(|note| ringscrape_model::shown::line(note).into_owned())
             .collect()
     }
 

@@ -64,7 +64,7 @@ struct Sample<'a> {
 pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8, Failure> {
     let directory = Directory::open(&arguments.dir)?;
     if let Some(notice) = directory.notice() {
-        eprintln!("{notice}");
+        say!("{notice}");
     }
     let mut wanted = arguments.labels.clone();
     for (name, value) in [
@@ -110,7 +110,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
                         continue;
                     }
                     if printed == limit {
-                        eprintln!("stopped after {printed} samples: see --limit");
+                        say!("stopped after {printed} samples: see --limit");
                         return Ok(0);
                     }
                     printed += 1;
@@ -118,7 +118,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
                         OutputFormat::Table => text(&sample),
                         OutputFormat::Json => object(&sample, name, entry.position),
                     };
-                    if writeln!(out, "{line}").is_err() {
+                    if writeln!(out, "{}", ringscrape_model::shown::line(&line)).is_err() {
                         // The program that reads the output, such as `head`, has closed the pipe.
                         return Ok(0);
                     }
@@ -131,7 +131,7 @@ pub(super) fn run(arguments: &DumpArguments, format: OutputFormat) -> Result<u8,
         return Ok(EXIT_UNREADABLE);
     }
     if skipped > 0 && directory.in_use_by.is_none() {
-        eprintln!("skipped {skipped} damaged byte ranges: see `ringscrape wal verify`");
+        say!("skipped {skipped} damaged byte ranges: see `ringscrape wal verify`");
     }
     Ok(0)
 }

@@ -158,28 +158,28 @@ impl Supply for Import {
             match notice {
                 Notice::Retrying { answer } if !self.is_retrying => {
                     self.is_retrying = true;
-                    eprintln!("the receiver is unavailable, retrying: {answer}");
+                    say!("the receiver is unavailable, retrying: {answer}");
                 }
                 Notice::Retrying { .. } => {}
                 Notice::Recovered => self.is_retrying = false,
-                Notice::ConfigFault { code, reason } => eprintln!(
+                Notice::ConfigFault { code, reason } => say!(
                     "the receiver refuses our requests with {code}, trying again every 30 s: \
                      {reason}"
                 ),
                 Notice::FellBack { answer } => {
-                    eprintln!("the receiver does not take remote write 2.0, sending 1.0: {answer}");
+                    say!("the receiver does not take remote write 2.0, sending 1.0: {answer}");
                 }
                 Notice::NotWritten {
                     samples,
                     of,
                     answer,
-                } => eprintln!("the receiver has not written {samples} of {of} samples: {answer}"),
+                } => say!("the receiver has not written {samples} of {of} samples: {answer}"),
                 Notice::Dropped {
                     cause,
                     samples,
                     series,
                     answer,
-                } => eprintln!(
+                } => say!(
                     "{samples} samples dropped ({}), including one of {series}: {answer}",
                     cause.name()
                 ),
@@ -193,9 +193,7 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
     let endpoints = endpoints(arguments)?;
     let in_use_by = lock_holder(&arguments.dir).or_else(|| process_using(&arguments.dir));
     if let Some(id) = in_use_by {
-        eprintln!(
-            "process {id} is still writing this log: samples that it adds later are not sent"
-        );
+        say!("process {id} is still writing this log: samples that it adds later are not sent");
     }
     let mut view = ImportView {
         directory: arguments.dir.display().to_string(),

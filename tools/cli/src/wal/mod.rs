@@ -12,7 +12,7 @@ mod send;
 mod stats;
 mod verify;
 
-use crate::text::{self, Text};
+use crate::text::Text;
 use clap::{Args, Subcommand, ValueEnum};
 use ringscrape_wal::error::ReadError;
 use serde::Serialize;
@@ -146,14 +146,14 @@ pub(crate) fn run(arguments: &WalArguments) -> ExitCode {
     match done {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            eprintln!("ringscrape: {failure}");
+            say!("ringscrape: {failure}");
             ExitCode::from(EXIT_UNREADABLE)
         }
     }
 }
 
 fn print<T: Serialize>(format: OutputFormat, view: &T, render: impl FnOnce(&mut Text, &T)) {
-    text::print(&match format {
+    crate::terminal::print(&match format {
         OutputFormat::Table => Text::of(|out| render(out, view)),
         OutputFormat::Json => {
             serde_json::to_string_pretty(view).expect("BUG: the output is not valid JSON") + "\n"

@@ -34,6 +34,7 @@ impl Progress {
         if self.is_terminal && since >= DRAW_INTERVAL {
             self.drawn = Some(Instant::now());
             let line = line(self.bytes_done, self.bytes_total, self.started.elapsed());
+            let about = ringscrape_model::shown::line(about);
             // Ignore write errors: failing to show progress must not stop the command.
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K{line}, {about}");
         }

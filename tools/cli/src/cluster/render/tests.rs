@@ -73,11 +73,11 @@ cluster blue, founded 2h1m ago, as a sees it
 ! nobody scrapes 2 targets
 ! job node differs or is missing on b: those nodes do not scrape it
 
-NODE  STATE          RING  TARGETS  SAMPLES/S  WEIGHT  ZONE     HEARD      CLOCK   \
+NODE  STATE          RING  TARGETS  SAMPLES/S  WEIGHT  ZONE          HEARD      CLOCK   \
          NEXT CHANGE                    ADDRESS
-a *   participant  50.0 %     1500     123457       1  -        -          -       \
+a *   participant  50.0 %     1500     123457       1  -             -          -       \
          -                              10.0.0.1:9095
-b     dead         50.0 %     1500          -       1  eu [31m  250ms ago  -12 ms  \
+b     dead         50.0 %     1500          -       1  eu\\u001b[31m  250ms ago  -12 ms  \
          leave in 3.2s, not agreed yet  10.0.0.1:9095
 
 3000 targets, 2 of them scraped by nobody
@@ -195,7 +195,7 @@ fn a_page_of_targets() {
     };
     let expected = "\
 JOB   OWNER  HEALTH  LAST SCRAPE  URL        ERROR
-node  a      down    1.5s ago     http://a/  refused really
+node  a      down    1.5s ago     http://a/  refused\\nreally
 node  a      -       -            http://b/
 
 4 to 5 of 5 (9 in all)

@@ -1,0 +1,44 @@
+//! Collects the problems of one document, up to a limit: aliases can repeat a mistake very often.
+
+use super::error::Problem;
+use super::yaml::At;
+use ringscrape_model::shown::shortened;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+/// The most problems that are kept.
+const KEPT_MAX: usize = 1_000;
+/// The longest message. Only one that quotes a huge value is longer.
+const MESSAGE_BYTES_MAX: usize = 4 << 10;
+
+/// The problems of one document.
+#[derive(Default)]
+pub(crate) struct Problems {
+    kept: RefCell<BTreeSet<Problem>>,
+    count: Cell<usize>,
+}
+
+impl Problems {
+    pub(crate) fn add(&self, at: At, message: impl Display) {
+        self.count.set(self.count.get() + 1);
+        let mut kept = self.kept.borrow_mut();
+        let message = match kept.len() {
+            ..KEPT_MAX => shortened(&message.to_string(), MESSAGE_BYTES_MAX).into_owned(),
+            KEPT_MAX => format!("only the first {KEPT_MAX} problems are reported"),
+            _ => return,
+        };
+        kept.insert(Problem { at, message });
+    }
+
+    /// How often a problem was added.
+    pub(crate) fn count(&self) -> usize {
+        self.count.get()
+    }
+
+    /// Fails with the problems, sorted by position.
+    pub(crate) fn finish(self) -> Result<(), Vec<Problem>> {
+        let all = Vec::from_iter(self.kept.into_inner());
+        if all.is_empty() { Ok(()) } else { Err(all) }
+    }
+}

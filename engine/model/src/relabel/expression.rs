@@ -1,0 +1,169 @@
+//! Compiles the `regex` of rules, within limits for each expression and for all of a document.
+
+use super::re2;
+use crate::shown::shortened;
+use regex_automata::meta::{BuildError, Regex};
+use regex_automata::nfa::thompson::WhichCaptures;
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The default limit on the compiled size of one expression.
+const REGEX_BYTES_MAX: usize = 64 << 20;
+/// The longest expression. Parsing takes a hundred times its length before any other limit applies.
+const SOURCE_BYTES_MAX: usize = 1 << 20;
+/// The limit on the memory of all expressions of a configuration file.
+pub const FILE_REGEX_BYTES_MAX: usize = 512 << 20;
+/// The same for a stored configuration or an object of the Prometheus Operator.
+pub const STORED_REGEX_BYTES_MAX: usize = 64 << 20;
+/// What a class such as `\pL` counts before it is compiled. A few bytes name thousands of ranges.
+const WIDE_CLASS_BYTES: usize = 32 << 10;
+/// How much of an expression a message quotes.
+const SHOWN_BYTES_MAX: usize = 400;
+
+thread_local! {
+    static REGEX_LIMIT: Cell<usize> = const { Cell::new(REGEX_BYTES_MAX) };
+    static DOCUMENT: RefCell<Option<Document>> = const { RefCell::new(None) };
+}
+
+/// Runs `work` with the compiled size of regular expressions limited to `bytes_max` instead of the
+/// default.
+pub fn with_regex_bytes_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
+    let before = REGEX_LIMIT.replace(bytes_max);
+    let result = work();
+    REGEX_LIMIT.set(before);
+    result
+}
+
+/// Runs `work`, in which equal expressions are compiled once and all together may take `bytes_max`.
+/// If calls are nested, the limit of the outermost applies.
+pub fn with_regex_total_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
+    /// Ends the document even if `work` panics, so that the next one starts with its full limit.
+    struct End;
+
+    impl Drop for End {
+        fn drop(&mut self) {
+            DOCUMENT.set(None);
+        }
+    }
+
+    if DOCUMENT.with_borrow(Option::is_some) {
+        return work();
+    }
+    DOCUMENT.set(Some(Document::new(bytes_max)));
+    let _end = End;
+    work()
+}
+
+/// A compiled expression that matches whole texts.
+pub(super) struct Expression {
+    pub(super) regex: Regex,
+    /// The names of the capture groups; `[0]` is the whole match.
+    pub(super) group_names: Vec<Option<String>>,
+}
+
+/// Leaves out the automaton and its caches, which are large and change with use.
+impl std::fmt::Debug for Expression {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Expression").finish_non_exhaustive()
+    }
+}
+
+type Compiled = Result<Arc<Expression>, String>;
+
+/// Compiles `source`. Without `has_groups`, it only tells whether a text matches.
+pub(super) fn compile(source: &str, has_groups: bool) -> Compiled {
+    let compiled = DOCUMENT.with_borrow_mut(|document| match document {
+        Some(document) => document.get(source, has_groups),
+        None => Document::new(FILE_REGEX_BYTES_MAX).compile(source, has_groups),
+    });
+    compiled.map_err(|cause| {
+        let source = shortened(source, SHOWN_BYTES_MAX);
+        format!("cannot parse `regex` {source:?}: {cause}")
+    })
+}
+
+/// The expressions of one configuration.
+struct Document {
+    bytes_max: usize,
+    bytes: usize,
+    known: HashMap<(String, bool), Compiled>,
+}
+
+impl Document {
+    fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            bytes: 0,
+            known: HashMap::new(),
+        }
+    }
+
+    fn get(&mut self, source: &str, has_groups: bool) -> Compiled {
+        let key = (source.to_owned(), has_groups);
+        if let Some(known) = self.known.get(&key) {
+            return known.clone();
+        }
+        let compiled = self.compile(source, has_groups);
+        let compiled = compiled.map_err(|cause| shortened(&cause, SHOWN_BYTES_MAX).into_owned());
+        self.known.insert(key, compiled.clone());
+        compiled
+    }
+
+    fn compile(&mut self, source: &str, has_groups: bool) -> Compiled {
+        let limit = REGEX_LIMIT.get();
+        let source_max = SOURCE_BYTES_MAX.min(limit / 4);
+        if source.len() > source_max {
+            return Err(format!(
+                "it is longer than {source_max} bytes: divide it among several rules"
+            ));
+        }
+        // As in Prometheus, the expression is wrapped in `^(?s:...)$` by string concatenation, so
+        // even the unbalanced `a)(b` is valid.
+        let translated = re2::translate(&format!("^(?s:{source})$"))?;
+        self.count(translated.wide_classes * WIDE_CLASS_BYTES)?;
+        let (captures, groups) = match has_groups {
+            true => (WhichCaptures::All, translated.group_names.len() - 1),
+            false => (WhichCaptures::Implicit, 0),
+        };
+        let config = Regex::config()
+            .nfa_size_limit(Some(limit))
+            .which_captures(captures);
+        let built = Regex::builder()
+            .configure(config)
+            .build(&translated.pattern);
+        let regex = built.map_err(|error| {
+            // An expression that is too large has cost as much time as one of the largest size.
+            self.bytes += error.size_limit().unwrap_or(0);
+            describe(&error)
+        })?;
+        // A search keeps the positions of all groups for each state of the automaton.
+        self.count(regex.memory_usage().saturating_mul(2 + groups) / 2)?;
+        Ok(Arc::new(Expression {
+            regex,
+            group_names: translated.group_names,
+        }))
+    }
+
+    fn count(&mut self, bytes: usize) -> Result<(), String> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes <= self.bytes_max {
+            return Ok(());
+        }
+        Err(format!(
+            "with it, the expressions of this configuration need more than {} MiB: use fewer \
+             repetitions and Unicode classes, and `(?:...)` for groups that are not referred to",
+            self.bytes_max >> 20
+        ))
+    }
+}
+
+fn describe(error: &BuildError) -> String {
+    match (error.size_limit(), error.syntax_error()) {
+        (Some(limit), _) => format!("compiled, it exceeds the size limit of {limit} bytes"),
+        // The full messages draw the translated expression, which the user has not written.
+        (_, Some(regex_syntax::Error::Parse(error))) => error.kind().to_string(),
+        (_, Some(regex_syntax::Error::Translate(error))) => error.kind().to_string(),
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,161 @@
+//! Bounds the text that rules make of one label set, since each rule can multiply the last one's.
+
+use crate::labels::{LabelsBuilder, Value};
+
+/// Labels may grow to this multiple of their size, plus a constant.
+const GROWTH_FACTOR: usize = 4;
+/// That constant for a target, which may get a long query as a parameter.
+const TARGET_BYTES: usize = 64 << 10;
+/// That constant for a series. It is smaller, because a target has thousands of them.
+const SERIES_BYTES: usize = 16 << 10;
+/// What a label counts beside its name and value.
+const LABEL_BYTES: usize = 16;
+/// On average a rule may write this multiple of the labels' original size, plus `RULE_BYTES`.
+const RULE_FACTOR: usize = 8;
+const RULE_BYTES: usize = 2 << 10;
+/// The most labels after a `labelmap`, whose time grows with the square of their number.
+const LABELS_MAX: usize = 10_000;
+
+/// How large the labels of one target or series may become.
+#[derive(Debug, Clone, Copy)]
+pub struct Limit {
+    input_bytes: usize,
+    bytes_max: usize,
+}
+
+impl Limit {
+    /// The limit for a target that was discovered with `labels`.
+    pub fn of_target(labels: &LabelsBuilder) -> Self {
+        Self::new(size(labels), TARGET_BYTES)
+    }
+
+    /// The limit for a series whose own labels have `bytes`. External labels and the target's
+    /// labels that rules read are copied into each series, so they count as growth.
+    pub fn of_series(bytes: usize) -> Self {
+        Self::new(bytes, SERIES_BYTES)
+    }
+
+    fn new(input_bytes: usize, more_bytes: usize) -> Self {
+        Self {
+            input_bytes,
+            bytes_max: GROWTH_FACTOR * input_bytes + more_bytes,
+        }
+    }
+}
+
+/// Why rules were not applied to the end. Rules are numbered from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Excess {
+    /// The labels were too large before the first rule.
+    #[error(
+        "the labels have more than {bytes_max} bytes with those of the target that the rules \
+         read: shorten the target's labels"
+    )]
+    Input {
+        /// The limit.
+        bytes_max: usize,
+    },
+    /// A rule made the labels, or its joined source labels, too large.
+    #[error("rule {rule} makes labels of more than {bytes_max} bytes: let it join or copy less")]
+    Bytes {
+        /// The number of the rule.
+        rule: usize,
+        /// The limit.
+        bytes_max: usize,
+    },
+    /// A `labelmap` made too many labels.
+    #[error("rule {rule} makes more than {LABELS_MAX} labels: let its `regex` match fewer")]
+    Labels {
+        /// The number of the rule.
+        rule: usize,
+    },
+    /// The rules together wrote too much.
+    #[error("rules 1 to {rule} copy long labels too often: let them join or copy less")]
+    Work {
+        /// The number of the last rule that ran.
+        rule: usize,
+    },
+}
+
+/// What is left of a [`Limit`] while rules run.
+pub(super) struct Room {
+    /// The number of the rule that runs.
+    pub(super) rule: usize,
+    bytes_max: usize,
+    /// At least the size of the labels: what was removed or replaced is still in it.
+    bytes: usize,
+    work_left: usize,
+}
+
+impl Room {
+    pub(super) fn new(limit: Limit, rules: usize, labels: &LabelsBuilder) -> Result<Self, Excess> {
+        let (bytes, bytes_max) = (size(labels), limit.bytes_max);
+        if bytes > bytes_max {
+            return Err(Excess::Input { bytes_max });
+        }
+        let of_rules = rules.saturating_mul(RULE_FACTOR * limit.input_bytes + RULE_BYTES);
+        Ok(Self {
+            rule: 0,
+            bytes_max,
+            bytes,
+            work_left: of_rules.saturating_add(GROWTH_FACTOR * bytes_max),
+        })
+    }
+
+    /// Concatenates `parts`, unless the result would be too long.
+    pub(super) fn join<'a>(
+        &mut self,
+        parts: impl Iterator<Item = &'a str> + Clone,
+    ) -> Result<String, Excess> {
+        let len = parts.clone().map(str::len).fold(0, usize::saturating_add);
+        self.spend(len)?;
+        let mut text = String::with_capacity(len);
+        text.extend(parts);
+        Ok(text)
+    }
+
+    /// Accounts for a text of `len` bytes before it is written.
+    pub(super) fn spend(&mut self, len: usize) -> Result<(), Excess> {
+        self.check_bytes(len)?;
+        let left = self.work_left.checked_sub(len);
+        self.work_left = left.ok_or(Excess::Work { rule: self.rule })?;
+        Ok(())
+    }
+
+    pub(super) fn check_bytes(&self, bytes: usize) -> Result<(), Excess> {
+        let (rule, bytes_max) = (self.rule, self.bytes_max);
+        match bytes > bytes_max {
+            true => Err(Excess::Bytes { rule, bytes_max }),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn check_count(&self, labels: usize) -> Result<(), Excess> {
+        match labels > LABELS_MAX {
+            true => Err(Excess::Labels { rule: self.rule }),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks `labels` after labels of `bytes` (by [`label_size`]) were set in them.
+    pub(super) fn added(&mut self, labels: &LabelsBuilder, bytes: usize) -> Result<(), Excess> {
+        self.bytes += bytes;
+        if self.bytes > self.bytes_max {
+            self.bytes = size(labels);
+        }
+        self.check_bytes(self.bytes)
+    }
+}
+
+/// A placeholder counts nothing: its name and value are kept once for the target.
+pub(super) fn label_size(name: &str, value: &Value) -> usize {
+    match value {
+        Value::Text(text) => name.len() + text.len() + LABEL_BYTES,
+        Value::Target(_) => 0,
+    }
+}
+
+fn size(labels: &LabelsBuilder) -> usize {
+    let sizes = labels.iter().map(|(name, value)| label_size(name, value));
+    sizes.sum()
+}
