@@ -1,6 +1,12 @@
 //! Feeds arbitrary bytes to the response and gzip readers, whole and split, and checks that the
 //! results agree.
 
+pub(crate) mod tls_configs;
+mod tls_records;
+
+#[doc(hidden)]
+pub use tls_records::tls_records;
+
 use super::inflate::{Gunzip, GzipError};
 use super::response::{Head, ResponseError, ResponseReader, Step};
 use super::whole::{WholeGunzip, claimed_bytes};

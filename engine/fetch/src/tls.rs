@@ -9,6 +9,7 @@ mod session;
 mod traffic;
 
 pub(crate) use session::Session;
+pub(crate) use traffic::encrypter;
 
 use crate::pool::BodyPool;
 use handshake::Handshake;

@@ -62,6 +62,8 @@ pub mod pace;
 pub mod permits;
 pub mod post;
 
+#[doc(hidden)]
+pub mod fuzz;
 #[cfg(test)]
 mod tests;
 

@@ -23,6 +23,8 @@ const TARGETS: &[&str] = &[
     "agent_log",
     "gossip_packet",
     "exchange_frames",
+    "tls_records",
+    "zstd_encoder",
 ];
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 const FLAGS: &str = "-Zsanitizer=address -Cpasses=sancov-module \

@@ -1,8 +1,9 @@
 //! Tests fetching through TLS and proxies, with input that is split, truncated or corrupted.
 
 use super::sink::Lines;
-use super::tls_peers::{Damage, Layer, Line, Peers, client_config, server_config, suites};
+use super::tls_peers::{Damage, Layer, Line, Peers};
 use super::{GZIP, exposition, gzip, ok, request};
+use crate::fuzz::tls_configs::{client_config, server_config, suites};
 use crate::*;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};

@@ -207,7 +207,7 @@ fn decrypter(
     })
 }
 
-fn encrypter(
+pub(crate) fn encrypter(
     suite: SupportedCipherSuite,
     secrets: ConnectionTrafficSecrets,
 ) -> Result<Box<dyn MessageEncrypter>, Error> {
