@@ -23,6 +23,7 @@ mod scrape_keys;
 mod storage;
 mod target_changes;
 mod targets;
+mod terminal;
 mod tutorial;
 mod version2;
 mod victoria;

@@ -20,6 +20,7 @@ pub mod derive;
 pub mod encode;
 mod generations;
 pub mod metadata;
+mod oversized;
 mod stamp;
 mod wire;
 
@@ -61,6 +62,8 @@ pub mod pace;
 pub mod permits;
 pub mod post;
 
+#[doc(hidden)]
+pub mod fuzz;
 #[cfg(test)]
 mod tests;
 
