@@ -52,7 +52,6 @@ mod control;
 mod discovery_kinds;
 mod follow;
 mod options;
-mod resolve;
 mod run;
 mod send_log;
 mod storage;

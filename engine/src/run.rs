@@ -146,7 +146,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             .run(listeners)
             .await
     });
-    // Do not wait for blocking threads: a hung DNS lookup must not delay the exit.
+    // Do not wait for blocking threads: a hung call must not delay the exit.
     runtime.shutdown_background();
     result
 }

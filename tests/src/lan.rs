@@ -139,11 +139,19 @@ impl Lan {
     /// # Errors
     /// If the namespace's `resolv.conf` cannot be written.
     pub fn set_resolvers(&self, host: usize, servers: &[IpAddr]) -> io::Result<()> {
-        let dir = self.etc(host);
-        std::fs::create_dir_all(&dir)?;
         let lines = servers.iter().map(|ip| format!("nameserver {ip}\n"));
         let text = lines.collect::<String>() + "options timeout:1 attempts:1\n";
-        std::fs::write(dir.join("resolv.conf"), text)
+        self.write_etc(host, "resolv.conf", &text)
+    }
+
+    /// Gives programs later started on `host` their own file `/etc/name`. They see later changes.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn write_etc(&self, host: usize, name: &str, text: &str) -> io::Result<()> {
+        let dir = self.etc(host);
+        std::fs::create_dir_all(&dir)?;
+        std::fs::write(dir.join(name), text)
     }
 
     /// `ip netns exec` mounts the files of this directory over those of `/etc`.

@@ -15,6 +15,7 @@ mod io;
 mod kubernetes;
 mod lifecycle;
 mod monitoring;
+mod names;
 mod operating;
 mod receivers;
 mod routes;

@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use ringscrape_model::networks::Networks;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,6 +27,9 @@ use tower_service::Service;
 /// The default connect timeout. It also ends a connection attempt that the pool continues in the
 /// background because another connection became free and served the request.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for the TCP connection to a host name. Its addresses share it evenly, so that one that
+/// drops packets leaves time for the others and for the request.
+const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time before a keep-alive probe.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The size limit for a proxy's response to CONNECT.
@@ -105,6 +108,9 @@ impl Connector {
             reach::check_host(networks, host)?;
         }
         let mut tcp = HttpConnector::new_with_resolver(self.resolver.clone());
+        if host.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
+            tcp.set_connect_timeout(Some(self.timeout.min(ADDRESSES_TIMEOUT)));
+        }
         tcp.set_nodelay(true);
         tcp.set_keepalive(Some(KEEP_ALIVE));
         tcp.set_keepalive_interval(Some(KEEP_ALIVE));
@@ -210,7 +216,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// The system's resolver, restricted to the allowed networks.
+/// Looks up host names, restricted to the allowed networks.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
     pub(crate) networks: Option<Arc<Networks>>,

@@ -42,10 +42,11 @@ pub(crate) async fn resolve(
     networks: Option<&Networks>,
     name: &str,
 ) -> Result<Vec<SocketAddr>, String> {
-    let found = tokio::net::lookup_host((name, 0))
+    let found = ringscrape_dns::hosts::addresses(name, 0)
         .await
         .map_err(|error| format!("{name}: {error}"))?;
     let allowed: Vec<_> = found
+        .into_iter()
         .filter(|one| networks.is_none_or(|networks| networks.allows(one.ip())))
         .collect();
     match allowed.is_empty() {

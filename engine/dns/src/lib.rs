@@ -1,16 +1,31 @@
-//! DNS resolver: looks up records using the name servers in `/etc/resolv.conf`.
+//! Looks up the addresses of host names, and DNS records, with the name servers in
+//! `/etc/resolv.conf`.
 
 #![forbid(unsafe_code)]
 
+mod candidates;
+mod found;
+#[doc(hidden)]
+pub mod hosts;
+mod lanes;
 mod query;
+mod search;
+mod servers;
+mod settings;
+mod sockets;
+#[cfg(test)]
+mod testing;
 
-pub use hickory_proto::rr::{RData, RecordType};
+pub use hickory_resolver::proto::rr::{RData, RecordType};
 
+use candidates::{candidates, service_candidates};
 use futures_util::future::select_ok;
+use hickory_resolver::proto::rr::Record;
+use query::{Options, UNFRAGMENTED_BYTES};
 use std::net::SocketAddr;
 
-/// The largest UDP payload that fits IPv6's minimum MTU without fragmentation.
-const UNFRAGMENTED_BYTES: u16 = 1232;
+/// The largest answer that discovery reads over UDP.
+const DATAGRAM_BYTES: u16 = 4096;
 
 /// The name servers and search domains of the system.
 #[derive(Debug)]
@@ -37,7 +52,7 @@ impl Resolver {
         for candidate in candidates(&self.0, name) {
             match self.ask_in_order(&candidate, kind).await {
                 Ok(None) => {}
-                Ok(Some(records)) => return Ok(records),
+                Ok(Some(records)) => return Ok(records.into_iter().map(|one| one.data).collect()),
                 Err(cause) => outcome = Err(format!("cannot look up {candidate}: {cause}")),
             }
         }
@@ -65,7 +80,7 @@ impl Resolver {
     async fn ask_in_order(&self, name: &str, kind: RecordType) -> query::Answer {
         let mut causes = Vec::new();
         for server in self.servers() {
-            match query::ask(server, name, kind, Some(query::DATAGRAM_BYTES)).await {
+            match query::ask(server, name, kind, Options::brief(Some(DATAGRAM_BYTES))).await {
                 Ok(records) => return Ok(records),
                 Err(cause) => causes.push(cause),
             }
@@ -79,11 +94,11 @@ impl Resolver {
         server: SocketAddr,
         names: &[String],
     ) -> Result<Vec<(String, u16)>, String> {
-        let edns_bytes = self.0.edns0.then_some(UNFRAGMENTED_BYTES);
+        let options = Options::brief(self.0.edns0.then_some(UNFRAGMENTED_BYTES));
         let mut error = format!("{server}: no SRV records");
         for name in names {
             let mut services = Vec::new();
-            match query::ask(server, name, RecordType::SRV, edns_bytes).await {
+            match query::ask(server, name, RecordType::SRV, options).await {
                 Ok(records) => services.extend(records.iter().flatten().filter_map(service)),
                 Err(cause) => error = cause,
             }
@@ -95,63 +110,16 @@ impl Resolver {
     }
 }
 
-fn service(record: &RData) -> Option<(String, u16)> {
-    match record {
+fn service(record: &Record) -> Option<(String, u16)> {
+    match &record.data {
         RData::SRV(service) => Some((service.target.to_ascii(), service.port)),
         _ => None,
     }
 }
 
-/// Returns the fully qualified names to try for an SRV lookup: those given by the `search` and
-/// `ndots` settings, then `name` with the host's own domain appended.
-fn service_candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
-    let mut names = candidates(resolver, name);
-    let domain = resolver
-        .get_system_domain()
-        .filter(|_| !name.ends_with('.'));
-    let own = domain.map(|domain| format!("{name}.{}.", domain.trim_matches('.')));
-    names.extend(own.filter(|own| !names.contains(own)));
-    names
-}
-
-/// The fully qualified names to try, in order, according to the `search` and `ndots` settings.
-fn candidates(resolver: &resolv_conf::Config, name: &str) -> Vec<String> {
-    if name.ends_with('.') {
-        return vec![name.to_owned()];
-    }
-    let domains = resolver
-        .get_last_search_or_domain()
-        .map(|domain| domain.trim_matches('.'));
-    let mut names: Vec<String> = domains
-        .filter(|domain| !domain.is_empty())
-        .map(|domain| format!("{name}.{domain}."))
-        .collect();
-    let is_first = name.matches('.').count() >= resolver.ndots as usize;
-    names.insert(if is_first { 0 } else { names.len() }, format!("{name}."));
-    names
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn search_domains_come_first_for_names_with_few_dots() {
-        let resolver = resolv_conf::Config::parse("search x y.\noptions ndots:2").unwrap();
-        assert_eq!(candidates(&resolver, "a.b"), ["a.b.x.", "a.b.y.", "a.b."]);
-        assert_eq!(
-            candidates(&resolver, "a.b.c"),
-            ["a.b.c.", "a.b.c.x.", "a.b.c.y."]
-        );
-        assert_eq!(candidates(&resolver, "a."), ["a."]);
-    }
-
-    #[test]
-    fn services_are_also_searched_in_the_own_domain() {
-        let resolver = resolv_conf::Config::parse("domain own\nsearch x").unwrap();
-        assert_eq!(service_candidates(&resolver, "a"), ["a.x.", "a.", "a.own."]);
-        assert_eq!(service_candidates(&resolver, "a."), ["a."]);
-    }
 
     #[tokio::test]
     async fn services_are_asked_with_edns_only_if_configured() {
@@ -164,7 +132,7 @@ mod tests {
                 ended = resolver.services_at(address, &names) => panic!("{ended:?}"),
                 _ = server.recv_buf_from(&mut bytes) => {}
             }
-            let query = hickory_proto::op::Message::from_vec(&bytes).unwrap();
+            let query = hickory_resolver::proto::op::Message::from_vec(&bytes).unwrap();
             assert_eq!(query.edns.map(|edns| edns.max_payload()), expected);
         }
     }

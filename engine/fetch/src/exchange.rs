@@ -73,6 +73,8 @@ pub(super) enum AfterDrain {
 pub(super) struct Exchange {
     pub(super) request: Arc<FetchRequest>,
     pub(super) addresses: Arc<[SocketAddr]>,
+    /// Whether `addresses` must be looked up again before a connection is opened.
+    pub(super) are_addresses_expired: bool,
     /// The index in `addresses` of the address that is tried first. `tried` counts how many
     /// addresses this fetch has moved on from there.
     pub(super) first_address: usize,
@@ -121,6 +123,7 @@ impl Exchange {
         Exchange {
             request,
             addresses,
+            are_addresses_expired: false,
             first_address: 0,
             tried: 0,
             connect_error: None,

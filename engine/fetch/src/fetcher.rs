@@ -4,6 +4,7 @@
 //! Each target keeps one connection between scrapes. It has an `Exchange`, the state of a request
 //! and its response, only during a fetch.
 
+mod addresses;
 mod layered;
 mod steps;
 
@@ -139,6 +140,22 @@ impl<D: Driver> Fetcher<D> {
         now: Now,
         sink: &mut S,
     ) {
+        self.start_with(id, request, addresses, false, now, sink);
+    }
+
+    /// Like [`Fetcher::start`]. If the addresses `are_expired`, they may be empty, and only decide
+    /// whether an open connection is reused. Before it opens one, the fetch then calls
+    /// [`BodySink::need_current_addresses`].
+    #[doc(hidden)]
+    pub fn start_with<S: BodySink>(
+        &mut self,
+        id: u32,
+        request: Arc<FetchRequest>,
+        addresses: Arc<[SocketAddr]>,
+        are_expired: bool,
+        now: Now,
+        sink: &mut S,
+    ) {
         let index = id as usize;
         if index >= self.entries.len() {
             self.entries.resize_with(index + 1, || Entry {
@@ -157,7 +174,7 @@ impl<D: Driver> Fetcher<D> {
             "BUG: a fetch for this target is already in flight"
         );
         self.in_flight += 1;
-        if addresses.is_empty() {
+        if addresses.is_empty() && !are_expired {
             self.in_flight -= 1;
             let host = request.host().to_owned();
             let reason = "no such host".to_owned();
@@ -171,6 +188,7 @@ impl<D: Driver> Fetcher<D> {
         let is_same_route = entry.channel.as_deref().and_then(Channel::route) == request.route();
         let mut exchange = Box::new(Exchange::new(request, addresses, now));
         exchange.first_address = first_address.unwrap_or(0);
+        exchange.are_addresses_expired = are_expired;
         if first_address.is_some() && entry.connection.is_some() && is_same_route {
             exchange.reused = true;
             exchange.stage = Stage::Sending(0);
@@ -245,38 +263,6 @@ impl<D: Driver> Fetcher<D> {
             None => self.close(id),
         }
         self.entries[id as usize].channel = None;
-    }
-
-    /// Delivers the addresses requested by [`BodySink::need_address`]. They are ignored if the
-    /// fetch is no longer waiting for them.
-    pub fn resolved<S: BodySink>(
-        &mut self,
-        id: u32,
-        host: &str,
-        result: Result<Vec<SocketAddr>, String>,
-        now: Now,
-        sink: &mut S,
-    ) {
-        let Some(entry) = self.entries.get_mut(id as usize) else {
-            return;
-        };
-        let waits = |exchange: &Exchange| {
-            exchange.stage == Stage::Resolving && exchange.request.peer().0 == host
-        };
-        let Some(mut exchange) = entry.exchange.take_if(|exchange| waits(exchange)) else {
-            return;
-        };
-        let reason = match result {
-            Ok(addresses) if !addresses.is_empty() => {
-                steps::set_addresses(&mut exchange, addresses.into());
-                return self.run(id, exchange, now, sink);
-            }
-            Ok(_) => "no such host".to_owned(),
-            Err(reason) => reason,
-        };
-        self.end(id, exchange, false);
-        let host = host.to_owned();
-        sink.done(id, Err(FetchError::Resolve { host, reason }));
     }
 
     /// Fetches in flight.

@@ -78,6 +78,11 @@ pub trait BodySink {
 
     /// Asks for the addresses of a redirect's host. Pass them to [`Fetcher::resolved`].
     fn need_address(&mut self, id: u32, host: &str, port: u16);
+
+    /// Asks for the addresses of the target's own host, if the fetch was started with expired ones.
+    /// Pass them to [`Fetcher::deliver_addresses`].
+    #[doc(hidden)]
+    fn need_current_addresses(&mut self, _id: u32) {}
 }
 
 /// Statistics of one fetch.

@@ -53,7 +53,7 @@ impl Driver {
                 let local = tokio::task::LocalSet::new();
                 let gossip = local.run_until(self.gossip_loop(sockets, messages));
                 let ended = task::block_on(&runtime, gossip);
-                // Do not wait for a DNS lookup that hangs in the system's resolver.
+                // Do not wait for blocking calls.
                 drop(local);
                 runtime.shutdown_background();
                 ended

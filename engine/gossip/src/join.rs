@@ -1,7 +1,7 @@
 //! Parses `--cluster.join-addresses`, and resolves them to socket addresses for each attempt to
 //! join.
 
-use ringscrape_dns::Resolver;
+use ringscrape_dns::{Resolver, hosts};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -122,9 +122,8 @@ async fn look_up_one(address: &JoinAddress) -> Result<Vec<SocketAddr>, String> {
 }
 
 async fn look_up_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    let found = tokio::net::lookup_host((host, port)).await;
-    let found = found.map_err(|error| format!("looking up {host}: {error}"))?;
-    Ok(found.collect())
+    let found = hosts::addresses(host, port).await;
+    found.map_err(|error| format!("looking up {host}: {error}"))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(crate) const KEYS: &[Key] = &[
@@ -196,8 +196,12 @@ struct Session {
 
 impl Session {
     async fn open(source: &Source, server: &str) -> io::Result<Self> {
-        let port = if server.contains(':') { "" } else { ":2181" };
-        let mut addresses: Vec<_> = lookup_host(format!("{server}{port}")).await?.collect();
+        let (host, port) = server.rsplit_once(':').unwrap_or((server, "2181"));
+        let port = port
+            .parse()
+            .map_err(|_| io::Error::other("the port is not valid"))?;
+        let found = ringscrape_dns::hosts::addresses(host.trim_matches(['[', ']']), port).await;
+        let mut addresses = found.map_err(io::Error::other)?;
         if let Some(networks) = source.networks() {
             addresses.retain(|address| networks.allows(address.ip()));
             if addresses.is_empty() {

@@ -1,14 +1,14 @@
-//! Obtains the credentials and addresses for a running scrape, then starts its fetch.
+//! Obtains the credentials for a running scrape, then starts its fetch.
 
 use crate::Fetcher;
-use crate::mailbox::{Addresses, FromShard, HostPort};
+use crate::mailbox::FromShard;
 use crate::scrapes::Scrapes;
 use crate::targets::{Host, TargetEntry};
 use ringscrape_fetch::{Access, FetchError, FetchRequest, Phase, Transport};
 use std::sync::Arc;
 
 impl Scrapes {
-    /// Starts the fetch of a running scrape, or makes it wait for credentials or addresses.
+    /// Starts the fetch of a running scrape, or makes it wait for credentials.
     pub(super) fn connect(&mut self, fetcher: &mut Fetcher, index: usize) {
         let now_ms = self.now.monotonic_ns / 1_000_000;
         let entry = &mut self.targets.slab[index];
@@ -34,16 +34,18 @@ impl Scrapes {
             Err(error) => return self.fetch_failed(index, error),
         };
         let url = &entry.target.url;
-        let addresses = match entry
+        match entry
             .host
             .get_or_insert_with(|| Host::new(&url.host, url.port))
         {
-            Host::Address(addresses) => Some(addresses.clone()),
-            Host::Name(name) => self.names.addresses(name, index, now_ms),
-        };
-        match addresses {
-            Some(addresses) => fetcher.start(index as u32, request, addresses, self.now, self),
-            None => entry.wait_for(Some(Phase::Resolve)),
+            Host::Address(addresses) => {
+                let addresses = addresses.clone();
+                fetcher.start(index as u32, request, addresses, self.now, self);
+            }
+            Host::Name(name) => {
+                let name = name.clone();
+                self.fetch_by_name(fetcher, index, request, &name);
+            }
         }
     }
 
@@ -84,41 +86,6 @@ impl Scrapes {
                 .is_ok()
         {
             pending.pop_front();
-        }
-    }
-
-    /// Continues the scrapes that waited for the addresses of a host name.
-    pub(super) fn resolved(
-        &mut self,
-        fetcher: &mut Fetcher,
-        name: &HostPort,
-        result: Result<Addresses, String>,
-    ) {
-        for index in self
-            .names
-            .answered(name, &result, self.now.monotonic_ns / 1_000_000)
-        {
-            let Some(TargetEntry {
-                running: Some(running),
-                host,
-                ..
-            }) = self.targets.slab.get(index)
-            else {
-                continue;
-            };
-            let is_own = matches!(host, Some(Host::Name(own)) if own == name);
-            match (running.waits_for, &result) {
-                (Some(Phase::Resolve), Err(reason)) if is_own => {
-                    let (host, reason) = (name.host.to_string(), reason.clone());
-                    self.finish(index, Err(FetchError::Resolve { host, reason }));
-                }
-                (Some(_), _) => self.connect(fetcher, index),
-                // The fetcher asked for this name to follow a redirect.
-                (None, _) => {
-                    let addresses = result.clone().map(|addresses| addresses.to_vec());
-                    fetcher.resolved(index as u32, &name.host, addresses, self.now, self);
-                }
-            }
         }
     }
 }

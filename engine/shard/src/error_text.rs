@@ -105,6 +105,18 @@ pub(super) fn scrape_error(error: &ScrapeError, is_stored: bool) -> String {
     })
 }
 
+/// Adds to a target's error, which may be empty, that it was scraped at an old address. The
+/// `reason` has the addresses of name servers, so it is left out for a stored configuration.
+pub(super) fn add_dns_failure(text: &mut String, reason: &str, is_stored: bool) {
+    if !text.is_empty() {
+        text.push_str("; ");
+    }
+    text.push_str("DNS fails, so the last known address is used");
+    if !is_stored {
+        text.push_str(&format!(" ({reason})"));
+    }
+}
+
 fn bounded(mut text: String) -> String {
     if text.len() > BYTES_MAX {
         text.truncate(text.floor_char_boundary(BYTES_MAX));

@@ -30,6 +30,8 @@ mod targets;
 pub mod access;
 mod clients;
 mod connect;
+mod lookups;
+mod named;
 mod names;
 mod scrapes;
 
@@ -326,7 +328,7 @@ impl Shard {
             self.scrapes.tables.sweep();
             self.sending.sweep();
             self.scrapes.targets.clients.sweep();
-            self.scrapes.names.sweep(now_ms);
+            self.scrapes.names.cache.sweep(now_ms);
             self.scrapes.expire_handovers(now_ms);
             if self.scrapes.targets.shrink_if_sparse() {
                 // Many targets were removed, so returning their memory is worth a few milliseconds.

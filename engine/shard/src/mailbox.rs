@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Addresses of one host, in the resolver's order; not empty.
+/// Addresses of one host, in the resolver's order.
 pub type Addresses = Arc<[SocketAddr]>;
 
 /// The capacity of a mailbox, in messages.
@@ -93,7 +93,7 @@ pub enum ToShard {
     Resume,
     /// The configured endpoints, with their channels to the network thread.
     Endpoints(Vec<EndpointLink>),
-    /// Answer to `FromShard::Resolve`.
+    /// Ignored: a shard looks up names itself.
     Resolved(HostPort, Result<Addresses, String>),
     /// Answer to `FromShard::Access`.
     Access(AccessAnswer),
@@ -200,7 +200,7 @@ pub struct Removal {
 pub enum FromShard {
     /// The shard has started.
     Ready,
-    /// Asks the control loop to resolve a host name; the answer is `ToShard::Resolved`.
+    /// Never sent: a shard looks up names itself.
     Resolve(HostPort),
     /// Asks the control loop to load a job's credentials; the answer is `ToShard::Access`.
     Access(ClientKey),

@@ -102,9 +102,7 @@ impl Shard {
                 .targets
                 .clients
                 .answered(answer, self.turn_began_ms),
-            ToShard::Resolved(name, result) => {
-                self.scrapes.resolved(&mut self.fetcher, &name, result);
-            }
+            ToShard::Resolved(..) => {}
             // Errors from sending replies are ignored: the requester may have stopped waiting.
             ToShard::Figures(answer) => {
                 let _ = answer.send(self.figures());

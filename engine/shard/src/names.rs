@@ -1,187 +1,172 @@
-//! Caches the addresses that the control thread has resolved, and tracks the scrapes that wait for
-//! them.
+//! Keeps the addresses of host names, and decides how long they may be used and when they are
+//! looked up again.
 
-use crate::mailbox::{Addresses, FromShard, HostPort, ShardIndex};
-use std::collections::{HashMap, VecDeque};
-use tokio::sync::mpsc;
+use crate::mailbox::{Addresses, HostPort};
+use ringscrape_dns::hosts::{Found, LookupError};
+use std::collections::HashMap;
+use std::sync::Arc;
 
-/// Cached addresses older than this are refreshed in the background.
-const ADDRESS_AGE_MS_MAX: u64 = 30_000;
-/// How long addresses stay in use while refreshing fails.
-const ADDRESS_KEPT_MS_MAX: u64 = 5 * 60_000;
+/// How often a name in use is looked up in the background, whatever its TTL. This finds an open
+/// connection to an address that the name has lost, and costs far less than a lookup per scrape.
+const REFRESH_MS: u64 = 30_000;
+/// For how long after their TTL addresses serve for new connections while DNS fails.
+const OLD_MS_MAX: u64 = 60 * 60_000;
 /// How long an unused name stays cached.
 const NAME_KEPT_MS_MAX: u64 = 10 * 60_000;
 
 /// A shard's cache of resolved host names.
+#[derive(Default)]
 pub(super) struct HostCache {
-    shard: ShardIndex,
-    reports: mpsc::Sender<(ShardIndex, FromShard)>,
     by_name: HashMap<HostPort, CachedHost>,
-    /// Lookups that did not fit into the control thread's mailbox, oldest first.
-    pending: VecDeque<HostPort>,
 }
 
+/// What is known about one name.
 #[derive(Default)]
-struct CachedHost {
-    addresses: Option<Addresses>,
-    /// The time of the last lookup, successful or not.
+pub(super) struct CachedHost {
+    /// The result of the last lookup that DNS answered. Empty if there is no such host.
+    pub(super) addresses: Addresses,
+    /// The fully qualified name under which DNS has the addresses.
+    full_name: Option<Arc<str>>,
+    expires_at_ms: u64,
+    /// Why the last lookup failed, if DNS was the cause.
+    pub(super) failure: Option<Arc<str>>,
+    /// When the last lookup ended, successfully or not.
     looked_up_at_ms: u64,
-    /// The time of the last successful lookup.
-    known_at_ms: u64,
     used_at_ms: u64,
-    asked: bool,
-    /// Indexes of the targets whose scrape or redirect waits for the answer.
-    waiting: Vec<usize>,
+    is_being_looked_up: bool,
+    /// Indexes of the targets whose scrape began to wait for the running lookup.
+    pub(super) waiting: Vec<usize>,
 }
 
 impl HostCache {
-    pub(super) fn new(shard: ShardIndex, reports: mpsc::Sender<(ShardIndex, FromShard)>) -> Self {
-        Self {
-            shard,
-            reports,
-            by_name: HashMap::new(),
-            pending: VecDeque::new(),
-        }
-    }
-
-    /// Returns the cached addresses of a name, or makes target `index` wait for them.
-    pub(super) fn addresses(
-        &mut self,
-        name: &HostPort,
-        index: usize,
-        now_ms: u64,
-    ) -> Option<Addresses> {
-        let known = self.by_name.entry(name.clone()).or_default();
-        let is_old = now_ms.saturating_sub(known.looked_up_at_ms) > ADDRESS_AGE_MS_MAX;
-        let addresses = known.addresses.clone();
-        match addresses {
-            None => self.look_up_for(name, index, now_ms),
-            Some(_) if is_old => self.request_lookup(name, now_ms),
-            Some(_) => known.used_at_ms = now_ms,
-        }
-        addresses
-    }
-
-    /// Requests a lookup of `name` and makes target `index` wait for it.
-    pub(super) fn look_up_for(&mut self, name: &HostPort, index: usize, now_ms: u64) {
-        self.request_lookup(name, now_ms);
-        if let Some(known) = self.by_name.get_mut(name)
-            && !known.waiting.contains(&index)
-        {
-            known.waiting.push(index);
-        }
-    }
-
-    fn request_lookup(&mut self, name: &HostPort, now_ms: u64) {
-        let known = self.by_name.entry(name.clone()).or_default();
-        known.used_at_ms = now_ms;
-        if !known.asked {
-            known.asked = true;
-            self.pending.push_back(name.clone());
-            self.ask();
-        }
-    }
-
-    /// Sends as many pending lookups as fit into the control thread's mailbox.
-    pub(super) fn ask(&mut self) {
-        while let Some(name) = self.pending.pop_front() {
-            let message = (self.shard, FromShard::Resolve(name.clone()));
-            if self.reports.try_send(message).is_err() {
-                return self.pending.push_front(name);
-            }
-        }
-    }
-
-    /// Whether lookups are waiting to be sent.
-    pub(super) fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
-    /// Stores an answer and returns the indexes of the targets that waited for it.
-    pub(super) fn answered(
-        &mut self,
-        name: &HostPort,
-        result: &Result<Addresses, String>,
-        now_ms: u64,
-    ) -> Vec<usize> {
-        let Some(known) = self.by_name.get_mut(name) else {
-            return Vec::new();
-        };
-        known.asked = false;
-        known.looked_up_at_ms = now_ms;
-        match result {
-            Ok(addresses) => {
-                known.addresses = Some(addresses.clone());
-                known.known_at_ms = now_ms;
-            }
-            // Lookups have failed for so long that the cached addresses may now belong to another
-            // host.
-            Err(_) if now_ms.saturating_sub(known.known_at_ms) > ADDRESS_KEPT_MS_MAX => {
-                known.addresses = None;
-            }
-            Err(_) => {}
-        }
-        std::mem::take(&mut known.waiting)
+    /// The entry of `name`, which is empty at first.
+    pub(super) fn get(&mut self, name: &HostPort, now_ms: u64) -> &mut CachedHost {
+        let host = self.by_name.entry(name.clone()).or_default();
+        host.used_at_ms = now_ms;
+        host
     }
 
     /// Drops unused names, because redirects can add new ones without limit.
     pub(super) fn sweep(&mut self, now_ms: u64) {
-        self.by_name.retain(|_, name| {
-            name.asked
-                || !name.waiting.is_empty()
-                || now_ms.saturating_sub(name.used_at_ms) < NAME_KEPT_MS_MAX
+        self.by_name.retain(|_, host| {
+            host.is_being_looked_up || now_ms.saturating_sub(host.used_at_ms) < NAME_KEPT_MS_MAX
         });
+    }
+}
+
+impl CachedHost {
+    /// Whether a new connection needs a lookup first.
+    pub(super) fn is_expired(&self, now_ms: u64) -> bool {
+        now_ms >= self.expires_at_ms
+    }
+
+    /// Whether a lookup is due although no scrape waits for one.
+    pub(super) fn needs_refresh(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.looked_up_at_ms) >= REFRESH_MS
+    }
+
+    /// The addresses for a new connection while DNS fails.
+    pub(super) fn old_addresses(&self, now_ms: u64) -> Option<Addresses> {
+        let is_usable = now_ms.saturating_sub(self.expires_at_ms) < OLD_MS_MAX;
+        (is_usable && !self.addresses.is_empty()).then(|| self.addresses.clone())
+    }
+
+    /// Notes that a lookup begins. Returns false if one is running already.
+    pub(super) fn begin_lookup(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_being_looked_up, true)
+    }
+
+    /// The fully qualified name that a lookup should expect the host under.
+    pub(super) fn known_as(&self, now_ms: u64) -> Option<Arc<str>> {
+        self.old_addresses(now_ms).and(self.full_name.clone())
+    }
+
+    /// Stores the result of a lookup.
+    pub(super) fn end_lookup(
+        &mut self,
+        result: &Result<Found, LookupError>,
+        port: u16,
+        now_ms: u64,
+    ) {
+        self.is_being_looked_up = false;
+        self.looked_up_at_ms = now_ms;
+        self.failure = None;
+        match result {
+            Ok(found) => {
+                self.addresses = found.with_port(port).collect();
+                self.full_name = found.full_name.clone();
+                self.expires_at_ms = now_ms + found.ttl.as_millis() as u64;
+            }
+            Err(LookupError::NoSuchHost) => {
+                self.addresses = Addresses::default();
+                self.expires_at_ms = 0;
+            }
+            Err(LookupError::Failed(cause)) => self.failure = Some(cause.as_str().into()),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
-    fn name() -> HostPort {
-        HostPort {
+    /// A host that was looked up at 1 s.
+    fn known(ttl_s: u64) -> CachedHost {
+        let found = Found {
+            addresses: vec![([127, 0, 0, 1], 0).into()],
+            ttl: Duration::from_secs(ttl_s),
+            full_name: Some("a.test.".into()),
+        };
+        let mut host = CachedHost::default();
+        assert!(host.is_expired(0) && host.old_addresses(0).is_none());
+        assert!(host.begin_lookup() && !host.begin_lookup());
+        host.end_lookup(&Ok(found), 9, 1_000);
+        host
+    }
+
+    #[test]
+    fn addresses_expire_with_their_ttl_and_are_refreshed_regardless_of_it() {
+        assert_eq!(known(5).addresses[0].to_string(), "127.0.0.1:9");
+        assert!(!known(5).is_expired(5_999) && known(5).is_expired(6_000));
+        assert!(known(0).is_expired(1_000));
+        for host in [known(0), known(3_600)] {
+            assert!(!host.needs_refresh(REFRESH_MS) && host.needs_refresh(REFRESH_MS + 1_000));
+        }
+    }
+
+    #[test]
+    fn old_addresses_outlast_a_failure_of_dns_for_a_while() {
+        let mut host = known(5);
+        host.end_lookup(&Err(LookupError::Failed("silent".into())), 9, 7_000);
+        assert_eq!(host.failure.as_deref(), Some("silent"));
+        assert_eq!(host.old_addresses(7_000), Some(host.addresses.clone()));
+        assert_eq!(host.known_as(7_000).as_deref(), Some("a.test."));
+        let late_ms = 6_000 + OLD_MS_MAX;
+        assert!(host.old_addresses(late_ms).is_none() && host.known_as(late_ms).is_none());
+    }
+
+    #[test]
+    fn a_deleted_name_loses_its_addresses_for_good() {
+        let mut host = known(3_600);
+        host.end_lookup(&Err(LookupError::NoSuchHost), 9, 2_000);
+        assert!(host.is_expired(2_000) && host.addresses.is_empty());
+        host.end_lookup(&Err(LookupError::Failed("silent".into())), 9, 3_000);
+        assert!(host.old_addresses(3_000).is_none());
+    }
+
+    #[test]
+    fn unused_names_are_forgotten_unless_a_lookup_is_running() {
+        let mut names = HostCache::default();
+        let name = |port| HostPort {
             host: "a".into(),
-            port: 1,
-        }
-    }
-
-    #[test]
-    fn one_question_for_all_who_wait_and_old_answers_serve_for_a_while() {
-        let (reports, mut asked) = mpsc::channel(8);
-        let mut names = HostCache::new(0, reports);
-        assert!(names.addresses(&name(), 1, 0).is_none());
-        assert!(names.addresses(&name(), 2, 5).is_none());
-        assert!(asked.try_recv().is_ok() && asked.try_recv().is_err());
-        let addresses: Addresses = ["127.0.0.1:1".parse().unwrap()].into();
-        assert_eq!(names.answered(&name(), &Ok(addresses.clone()), 10), [1, 2]);
-        assert_eq!(names.addresses(&name(), 1, 20), Some(addresses.clone()));
-        assert!(asked.try_recv().is_err());
-        // Old addresses are still used, and refreshed.
-        assert_eq!(names.addresses(&name(), 1, 40_000), Some(addresses.clone()));
-        assert!(asked.try_recv().is_ok());
-        let failed = Err("no such host".to_owned());
-        assert!(names.answered(&name(), &failed, 40_010).is_empty());
-        assert_eq!(names.addresses(&name(), 1, 40_020), Some(addresses));
-        names.answered(&name(), &failed, 400_000);
-        assert!(names.addresses(&name(), 1, 400_010).is_none());
-    }
-
-    #[test]
-    fn a_full_mailbox_keeps_questions_in_order_and_names_are_forgotten() {
-        let (reports, mut asked) = mpsc::channel(1);
-        let mut names = HostCache::new(0, reports);
-        for port in 1..=3 {
-            names.look_up_for(&HostPort { port, ..name() }, 0, 0);
-        }
-        assert!(names.has_pending());
-        let mut ports = Vec::new();
-        while let Ok((_, FromShard::Resolve(name))) = asked.try_recv() {
-            ports.push(name.port);
-            names.answered(&name, &Err(String::new()), 0);
-            names.ask();
-        }
-        assert_eq!(ports, [1, 2, 3]);
+            port,
+        };
+        names.get(&name(1), 0);
+        names.get(&name(2), 0).begin_lookup();
+        names.get(&name(3), 1);
         names.sweep(NAME_KEPT_MS_MAX);
-        assert!(names.by_name.is_empty());
+        let is_kept = |port| names.by_name.contains_key(&name(port));
+        assert_eq!([1, 2, 3].map(is_kept), [false, true, true]);
     }
 }

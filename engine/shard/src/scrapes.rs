@@ -2,8 +2,8 @@
 
 use super::error_text;
 use super::handovers::Handovers;
-use super::names::HostCache;
-use super::targets::{Lifecycle, RunningScrape, TargetEntry, Targets};
+use super::lookups::Lookups;
+use super::targets::{Lifecycle, NameState, RunningScrape, TargetEntry, Targets};
 use crate::Fetcher;
 use crate::clock;
 use crate::failure_log::FailureLog;
@@ -32,7 +32,7 @@ pub(super) struct Scrapes {
     pub(super) log: Rc<RefCell<ShardLog>>,
     pub(super) figures: ShardFigures,
     pub(super) handovers: Handovers,
-    pub(super) names: HostCache,
+    pub(super) names: Lookups,
     pub(super) failure_log: FailureLog,
     pub(super) shard: ShardIndex,
     pub(super) reports: mpsc::Sender<(ShardIndex, FromShard)>,
@@ -64,7 +64,7 @@ impl Scrapes {
             figures: ShardFigures::default(),
             handovers: Handovers::new(shard, reports.clone()),
             failure_log: FailureLog::default(),
-            names: HostCache::new(shard, reports.clone()),
+            names: Lookups::new(),
             shard,
             reports,
             is_paused: false,
@@ -78,7 +78,7 @@ impl Scrapes {
     /// Handles the expired timers: starts scrapes, times them out and drops finished targets.
     pub(super) fn advance(&mut self, fetcher: &mut Fetcher, now: Now) {
         self.now = now;
-        self.names.ask();
+        self.poll_lookups(fetcher);
         let mut due = std::mem::take(&mut self.due);
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
         for due in due.drain(..) {
@@ -88,6 +88,7 @@ impl Scrapes {
             };
             entry.timer = None;
             match entry.running.as_deref() {
+                Some(running) if running.name.is_check_due => self.check_progress(fetcher, index),
                 Some(&RunningScrape {
                     waits_for: Some(phase),
                     ..
@@ -241,6 +242,7 @@ impl Scrapes {
             started_us,
             reader: None,
             waits_for: None,
+            name: NameState::default(),
         }));
         if let Some(reason) = entry.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
@@ -284,6 +286,10 @@ impl Scrapes {
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
         let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
+        if let Some(reason) = &running.name.dns_failure {
+            let is_stored = entry.target.scrape_config.rules.is_stored();
+            error_text::add_dns_failure(&mut entry.last_error, reason, is_stored);
+        }
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
         entry.health = if is_up {
@@ -388,8 +394,14 @@ impl BodySink for Scrapes {
             host: host.into(),
             port,
         };
-        let now_ms = self.now.monotonic_ns / 1_000_000;
-        self.names.look_up_for(&name, id as usize, now_ms);
+        self.wait_for_lookup(id as usize, name);
+    }
+
+    fn need_current_addresses(&mut self, id: u32) {
+        let index = id as usize;
+        if let Some(name) = self.name_state(index).and_then(|state| state.own.clone()) {
+            self.wait_for_lookup(index, name);
+        }
     }
 }
 

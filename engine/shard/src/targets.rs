@@ -127,8 +127,25 @@ pub(super) struct RunningScrape {
     pub(super) started_us: u64,
     /// Reads the body. Set when the response head arrives.
     pub(super) reader: Option<ringscrape_scrape::BodyReader>,
-    /// Set while the fetch cannot start for lack of credentials or an address.
+    /// Set while the fetch cannot start for lack of credentials.
     pub(super) waits_for: Option<Phase>,
+    pub(super) name: NameState,
+}
+
+/// What a running scrape needs if it connects to a host name.
+#[derive(Default)]
+pub(super) struct NameState {
+    /// The name that the fetch began with. The target's may change while it runs.
+    pub(super) own: Option<HostPort>,
+    /// The name whose lookup the fetch waits for.
+    pub(super) awaited: Option<HostPort>,
+    /// Why the fetch uses addresses whose TTL has passed, if DNS is the cause.
+    pub(super) dns_failure: Option<Arc<str>>,
+    /// Whether the target's timer is set to check the fetch's progress, and not to its timeout.
+    pub(super) is_check_due: bool,
+    /// How many addresses the name has, and how often one was given up because it did not answer.
+    pub(super) addresses: usize,
+    pub(super) given_up: usize,
 }
 
 impl TargetEntry {

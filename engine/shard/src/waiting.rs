@@ -78,7 +78,9 @@ impl Shard {
         if let Poll::Ready(order) = self.orders.poll_recv(&mut context) {
             self.order = order;
         }
-        let has_message = self.message.is_some() || self.order.is_some();
+        let has_addresses =
+            self.stop_deadline_ms.is_none() && self.scrapes.names.poll_awaited(&mut context);
+        let has_message = self.message.is_some() || self.order.is_some() || has_addresses;
         self.sending.poll_answers(&mut context).is_ready() || has_message
     }
 
@@ -107,10 +109,7 @@ impl Shard {
             until_ms = until_ms.min(now_ms + self.tick_ms);
             self.tick_ms = (self.tick_ms * 2).min(TICK_MS_MAX);
         }
-        if self.links.is_some()
-            || self.scrapes.names.has_pending()
-            || self.scrapes.targets.clients.is_busy()
-        {
+        if self.links.is_some() || self.scrapes.targets.clients.is_busy() {
             until_ms = until_ms.min(now_ms + RECOVERY_POLL_MS);
         }
         if self.busy_ms > 0 {

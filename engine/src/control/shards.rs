@@ -5,7 +5,6 @@ use super::batching::merged;
 use super::jobs::Change;
 use super::old_logs::OldLogProgress;
 use crate::options::RunError;
-use crate::resolve::{Answer, Resolver};
 use ringscrape_assignment::shard_of;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
@@ -30,17 +29,12 @@ pub(crate) struct Shards {
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     ready: Vec<bool>,
     running: usize,
-    resolver: Resolver,
-    resolved: mpsc::UnboundedReceiver<Answer>,
     access: AccessReader,
     old_logs: OldLogProgress,
 }
 
 /// An input for [`Shards::handle`].
-pub(super) enum ShardEvent {
-    Report(ShardIndex, FromShard),
-    Resolved(Answer),
-}
+pub(super) type ShardEvent = (ShardIndex, FromShard);
 
 /// A shard's report that concerns the cluster.
 pub(super) enum ForCluster {
@@ -55,15 +49,11 @@ impl Shards {
         threads: Vec<ShardThread>,
         reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     ) -> Self {
-        let mailboxes = threads.iter().map(|shard| shard.mailbox.clone());
-        let (resolver, resolved) = Resolver::new(mailboxes.collect());
         Self {
             ready: vec![false; threads.len()],
             running: threads.len(),
             threads,
             reports,
-            resolver,
-            resolved,
             access: AccessReader::default(),
             old_logs: OldLogProgress::default(),
         }
@@ -87,11 +77,7 @@ impl Shards {
 
     /// Waits for the next event. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<ShardEvent> {
-        tokio::select! {
-            Some((shard, report)) = self.reports.recv() => Some(ShardEvent::Report(shard, report)),
-            Some(answer) = self.resolved.recv() => Some(ShardEvent::Resolved(answer)),
-            else => None,
-        }
+        self.reports.recv().await
     }
 
     /// Serves a shard's request, or returns it if it concerns the cluster.
@@ -100,18 +86,11 @@ impl Shards {
     /// A shard has ended, so the process has to stop.
     pub(super) async fn handle(
         &mut self,
-        event: ShardEvent,
+        (shard, report): ShardEvent,
     ) -> Result<Option<ForCluster>, RunError> {
-        let (shard, report) = match event {
-            ShardEvent::Report(shard, report) => (shard, report),
-            ShardEvent::Resolved(answer) => {
-                self.resolver.answered(answer).await;
-                return Ok(None);
-            }
-        };
         match report {
             FromShard::Ready => self.ready[shard] = true,
-            FromShard::Resolve(name) => self.resolver.ask(shard, name),
+            FromShard::Resolve(_) => {}
             FromShard::Access(key) => self.access.ask(key, self.threads[shard].mailbox.clone()),
             FromShard::OldLogsSent {
                 endpoint,

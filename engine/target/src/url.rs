@@ -1,8 +1,8 @@
 //! Builds a target's URL from its scheme, address, path and parameters.
 //!
 //! Source: Go package `net/url` (`URL.String`, `Values.Encode`, `parseHost`), which Prometheus uses
-//! to build a target's URL. The address is a `host`, `host:port` or `[ipv6]:port`. No port is added
-//! to it; only the connection uses the scheme's default port.
+//! to build a target's URL. The address is a `host`, `host:port`, `:port` or `[ipv6]:port`. No port
+//! is added to it; only the connection uses the scheme's default port.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,12 +46,18 @@ impl TargetUrl {
         } else {
             HTTP_PORT
         };
+        // As in Go, a port without a host means this host.
+        let is_local = address
+            .strip_prefix(':')
+            .is_some_and(|port| !port.is_empty());
+        let local = is_local.then(|| format!("127.0.0.1{address}"));
+        let (given, address) = (address, local.as_deref().unwrap_or(address));
         let (host, port, blocked) = match split(address, default_port) {
             Ok((host, port)) => (host, port, None),
             Err(cause) => (
                 String::new(),
                 0,
-                Some(format!("address {address:?}: {cause}")),
+                Some(format!("address {given:?}: {cause}")),
             ),
         };
         let blocked = match scheme {

@@ -24,7 +24,12 @@ impl<D: Driver> Fetcher<D> {
             match exchange.stage {
                 Stage::Resolving => return Ok(Turn::Wait),
                 Stage::Connecting if self.entries[id as usize].connection.is_none() => {
-                    self.connect(id, exchange)?;
+                    if exchange.are_addresses_expired {
+                        exchange.stage = Stage::Resolving;
+                        sink.need_current_addresses(id);
+                    } else {
+                        self.connect(id, exchange)?;
+                    }
                     return Ok(Turn::Wait);
                 }
                 Stage::Receiving => return self.receive(id, exchange, sink),
@@ -305,6 +310,7 @@ impl<D: Driver> Fetcher<D> {
 
 pub(super) fn set_addresses(exchange: &mut Exchange, addresses: Arc<[SocketAddr]>) {
     exchange.addresses = addresses;
+    exchange.are_addresses_expired = false;
     exchange.first_address = 0;
     exchange.tried = 0;
     exchange.connect_error = None;

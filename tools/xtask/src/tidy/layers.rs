@@ -10,8 +10,8 @@ const MAY_USE: &[(&str, &str)] = &[
     ("cluster", "base"),
     ("model", ""),
     ("runtime", ""),
-    ("dns", ""),
-    ("client", "model runtime"),
+    ("dns", "runtime"),
+    ("client", "model runtime dns"),
     ("config", "base model"),
     ("target", "cluster model config"),
     ("discovery", "base model runtime client config target"),
@@ -25,7 +25,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("remote-write", "base wal model client exposition"),
     (
         "shard",
-        "wal cluster model runtime client config target assignment exposition fetch scrape \
+        "wal cluster model runtime dns client config target assignment exposition fetch scrape \
          remote-write",
     ),
     ("server", "runtime client config"),

@@ -1,0 +1,86 @@
+//! Gives a waiting fetch the addresses of its host, and moves it on from one that does not answer.
+
+use super::{Fetcher, steps};
+use crate::admission::Permit;
+use crate::driver::Driver;
+use crate::error::FetchError;
+use crate::exchange::Stage;
+use crate::{BodySink, Now};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+impl<D: Driver> Fetcher<D> {
+    /// Delivers the addresses requested by [`BodySink::need_address`]. They are ignored if the
+    /// fetch is no longer waiting for them.
+    pub fn resolved<S: BodySink>(
+        &mut self,
+        id: u32,
+        host: &str,
+        result: Result<Vec<SocketAddr>, String>,
+        now: Now,
+        sink: &mut S,
+    ) {
+        let exchange = self
+            .entries
+            .get(id as usize)
+            .and_then(|entry| entry.exchange.as_ref());
+        if exchange.is_some_and(|exchange| exchange.request.peer().0 == host) {
+            self.deliver_addresses(id, host, result.map(Arc::from), now, sink);
+        }
+    }
+
+    /// Like [`Fetcher::resolved`], for a caller that knows which host the fetch waits for.
+    #[doc(hidden)]
+    pub fn deliver_addresses<S: BodySink>(
+        &mut self,
+        id: u32,
+        host: &str,
+        result: Result<Arc<[SocketAddr]>, String>,
+        now: Now,
+        sink: &mut S,
+    ) {
+        let Some(entry) = self.entries.get_mut(id as usize) else {
+            return;
+        };
+        let Some(mut exchange) = entry.exchange.take_if(|one| one.stage == Stage::Resolving) else {
+            return;
+        };
+        let reason = match result {
+            Ok(addresses) if !addresses.is_empty() => {
+                let last_used = addresses.iter().position(|one| Some(*one) == entry.address);
+                steps::set_addresses(&mut exchange, addresses);
+                exchange.first_address = last_used.unwrap_or(0);
+                return self.run(id, exchange, now, sink);
+            }
+            Ok(_) => "no such host".to_owned(),
+            Err(reason) => reason,
+        };
+        self.end(id, exchange, false);
+        let host = host.to_owned();
+        sink.done(id, Err(FetchError::Resolve { host, reason }));
+    }
+
+    /// Gives up the pending connection of `id` and tries the next address, unless all others have
+    /// failed. The address that is left may only be slow, so it is tried again after the others.
+    /// Returns whether it did so.
+    #[doc(hidden)]
+    pub fn try_next_address<S: BodySink>(&mut self, id: u32, now: Now, sink: &mut S) -> bool {
+        let Some(entry) = self.entries.get_mut(id as usize) else {
+            return false;
+        };
+        // A fetch that is queued, or has asked for a handshake, has heard from its address.
+        let is_queued = entry.queued;
+        let Some(mut exchange) = entry.exchange.take_if(|exchange| {
+            let is_pending = exchange.stage == Stage::Connecting && exchange.permit == Permit::None;
+            is_pending && !is_queued && exchange.tried + 1 < exchange.addresses.len()
+        }) else {
+            return false;
+        };
+        self.close(id);
+        let next = exchange.first_address + exchange.tried + 1;
+        exchange.first_address = next % exchange.addresses.len();
+        exchange.tried = 0;
+        self.run(id, exchange, now, sink);
+        true
+    }
+}
