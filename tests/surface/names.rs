@@ -95,7 +95,7 @@ fn an_open_connection_needs_no_lookup_but_its_successor_does() {
     };
     network.serve("127.0.0.2 app.test\n");
     let exporter = network.exporter();
-    let agent = network.run(&config(3, &[job("kept", "app.test")]).to_string());
+    let agent = network.run(&config(6, &[job("kept", "app.test")]).to_string());
     agent.wait_up("kept");
     network.change("127.0.0.3 app.test\n");
     wait_scraped(&exporter, 2, "/kept", 1);
