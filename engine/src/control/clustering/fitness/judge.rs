@@ -12,6 +12,8 @@ const FAILING_MS: u64 = 4_000;
 /// A node is suspected only if at least this many of its targets are down; fewer may be
 /// coincidence.
 const TARGETS_DOWN_MIN: u64 = 10;
+/// The same if none of its targets is up.
+const ALL_TARGETS_DOWN_MIN: u64 = 4;
 
 /// A way in which a node is worse off than its peers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -171,7 +173,11 @@ pub(super) fn is_shrink_contradicted(own: &Report, peers: &[Option<&Report>], id
 }
 
 fn are_most_targets_down(own: &Report) -> bool {
-    own.targets_down >= TARGETS_DOWN_MIN && own.targets_down >= 4 * own.targets_up
+    let least = match own.targets_up {
+        0 => ALL_TARGETS_DOWN_MIN,
+        _ => TARGETS_DOWN_MIN,
+    };
+    own.targets_down >= least && own.targets_down >= 4 * own.targets_up
 }
 
 /// `well` has the results of the scraping peers whose discovery works, and `unfit` those of peers
@@ -274,6 +280,15 @@ mod tests {
                 assert_eq!(faults(&sick, &peers), expected, "{others_sick} more");
             }
             assert_eq!(faults(&well, &[Some(&sick), Some(&well)]), [].into());
+        }
+    }
+
+    #[test]
+    fn a_small_share_counts_only_if_all_of_it_is_down() {
+        for (up, down, expected) in [(0, 3, false), (0, 4, true), (1, 9, false), (2, 10, true)] {
+            let mut own = report(|_| ());
+            (own.targets_up, own.targets_down) = (up, down);
+            assert_eq!(are_most_targets_down(&own), expected, "{up} {down}");
         }
     }
 
