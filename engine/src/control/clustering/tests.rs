@@ -136,7 +136,7 @@ impl Node {
         };
         let id = handover::id(&bytes);
         to.follow(
-            "other",
+            requests::Source::own_log_of("other"),
             id,
             vec![[target].into()],
             predecessors::Cause::Handover,
