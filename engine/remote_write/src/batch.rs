@@ -40,6 +40,19 @@ impl Span {
     }
 }
 
+/// How samples relate to those that a receiver already has, if it has stored the rest of a request
+/// that it refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) enum Repeat {
+    /// The samples have not been sent before.
+    #[default]
+    No,
+    /// The receiver may have the same samples.
+    Same,
+    /// The receiver may also have newer samples of the same series.
+    Older,
+}
+
 /// The compressed body of one request. A batch has several once it is split.
 #[derive(Debug, Clone)]
 pub(super) struct Payload {
@@ -54,6 +67,8 @@ pub(super) struct Payload {
     pub(super) may_have_arrived: bool,
     /// Whether series that the receiver is known to reject have already been split off.
     pub(super) is_filtered: bool,
+    /// Whether the samples have been in a refused request before.
+    pub(super) repeat: Repeat,
 }
 
 impl Payload {
@@ -65,6 +80,7 @@ impl Payload {
             slices,
             may_have_arrived: false,
             is_filtered: false,
+            repeat: Repeat::No,
         }
     }
 
@@ -133,6 +149,7 @@ impl Payload {
                 Self {
                     may_have_arrived: self.may_have_arrived,
                     is_filtered: self.is_filtered,
+                    repeat: self.repeat,
                     ..Self::new(body, self.form, slices)
                 }
             })
@@ -146,6 +163,11 @@ impl Payload {
         let mut seen = AHashSet::with_capacity(self.slices.len());
         let keys = self.slices.iter().map(|slice| slice.target);
         keys.filter(|key| seen.insert(*key)).collect()
+    }
+
+    /// Whether the payload has several records of one target.
+    pub(super) fn has_a_target_twice(&self) -> bool {
+        self.targets().len() < self.slices.len()
     }
 
     /// Finds the `nth` target that has several records in this payload, and returns the series

@@ -8,7 +8,7 @@
 //!    `compress`); directly in compressed form (`construct`, from `edits`, `rows` or a `pack`, into
 //!    `snappy` or `zstd`); or with the symbols of remote write 2.0 (`v2`).
 //! 4. `queue` collects samples into each `batch`, keeps them in order and handles the responses,
-//!    which `retry` classifies. `stats` and `progress` report on the queue.
+//!    which `retry` classifies with the help of `receivers`. `stats` and `progress` report on it.
 //! 5. `post` sends on the network thread, as many requests at once as `pace` and `permits` allow.
 //!
 //! Everything but `post` and `from_log` is pure: no runtime, socket, file or clock.
@@ -54,6 +54,7 @@ mod cut;
 mod histograms;
 pub mod progress;
 pub mod queue;
+mod receivers;
 pub mod retry;
 pub mod stats;
 

@@ -21,7 +21,7 @@ use super::pace::{Ended, Load, Pace};
 use super::queue::Request;
 use super::queue::RequestId;
 use super::request::{Compression, Form, Message};
-use super::retry::{RETRY_AFTER_MS_MAX, SendResult, Written, retry_after_ms};
+use super::retry::{Action, RETRY_AFTER_MS_MAX, SendResult, Written, decide, retry_after_ms};
 use http::header::{
     CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
@@ -323,6 +323,8 @@ fn load(result: &SendResult) -> Load {
     match result {
         SendResult::Status { code, .. } => match code {
             200..=299 => Load::Fine,
+            // A limit on series says nothing about the load, even if it comes as a 429.
+            _ if decide(result, true) == Action::PartlyStored => Load::Fine,
             429 => Load::Limited,
             408 | 425 | 500.. => Load::Failing,
             _ => Load::Unknown,

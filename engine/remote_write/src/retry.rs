@@ -4,6 +4,7 @@
 //! the receiver may accept later is not dropped, and a rejected request is bisected to find the
 //! offending samples.
 
+use crate::receivers::{Stored, known_error};
 use std::time::UNIX_EPOCH;
 
 pub use ringscrape_base::backoff::Backoff;
@@ -97,9 +98,11 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
     let retry = Action::Retry {
         retry_after_ms: retry_after_ms.map(|delay_ms| delay_ms.min(RETRY_AFTER_MS_MAX)),
     };
+    let stored_the_rest =
+        || known_error(*code, reason).is_some_and(|known| known.stored == Stored::TheRest);
     match code {
         200..=299 => Action::Done,
-        429 if stored_the_rest(reason) => Action::PartlyStored,
+        429 if stored_the_rest() => Action::PartlyStored,
         429 if retry_on_http_429 => retry,
         429 => Action::RateLimited,
         // Request Timeout and Too Early are temporary, like a 5xx.
@@ -108,11 +111,7 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
         // The address, the credentials or the protocol is wrong, not the samples. Redirects that
         // are safe to follow have already been followed.
         300..=399 | 401..=405 | 407 | 410 | 411 | 415 | 421 | 426 | 431 => Action::ConfigFault,
-        // Thanos returns 409 if some samples are out of order or duplicates, and stores the rest.
-        409 => Action::PartlyStored,
-        400..=499
-            if stored_the_rest(reason) || written.is_some_and(|it| it.samples_up_to(1) > 0) =>
-        {
+        400..=499 if stored_the_rest() || written.is_some_and(|it| it.samples_up_to(1) > 0) => {
             Action::PartlyStored
         }
         400 | 422 if is_out_of_order(reason) => Action::OutOfOrder,
@@ -137,24 +136,6 @@ pub fn is_out_of_order(reason: &str) -> bool {
     ]
     .iter()
     .any(|text| reason.contains(text))
-}
-
-/// Whether the response body has a Mimir error ID about individual samples or series. Mimir stores
-/// the rest of such a request. Source: Mimir, "About error codes".
-fn stored_the_rest(reason: &str) -> bool {
-    [
-        "err-mimir-sample-",
-        "err-mimir-too-far-in-",
-        "err-mimir-exemplar-",
-        "err-mimir-max-series-per-",
-        "err-mimir-max-label-",
-        "err-mimir-label-",
-        "err-mimir-duplicate-label-names",
-        "err-mimir-missing-metric-name",
-        "err-mimir-metric-name-invalid",
-    ]
-    .iter()
-    .any(|id| reason.contains(id))
 }
 
 /// Parses a `Retry-After` header (seconds or an HTTP date) into a delay from `now_unix_ms`. Returns
@@ -224,6 +205,39 @@ mod tests {
                 "per-user series limit of 9 exceeded (err-mimir-max-series-per-user)",
                 Action::PartlyStored,
             ),
+            (
+                429,
+                "9 series (err-mimir-max-active-series)",
+                Action::PartlyStored,
+            ),
+            (429, "too fast (err-mimir-tenant-max-ingestion-rate)", RETRY),
+            (
+                400,
+                "(err-mimir-max-native-histogram-buckets)",
+                Action::PartlyStored,
+            ),
+            (
+                400,
+                "(err-mimir-tenant-too-many-ha-clusters)",
+                Action::Refused,
+            ),
+            (
+                400,
+                "user=7: err: out of order sample",
+                Action::PartlyStored,
+            ),
+            (
+                400,
+                "quorum, code = Code(400) desc = user=7: err",
+                Action::PartlyStored,
+            ),
+            (
+                400,
+                "duplicate sample for timestamp, user=7",
+                Action::OutOfOrder,
+            ),
+            (429, "user=7: too many requests", RETRY),
+            (500, "user=7: per-user series limit", RETRY),
             (500, "out of order sample", RETRY),
             (503, "", RETRY),
             (600, "", RETRY),

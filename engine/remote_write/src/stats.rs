@@ -9,8 +9,9 @@ use std::sync::Arc;
 pub enum DropCause {
     /// The receiver refused this particular series or sample, as found by bisecting the request.
     Refused = 0,
-    /// The samples were in a refused request that was not bisected further, because the search for
-    /// the offending series had reached its limits.
+    /// The samples were in a refused request that was not bisected, so it is unknown which of them
+    /// were at fault. Either the receiver stores the valid ones without saying how many there are,
+    /// or the search for the offending series had reached its limits.
     BudgetSpent = 1,
     /// A 429 while `retry_on_http_429` is off.
     RateLimited = 2,
@@ -28,7 +29,7 @@ pub enum DropCause {
     DiskUsage = 8,
     /// Refused as older than the series' latest sample at the receiver.
     OutOfOrder = 9,
-    /// A new series, refused because the tenant has reached its series limit (a persistent 429).
+    /// A new series, refused because the tenant has reached its series limit.
     SeriesLimit = 10,
     /// A native histogram with custom buckets, which remote write 1.0 does not have.
     CustomBuckets = 11,

@@ -11,6 +11,7 @@ use super::negotiation::Verdict;
 use super::window::{Kind, RequestId, State};
 use super::{Notice, Now, ShardQueue};
 use crate::batch::{Payload, RecordSlice};
+use crate::receivers::{Stored, known_error};
 use crate::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult, decide, is_out_of_order};
 use crate::stats::{DropCause, LastAnswer};
 use crate::wire::labels_text;
@@ -31,6 +32,43 @@ const TEST_RECORDS: u32 = 2;
 /// The maximum number of bytes of a series' labels or of a response that a log message shows.
 const SHOWN_BYTES_MAX: usize = 300;
 
+/// What a receiver reports about a request that is not sent again. The fate of the samples that are
+/// neither written nor refused is unknown.
+struct Outcome {
+    written: u32,
+    refused: u32,
+    cause: DropCause,
+}
+
+impl Outcome {
+    fn of(result: &SendResult, samples: u32) -> Self {
+        let (code, text, headers) = match result {
+            SendResult::Status {
+                code,
+                reason,
+                written,
+                ..
+            } => (*code, reason.as_str(), *written),
+            _ => (0, "", None),
+        };
+        let unwritten = headers.map_or(0, |written| samples - written.samples_up_to(samples));
+        let known = known_error(code, text).filter(|known| known.stored == Stored::TheRest);
+        let (cause, (refused, is_exact)) = match known {
+            // Mimir fills in the headers before it checks the samples, so they are an upper limit.
+            Some(known) => (known.cause, known.refused(text)),
+            None if code / 100 == 2 => (DropCause::NotWritten, (0, true)),
+            // At least one sample was refused, even if the headers count all as written.
+            None => (DropCause::Refused, (1, headers.is_some())),
+        };
+        let refused = refused.max(unwritten).min(samples);
+        Self {
+            written: if is_exact { samples - refused } else { 0 },
+            refused,
+            cause,
+        }
+    }
+}
+
 impl ShardQueue {
     /// Handles the response to request `id`. Ignores an unknown `id`.
     pub fn on_result(&mut self, id: RequestId, result: &SendResult, elapsed_us: u64, now: Now) {
@@ -46,6 +84,10 @@ impl ShardQueue {
                 _ => self.stats.metadata_failed += u64::from(families),
             }
             return;
+        }
+        if self.trials.in_flight() == Some(id) {
+            self.stats.requests[class] += 1;
+            return self.on_trial_result(result);
         }
         let Some(sequence) = self.window.find(id) else {
             return;
@@ -76,17 +118,22 @@ impl ShardQueue {
                 return;
             }
         }
-        match decide(result, self.endpoint.queue.retry_on_http_429) {
+        let action = match decide(result, self.endpoint.queue.retry_on_http_429) {
+            Action::Refused | Action::OutOfOrder if self.trials.has_stored_the_rest(result) => {
+                Action::PartlyStored
+            }
+            action => action,
+        };
+        match action {
             Action::Done => {
-                self.acknowledged(sequence, DropCause::NotWritten, 0, result, now);
+                self.acknowledged(sequence, result, now);
                 if self.retrying_until_ms.take().is_some() {
                     self.notice(Notice::Recovered);
                 }
             }
             Action::PartlyStored => {
                 self.stats.requests_partly_stored += 1;
-                // At least one sample was refused, even if the headers count all as written.
-                self.acknowledged(sequence, DropCause::Refused, 1, result, now);
+                self.acknowledged(sequence, result, now);
             }
             Action::Retry { retry_after_ms } => {
                 let is_limited = matches!(result, SendResult::Status { code: 429, .. });
@@ -180,50 +227,50 @@ impl ShardQueue {
         self.last_answer = Some(answer);
     }
 
-    /// Handles the receiver's acknowledgement of the batch's first request body. Samples that it
-    /// did not write, at least `refused_min`, are counted as dropped for `cause`.
-    fn acknowledged(
-        &mut self,
-        sequence: u64,
-        cause: DropCause,
-        refused_min: u32,
-        result: &SendResult,
-        now: Now,
-    ) {
+    /// Handles a response which says that the receiver has stored the valid samples of the batch's
+    /// first request body.
+    fn acknowledged(&mut self, sequence: u64, result: &SendResult, now: Now) {
+        let is_accepted = matches!(
+            result,
+            SendResult::Status {
+                code: 200..=299,
+                ..
+            }
+        );
         let newest = self.window.get(sequence).timestamp_ms_newest;
         let batch = self.window.get_mut(sequence);
         let is_test_record = batch.test_records_refused.take().is_some();
         let is_probe = batch.kind == Kind::Probe;
         let payload = self.take_payload(sequence);
         self.taken(&payload, is_probe, now);
+        if is_accepted {
+            self.accepted(sequence, &payload, now);
+        }
         if let Some(rest) = self.window.get_mut(sequence).payloads.front_mut()
             && is_test_record
-            && refused_min == 0
+            && is_accepted
         {
             // This record was resent alone to test whether an earlier attempt at its request had
             // been stored. The receiver accepted it, so that attempt had not been stored.
             rest.may_have_arrived = false;
         }
-        let written = match result {
-            SendResult::Status {
-                written: Some(written),
-                ..
-            } => written.samples_up_to(payload.series),
-            _ => payload.series,
-        };
-        let written = written.min(payload.series.saturating_sub(refused_min));
-        self.stats.samples_sent += u64::from(written);
+        let outcome = Outcome::of(result, payload.series);
+        self.stats.samples_sent += u64::from(outcome.written);
         let highest = &mut self.stats.timestamp_ms_highest_sent;
         *highest = (*highest).max(newest);
-        let rest = payload.series - written;
+        let rest = payload.series - outcome.written;
         if rest > 0 && self.has_arrived_before(&payload, result) {
             self.stats.samples_resent += u64::from(rest);
         } else if rest > 0 {
-            self.stats.drop_samples(cause, rest.into());
+            let unknown = rest - outcome.refused;
+            self.stats
+                .drop_samples(outcome.cause, outcome.refused.into());
+            self.stats
+                .drop_samples(DropCause::BudgetSpent, unknown.into());
             if now.monotonic_ms >= self.unwritten_quiet_until_ms {
                 self.unwritten_quiet_until_ms = now.monotonic_ms + UNWRITTEN_QUIET_MS;
                 self.notice(Notice::NotWritten {
-                    samples: rest,
+                    samples: outcome.refused,
                     of: payload.series,
                     answer: answer_text(result),
                 });

@@ -130,7 +130,9 @@ impl ShardQueue {
             bytes_max: BATCH_BYTES_MAX,
         };
         let key = scrape.target.key;
-        let is_aside = self.window.is_aside(key) || self.unfiltered.contains(&key);
+        let is_aside = self.window.is_aside(key)
+            || self.refusals.suspects.has_target(key)
+            || self.unfiltered.contains(&key);
         let asked = match is_aside {
             // Do not start a separate batch to retry this target's refused series. Its samples will
             // go through `drop_refused_series`, which splits those series off before sending.

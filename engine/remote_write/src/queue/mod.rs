@@ -17,16 +17,20 @@ mod answer;
 mod fill;
 mod held;
 mod negotiation;
+mod notice;
 mod refusals;
 mod search;
 mod send;
 mod size;
+mod suspects;
+mod trial;
 mod window;
 
+pub use notice::Notice;
 pub use refusals::RefusedSeries;
 pub use window::RequestId;
 
-use crate::batch::OpenBatch;
+use crate::batch::{OpenBatch, Repeat};
 use crate::derive::Deriver;
 use crate::metadata::Metadata;
 use crate::request::{Compressor, Form};
@@ -43,6 +47,7 @@ use ringscrape_wal::scrape::Position;
 use search::CREDIT;
 use size::SizeLimit;
 use std::sync::Arc;
+use trial::Trials;
 use window::{State, Window};
 
 /// Metadata is first sent this long after the start, or after its interval if that is shorter.
@@ -115,50 +120,6 @@ pub struct Polled {
     pub wake_at_ms: Option<u64>,
 }
 
-/// An event to log for the operator. Notices are limited to a few per minute.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Notice {
-    /// The URL or the credentials are wrong; the request is retried every 30 s.
-    ConfigFault {
-        /// The HTTP status code.
-        code: u16,
-        /// The start of the response body.
-        reason: String,
-    },
-    /// The receiver is unreachable or temporarily failing, and requests are being retried.
-    Retrying {
-        /// The status and reason of the latest response, or the network error.
-        answer: String,
-    },
-    /// The receiver accepts requests again, after a `Retrying` notice reported that it was failing.
-    Recovered,
-    /// The receiver does not support remote write 2.0, so this and all later requests use 1.0.
-    FellBack {
-        /// The status and reason of the response.
-        answer: String,
-    },
-    /// The receiver reports that it wrote only part of a request.
-    NotWritten {
-        /// A lower bound on the number of samples not written.
-        samples: u32,
-        /// The number of samples in the request.
-        of: u32,
-        /// The status and reason of the response.
-        answer: String,
-    },
-    /// Samples were dropped.
-    Dropped {
-        /// The cause under which the dropped samples are counted.
-        cause: DropCause,
-        /// Samples dropped since the last notice of this cause.
-        samples: u32,
-        /// The labels of one dropped series, as an example.
-        series: String,
-        /// The status and reason of the response.
-        answer: String,
-    },
-}
-
 /// One endpoint's queue in one shard.
 #[derive(Debug)]
 pub struct ShardQueue {
@@ -206,6 +167,9 @@ pub struct ShardQueue {
     /// When the receiver last accepted a request.
     taken_at_ms: u64,
     refusals: Refusals,
+    /// The most that the receiver has tolerated in a request that was sent again after a refusal.
+    tolerated: Repeat,
+    trials: Trials,
     /// Targets whose records are held back until their previous owner has finished sending.
     held: HeldTargets,
     /// Whether the log being read is the one that the shard is writing, rather than one left by an
@@ -266,6 +230,8 @@ impl ShardQueue {
             was_apart: false,
             taken_at_ms: 0,
             refusals: Refusals::default(),
+            tolerated: Repeat::No,
+            trials: Trials::default(),
             held: HeldTargets::default(),
             is_live: true,
             unfiltered: Vec::new(),
@@ -307,10 +273,12 @@ impl ShardQueue {
     ) -> Polled {
         self.refill_isolation(now);
         self.is_hurried = now.monotonic_ms < self.hurried_until_ms;
-        let mut free = requests_free;
-        if now.monotonic_ms < self.paused_until_ms {
-            free = 0;
-        }
+        self.refusals.suspects.sweep(now.monotonic_ms);
+        let may_send = requests_free > 0 && now.monotonic_ms >= self.paused_until_ms;
+        let mut free = match may_send && !self.trials.is_running() {
+            true => requests_free,
+            false => 0,
+        };
         let later_due = self.send_due(now, &mut free, out);
         self.bytes_apart = self.window.bytes_apart();
         // Requests that search for refused series may take half of the free request slots now,
@@ -333,6 +301,9 @@ impl ShardQueue {
             self.close(now, &mut free, out);
         }
         let apart_due = self.send_apart(now, &mut free, out);
+        if may_send {
+            self.send_trial(out);
+        }
         // If the open batch's send deadline has passed, it needs no timer: it is waiting for a
         // response or for the end of a pause, and both wake the shard.
         let deadline_ms = (!self.open.is_empty()).then(|| self.open_deadline_ms());
@@ -409,6 +380,8 @@ impl ShardQueue {
         }
         // With new labels or a new receiver, series that were refused may be accepted.
         self.refusals.reset(|target| self.window.has_probe(target));
+        self.tolerated = Repeat::No;
+        self.trials.reset();
         self.size = SizeLimit::new(endpoint.queue.samples_per_send_max);
         self.paused_until_ms = 0;
         self.negotiation = ProtocolNegotiation::new(&endpoint);
@@ -434,10 +407,9 @@ impl ShardQueue {
             .map(|payload| u64::from(payload.series))
             .sum::<u64>()
             + u64::from(self.open.samples);
-        stats.requests_in_flight = active()
-            .filter(|batch| matches!(batch.state, State::InFlight(_)))
-            .count() as u32
-            + u32::from(self.metadata_in_flight.is_some());
+        stats.requests_in_flight = self.window.in_flight()
+            + u32::from(self.metadata_in_flight.is_some())
+            + u32::from(self.trials.in_flight().is_some());
         stats.batches_pending = self.window.active().len() as u32;
         stats.samples_per_send = self.size.samples();
         stats.series_refused = self.refusals.len() as u64;

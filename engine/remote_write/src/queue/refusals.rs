@@ -3,8 +3,9 @@
 //!
 //! A refused series is tried again in a separate request (a *probe*) with the next scrape, in case
 //! only one sample was at fault, and then with growing pauses. Meanwhile its samples are dropped
-//! and counted.
+//! and counted. Series that may be innocent are only `suspects`.
 
+use super::suspects::Suspects;
 use crate::construct::Template;
 use crate::labels::{TargetLabels, put_labels};
 use crate::metadata::Metadata;
@@ -71,6 +72,7 @@ pub(super) struct TargetRefusals {
 pub(super) struct Refusals {
     targets: AHashMap<u64, TargetRefusals>,
     series: usize,
+    pub(super) suspects: Suspects,
 }
 
 impl Refusals {
@@ -81,8 +83,9 @@ impl Refusals {
         self.targets.get_mut(&target)
     }
 
+    /// Whether no series is refused or suspected.
     pub(super) fn is_empty(&self) -> bool {
-        self.targets.is_empty()
+        self.targets.is_empty() && self.suspects.is_empty()
     }
 
     /// Whether the target's series with this label hash is known to be refused.
@@ -91,9 +94,10 @@ impl Refusals {
         of.is_some_and(|of| of.series.contains_key(&series))
     }
 
-    /// Records that a series was refused, alone or in a group that could not be split further.
+    /// Records that a series was refused alone, or that a known one was refused again.
     pub(super) fn refuse(&mut self, target: u64, labels: &[u8], answer: &Arc<str>, now_ms: u64) {
         let hash = xxh3_64(labels);
+        self.suspects.remove(target, hash);
         let of = self.targets.entry(target).or_default();
         if let Some(known) = of.series.get_mut(&hash) {
             known.pause_ms = (known.pause_ms * 2).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
@@ -124,10 +128,12 @@ impl Refusals {
 
     /// Forgets a series' refusal because the receiver has accepted it.
     pub(super) fn accept(&mut self, target: u64, labels: &[u8]) {
+        let hash = xxh3_64(labels);
+        self.suspects.remove(target, hash);
         let Some(of) = self.targets.get_mut(&target) else {
             return;
         };
-        if of.series.remove(&xxh3_64(labels)).is_some() {
+        if of.series.remove(&hash).is_some() {
             self.series -= 1;
             of.blocks.clear();
             if of.series.is_empty() {
@@ -142,6 +148,7 @@ impl Refusals {
     pub(super) fn reset(&mut self, has_probe: impl Fn(u64) -> bool) {
         self.targets.retain(|target, _| has_probe(*target));
         self.series = 0;
+        self.suspects = Suspects::default();
         for of in self.targets.values_mut() {
             self.series += of.series.len();
             of.blocks.clear();

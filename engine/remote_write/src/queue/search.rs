@@ -5,6 +5,10 @@
 //! target are then bisected at a limited rate, while its newer samples wait. The `refusals` module
 //! then omits the offending series from later requests.
 //!
+//! The receiver may have stored the rest of the refused request, and then refuse valid samples
+//! because they come again. So a series is omitted only after it was refused alone, and only if
+//! coming again cannot have been the reason. Otherwise it is one of the `suspects`.
+//!
 //! Each refused request uses up credit and each accepted one earns some; without credit, a refused
 //! request is dropped instead of bisected. A receiver that refuses everything therefore gets
 //! `CREDIT` requests, and after that only one for each batch.
@@ -13,7 +17,7 @@ use super::answer::answer_text;
 use super::size::SMALL_BYTES;
 use super::window::{Kind, State};
 use super::{Now, ShardQueue};
-use crate::batch::Payload;
+use crate::batch::{Payload, Repeat};
 use crate::cut::Cut;
 use crate::retry::{SendResult, is_out_of_order};
 use crate::stats::DropCause;
@@ -26,6 +30,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const CREDIT: u32 = 64;
 const CREDIT_PER_TAKEN: u32 = 4;
 const CREDIT_MAX: u32 = 1_024;
+/// The credit that is kept for ordinary requests. Those of suspects are refused again and again.
+const CREDIT_RESERVED: u32 = 16;
 /// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
 /// many compressed bytes.
 const BYTES_APART_MAX: usize = 32 << 20;
@@ -94,16 +100,19 @@ impl ShardQueue {
         false
     }
 
-    /// Removes known refused series from the first payload. Those due for a retry become the next
-    /// payload, and the rest are dropped. Returns whether anything is left of the batch.
+    /// Removes known refused series from the first payload. Suspects and those due for a retry
+    /// become the next payload, and the rest are dropped. Returns whether anything is left of the
+    /// batch.
     fn drop_refused_series(&mut self, sequence: u64, now: Now) -> bool {
         let refusals = &mut self.refusals;
         let batch = self.window.get_mut(sequence);
         batch.payloads[0].is_filtered = true;
         let payload = &batch.payloads[0];
         let targets = payload.target_of_each();
-        let is_taken =
-            |index: u32, labels: &[u8]| !refusals.has(targets[index as usize], xxh3_64(labels));
+        let is_taken = |index: u32, labels: &[u8]| {
+            let (target, series) = (targets[index as usize], xxh3_64(labels));
+            !refusals.has(target, series) && !refusals.suspects.has(target, series)
+        };
         let [rest, Some(known)] = payload.split(&mut self.compressor, is_taken) else {
             return true;
         };
@@ -111,7 +120,11 @@ impl ShardQueue {
         each_labels(&known, |target, labels| {
             held.insert((target, xxh3_64(labels)));
         });
-        let mut due = AHashSet::new();
+        let mut due = held.clone();
+        due.retain(|(target, series)| refusals.suspects.has(*target, *series));
+        for (target, series) in &due {
+            refusals.suspects.add(*target, *series, now.monotonic_ms);
+        }
         for target in known.targets() {
             if let Some(refused) = refusals.of(target)
                 && let Some(mut again) = refused.due(now.monotonic_ms)
@@ -155,6 +168,55 @@ impl ShardQueue {
         }
     }
 
+    /// Notes what the receiver's acceptance of a whole payload shows about it.
+    pub(super) fn accepted(&mut self, sequence: u64, payload: &Payload, now: Now) {
+        if self.trials.is_due()
+            && let Some(last) = payload.slices.last()
+        {
+            let has_refusals = self.window.get(sequence).is_searched
+                || self.refusals.of(last.target).is_some()
+                || self.refusals.suspects.has_target(last.target);
+            self.trials.note_accepted(payload, has_refusals, now);
+        }
+        if payload.repeat <= self.tolerated {
+            return;
+        }
+        self.tolerated = Repeat::Same;
+        if payload.repeat == Repeat::Older {
+            // Had the receiver stored the rest, it would take only the latest sample of a series.
+            let seen = &mut self.window.get_mut(sequence).accepted_again;
+            each_labels(payload, |_, labels| {
+                if !seen.insert(xxh3_64(labels)) {
+                    self.tolerated = Repeat::Older;
+                }
+            });
+        }
+    }
+
+    /// How the payload's samples may relate to those that the receiver has from earlier requests.
+    pub(super) fn repeat_of(&self, payload: &Payload) -> Repeat {
+        let mut slices = payload.slices.iter();
+        if slices.any(|slice| slice.position < self.resend_end) {
+            Repeat::Older
+        } else if payload.may_have_arrived {
+            repeat_after_sending(payload)
+        } else {
+            payload.repeat
+        }
+    }
+
+    /// Whether every series of the payload is suspected or known to be refused.
+    fn has_only_suspects(&self, payload: &Payload) -> bool {
+        let mut are_all = payload.is_filtered && !self.refusals.suspects.is_empty();
+        if are_all {
+            each_labels(payload, |target, labels| {
+                let (refusals, series) = (&self.refusals, xxh3_64(labels));
+                are_all &= refusals.suspects.has(target, series) || refusals.has(target, series);
+            });
+        }
+        are_all
+    }
+
     /// Splits the first payload after a refusal, or drops it for `cause` if it cannot be split.
     pub(super) fn refused(
         &mut self,
@@ -163,12 +225,24 @@ impl ShardQueue {
         result: &SendResult,
         now: Now,
     ) {
+        let payload = &self.window.get(sequence).payloads[0];
+        self.trials.note_refused(payload, result);
+        if self.search_credit <= CREDIT_RESERVED && self.has_only_suspects(payload) {
+            return self.give_up_refused(sequence, cause, result, now);
+        }
         let is_spent = self.search_is_spent(sequence);
         self.search_credit = self.search_credit.saturating_sub(1);
-        let batch = self.window.get(sequence);
-        let payload = &batch.payloads[0];
         if payload.series == 1 || is_spent {
             return self.give_up_refused(sequence, cause, result, now);
+        }
+        let batch = self.window.get_mut(sequence);
+        let payload = &mut batch.payloads[0];
+        if payload.repeat == Repeat::No {
+            batch.accepted_again.clear();
+        }
+        // `Written` headers that count no sample prove that nothing was stored.
+        if matches!(result, SendResult::Status { written: None, .. }) {
+            payload.repeat = repeat_after_sending(payload);
         }
         let targets = payload.targets();
         let is_plain = batch.kind == Kind::Plain;
@@ -211,9 +285,22 @@ impl ShardQueue {
         };
         if has_one_target && !was_out_of_order {
             let answer: Arc<str> = answer_text(result).into();
+            let says_written = matches!(
+                result,
+                SendResult::Status {
+                    written: Some(_),
+                    ..
+                }
+            );
+            let is_proven =
+                payload.series == 1 && (says_written || self.repeat_of(payload) <= self.tolerated);
             let refusals = &mut self.refusals;
             each_labels(payload, |target, labels| {
-                refusals.refuse(target, labels, &answer, now.monotonic_ms);
+                let series = xxh3_64(labels);
+                match is_proven || refusals.has(target, series) {
+                    true => refusals.refuse(target, labels, &answer, now.monotonic_ms),
+                    false => refusals.suspects.add(target, series, now.monotonic_ms),
+                }
             });
             // The open batch was encoded before these series were known to be refused, so it must
             // be filtered later.
@@ -268,6 +355,14 @@ impl ShardQueue {
         let batch = self.window.get_mut(sequence);
         batch.attempt = attempt;
         batch.state = State::Due(now.monotonic_ms + SINGLE_PAUSE_MS);
+    }
+}
+
+/// What the payload's samples are to a receiver that has stored them.
+fn repeat_after_sending(payload: &Payload) -> Repeat {
+    match payload.has_a_target_twice() {
+        true => Repeat::Older,
+        false => payload.repeat.max(Repeat::Same),
     }
 }
 

@@ -72,8 +72,11 @@ impl ShardQueue {
         next_due_ms
     }
 
-    /// Puts the first payload of a batch in flight.
+    /// Puts the first payload of a batch in flight. During a trial it stays due instead.
     pub(super) fn start(&mut self, sequence: u64, out: &mut Vec<Request>) {
+        if self.waits_for_trial(sequence) {
+            return;
+        }
         let id = RequestId(self.next_request);
         self.next_request += 1;
         self.cut_to_size(sequence);

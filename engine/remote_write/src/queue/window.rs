@@ -58,6 +58,8 @@ pub(super) struct Batch {
     /// Whether the search for refused series has narrowed to one target and is bisecting its
     /// series.
     pub(super) is_searched: bool,
+    /// The label hashes of the series that were accepted in parts of the latest refused request.
+    pub(super) accepted_again: AHashSet<u64>,
     /// The time since which every attempt to send the first payload has been answered with 429 or
     /// 413.
     pub(super) limited_since_ms: Option<u64>,
@@ -84,6 +86,7 @@ impl Batch {
             kind,
             test_records_refused: None,
             is_searched: false,
+            accepted_again: AHashSet::new(),
             limited_since_ms: None,
             timestamp_ms_oldest: timestamps_ms.0,
             timestamp_ms_newest: timestamps_ms.1,
@@ -171,6 +174,13 @@ impl Window {
     /// The number of unfinished batches that isolate or retry refused series (`Aside` and `Probe`).
     pub(super) fn apart(&self) -> usize {
         self.apart
+    }
+
+    /// The number of batches that are waiting for a response.
+    pub(super) fn in_flight(&self) -> u32 {
+        let states = self.active.iter().map(|sequence| self.get(*sequence).state);
+        let waiting = states.filter(|state| matches!(state, State::InFlight(_)));
+        waiting.count() as u32
     }
 
     pub(super) fn get(&self, sequence: u64) -> &Batch {

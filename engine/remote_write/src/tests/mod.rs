@@ -15,6 +15,7 @@ mod log;
 mod metadata;
 mod model;
 mod pace;
+mod partial;
 mod post;
 mod queue;
 mod refusals;

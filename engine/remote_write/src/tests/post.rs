@@ -48,6 +48,10 @@ async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -
             .status(429)
             .header("Retry-After", "1")
             .body(Body::empty()),
+        b'a' => response
+            .status(429)
+            .header("Retry-After", "600")
+            .body(Body::from("(err-mimir-max-active-series)")),
         b'l' => response.status(400).body(Body::from(vec![b'x'; 1 << 20])),
         b'f' => response
             .status(307)
@@ -325,6 +329,18 @@ fn retry_after_holds_for_the_whole_endpoint() {
         poster.requests.send(other).await.unwrap();
         poster.ended(1).await;
         assert!(told.elapsed() >= Duration::from_millis(950));
+    });
+}
+
+#[test]
+fn retry_after_at_a_limit_on_series_holds_nothing_up() {
+    on_tokio(async {
+        let (_, mut poster) = setup(endpoint(), 1).await;
+        let limited = retry_after(429, "(err-mimir-max-active-series)", Some(600_000));
+        for _ in 0..2 {
+            let result = tokio::time::timeout(Duration::from_secs(120), poster.result("active"));
+            assert_eq!(result.await.unwrap(), limited);
+        }
     });
 }
 
