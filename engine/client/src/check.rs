@@ -76,7 +76,7 @@ async fn check_auth(auth: &Auth) -> Result<(), String> {
             }
             AzureIdentity::Managed(_) | AzureIdentity::Sdk(_) => Ok(()),
         },
-        Auth::GoogleIam(Some(file)) => google::request(&machine, file, google::MONITORING)
+        Auth::GoogleIam(Some(file)) => google::login(&machine, file, google::MONITORING)
             .await
             .map(drop),
         Auth::GoogleIam(None) | Auth::SigV4(_) => Ok(()),

@@ -65,7 +65,11 @@ impl Client {
         let mut config = HttpClientConfig::default();
         config.proxy.from_environment = networks.is_none();
         let mut client = Self::new(Arc::new(config), networks.clone());
-        client.credentials.tokens = Some(Tokens::of_google(scope, networks));
+        client.credentials.tokens = Some(Tokens::of_google(
+            scope,
+            networks,
+            crate::aws::sign_for_google,
+        ));
         client
     }
 

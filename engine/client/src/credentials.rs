@@ -42,7 +42,7 @@ impl Credentials {
             tokens: config
                 .auth
                 .as_ref()
-                .and_then(|auth| Tokens::new(auth, networks)),
+                .and_then(|auth| Tokens::new(auth, networks, crate::aws::sign_for_google)),
             files: Files::default(),
             fields: Mutex::default(),
             config,

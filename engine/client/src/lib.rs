@@ -24,6 +24,8 @@ pub mod verify;
 pub mod xml;
 
 pub use aws::aws_region;
+#[doc(hidden)]
+pub use aws::{aws_host, aws_uses_fips};
 pub use client::Client;
 pub use tokio_rustls::rustls;
 pub use transport::{Failure, Request, Response};

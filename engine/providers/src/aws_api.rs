@@ -2,11 +2,12 @@
 //! requests and pages through the AWS query and JSON APIs.
 
 use crate::cloud::{Pages, copy_page_token, optional, post_pages, variable};
-use ringscrape_client::{Client, aws_region, xml};
+use ringscrape_client::{Client, aws_host, aws_region, aws_uses_fips, xml};
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::cloud::SigV4;
 use ringscrape_model::http_client::Auth;
-use std::sync::OnceLock;
+use std::collections::HashMap;
+use std::sync::{Mutex, OnceLock};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/x-amz-json-1.1";
@@ -54,14 +55,20 @@ pub(crate) struct Service {
 }
 
 pub(crate) async fn run(source: Source, service: &'static Service) {
-    let mut kept = None;
+    let (mut kept, tags) = (None, Arc::default());
     loop {
         let refresh = async {
             let aws = match kept.take() {
                 Some(aws) => aws,
                 None => {
-                    let region = aws_region(&sigv4(&source, service), source.networks()).await?;
-                    Aws::new(&source, service, region, optional(&source, "endpoint"))
+                    let settings = sigv4(&source, service);
+                    let region = aws_region(&settings, source.networks()).await?;
+                    let is_fips = aws_uses_fips(&settings, source.networks()).await?;
+                    let endpoint = optional(&source, "endpoint");
+                    Aws {
+                        tags: Arc::clone(&tags),
+                        ..Aws::new(&source, service, region, is_fips, endpoint)
+                    }
                 }
             };
             // A failure drops the client, so the next refresh looks for credentials again.
@@ -93,18 +100,26 @@ pub(crate) struct Aws {
     pub(crate) api: Api,
     /// The cached availability zones, which are fetched from EC2 only once.
     pub(crate) zones: OnceLock<Value>,
+    /// The tags that resources had at the last refresh, by ARN.
+    pub(crate) tags: Arc<Mutex<HashMap<String, Value>>>,
     version: &'static str,
+    is_fips: bool,
     other_service: OnceLock<Box<Aws>>,
 }
 
 impl Aws {
-    fn new(source: &Source, service: &Service, region: String, endpoint: Option<String>) -> Self {
+    fn new(
+        source: &Source,
+        service: &Service,
+        region: String,
+        is_fips: bool,
+        endpoint: Option<String>,
+    ) -> Self {
         let name = service.name;
-        let china = if region.starts_with("cn-") { ".cn" } else { "" };
         let mut url = endpoint
             .or_else(|| variable(source, &format!("AWS_ENDPOINT_URL_{}", name.to_uppercase())))
             .or_else(|| variable(source, "AWS_ENDPOINT_URL"))
-            .unwrap_or_else(|| format!("{name}.{region}.amazonaws.com{china}"));
+            .unwrap_or_else(|| aws_host(name, &region, is_fips));
         if !url.contains("://") {
             url.insert_str(0, "https://");
         }
@@ -118,7 +133,9 @@ impl Aws {
             source: source.clone(),
             region,
             version: service.version,
+            is_fips,
             zones: OnceLock::new(),
+            tags: Arc::default(),
             other_service: OnceLock::new(),
         }
     }
@@ -127,7 +144,15 @@ impl Aws {
     /// client is cached, so `service` must always be the same. The `endpoint` setting does not
     /// apply to that client.
     pub(crate) fn other_service(&self, service: &Service) -> &Self {
-        let make = || Box::new(Self::new(&self.source, service, self.region.clone(), None));
+        let make = || {
+            Box::new(Self::new(
+                &self.source,
+                service,
+                self.region.clone(),
+                self.is_fips,
+                None,
+            ))
+        };
         self.other_service.get_or_init(make)
     }
 

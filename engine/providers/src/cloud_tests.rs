@@ -43,8 +43,8 @@ macro_rules! cases {
 }
 
 cases! {
-    aws_credentials azure digitalocean ec2 ecs elasticache gce hetzner ionos lightsail linode msk
-    oci openstack outscale ovhcloud rds scaleway stackit vultr
+    aws_credentials azure consul_token digitalocean ec2 ecs elasticache gce gce_federation hetzner
+    ionos lightsail linode msk oci openstack outscale ovhcloud rds scaleway stackit vultr
 }
 
 #[test]
@@ -97,6 +97,43 @@ fn a_throttled_request_is_sent_again_within_its_refresh() {
     let error = Run::start(&jobs, Some(&server)).error_with("400");
     assert!(!error.contains("Throttling"), "{error}");
     assert!(server.requests()[1..4].iter().all(is_second_page));
+}
+
+#[test]
+fn a_cache_that_is_not_available_keeps_its_tags() {
+    let name = "a_cache_that_is_not_available_keeps_its_tags";
+    let Some(Case { server, .. }) = Case::isolated(name) else {
+        return;
+    };
+    let answer = |action: &str, content: &str| {
+        let xml = format!("<{action}Response>{content}</{action}Response>");
+        server.on(&format!("POST / Action={action}"), Reply::text(xml));
+    };
+    let cache = |status: &str| {
+        format!(
+            "<ServerlessCaches><member><ServerlessCacheName>c</ServerlessCacheName><ARN>a</ARN>\
+             <Status>{status}</Status><Endpoint><Address>c.test</Address><Port>1</Port>\
+             </Endpoint></member></ServerlessCaches>"
+        )
+    };
+    answer("DescribeCacheClusters", "<CacheClusters/>");
+    answer("DescribeServerlessCaches", &cache("available"));
+    let tags = "<TagList><Tag><Key>k</Key><Value>v</Value></Tag></TagList>";
+    answer("ListTagsForResource", tags);
+    let entry = "{region: r, access_key: a, secret_key: s, refresh_interval: 50ms}";
+    let mut run = server.discover("elasticache", entry);
+    assert_eq!(run.targets().len(), 1);
+    server.on(
+        "POST / Action=ListTagsForResource",
+        Reply::text("").status(400),
+    );
+    answer("DescribeServerlessCaches", &cache("modifying"));
+    let has = |target: &Labels, wanted| target.iter().any(|(_, value)| value == wanted);
+    let targets = run.until(&|targets| targets.iter().all(|one| has(one, "modifying")));
+    assert!(
+        matches!(&targets[..], [target] if has(target, "v")),
+        "{targets:?}"
+    );
 }
 
 #[derive(Default)]

@@ -2,6 +2,7 @@
 //!
 //! API: <https://developer.hashicorp.com/consul/api-docs/features/blocking>.
 
+use crate::cloud::variable;
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::http_client::{Auth, Source::Inline};
 use ringscrape_runtime::task;
@@ -26,7 +27,8 @@ pub(crate) static KIND: Kind = Kind {
             key("scheme", Type::Choice(&["http", "https"]), "http")
                 .doc("Used unless `server` includes a scheme."),
             key("path_prefix", Type::Text, "").doc("A path inserted before `/v1/`."),
-            key("token", Type::Secret, "").doc("The ACL token; without it, `$CONSUL_HTTP_TOKEN`."),
+            key("token", Type::Secret, "")
+                .doc("ACL token; else from `$CONSUL_HTTP_TOKEN_FILE` or `$CONSUL_HTTP_TOKEN`."),
             key("username", Type::Text, "").doc("Old form of `basic_auth`."),
             key("password", Type::Secret, "").doc("Old form of `basic_auth`."),
             key("datacenter", Type::Text, "").doc("Default: the Consul agent's datacenter."),
@@ -93,7 +95,30 @@ fn check(entry: &Check<'_>) {
     }
 }
 
-fn connect(source: &Source) -> Api {
+/// Finds the ACL token in the same order as Consul's own client. Waits until a token file can be
+/// read, because without the token Consul would show fewer services and report no error.
+async fn token(source: &Source) -> String {
+    const FILE: &str = "CONSUL_HTTP_TOKEN_FILE";
+    let (mut token, mut backoff) = (source.text("token").to_owned(), Backoff::default());
+    if let Some(path) = variable(source, FILE).filter(|_| token.is_empty()) {
+        token = loop {
+            match source.read_file(FILE, &path).await {
+                Ok(token) => break token,
+                Err(error) => {
+                    source.failed(FILE, &error);
+                    backoff.wait(&error).await;
+                }
+            }
+        };
+        source.recovered(FILE);
+    }
+    match token.is_empty() {
+        true => variable(source, "CONSUL_HTTP_TOKEN").unwrap_or_default(),
+        false => token,
+    }
+}
+
+fn connect(source: &Source, token: &str) -> Api {
     let mut http = HttpClientConfig::clone(source.http());
     if source.has("username") || source.has("password") {
         let [username, password] =
@@ -114,10 +139,6 @@ fn connect(source: &Source) -> Api {
             &format!("{scheme}://{}/{prefix}", host.trim_end_matches('/')),
             http,
         ),
-    };
-    let token = match source.text("token") {
-        "" if !source.is_stored() => &std::env::var("CONSUL_HTTP_TOKEN").unwrap_or_default(),
-        token => token,
     };
     api.header("X-Consul-Token", token).timeout(TIMEOUT)
 }
@@ -162,7 +183,7 @@ struct Watch {
 }
 
 async fn run(source: Source) {
-    let api = connect(&source);
+    let api = connect(&source, &token(&source).await);
     let consul = Arc::new(Consul {
         datacenter: datacenter(&source, &api).await,
         api,

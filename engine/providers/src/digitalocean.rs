@@ -2,6 +2,7 @@
 
 use crate::cloud::{find, first_text};
 use ringscrape_discovery::prelude::*;
+use std::collections::HashSet;
 
 pub(crate) static KIND: Kind = Kind {
     schema: Schema {
@@ -79,10 +80,20 @@ async fn droplets(source: &Source, api: &Api) -> Result<Vec<Target>> {
 }
 
 async fn databases(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    // This API has no next-page links, so read until a page is empty.
-    let next = Next::Page(|_, _, _| true);
+    // The API documents no pages for this list and has no links to them. So read until a page has
+    // nothing new, which also ends at once if the page's number is ignored.
+    let (mut clusters, mut seen) = (Vec::new(), HashSet::new());
+    for page in 1..=PAGES_MAX {
+        let page = page.to_string();
+        let answer = api.get("/databases", &[QUERY[0], ("page", &page)]).await?;
+        let (found, known) = (answer.items("databases").iter(), clusters.len());
+        clusters.extend(found.filter(|one| seen.insert(one.text("id"))).cloned());
+        if clusters.len() == known {
+            break;
+        }
+    }
     let mut targets = Vec::new();
-    for cluster in &api.pages("/databases", QUERY, "databases", next).await? {
+    for cluster in &clusters {
         let Some(host) = first_text(cluster, &["private_connection.host", "connection.host"])
         else {
             continue;

@@ -101,13 +101,15 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
     caches.retain(|cache| {
         is_selected(cache, aws.source.texts("clusters")) && nodes(cache).iter().any(has_endpoint)
     });
-    let mut calls = Vec::new();
-    for cache in &caches {
-        let form = json!({"ResourceName": cache["ARN"]});
-        calls.push(aws.query("ListTagsForResource", form, "TagList.Tag"));
-    }
+    let calls = caches.iter().map(|cache| Box::pin(tags(aws, cache)) as _);
+    let all_tags = aws.all(calls.collect()).await?;
+    let arns = caches.iter().map(|cache| cache.text("ARN"));
+    *lock(&aws.tags) = arns.zip(all_tags.iter().cloned()).collect();
     let mut targets = Vec::new();
-    for (tags, cache) in aws.all(calls).await?.iter().zip(&caches) {
+    for (tags, cache) in all_tags.iter().zip(&caches) {
+        if tags.is_null() {
+            continue;
+        }
         let common = labels(cache, tags);
         for node in nodes(cache).iter().filter(|node| has_endpoint(node)) {
             let mut target = common.clone();
@@ -119,6 +121,24 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
         }
     }
     Ok(targets)
+}
+
+/// A cache's tags. One that is not available, as during a snapshot, does not tell them: it keeps
+/// those that it had. If there are none, the result is null, and the cache is left out rather than
+/// scraped with other labels.
+async fn tags(aws: &Aws, cache: &Value) -> Result<Value> {
+    let form = json!({"ResourceName": cache["ARN"]});
+    match aws.query("ListTagsForResource", form, "TagList.Tag").await {
+        Err(error) if matches!(error.status, Some(400 | 404)) && !error.is_temporary => {
+            let arn = cache.text("ARN");
+            let known = lock(&aws.tags).get(&arn).cloned();
+            if known.is_none() {
+                tracing::warn!(arn, %error, "leaving out a cache until its tags can be read");
+            }
+            Ok(known.unwrap_or_default())
+        }
+        answer => answer,
+    }
 }
 
 fn is_serverless(cache: &Value) -> bool {

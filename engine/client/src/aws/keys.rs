@@ -1,5 +1,6 @@
 //! Finds the AWS keys and region for `sigv4`, looking in the same places as the AWS SDKs.
 
+use super::hosts::aws_host;
 use super::profile::Profiles;
 use super::signature::{self, Keys};
 use crate::tokens::issuer::{METADATA_SERVICE, Machine, element, form, unix_s};
@@ -68,6 +69,19 @@ pub(super) async fn region(machine: &Machine, settings: &SigV4) -> Result<String
         .map_err(|cause| format!("{NO_REGION}; instance metadata: {cause}"))?;
     let document: serde_json::Value = document.parse().unwrap_or_default();
     Ok(document["region"].as_str().ok_or(NO_REGION)?.to_owned())
+}
+
+pub(super) async fn uses_fips(machine: &Machine, settings: &SigV4) -> bool {
+    let (profiles, profile, _) = configured(machine, settings).await;
+    let of_profile = || {
+        profiles
+            .value(&profile, "use_fips_endpoint")
+            .map(str::to_owned)
+    };
+    let value = machine
+        .variable("AWS_USE_FIPS_ENDPOINT")
+        .or_else(of_profile);
+    settings.use_fips_sts_endpoint || value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 /// Returns AWS's shared configuration files, the profile name and the region, if one is configured.
@@ -279,10 +293,11 @@ impl CredentialChain<'_> {
         keys: Option<&Keys>,
     ) -> Result<Lease<Keys>, String> {
         let machine = self.machine;
+        let is_fips = uses_fips(machine, self.settings).await;
         let url = machine
             .variable("AWS_ENDPOINT_URL_STS")
             .or_else(|| machine.variable("AWS_ENDPOINT_URL"))
-            .unwrap_or_else(|| sts_url(&self.region, self.settings.use_fips_sts_endpoint));
+            .unwrap_or_else(|| format!("https://{}/", aws_host("sts", &self.region, is_fips)));
         let session = machine
             .variable("AWS_ROLE_SESSION_NAME")
             .unwrap_or_else(|| format!("ringscrape-{}", unix_s()));
@@ -311,17 +326,6 @@ impl CredentialChain<'_> {
     }
 }
 
-fn sts_url(region: &str, is_fips: bool) -> String {
-    // In GovCloud the standard endpoints are already FIPS endpoints.
-    let fips = if is_fips && !region.starts_with("us-gov-") {
-        "-fips"
-    } else {
-        ""
-    };
-    let china = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("https://sts{fips}.{region}.amazonaws.com{china}/")
-}
-
 fn temporary_keys([id, secret, session, end]: [Option<&str>; 4]) -> Result<Lease<Keys>, String> {
     let keys = Keys::of([id, secret, session]).ok_or("the answer has no keys")?;
     let end = end
@@ -329,19 +333,4 @@ fn temporary_keys([id, secret, session, end]: [Option<&str>; 4]) -> Result<Lease
         .and_then(|end| humantime::parse_rfc3339_weak(end).ok());
     let life = end.and_then(|end| end.duration_since(SystemTime::now()).ok());
     Ok((keys, life.unwrap_or(STATIC_LIFE)))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_address_of_sts_follows_the_region() {
-        for (region, is_fips, host) in [
-            ("eu-west-1", false, "sts.eu-west-1.amazonaws.com"),
-            ("us-east-1", true, "sts-fips.us-east-1.amazonaws.com"),
-            ("us-gov-west-1", true, "sts.us-gov-west-1.amazonaws.com"),
-            ("cn-north-1", false, "sts.cn-north-1.amazonaws.com.cn"),
-        ] {
-            assert_eq!(super::sts_url(region, is_fips), format!("https://{host}/"));
-        }
-    }
 }

@@ -1,8 +1,11 @@
 //! AWS authentication (`sigv4`): signs requests with keys that are renewed as needed.
 
+mod hosts;
 mod keys;
 mod profile;
 mod signature;
+
+pub use hosts::aws_host;
 
 use crate::Pending;
 use crate::tokens::issuer::Machine;
@@ -19,6 +22,44 @@ use std::time::SystemTime;
 /// metadata, in that order.
 pub fn aws_region(settings: &SigV4, networks: Option<Arc<Networks>>) -> Pending<'_, String> {
     Box::pin(async move { keys::region(&Machine::new(networks), settings).await })
+}
+
+/// Whether the settings, the environment or the profile ask for FIPS endpoints.
+pub fn aws_uses_fips(settings: &SigV4, networks: Option<Arc<Networks>>) -> Pending<'_, bool> {
+    Box::pin(async move { Ok(keys::uses_fips(&Machine::new(networks), settings).await) })
+}
+
+/// Signs, but does not send, a request that asks STS who the machine is. Google takes that as proof
+/// of an identity at AWS. `url` may contain `{region}`.
+pub(crate) fn sign_for_google<'a>(
+    machine: &'a Machine,
+    url: Option<&'a str>,
+    audience: &'a str,
+) -> Pending<'a, Request> {
+    Box::pin(async move {
+        let mut settings = SigV4 {
+            region: None,
+            keys: None,
+            profile: None,
+            role_arn: None,
+            external_id: None,
+            service_name: "sts".to_owned(),
+            use_fips_sts_endpoint: false,
+        };
+        settings.region = Some(keys::region(machine, &settings).await?);
+        let ((keys, region), _) = keys::find(machine, &settings).await?;
+        let mut request = Request::get(&match url {
+            Some(url) => url.replace("{region}", &region),
+            None => format!(
+                "https://{}/?Action=GetCallerIdentity&Version=2011-06-15",
+                aws_host("sts", &region, false)
+            ),
+        })?;
+        request.method = http::Method::POST;
+        request.add("x-goog-cloud-target-resource", audience, false)?;
+        signature::sign(&mut request, &keys, &region, "sts", SystemTime::now())?;
+        Ok(request)
+    })
 }
 
 /// Signs the requests of one endpoint.

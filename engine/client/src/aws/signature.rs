@@ -7,9 +7,10 @@ use ringscrape_model::http_client::Secret;
 use std::time::SystemTime;
 
 /// Headers that are signed if present, in addition to `host` and `x-amz-*`.
-const SIGNED: [&str; 3] = [
+const SIGNED: [&str; 4] = [
     "content-encoding",
     "content-type",
+    "x-goog-cloud-target-resource",
     "x-prometheus-remote-write-version",
 ];
 

@@ -3,6 +3,7 @@
 //! Without a credentials file it uses Application Default Credentials:
 //! <https://google.aip.dev/auth/4110>.
 
+use super::federation::{ExternalAccount, SignForAws};
 use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
 use super::jwt;
 use super::renewal::Lease;
@@ -16,13 +17,23 @@ use std::path::Path;
 pub(crate) const MONITORING: &str = "https://www.googleapis.com/auth/monitoring.write";
 const TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
 
+/// How the credentials of a file lead to a token.
+pub(crate) enum Login {
+    Request(Box<Request>),
+    External(ExternalAccount),
+}
+
 pub(super) async fn token(
     machine: &Machine,
     file: Option<&Source>,
     scope: &str,
+    sign_for_aws: SignForAws,
 ) -> Result<Lease<Secret>, String> {
     if let Some(file) = file.cloned().or_else(|| default_file(machine)) {
-        return bearer(&machine.ask(request(machine, &file, scope).await?).await?);
+        return match login(machine, &file, scope).await? {
+            Login::Request(request) => bearer(&machine.ask(*request).await?),
+            Login::External(account) => account.token(machine, scope, sign_for_aws).await,
+        };
     }
     let service = machine
         .variable("GCE_METADATA_HOST")
@@ -52,12 +63,8 @@ fn default_file(machine: &Machine) -> Option<Source> {
     Some(Source::File { key, path })
 }
 
-/// Builds the token request for a credentials file.
-pub(crate) async fn request(
-    machine: &Machine,
-    file: &Source,
-    scope: &str,
-) -> Result<Request, String> {
+/// Reads and checks a credentials file.
+pub(crate) async fn login(machine: &Machine, file: &Source, scope: &str) -> Result<Login, String> {
     let name = name_of(file, "credentials");
     let account: Value = machine
         .files
@@ -72,7 +79,7 @@ pub(crate) async fn request(
             .ok_or_else(|| format!("{name} has no `{key}`"))
     };
     let url = field("token_uri").unwrap_or(TOKEN_URL);
-    match field("type")? {
+    let request = match field("type")? {
         "service_account" => {
             let mut claims = jwt::claims(field("client_email")?, url)?;
             claims["scope"] = scope.into();
@@ -95,8 +102,10 @@ pub(crate) async fn request(
             }
             form(url, &fields)
         }
+        "external_account" => return ExternalAccount::new(name, account).map(Login::External),
         other => Err(format!(
             "{name}: type {other:?} is not supported: give the key of a service account"
         )),
-    }
+    };
+    Ok(Login::Request(Box::new(request?)))
 }

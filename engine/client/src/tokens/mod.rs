@@ -1,6 +1,7 @@
 //! Fetches and renews the tokens for `oauth2`, `azuread` and `google_iam`.
 
 pub(crate) mod azure;
+mod federation;
 pub(crate) mod google;
 pub(crate) mod issuer;
 pub(crate) mod jwt;
@@ -9,6 +10,7 @@ pub(crate) mod renewal;
 
 use crate::Pending;
 use crate::transport::Transport;
+use federation::SignForAws;
 use issuer::Machine;
 use renewal::Renewal;
 use ringscrape_model::cloud::AzureAd;
@@ -29,12 +31,16 @@ enum Kind {
     OAuth2(oauth2::Flow),
     Azure(Box<AzureAd>),
     /// Google's credentials file, if one is configured, and the OAuth scope.
-    Google(Option<Source>, &'static str),
+    Google(Option<Source>, &'static str, SignForAws),
 }
 
 impl Tokens {
     /// Returns `None` if the authentication method needs no token.
-    pub(crate) fn new(auth: &Auth, networks: Option<Arc<Networks>>) -> Option<Box<Self>> {
+    pub(crate) fn new(
+        auth: &Auth,
+        networks: Option<Arc<Networks>>,
+        sign_for_aws: SignForAws,
+    ) -> Option<Box<Self>> {
         let mut machine = Machine::new(networks.clone());
         let kind = match auth {
             Auth::OAuth2(settings) => {
@@ -47,7 +53,7 @@ impl Tokens {
                 Kind::OAuth2(oauth2::Flow::new(settings.clone()))
             }
             Auth::AzureAd(settings) => Kind::Azure(settings.clone()),
-            Auth::GoogleIam(file) => Kind::Google(file.clone(), google::MONITORING),
+            Auth::GoogleIam(file) => Kind::Google(file.clone(), google::MONITORING, sign_for_aws),
             Auth::Basic { .. } | Auth::Authorization { .. } | Auth::SigV4(_) => return None,
         };
         Some(Box::new(Self {
@@ -57,9 +63,13 @@ impl Tokens {
         }))
     }
 
-    pub(crate) fn of_google(scope: &'static str, networks: Option<Arc<Networks>>) -> Box<Self> {
+    pub(crate) fn of_google(
+        scope: &'static str,
+        networks: Option<Arc<Networks>>,
+        sign_for_aws: SignForAws,
+    ) -> Box<Self> {
         Box::new(Self {
-            kind: Kind::Google(None, scope),
+            kind: Kind::Google(None, scope, sign_for_aws),
             machine: Machine::new(networks),
             renewal: Renewal::default(),
         })
@@ -81,9 +91,9 @@ impl Tokens {
         let (key, fetch): (_, Pending<'_, _>) = match &self.kind {
             Kind::OAuth2(flow) => ("oauth2", Box::pin(flow.token(machine, &secret))),
             Kind::Azure(settings) => ("azuread", Box::pin(azure::token(machine, settings))),
-            Kind::Google(file, scope) => (
+            Kind::Google(file, scope, sign_for_aws) => (
                 "google_iam",
-                Box::pin(google::token(machine, file.as_ref(), scope)),
+                Box::pin(google::token(machine, file.as_ref(), scope, *sign_for_aws)),
             ),
         };
         let token = self.renewal.current(&secret, fetch).await;
