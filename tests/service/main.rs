@@ -4,6 +4,7 @@ mod agent;
 mod cluster;
 mod gossip;
 mod one_node;
+mod passwords;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -44,8 +44,10 @@ impl Desired {
 
     fn add_stored(&mut self, name: &Arc<str>, known: &CatalogEntry, routes: &mut Routes) {
         if let Some(instance) = known.running() {
-            let route = routes.of(&instance.endpoints);
-            self.endpoints.extend(instance.endpoints.iter().cloned());
+            let endpoints = instance.endpoints.iter();
+            let endpoints = Vec::from_iter(endpoints.map(|one| routes.passwords.resolve(one)));
+            let route = routes.of(&endpoints);
+            self.endpoints.extend(endpoints);
             self.add(Some(name), &instance.scrape_configs, route);
         }
     }

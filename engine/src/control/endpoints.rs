@@ -132,6 +132,10 @@ impl Endpoints {
         for endpoint in wanted {
             let entry = (endpoint.clone(), None);
             self.stored.insert(endpoint.identity.clone(), entry);
+            // The shards hand an endpoint's backlog to its successor only once it has stopped.
+            for former in &endpoint.former_identities {
+                self.stored.remove(former);
+            }
         }
         self.stored.retain(|identity, (_, until_ms)| {
             !of_file.contains(identity.as_str()) && until_ms.is_none_or(|until| until > now_ms)

@@ -19,6 +19,7 @@ mod monitors;
 mod old_logs;
 mod outage;
 mod pages;
+mod passwords;
 mod queries;
 mod rate;
 mod reconcile;
@@ -161,7 +162,7 @@ impl Control {
             relabelling: Relabelling::default(),
             clustering,
             jobs: Jobs::new(shards.len()),
-            routes: Routes::default(),
+            routes: Routes::open(&options.storage_path),
             endpoints,
             figures: ControlFigures::new(),
             pages: Pages::new(clock::now_ms()),

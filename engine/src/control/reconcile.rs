@@ -13,6 +13,7 @@ use super::service::{ReloadedService, Service};
 use crate::config::{Config, remote_write};
 use crate::discovery::JobUpdate;
 use crate::remote_write::post::PostError;
+use crate::service::apply::CatalogEntry;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::collections::HashSet;
@@ -115,7 +116,18 @@ impl Control {
             return Ok(());
         };
         let desired = Desired::of_stored(&service.catalog, names, &mut self.routes);
-        if !self.routes.are_linked(&desired.routes) {
+        let mut is_unsettled = false;
+        for name in names {
+            if let Some(instance) = service
+                .catalog
+                .known()
+                .get(name)
+                .and_then(CatalogEntry::running)
+            {
+                is_unsettled |= self.routes.passwords.note(name, &instance.endpoints);
+            }
+        }
+        if is_unsettled || !self.routes.are_linked(&desired.routes) {
             return self.apply_all().await;
         }
         let configs = desired.scrape_configs.iter();
@@ -135,7 +147,11 @@ impl Control {
     async fn apply_all(&mut self) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
         let catalog = self.service.as_ref().map(|service| &service.catalog);
+        let stored = catalog.iter().flat_map(|catalog| catalog.known());
+        let stored = stored.filter_map(|(name, one)| Some((&**name, &*one.running()?.endpoints)));
+        let draining = self.routes.passwords.settle(stored, now_ms);
         let mut desired = Desired::of(&self.config, catalog, &mut self.routes);
+        desired.endpoints.extend(draining);
         self.jobs.awaits_monitors =
             super::monitors::add_jobs(&mut desired, &self.config, &self.discovery.shared());
         let on_network = self.network.enter();

@@ -1,9 +1,11 @@
 //! Interns routes (sets of endpoints), so that configurations with the same endpoints share one
 //! `Route`.
 
+use super::passwords::Passwords;
 use crate::config::Endpoint;
 use ringscrape_wal::definition::{Id, Route, next_id};
 use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The routes in use.
@@ -12,9 +14,19 @@ pub(super) struct Routes {
     by_endpoints: HashMap<Box<[Box<str>]>, Arc<Route>>,
     /// The ids of the routes whose endpoints have been sent to the shards.
     linked: HashSet<Id>,
+    /// Decides the identities of stored endpoints whose password has changed.
+    pub(super) passwords: Passwords,
 }
 
 impl Routes {
+    /// Creates an empty set, with what `storage_path` remembers of stored endpoints.
+    pub(super) fn open(storage_path: &Path) -> Self {
+        Self {
+            passwords: Passwords::open(storage_path),
+            ..Self::default()
+        }
+    }
+
     /// The route to these endpoints: the same `Arc` as long as it is in use.
     pub(super) fn of(&mut self, endpoints: &[Arc<Endpoint>]) -> Arc<Route> {
         let identities = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
@@ -55,7 +67,6 @@ impl Routes {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use std::path::Path;
 
     #[test]
     fn equal_sets_of_endpoints_are_one_route_as_long_as_it_is_used() {

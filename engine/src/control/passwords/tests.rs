@@ -1,0 +1,125 @@
+//! Tests which stored endpoints take over the backlog of others.
+
+use super::*;
+use crate::config::Config;
+use crate::service::instance::{Instance, InstanceRules};
+
+fn endpoint(settings: &str) -> Arc<Endpoint> {
+    let text = "scraping_service: {enabled: true, kvstore: {store: local}}";
+    let config = Config::parse(Path::new("/r.yml"), text, &|_| None).expect("a valid file");
+    let service = config.scraping_service.as_ref().expect("it is enabled");
+    let rules = InstanceRules::new(&config, service, BTreeMap::new());
+    let text = format!("scrape_configs: [{{job_name: j}}]\nremote_write: [{{{settings}}}]");
+    let instance = Instance::parse("c", &text, &rules).expect("a valid configuration");
+    instance.endpoints[0].clone()
+}
+
+fn with_password(password: &str) -> Arc<Endpoint> {
+    endpoint(&format!(
+        "url: 'http://r/', basic_auth: {{username: u, password: {password}}}"
+    ))
+}
+
+fn settle(passwords: &mut Passwords, all: &[(&str, &Arc<Endpoint>)]) -> Vec<Arc<Endpoint>> {
+    let all = all
+        .iter()
+        .map(|(name, one)| (*name, std::slice::from_ref(*one)));
+    passwords.settle(all, 0)
+}
+
+#[test]
+fn only_a_new_password_of_the_same_user_keeps_the_backlog() {
+    for (settings, is_kept) in [
+        (
+            "url: 'http://r/', basic_auth: {username: u, password: N}",
+            true,
+        ),
+        ("url: 'http://u:N@r/'", true),
+        (
+            "url: 'http://r/', oauth2: {client_id: c, client_secret: N, token_url: 'http://t/'}",
+            true,
+        ),
+        (
+            "url: 'http://r/', basic_auth: {username: N, password: p}",
+            false,
+        ),
+        ("url: 'http://r/', basic_auth: {password: N}", false),
+        ("url: 'http://:N@r/'", false),
+        (
+            "url: 'http://u:N@r/', http_headers: {X-Tenant: {secrets: [N]}}",
+            false,
+        ),
+        ("url: 'http://u:N@r/N'", false),
+        ("url: 'http://u:N@r/?tenant=N'", false),
+        ("url: 'http://u:N@r/', headers: {X-Scope-OrgID: N}", false),
+        ("url: 'http://r/', authorization: {credentials: N}", false),
+    ] {
+        let [old, new] = ["one", "two"].map(|word| endpoint(&settings.replace('N', word)));
+        let mut passwords = Passwords::default();
+        settle(&mut passwords, &[("a", &old)]);
+        assert_eq!(settle(&mut passwords, &[("a", &new)]), []);
+        let former = Vec::from_iter(is_kept.then(|| old.identity.clone()));
+        assert_eq!(
+            passwords.resolve(&new).former_identities,
+            former,
+            "{settings}"
+        );
+    }
+}
+
+#[test]
+fn no_configuration_takes_the_backlog_of_another() {
+    let [old, new] = ["one", "two"].map(with_password);
+    for writers in [&["b"][..], &["a", "b"]] {
+        let mut passwords = Passwords::default();
+        settle(&mut passwords, &[(writers[0], &old)]);
+        for name in writers {
+            assert!(!passwords.note(name, std::slice::from_ref(&old)));
+        }
+        assert_eq!(settle(&mut passwords, &[("a", &new)]), []);
+        assert_eq!(passwords.resolve(&new), new);
+    }
+}
+
+#[test]
+fn a_shared_backlog_gets_the_new_password_once_all_have_changed() {
+    let [old, new] = ["one", "two"].map(with_password);
+    let mut passwords = Passwords::default();
+    settle(&mut passwords, &[("a", &old), ("b", &old)]);
+    assert_eq!(settle(&mut passwords, &[("a", &new), ("b", &old)]), []);
+    assert!(passwords.note("b", std::slice::from_ref(&new)));
+    let lent = settle(&mut passwords, &[("a", &new), ("b", &new)]);
+    assert_eq!(lent, [renamed(&new, &old.identity, &[])]);
+}
+
+#[test]
+fn a_retired_identity_returns_only_to_its_own_configuration() {
+    let [old, new] = ["one", "two"].map(with_password);
+    let mut passwords = Passwords::default();
+    for endpoint in [&old, &new, &old] {
+        settle(&mut passwords, &[("a", endpoint)]);
+    }
+    let former = std::slice::from_ref(&new.identity);
+    assert_eq!(
+        passwords.resolve(&old),
+        renamed(&old, &old.identity, former)
+    );
+    settle(&mut passwords, &[("a", &old), ("b", &new)]);
+    let other = passwords.resolve(&new);
+    assert!(other.identity != new.identity && other.former_identities.is_empty());
+}
+
+#[tokio::test]
+async fn a_password_may_change_while_the_node_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = ["hush-one", "hush-two"].map(with_password);
+    settle(&mut Passwords::open(dir.path()), &[("a", &old)]);
+    let file = dir.path().join(FILE);
+    while !file.exists() {
+        tokio::task::yield_now().await;
+    }
+    assert!(!std::fs::read_to_string(&file).unwrap().contains("hush"));
+    let mut next = Passwords::open(dir.path());
+    settle(&mut next, &[("a", &new)]);
+    assert_eq!(next.resolve(&new).former_identities, [&*old.identity]);
+}
