@@ -5,6 +5,7 @@ mod cluster;
 mod gossip;
 mod limits;
 mod one_node;
+mod passwords;
 
 use std::net::SocketAddr;
 use std::time::Duration;
