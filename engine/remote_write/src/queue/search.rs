@@ -196,7 +196,7 @@ impl ShardQueue {
     /// How the payload's samples may relate to those that the receiver has from earlier requests.
     pub(super) fn repeat_of(&self, payload: &Payload) -> Repeat {
         let mut slices = payload.slices.iter();
-        if slices.any(|slice| slice.position < self.resend_end) {
+        if slices.any(|slice| self.may_be_resent(slice)) {
             Repeat::Older
         } else if payload.may_have_arrived {
             repeat_after_sending(payload)
