@@ -26,6 +26,9 @@ enum Host {
     Filtered,
     /// Too little lockable memory: `ulimit -l 64`.
     LittleLocked,
+    /// A ring can be made, but this system call fails. Up to Linux 5.5, `io_uring_register` cannot
+    /// list the operations.
+    Without(libc::c_long),
 }
 
 fn lock_little() -> io::Result<()> {
@@ -46,6 +49,7 @@ fn command_on(host: Host) -> Command {
         Host::Open => Ok(()),
         Host::Filtered => filter::apply(),
         Host::LittleLocked => lock_little(),
+        Host::Without(call) => filter::refuse(call),
     };
     // SAFETY: only system calls are made between fork and exec, and nothing is allocated.
     unsafe { command.pre_exec(prepare) };
@@ -62,6 +66,8 @@ fn samples_pass_wherever_io_uring_is_refused() {
         (Host::Open, "epoll", "epoll"),
         (Host::Filtered, "auto", "epoll"),
         (Host::LittleLocked, "auto", "epoll"),
+        (Host::Without(libc::SYS_io_uring_register), "auto", "epoll"),
+        (Host::Without(libc::SYS_io_uring_enter), "auto", "epoll"),
     ] {
         let recorder = Recorder::start();
         let config = one_job(&recorder.url("w"), exporter.address());

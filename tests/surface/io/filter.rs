@@ -59,12 +59,6 @@ const STATEMENTS: usize = REFUSED.len() + 5;
 
 /// Applies the filter to this process and its children. Does not allocate.
 pub(super) fn apply() -> io::Result<()> {
-    let statement = |code: u32, jt: usize, k: u32| libc::sock_filter {
-        code: code as u16,
-        jt: jt as u8,
-        jf: 0,
-        k,
-    };
     let is = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
     let answer = libc::BPF_RET | libc::BPF_K;
     let mut filter = [statement(answer, 0, libc::SECCOMP_RET_ALLOW); STATEMENTS];
@@ -80,6 +74,30 @@ pub(super) fn apply() -> io::Result<()> {
     filter[at] = statement(is, last - at - 2, libc::SYS_clone3 as u32);
     filter[last - 1] = statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
     filter[last] = statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
+    install(&mut filter)
+}
+
+/// Makes one system call fail with EINVAL in this process and its children. Does not allocate.
+pub(super) fn refuse(call: libc::c_long) -> io::Result<()> {
+    let answer = libc::BPF_RET | libc::BPF_K;
+    install(&mut [
+        statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        statement(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, call as u32),
+        statement(answer, 0, libc::SECCOMP_RET_ALLOW),
+        statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32),
+    ])
+}
+
+fn statement(code: u32, jt: usize, k: u32) -> libc::sock_filter {
+    libc::sock_filter {
+        code: code as u16,
+        jt: jt as u8,
+        jf: 0,
+        k,
+    }
+}
+
+fn install(filter: &mut [libc::sock_filter]) -> io::Result<()> {
     let program = libc::sock_fprog {
         len: filter.len() as u16,
         filter: filter.as_mut_ptr(),

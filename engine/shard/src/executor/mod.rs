@@ -4,11 +4,11 @@
 //! The task functions here (`spawn`, `sleep` and so on) detect which executor the caller runs on.
 
 mod awake;
+mod probe;
 
 use awake::MainTask;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use nix::sched::{CpuSet, sched_setaffinity};
-use nix::sys::resource::{Resource, getrlimit};
 use nix::unistd::Pid;
 use ringscrape_runtime::task::{self, LocalTask};
 use std::any::Any;
@@ -30,8 +30,6 @@ const PREEMPT: Duration = Duration::from_millis(5);
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many executors to try before giving up on starting the shard.
 const STARTS_MAX: usize = 20;
-/// The smallest `RLIMIT_MEMLOCK` that glommio works with.
-const LOCKED_BYTES_MIN: u64 = 512 << 10;
 
 /// The I/O backend of the shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -63,18 +61,7 @@ impl Io {
 
 /// Why this process cannot use io_uring, or `None` if it can.
 pub fn uring_refused() -> Option<String> {
-    if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_MEMLOCK)
-        && limit < LOCKED_BYTES_MIN
-    {
-        return Some(format!(
-            "the locked memory limit is {} KiB, but io_uring needs {} KiB (raise it with ulimit \
-             -l, or LimitMEMLOCK= in a systemd unit)",
-            limit >> 10,
-            LOCKED_BYTES_MIN >> 10
-        ));
-    }
-    let error = io_uring::IoUring::new(RING_DEPTH as u32).err()?;
-    Some(format!("the kernel refuses io_uring_setup: {error}"))
+    probe::run(RING_DEPTH as u32).err()
 }
 
 /// The handle of a running executor thread.
