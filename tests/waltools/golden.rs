@@ -104,6 +104,7 @@ fn verify_locates_and_explains_damage() {
     let file = place["file"].as_str().expect("a path");
     assert_eq!(file, "DIR/wal/shard-000/00000000000000000002.wal");
     let text = printed(&["verify"], log.path(), 1);
+    assert!(!text.contains("bug"), "{text}");
     assert_contains(&text, "checksum: the data here is lost");
     assert_contains(&text, "29 scrapes");
     // `wal verify` is read-only: it moves no damaged file to the quarantine directory.

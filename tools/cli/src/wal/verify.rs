@@ -81,7 +81,8 @@ fn add_to_view(view: &mut VerifyView, dir: &Path, report: &SegmentReport, is_act
     view.disk_bytes += report.bytes;
     view.records += report.frames[Kind::Record as usize].frames;
     view.samples += report.samples;
-    if report.index == IndexState::Wrong && !is_active {
+    // The index also counts the records that damage has taken, so then it cannot match.
+    if report.index == IndexState::Wrong && !is_active && report.damage.is_empty() {
         view.wrong_indexes.push(report::file(dir, report.segment));
     }
     let counts = |place: &&Damage| !(is_active && place.kind == DamageKind::TornTail);
