@@ -16,6 +16,7 @@ mod metadata;
 mod parameters;
 mod router;
 mod status;
+mod turns;
 mod web;
 
 pub(crate) use json::StateFilter;

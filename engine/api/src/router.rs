@@ -2,6 +2,7 @@
 //! [`router`].
 
 use super::gate::gate;
+use super::turns::{Turns, take_turn};
 use super::{ApiOptions, Context, Query, StateFilter, ask, cluster, configs, json};
 use crate::envelope::{run_blocking, success};
 use crate::{discovered, metadata, status, web};
@@ -51,6 +52,8 @@ pub fn router(
         .merge(cluster::routes())
         .merge(configs::routes())
         .merge(web::routes())
+        // Turns are taken after the password check, so that strangers get none.
+        .layer(middleware::from_fn_with_state(Turns::new(), take_turn))
         .layer(middleware::from_fn(refuse_foreign_origin))
         .layer(middleware::from_fn_with_state(context.clone(), gate))
         .with_state(context)

@@ -2,7 +2,8 @@
 //! state machine (`Node`), and writes its replies.
 //!
 //! Each step of a stream has a timeout. At most [`STREAMS_MAX`] streams are open in each direction,
-//! and one IP address may use half of the incoming ones.
+//! and one IP address may use half of the incoming ones. At either limit, a new stream replaces the
+//! oldest one that has not sent a frame yet, so that silent clients cannot keep other nodes out.
 
 use super::mailbox::{FromGossip, StoreQuestion};
 use super::shared::{Core, now};
@@ -10,7 +11,7 @@ use rand::RngExt;
 use ringscrape_cluster::exchange::{Failure, LENGTH_BYTES, Purpose, Stream, Taken, Then};
 use ringscrape_cluster::store;
 use ringscrape_runtime::task;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -61,10 +62,36 @@ pub(super) enum StreamError {
 #[derive(Debug, Default)]
 pub(super) struct Open {
     asking: usize,
-    answering: Vec<IpAddr>,
+    /// The incoming streams, oldest first.
+    answering: Vec<Rc<Incoming>>,
+}
+
+/// A stream that another host has opened.
+#[derive(Debug)]
+struct Incoming {
+    from: IpAddr,
+    /// Whether a whole frame has arrived. One without the cluster's key ends the stream.
+    has_spoken: Cell<bool>,
+    evicted: Notify,
 }
 
 impl Open {
+    /// Makes room for a stream from this address. Returns false if there is none to be made.
+    fn make_room(&mut self, from: IpAddr) -> bool {
+        let of_address = self.answering.iter().filter(|one| one.from == from);
+        let has_its_share = of_address.count() >= STREAMS_PER_ADDRESS_MAX;
+        if !has_its_share && self.answering.len() < STREAMS_MAX {
+            return true;
+        }
+        let may_go =
+            |one: &Rc<Incoming>| !one.has_spoken.get() && (!has_its_share || one.from == from);
+        let Some(index) = self.answering.iter().position(may_go) else {
+            return false;
+        };
+        self.answering.remove(index).evicted.notify_one();
+        true
+    }
+
     pub(super) fn count(&self) -> u64 {
         (self.asking + self.answering.len()) as u64
     }
@@ -73,40 +100,30 @@ impl Open {
 /// A permit for one open stream, returned when dropped.
 struct Permit {
     shared: Shared,
-    /// The peer's address for an incoming stream; `None` for an outgoing one.
-    from: Option<IpAddr>,
+    /// `None` for an outgoing stream.
+    incoming: Option<Rc<Incoming>>,
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let open = &mut self.shared.open.borrow_mut();
-        match self.from {
+        match &self.incoming {
             None => open.asking -= 1,
-            Some(ip) => {
-                if let Some(index) = open.answering.iter().position(|other| *other == ip) {
-                    open.answering.swap_remove(index);
-                }
-            }
+            Some(own) => open.answering.retain(|one| !Rc::ptr_eq(one, own)),
         }
     }
 }
 
 impl Permit {
-    fn find(shared: &Shared, from: Option<IpAddr>) -> Option<Self> {
+    fn find(shared: &Shared, incoming: Option<Rc<Incoming>>) -> Option<Self> {
         let mut open = shared.open.borrow_mut();
-        match from {
+        match &incoming {
             None if open.asking < STREAMS_MAX => open.asking += 1,
-            Some(ip)
-                if open.answering.len() < STREAMS_MAX
-                    && open.answering.iter().filter(|other| **other == ip).count()
-                        < STREAMS_PER_ADDRESS_MAX =>
-            {
-                open.answering.push(ip);
-            }
+            Some(new) if open.make_room(new.from) => open.answering.push(new.clone()),
             _ => return None,
         }
         let shared = shared.clone();
-        Some(Self { shared, from })
+        Some(Self { shared, incoming })
     }
 }
 
@@ -173,13 +190,22 @@ async fn run_outgoing(
 
 /// Serves an incoming stream.
 pub(super) fn answer(shared: &Shared, socket: TcpStream, from: SocketAddr) {
-    let Some(permit) = Permit::find(shared, Some(from.ip())) else {
+    let incoming = Rc::new(Incoming {
+        from: from.ip(),
+        has_spoken: Cell::new(false),
+        evicted: Notify::new(),
+    });
+    let Some(permit) = Permit::find(shared, Some(incoming.clone())) else {
         shared.core.borrow_mut().streams.turned_away += 1;
         return;
     };
     let shared = shared.clone();
     task::spawn_local(async move {
-        let result = run_incoming(&shared, socket).await;
+        let result = tokio::select! {
+            biased;
+            () = incoming.evicted.notified() => Err(StreamError::TooMany),
+            result = run_incoming(&shared, socket, &incoming) => result,
+        };
         if let Err(error) = &result {
             debug!(%from, %error, "an incoming gossip connection failed");
         }
@@ -189,7 +215,11 @@ pub(super) fn answer(shared: &Shared, socket: TcpStream, from: SocketAddr) {
     });
 }
 
-async fn run_incoming(shared: &Shared, mut socket: TcpStream) -> Result<(), StreamError> {
+async fn run_incoming(
+    shared: &Shared,
+    mut socket: TcpStream,
+    incoming: &Incoming,
+) -> Result<(), StreamError> {
     socket.set_nodelay(true)?;
     let mut frames_left = frames_until_drop(shared);
     let mut stream = Stream::answering();
@@ -199,6 +229,7 @@ async fn run_incoming(shared: &Shared, mut socket: TcpStream) -> Result<(), Stre
         }
         frames_left = frames_left.map(|left| left - 1);
         let frame = read_frame(&mut socket, &stream).await?;
+        incoming.has_spoken.set(true);
         let Taken { send, then } = step(shared, &mut stream, &frame);
         if let Some(frame) = send {
             write_frame(&mut socket, &frame).await?;
@@ -361,5 +392,31 @@ impl Core {
             }
             Err(error) => debug!(%address, %error, "a join address does not answer"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn silent_streams_make_room_and_others_do_not() {
+        let host = |number: usize| IpAddr::from([10, 0, 0, number as u8]);
+        let mut open = Open::default();
+        for number in 0..STREAMS_MAX {
+            assert!(open.make_room(host(number % 2)));
+            open.answering.push(Rc::new(Incoming {
+                from: host(number % 2),
+                has_spoken: Cell::new(![2, 4].contains(&number)),
+                evicted: Notify::new(),
+            }));
+        }
+        let [older, newer] = [2, 4].map(|index| open.answering[index].clone());
+        let is_evicted = |one: &Incoming| one.evicted.notified().now_or_never().is_some();
+        assert!(!open.make_room(host(1)), "it has its share");
+        assert!(open.make_room(host(2)));
+        assert!(is_evicted(&older) && !is_evicted(&newer));
+        assert_eq!(open.count(), STREAMS_MAX as u64 - 1);
     }
 }

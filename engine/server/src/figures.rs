@@ -22,7 +22,7 @@ pub(super) struct Figures {
 pub struct FiguresNow {
     /// The number of open connections.
     pub connections: u64,
-    /// The number of idle connections closed to make room for new ones.
+    /// The number of waiting connections closed to make room for new ones.
     pub evicted: u64,
     /// Handshakes by result.
     pub handshakes: [(&'static str, u64); 4],

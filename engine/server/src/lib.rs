@@ -14,6 +14,7 @@ mod identity;
 mod listen;
 mod mount;
 mod passwords;
+mod room;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,8 @@ pub use identity::Identity;
 pub use listen::serve;
 pub use mount::Mount;
 pub use passwords::Verdict;
+#[doc(hidden)]
+pub use room::{CONNECTIONS_MAX, Connection, Kept};
 pub use sites::{Site, Sites};
 
 use std::net::SocketAddr;

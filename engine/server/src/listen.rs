@@ -1,9 +1,10 @@
 //! The accept loop: serves HTTP over a bounded number of connections.
 //!
-//! At the limit, a new connection evicts the one that has been idle longest.
+//! At the limit, a new connection evicts another; `room` decides which.
 
 use super::figures::Figures;
 use super::handshake;
+use super::room::{Connection, Connections};
 use super::{Peer, Site, Sites};
 use axum::Router;
 use axum::http::Request;
@@ -12,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use nix::sys::socket::{setsockopt, sockopt};
 use ringscrape_runtime::clock;
 use ringscrape_runtime::task;
 use std::net::SocketAddr;
@@ -21,13 +23,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
 use tracing::warn;
 
-/// Maximum open connections. They come out of the file descriptors reserved for uses other than
-/// scrapes.
-pub(super) const CONNECTIONS_MAX: usize = 128;
+/// How long a client may take none of its answer before the kernel ends the connection.
+const UNREAD_MS_MAX: u32 = 30_000;
 /// How long a connection may stay idle or take to send its request headers. Longer than usual
 /// scrape intervals, so that scrapers keep their connections.
 const IDLE: Duration = Duration::from_secs(120);
@@ -43,10 +43,12 @@ pub async fn serve(listener: TcpListener, router: Router, sites: Arc<Sites>) {
     loop {
         let (socket, address) = accept(&listener).await;
         connections.make_room(&sites.figures).await;
-        let activity = Arc::new(Activity::new(&connections.freed));
         let (router, sites) = (router.clone(), sites.clone());
-        let task = task::spawn(connection(socket, address, router, sites, activity.clone()));
-        connections.taken.push((activity, task));
+        connections.add(address.ip(), |activity| {
+            task::spawn(connection(socket, address, router, sites, activity))
+        });
+        // Let the new connection read its request before further ones can evict it.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -66,86 +68,12 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-#[derive(Default)]
-struct Connections {
-    taken: Vec<(Arc<Activity>, JoinHandle<()>)>,
-    /// Notified when a connection ends or becomes idle.
-    freed: Arc<Notify>,
-}
-
-/// Whether a connection is busy, or since when it is idle.
-struct Activity {
-    requests: AtomicU64,
-    /// When the last request ended, or when the connection opened if there was none.
-    idle_since_ms: AtomicU64,
-    freed: Arc<Notify>,
-}
-
-impl Activity {
-    fn new(freed: &Arc<Notify>) -> Self {
-        Self {
-            requests: AtomicU64::new(0),
-            idle_since_ms: AtomicU64::new(clock::monotonic_ms()),
-            freed: freed.clone(),
-        }
-    }
-
-    /// When the connection became idle; `None` while it is busy.
-    fn idle_since_ms(&self) -> Option<u64> {
-        let is_idle = self.requests.load(Ordering::Relaxed) == 0;
-        is_idle.then(|| self.idle_since_ms.load(Ordering::Relaxed))
-    }
-}
-
-/// A guard that marks a connection as busy while a request runs.
-struct Busy(Arc<Activity>);
-
-impl Busy {
-    fn new(activity: &Arc<Activity>) -> Self {
-        activity.requests.fetch_add(1, Ordering::Relaxed);
-        Self(activity.clone())
-    }
-}
-
-impl Drop for Busy {
-    fn drop(&mut self) {
-        let now_ms = clock::monotonic_ms();
-        self.0.idle_since_ms.store(now_ms, Ordering::Relaxed);
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
-        self.0.freed.notify_one();
-    }
-}
-
-impl Connections {
-    async fn make_room(&mut self, figures: &Figures) {
-        loop {
-            self.taken.retain(|(_, task)| !task.is_finished());
-            if self.taken.len() < CONNECTIONS_MAX {
-                return;
-            }
-            let idle = self.taken.iter().enumerate();
-            let idle =
-                idle.filter_map(|(index, (activity, _))| Some((activity.idle_since_ms()?, index)));
-            if let Some((_, index)) = idle.min() {
-                // Use `remove` rather than `swap_remove` to keep the connections in order of age.
-                // Of several that became idle at the same time, the oldest is then evicted first.
-                let (_, task) = self.taken.remove(index);
-                task.abort();
-                Figures::add(&figures.evicted);
-                return;
-            }
-            self.freed.notified().await;
-        }
-    }
-}
-
 /// A guard that decrements the count of open connections when dropped.
-struct Open<'a>(&'a AtomicU64, &'a Notify);
+struct Open<'a>(&'a AtomicU64);
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
-        self.1.notify_one();
     }
 }
 
@@ -154,12 +82,14 @@ async fn connection(
     address: SocketAddr,
     router: Router,
     sites: Arc<Sites>,
-    activity: Arc<Activity>,
+    activity: Connection,
 ) {
     Figures::add(&sites.figures.connections);
-    let _open = Open(&sites.figures.connections, &activity.freed);
+    let _open = Open(&sites.figures.connections);
     // Failing to set `TCP_NODELAY` only costs latency.
     let _ = socket.set_nodelay(true);
+    // Without the timeout, an unread answer stays until its connection is evicted.
+    let _ = setsockopt(&socket, sockopt::TcpUserTimeout, &UNREAD_MS_MAX);
     let mut changes = sites.watch();
     let site = changes.borrow_and_update().clone();
     let (stream, certificate): (Box<dyn Stream>, _) = match &site.tls {
@@ -186,24 +116,22 @@ async fn serve_requests(
     stream: Box<dyn Stream>,
     peer: Peer,
     router: Router,
-    activity: &Arc<Activity>,
+    activity: &Connection,
     mut changes: watch::Receiver<Arc<Site>>,
     grace_period: Duration,
 ) {
     let expires_s = peer.certificate.as_ref().map(|own| own.expires_s);
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
-        let busy = Busy::new(activity);
-        let answer = TowerToHyperService::new(router.clone()).call(request);
-        async move {
-            let answer = answer.await;
-            drop(busy);
-            answer
-        }
+        request.extensions_mut().insert(activity.clone());
+        activity.touch();
+        TowerToHyperService::new(router.clone()).call(request)
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE)
+        // Do not copy answers: the router learns that one is sent when its bytes are dropped.
+        .writev(true)
         .serve_connection(TokioIo::new(stream), service);
     let mut serving = pin!(serving);
     let ended = async {
@@ -253,7 +181,7 @@ mod tests {
             address: "127.0.0.1:1".parse().unwrap(),
             certificate: None,
         };
-        let activity = Arc::new(Activity::new(&Arc::default()));
+        let activity = Connection::default();
         let patience = Duration::from_millis(10);
         tokio::spawn(async move {
             serve_requests(Box::new(server), peer, router, &activity, changes, patience).await

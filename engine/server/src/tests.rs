@@ -1,6 +1,5 @@
 //! Tests how web configurations are read, and that idle clients make room for others.
 
-use super::listen::CONNECTIONS_MAX;
 use super::*;
 use axum::Router;
 use axum::routing::get;

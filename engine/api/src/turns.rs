@@ -1,0 +1,211 @@
+//! Middleware that bounds the work and memory of requests, so that no kind of request holds up
+//! another.
+//!
+//! Each kind has its own number of turns. A request takes a turn once it has arrived in full, and
+//! gives it back when its answer is ready, so a slow client holds none. Only a request that has a
+//! turn is safe from eviction, and there are fewer turns than connections.
+
+use axum::body::{Body, Bytes, HttpBody, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use ringscrape_runtime::task;
+use ringscrape_server::{CONNECTIONS_MAX, Connection, Kept};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+const READY_TURNS: usize = 8;
+const METRICS_TURNS: usize = 4;
+/// These requests occupy the control loop, the shards and a blocking thread for a time that grows
+/// with the number of targets. `/-/ready`, `/metrics` and other nodes wait behind no more.
+const TARGETS_TURNS: usize = 4;
+const OTHER_TURNS: usize = 48;
+const _: () =
+    assert!(READY_TURNS + METRICS_TURNS + TARGETS_TURNS + OTHER_TURNS <= CONNECTIONS_MAX / 2);
+
+/// The bytes that large request bodies may take in all; and again, large answers that are not sent.
+const LARGE_BYTES_MAX: usize = 128 << 20;
+/// Bodies and answers up to this size never wait for memory.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+
+/// The free turns of each kind of request, and the free memory.
+#[derive(Clone)]
+pub(super) struct Turns {
+    ready: Arc<Semaphore>,
+    metrics: Arc<Semaphore>,
+    targets: Arc<Semaphore>,
+    other: Arc<Semaphore>,
+    body_bytes: Arc<Semaphore>,
+    answer_bytes: Arc<Semaphore>,
+}
+
+impl Turns {
+    pub(super) fn new() -> Self {
+        let free = |count| Arc::new(Semaphore::new(count));
+        Self {
+            ready: free(READY_TURNS),
+            metrics: free(METRICS_TURNS),
+            targets: free(TARGETS_TURNS),
+            other: free(OTHER_TURNS),
+            body_bytes: free(LARGE_BYTES_MAX),
+            answer_bytes: free(LARGE_BYTES_MAX),
+        }
+    }
+}
+
+/// What a request holds until its answer is ready.
+#[derive(Clone, Default)]
+struct Held(Arc<Mutex<(Option<OwnedSemaphorePermit>, Option<Turn>)>>);
+
+type Turn = (Option<OwnedSemaphorePermit>, Option<Kept>);
+
+impl Held {
+    async fn take_turn(&self, turns: &Arc<Semaphore>, connection: Option<&Connection>) {
+        let turn = (take(turns, 1).await, connection.map(Connection::keep));
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).1 = Some(turn);
+    }
+
+    async fn take_bytes(&self, free: &Arc<Semaphore>, bytes: usize) {
+        let Some(more) = take(free, bytes).await else {
+            return;
+        };
+        match &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).0 {
+            Some(held) => held.merge(more),
+            none => *none = Some(more),
+        }
+    }
+}
+
+/// Waits for `count` permits. Gives `None` only if the semaphore is closed, which none is.
+async fn take(free: &Arc<Semaphore>, count: usize) -> Option<OwnedSemaphorePermit> {
+    let count = count.min(LARGE_BYTES_MAX) as u32;
+    free.clone().acquire_many_owned(count).await.ok()
+}
+
+/// Runs a request when it is its turn.
+pub(super) async fn take_turn(
+    State(turns): State<Turns>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    match request.uri().path() {
+        "/-/healthy" => next.run(request).await,
+        "/-/ready" => run_to_end(&turns.ready, None, request, next).await,
+        "/metrics" => run_to_end(&turns.metrics, None, request, next).await,
+        path if reads && visits_all_targets(path) => {
+            run_to_end(&turns.targets, Some(turns.answer_bytes), request, next).await
+        }
+        _ => {
+            let held = Held::default();
+            let connection = request.extensions().get::<Connection>().cloned();
+            let request = if reads || request.body().is_end_stream() {
+                held.take_turn(&turns.other, connection.as_ref()).await;
+                request.map(|_| Body::empty())
+            } else {
+                request.map(|body| take_turn_at_end(body, turns.clone(), held.clone(), connection))
+            };
+            let response = next.run(request).await;
+            let response = charge(response, &turns.answer_bytes).await;
+            drop(held);
+            response
+        }
+    }
+}
+
+fn visits_all_targets(path: &str) -> bool {
+    let names = [
+        "/api/v1/targets",
+        "/api/v1/targets/metadata",
+        "/api/v1/metadata",
+        "/api/v1/discovery/targets",
+        "/api/v1/overview",
+        "/api/v1/cluster",
+        "/api/v1/cluster/configs",
+        "/api/v1/cluster/owner",
+        "/api/v1/cluster/targets",
+        "/api/v1/cluster/what-if",
+        "/api/v0/web/peers",
+        "/debug/ring",
+        "/agent/api/v1/metrics/targets",
+        "/agent/api/v1/targets",
+    ];
+    names.contains(&path)
+}
+
+/// Runs a request in a task of its own. The work that it starts on other threads goes on if the
+/// client hangs up, so its turn must last too.
+async fn run_to_end(
+    turns: &Arc<Semaphore>,
+    answer_bytes: Option<Arc<Semaphore>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let turn = take(turns, 1).await;
+    let _kept = request.extensions().get().map(Connection::keep);
+    let (answer, answered) = oneshot::channel();
+    task::spawn(async move {
+        let mut response = next.run(request).await;
+        if let Some(free) = answer_bytes.filter(|_| !answer.is_closed()) {
+            response = charge(response, &free).await;
+        }
+        drop((answer.send(response), turn));
+    });
+    let failed = |_| StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    answered.await.unwrap_or_else(failed)
+}
+
+/// Wraps a request's body. Reading it takes memory, and reading its end takes a turn.
+fn take_turn_at_end(body: Body, turns: Turns, held: Held, connection: Option<Connection>) -> Body {
+    let start = (body.into_data_stream(), 0, turns, held, connection);
+    let parts = stream::unfold(
+        start,
+        |(mut parts, read, turns, held, connection)| async move {
+            let Some(part) = parts.next().await else {
+                held.take_turn(&turns.other, connection.as_ref()).await;
+                return None;
+            };
+            let len = part.as_ref().map_or(0, Bytes::len);
+            if read + len > SMALL_BYTES_MAX {
+                held.take_bytes(&turns.body_bytes, len).await;
+            }
+            Some((part, (parts, read + len, turns, held, connection)))
+        },
+    );
+    Body::from_stream(parts.fuse())
+}
+
+/// The bytes of an answer, and the memory that they are charged with until they are sent.
+struct Charged {
+    bytes: Bytes,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Waits until there is memory for a large answer. Meanwhile the request's turn is not free, so
+/// clients that do not read cannot have ever more answers made.
+async fn charge(response: Response, free: &Arc<Semaphore>) -> Response {
+    let len = response.body().size_hint().exact().unwrap_or(0) as usize;
+    if len <= SMALL_BYTES_MAX {
+        return response;
+    }
+    let _memory = take(free, len).await;
+    let (head, body) = response.into_parts();
+    match to_bytes(body, len).await {
+        Ok(bytes) => {
+            let bytes = Bytes::from_owner(Charged { bytes, _memory });
+            Response::from_parts(head, bytes.into())
+        }
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

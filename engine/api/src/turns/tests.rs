@@ -1,0 +1,174 @@
+//! Tests over real sockets that no crowd of clients holds up the probes or `/metrics`.
+
+use super::*;
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use axum::routing::{get, put};
+use ringscrape_server::{Sites, serve};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+/// Shorter than the server's timeouts, so that none of them can make a test pass.
+const LIMIT: Duration = Duration::from_secs(25);
+/// More than the kernel buffers for a connection.
+const LARGE: usize = 32 << 20;
+
+/// One test runs at a time, so that their connections stay within a limit of 1,024 open files.
+static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+struct Server {
+    _alone: tokio::sync::MutexGuard<'static, ()>,
+    address: SocketAddr,
+    turns: Turns,
+    /// How many requests have begun work that never ends.
+    stuck: Arc<AtomicUsize>,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let (turns, stuck) = (Turns::new(), Arc::new(AtomicUsize::new(0)));
+        let count = stuck.clone();
+        let hang = move |_body: String| async move {
+            count.fetch_add(1, Relaxed);
+            std::future::pending::<()>().await
+        };
+        let page = Bytes::from(vec![0; LARGE]);
+        let router = Router::new()
+            .route("/-/healthy", get(|| async { "fine" }))
+            .route("/-/ready", get(|| async { "fine" }))
+            .route("/metrics", get(|| async { "fine" }))
+            .route("/api/v1/targets", get(hang.clone()))
+            .route("/api/v1/metadata", get(move || async move { page }))
+            .route("/hang", get(hang.clone()).put(hang))
+            .route("/echo", put(|body: String| async move { body }))
+            .layer(from_fn_with_state(turns.clone(), take_turn));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        tokio::spawn(serve(listener, router, Sites::load(None).expect("no file")));
+        Self {
+            _alone: ALONE.lock().await,
+            address,
+            turns,
+            stuck,
+        }
+    }
+
+    async fn send(&self, request: &str) -> TcpStream {
+        let mut client = TcpStream::connect(self.address).await.expect("it listens");
+        client.write_all(request.as_bytes()).await.expect("sent");
+        client
+    }
+
+    async fn crowd(&self, request: &str) -> Vec<TcpStream> {
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS_MAX + 12 {
+            clients.push(self.send(request).await);
+        }
+        clients
+    }
+
+    async fn assert_fine(&self, request: &str) {
+        let mut answer = String::new();
+        let ask = async { self.send(request).await.read_to_string(&mut answer).await };
+        let read = timeout(LIMIT, ask).await;
+        assert!(answer.ends_with("\r\n\r\nfine"), "{request}: {read:?}");
+    }
+
+    async fn assert_probes_pass(&self) {
+        for path in ["/-/healthy", "/-/ready", "/metrics"] {
+            let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\n\r\n");
+            self.assert_fine(&request).await;
+        }
+    }
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(LIMIT, wait).await.expect(what);
+}
+
+#[tokio::test]
+async fn slow_clients_hold_up_neither_probes_nor_writes() {
+    let server = Server::start().await;
+    for request in [
+        "",
+        "GET /-/healthy HTTP/1.1\r\n\r\n",
+        "GET /-/healthy HTTP/1.1\r\nHost: ",
+        "GET /hang HTTP/1.1\r\nContent-Length",
+        "PUT /echo HTTP/1.1\r\nContent-Length: 100\r\n\r\na",
+        "PUT /echo HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
+    ] {
+        let _crowd = server.crowd(request).await;
+        server.assert_probes_pass().await;
+        let write = "PUT /echo HTTP/1.1\r\nConnection: close\r\nContent-Length: 4\r\n\r\nfine";
+        server.assert_fine(write).await;
+    }
+}
+
+#[tokio::test]
+async fn slow_work_is_bounded_and_not_evicted() {
+    for (request, turns) in [
+        ("GET /api/v1/targets HTTP/1.1\r\n\r\n", TARGETS_TURNS),
+        ("GET /hang HTTP/1.1\r\n\r\n", OTHER_TURNS),
+        (
+            "PUT /hang HTTP/1.1\r\nContent-Length: 1\r\n\r\na",
+            OTHER_TURNS,
+        ),
+    ] {
+        let server = Server::start().await;
+        let _crowd = server.crowd(request).await;
+        until("all turns are taken", || {
+            server.stuck.load(Relaxed) >= turns
+        })
+        .await;
+        let _more = server.crowd(request).await;
+        server.assert_probes_pass().await;
+        assert_eq!(server.stuck.load(Relaxed), turns, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn hanging_up_does_not_free_the_turn_of_an_expensive_page() {
+    let server = Server::start().await;
+    let request = "GET /api/v1/targets HTTP/1.1\r\n\r\n";
+    for begun in 1..=TARGETS_TURNS {
+        let _client = server.send(request).await;
+        until("it has begun", || server.stuck.load(Relaxed) == begun).await;
+    }
+    server.assert_probes_pass().await;
+    assert_eq!(server.turns.targets.available_permits(), 0);
+}
+
+#[tokio::test]
+async fn unread_answers_take_bounded_memory_and_give_it_back() {
+    let server = Server::start().await;
+    let request = "GET /api/v1/metadata HTTP/1.1\r\nConnection: close\r\n\r\n";
+    let crowd = server.crowd(request).await;
+    let free = || server.turns.answer_bytes.available_permits();
+    until("the memory is used up", || free() == 0).await;
+    server.assert_probes_pass().await;
+    drop(crowd);
+    let (mut reader, mut sink) = (server.send(request).await, tokio::io::sink());
+    let read = timeout(LIMIT, tokio::io::copy(&mut reader, &mut sink)).await;
+    assert!(read.unwrap().unwrap() > LARGE as u64);
+    until("the memory is free", || free() == LARGE_BYTES_MAX).await;
+}
+
+#[tokio::test]
+async fn a_large_unfinished_body_is_charged_until_its_client_leaves() {
+    let server = Server::start().await;
+    let head = "PUT /echo HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n";
+    let client = server.send(&(head.to_owned() + &"a".repeat(1 << 20))).await;
+    let used = || LARGE_BYTES_MAX - server.turns.body_bytes.available_permits();
+    until("it is charged", || used() >= (1 << 20) - SMALL_BYTES_MAX).await;
+    drop(client);
+    until("the memory is free", || used() == 0).await;
+}
